@@ -130,7 +130,11 @@ impl LogReader {
     pub async fn resume(&mut self, follow: bool) -> Result<(), Error> {
         let mut query = LogQuery { follow, ..self.query.clone() };
         let mut after = String::new();
-        match self.latest.values().min().and_then(|latest| latest.checked_sub(OVERLAP).ok()) {
+        // Earlier releases also send the lines after `until`.
+        let until = self.filter.until.as_deref().and_then(moment);
+        let latest =
+            self.latest.values().min().map(|latest| until.map_or(*latest, |until| until.min(*latest)));
+        match latest.and_then(|latest| latest.checked_sub(OVERLAP).ok()) {
             None => after = self.cursor.after(),
             Some(resume) if query.since.as_deref().and_then(moment).is_none_or(|since| since < resume) => {
                 query.since = Some(resume.to_string());

@@ -95,7 +95,7 @@ fn row(row: &Row<'_>) -> Markup {
         th scope="row" { a href={ "/ui/functions/" (function.name) } { (function.name) } }
         td { (row.health.badge()) }
         td.number { (count(totals.requests)) }
-        td.number { (failed_share(Some(function.name.as_str()), totals.failures, totals.requests)) }
+        td.number { (failed_share(row.may_manage.then_some(function.name.as_str()), totals.failures, totals.requests)) }
         td.number { (latency(totals.p95_ms)) }
         td.number { (count(totals.cold_starts)) }
         td {

@@ -48,6 +48,8 @@ struct Row<'a> {
     traffic: Option<&'a FunctionTotals>,
     /// Whether absent traffic means that there was none. Otherwise it may be hidden from this account, or unreadable.
     is_complete: bool,
+    /// Whether the visitor certainly manages it, given that they see its traffic.
+    may_manage: bool,
 }
 
 pub(crate) async fn show(visitor: Visitor, Query(filter): Query<Filter>) -> Result<Markup, Failure> {
@@ -63,8 +65,10 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<Filter>) -> Resu
     .await;
     let traffic = traffic?;
     let (recent_of, in_range_of) = (by_name(recent.as_ref()), by_name(in_range.as_ref()));
-    let sees_all = matches!(visitor.role().await?, Role::Admin | Role::Operator | Role::Auditor);
+    let role = visitor.role().await?;
+    let sees_all = matches!(role, Role::Admin | Role::Operator | Role::Auditor);
     let is_complete = sees_all && in_range.is_some();
+    let may_manage = role == Role::Admin || !sees_all;
     let mut rows = Vec::new();
     for function in &functions {
         let health = Health::of(&Symptoms {
@@ -75,7 +79,7 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<Filter>) -> Resu
             recent: recent_of.get(function.name.as_str()).copied(),
         });
         let traffic = in_range_of.get(function.name.as_str()).copied();
-        rows.push(Row { function, health, traffic, is_complete });
+        rows.push(Row { function, health, traffic, is_complete, may_manage });
     }
     let problems = problems::find(&visitor, cluster.as_ref(), &rows, recent.is_some()).await?;
     let content = html! {
