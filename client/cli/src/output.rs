@@ -124,6 +124,7 @@ pub(super) struct Table {
     omitted: Vec<usize>,
     /// Left-aligned.
     texts: Vec<usize>,
+    is_whole: bool,
 }
 
 impl Table {
@@ -140,7 +141,7 @@ impl Table {
         }
         let with = |mark: char| (0..headers.len()).filter(move |column| headers[*column].contains(mark));
         let texts = (0..headers.len()).filter(|column| !headers[*column].contains('>')).collect();
-        Table { table, optional: with('?').collect(), omitted: Vec::new(), texts }
+        Table { table, optional: with('?').collect(), omitted: Vec::new(), texts, is_whole: false }
     }
 
     /// The fields of one object: names on the left, values on the right. Empty values are omitted.
@@ -166,6 +167,11 @@ impl Table {
         self.table.add_row(
             cells.into_iter().map(|cell| if cell.is_empty() { EMPTY.to_owned() } else { one_line(&cell) }),
         );
+    }
+
+    /// For rows that people search with grep: without a terminal, each has all its columns on one line.
+    pub(super) fn keep_whole_in_pipes(&mut self) {
+        self.is_whole = !io::IsTerminal::is_terminal(&io::stdout());
     }
 
     /// Leaves a column out if no row has a value in it.
@@ -229,7 +235,7 @@ impl Table {
 
 impl std::fmt::Display for Table {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.fitted(Terminal::of_stdout().width))
+        f.write_str(&self.fitted(if self.is_whole { usize::MAX } else { Terminal::of_stdout().width }))
     }
 }
 

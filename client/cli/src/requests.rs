@@ -72,6 +72,7 @@ fn table(requests: &[RecentRequest]) -> Table {
         "?INSTANCE",
         "INVOCATION",
     ]);
+    table.keep_whole_in_pipes();
     for request in requests {
         let remark = if request.is_async { " (async)" } else { "" };
         table.row([

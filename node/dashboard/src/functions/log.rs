@@ -48,8 +48,8 @@ pub(super) fn view(function: &str, filter: &Filter) -> Markup {
             input type="search" name="search" value=(filter.search) aria-label="Search the log" placeholder="Search the log";
             input type="search" name="instance" value=(filter.instance) aria-label="Instance" placeholder="Instance" list="log-instances";
             input type="search" name="invocation" value=(filter.invocation) aria-label="Invocation id" placeholder="Invocation id";
-            input type="search" name="since" value=(filter.since) aria-label="Since" placeholder="Since: 1h or a time";
-            input type="search" name="until" value=(filter.until) aria-label="Until" placeholder="Until: 5m or a time";
+            input type="search" name="since" value=(filter.since) aria-label="Since" placeholder="Since: 1h or UTC";
+            input type="search" name="until" value=(filter.until) aria-label="Until" placeholder="Until: 5m or UTC";
             label { span.unseen { "Level" } (select("level", LEVELS, &filter.level)) }
             label { span.unseen { "Stream" } (select("stream", STREAMS, &filter.stream)) }
             datalist #log-instances {}
@@ -67,14 +67,15 @@ pub(super) async fn lines(
     Query(Filter { search, instance, invocation, stream, level, since, until, after }): Query<Filter>,
 ) -> Result<Response, Failure> {
     let mut path = format!("{}/logs?consistency=local&tail={LINES_MAX}&skipped=true", api_path(&function)?);
+    let [since, until] = [since, until].map(|time| with_offset(time.trim(), jiff::Timestamp::now()));
     for (field, value) in [
         ("search", search.as_str()),
         ("instance", instance.trim()),
         ("invocation", invocation.trim()),
         ("stream", stream.as_str()),
         ("level", level.as_str()),
-        ("since", since.trim()),
-        ("until", until.trim()),
+        ("since", since.as_str()),
+        ("until", until.as_str()),
         ("after", after.as_str()),
     ] {
         if !value.is_empty() {
@@ -82,4 +83,28 @@ pub(super) async fn lines(
         }
     }
     Ok(([(CONTENT_TYPE, NDJSON)], visitor.open(&path).await?.into_body()).into_response())
+}
+
+/// Completes a time that was copied from a page. Those are in UTC, and the log omits the year.
+fn with_offset(text: &str, now: jiff::Timestamp) -> String {
+    let forms = [format!("{text}Z"), format!("{}-{text}Z", now.strftime("%Y"))];
+    let time = forms.iter().find_map(|form| form.parse::<jiff::Timestamp>().ok());
+    time.map_or_else(|| text.to_owned(), |time| time.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_times_that_pages_show_work_as_filters() {
+        for (typed, sent) in [
+            ("2025-12-30 11:00:32", "2025-12-30T11:00:32Z"),
+            ("12-30 11:00:32.097", "2026-12-30T11:00:32.097Z"),
+            ("2026-12-30T11:00:32+02:00", "2026-12-30T11:00:32+02:00"),
+            ("2026-12-30", "2026-12-30"),
+            ("10m", "10m"),
+            ("", ""),
+        ] {
+            assert_eq!(super::with_offset(typed, "2026-12-31T00:00:00Z".parse().unwrap()), sent);
+        }
+    }
 }

@@ -53,7 +53,7 @@ pub(super) async fn show(
     let path = api_path(&function)?;
     let recent: RecentRequests = visitor.get(&format!("{path}/requests{query}")).await?;
     let function: FullFunction = visitor.get(&path).await?;
-    let columns = ["Time", "Request", "Status", "Wait", "Duration", "Version", "Instance", "Log"];
+    let columns = ["Time (UTC)", "Request", "Status", "Wait", "Duration", "Version", "Instance", "Log"];
     let rows: Vec<Markup> = recent.requests.iter().map(|request| row(&function.name, request)).collect();
     let content = html! {
         div.heading {

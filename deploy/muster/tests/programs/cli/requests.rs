@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::cli::fake::{FakeNode, Reply};
-use crate::cli::{finish, muster, run};
+use crate::cli::run;
 
 const ID: &str = "0123456789abcdef0123456789abcdef";
 
@@ -21,14 +21,13 @@ fn requests_lead_to_their_log_lines_and_missing_nodes_are_named() {
         let missing = json!([{"node": 3, "reason": "does not respond"}]);
         Reply::json(200, &json!({"requests": requests(), "missing_nodes": missing}))
     });
-    let ran = finish(muster(&node.url).args(["requests", "shop", "--failed"]).env("COLUMNS", "200"));
+    let ran = run(&node, "requests shop --failed");
     assert_eq!(ran.status, 0, "{}", ran.stderr);
     assert_eq!(node.lines(), ["GET /v1/functions/shop/requests?failed=true&limit=50"]);
     for text in ["POST /cart [31m (async)", "504 deadline_exceeded", "12.5 ms", "1.25 s", "7  i-1", ID] {
         assert!(ran.stdout.contains(text), "{text} in {}", ran.stdout);
     }
     assert!(ran.stderr.contains(&format!("muster logs shop --invocation {ID}")), "{}", ran.stderr);
-    assert!(run(&node, "requests shop").stdout.contains(ID), "a narrow table has the whole id");
 
     let ran = run(&node, "requests shop -o json");
     assert_eq!(serde_json::from_str::<Value>(&ran.stdout).expect("JSON"), requests());
