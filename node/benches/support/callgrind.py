@@ -40,6 +40,10 @@ class Counted:
             subprocess.run(["gcc", "-shared", "-fPIC", "-O0", "-fno-builtin", source, "-o", library], check=True)
         self.output, self.pipes = scope.dir / f"{name}.counts", f"--vgdb-prefix={scope.dir}/vgdb"
         valgrind = ["valgrind", *OPTIONS, self.pipes, f"--callgrind-out-file={self.output}"]
+        with Path(str(command[0])).open("rb") as program:
+            # Unpacked servers are started by a script.
+            if program.read(2) == b"#!":
+                valgrind.append("--trace-children=yes")
         environment = {**os.environ, "LD_PRELOAD": str(library), "GLIBC_TUNABLES": TUNABLES}
         self.process = scope.start(name, [*valgrind, *command], cwd=cwd, env=environment)
         scope.callback(kill, self.process)
