@@ -62,6 +62,7 @@ async fn an_idle_learner_keeps_its_lease_with_two_requests_a_second() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "left to .ci/full: 100 members take a minute in a debug build"]
 async fn a_learner_of_a_large_cluster_sends_few_requests_without_a_quorum() {
     let mut cluster = start(Version::FIFTH).await;
     for id in 6..=100 {
