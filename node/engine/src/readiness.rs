@@ -2,7 +2,6 @@
 //! Only the first instances of a version get a request then: the startup probe, which matches no route of an application.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use http_body_util::Empty;
@@ -41,10 +40,6 @@ pub enum ReadinessError {
 const PAUSE_MIN: Duration = Duration::from_micros(10);
 /// Later pauses are this part of the time that has passed, so that they add less than 1 % to a cold start.
 const PAUSE_SHARE: u32 = 128;
-/// In a burst of launches, attempts take CPU time from the instances that they wait for. So each other instance that was launched
-/// within [`BURST_WINDOW`] and is not ready adds this to the shortest pause.
-const PAUSE_PER_OTHER: Duration = Duration::from_millis(4);
-const BURST_WINDOW: Duration = Duration::from_millis(250);
 /// The longest pause, for instances that start slowly.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// The time limit of a single attempt, so that a lost packet does not use up the deadline.
@@ -78,9 +73,7 @@ pub async fn first_response(addr: SocketAddr, deadline: Instant) -> Result<u16, 
 
 /// Waits until `addr` accepts a connection and, if there is a `path`, answers GET with 2xx.
 pub async fn wait_ready(addr: SocketAddr, path: Option<&str>, deadline: Instant) -> Result<(), NotReady> {
-    /// Each wait holds a reference during its window.
-    static BURST: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
-    let (began, mut in_burst) = (Instant::now(), Some(Arc::clone(&BURST)));
+    let began = Instant::now();
     let mut last = ReadinessError::Hung;
     loop {
         match timeout_at(deadline, timeout(ATTEMPT_MAX, attempt(addr, path))).await {
@@ -89,9 +82,7 @@ pub async fn wait_ready(addr: SocketAddr, path: Option<&str>, deadline: Instant)
             Ok(Err(_)) => last = ReadinessError::Hung,
             Err(_) => return Err(NotReady { addr, waited: began.elapsed(), source: last }),
         }
-        in_burst = in_burst.filter(|_| began.elapsed() < BURST_WINDOW);
-        let others = Arc::strong_count(&BURST) - 1 - usize::from(in_burst.is_some());
-        let pause = pause_after(began.elapsed(), others);
+        let pause = (began.elapsed() / PAUSE_SHARE).clamp(PAUSE_MIN, PAUSE_MAX);
         if Instant::now() + pause >= deadline {
             return Err(NotReady { addr, waited: began.elapsed(), source: last });
         }
@@ -106,11 +97,6 @@ pub async fn probe(addr: SocketAddr, path: Option<&str>) -> Result<(), Readiness
         Ok(Err(failed)) => Err(failed),
         Err(_) => Err(ReadinessError::Hung),
     }
-}
-
-fn pause_after(waited: Duration, others: usize) -> Duration {
-    let in_burst = PAUSE_PER_OTHER * u32::try_from(others).unwrap_or(u32::MAX);
-    (waited / PAUSE_SHARE).max(in_burst).clamp(PAUSE_MIN, PAUSE_MAX)
 }
 
 async fn attempt(addr: SocketAddr, path: Option<&str>) -> Result<(), ReadinessError> {
@@ -154,6 +140,8 @@ async fn send(
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use muster_testing::wait::DEADLINE;
     use parking_lot::Mutex;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -194,14 +182,6 @@ mod tests {
     const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
     const NO_CONTENT: &str = "HTTP/1.1 204 No Content\r\n\r\n";
     const BUSY: &str = "HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n";
-
-    #[test]
-    fn pauses_grow_with_the_wait_and_with_a_burst() {
-        for (waited_ms, others, pause_us) in [(0, 0, 10), (0, 2, 8_000), (1_280, 2, 10_000), (0, 99, 50_000)]
-        {
-            assert_eq!(pause_after(Duration::from_millis(waited_ms), others).as_micros(), pause_us);
-        }
-    }
 
     #[tokio::test]
     async fn the_readiness_path_must_answer_2xx() {
