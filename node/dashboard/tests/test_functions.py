@@ -21,9 +21,9 @@ def test_a_developer_creates_edits_invokes_and_deletes_a_function(cluster, stran
     page.get_by_role("link", name="New function").click()
     page.get_by_label("Name").fill("greeter")
     page.get_by_label("Shell").check()
-    press(page, "Create function", "Version 1 is deployed")
+    press(page, "Create function", "Version 1 is created")
     page.get_by_label("handler.sh").fill("\necho '</textarea> grüß'\n")
-    press(page, "Deploy", "Version 2 is deployed")
+    press(page, "Deploy", "Version 2 is created")
     expect(page.get_by_label("handler.sh")).to_have_value("\necho '</textarea> grüß'\n")
 
     page.get_by_role("link", name="Monitor").click()
@@ -48,13 +48,14 @@ def test_the_editor_shows_a_failed_deployment_and_its_repair(cluster: Cluster, p
     assert cluster.invoke("mistyped") == (200, "fine")
     page.goto(dashboard("/ui/functions/mistyped/code"))
     editor, rollout = page.get_by_label("handler.py"), page.locator("#rollout")
-    editor.fill("raise ValueError('<b>typo</b>')\n")
-    press(page, "Deploy", "Version 2 is deployed")
+    editor.fill(code + "print('<b>typo</b>'\n")
+    press(page, "Deploy", "Version 2 is created")
     editor.fill(code + "# repaired\n")
     expect(rollout).to_contain_text("Version 2 fails to start. Version 1 serves")
-    expect(rollout).to_contain_text("ValueError: <b>typo</b>")
+    for part in ['handler.py", line 3', "print('<b>typo</b>'", "SyntaxError"]:
+        expect(page.locator("#failed-output")).to_contain_text(part)
     expect(editor).to_have_value(code + "# repaired\n")
-    press(page, "Deploy", "Version 3 is deployed")
+    press(page, "Deploy", "Version 3 is created")
     expect(rollout).to_have_text("Version 3 has started.")
 
 
@@ -67,7 +68,7 @@ def test_an_edit_takes_effect_in_a_package_with_bytecode(cluster, page, tmp_path
     page.goto(dashboard("/ui/functions/compiled/code"))
     page.get_by_role("link", name="words.py").click()
     page.get_by_label("words.py").fill("WORD = 'new'\n")
-    press(page, "Deploy", "Version 2 is deployed")
+    press(page, "Deploy", "Version 2 is created")
     until(lambda: cluster.invoke("compiled") == (200, "new"), tolerate=())
 
 
@@ -90,7 +91,7 @@ def test_a_colleague_edits_one_file_and_all_else_stays(cluster, stranger):
     cluster.api("PUT", "/v1/accounts/colleague/grants/shared", {"actions": ["manage"]})
     stranger.reload()
     stranger.locator("textarea").fill("#!/bin/sh\ncat library\n")
-    press(stranger, "Deploy", "Version 2 is deployed")
+    press(stranger, "Deploy", "Version 2 is created")
     assert files() == {**before, "run": (0o755, b"#!/bin/sh\ncat library\n")}
     assert {**spec_of(cluster, "shared"), "package": package} == spec
     until(lambda: cluster.invoke("shared") == (200, "from the layer"), tolerate=())
@@ -109,7 +110,7 @@ def test_settings_keep_other_fields_and_never_replace_a_newer_version(cluster, p
     page.get_by_role("button", name="Save and deploy").click()
     expect(page.get_by_role("alert")).to_contain_text("memory_mb")
     page.get_by_label("Memory (MiB)").fill("48")
-    press(page, "Save and deploy", "Version 2 is deployed")
+    press(page, "Save and deploy", "Version 2 is created")
     assert spec_of(cluster, "tuned") == {**before, "memory_mb": 48, "env": {"PEM": "\na\r\nb\n", "NEW": "a=b"}}
 
     page.get_by_label("Memory (MiB)").fill("64")
@@ -135,7 +136,7 @@ def test_aliases_routes_and_secrets(cluster, page):
     press(page, "Save alias", "is saved")
     page.get_by_label("Host").fill("shop.test")
     page.get_by_label("Goes to").select_option("stable")
-    press(page, "Add route", "Version 3 is deployed")
+    press(page, "Add route", "Version 3 is created")
     response = cluster.http("GET", "/", headers={"Host": "shop.test"})
     assert (response.status_code, response.content) == (200, b"two\nlines")
 
@@ -145,6 +146,6 @@ def test_aliases_routes_and_secrets(cluster, page):
     press(page, "Save alias", "is saved")
     assert cluster.api("GET", "/v1/functions/routed/aliases/stable")["weights"] == {"1": 100, "3": 25}
     page.on("dialog", lambda question: question.accept())
-    press(page, "Remove", "Version 4 is deployed")
+    press(page, "Remove", "Version 4 is created")
     press(page, "Delete", "is deleted")
     assert spec_of(cluster, "routed")["routes"] == cluster.api("GET", "/v1/functions/routed/aliases") == []

@@ -66,7 +66,7 @@ def test_the_deployment_that_made_a_function_slow_is_found_and_rolled_back(clust
     page.locator("#functions").get_by_role("link", name="checkout").click()
     expect(page.locator("#suspect")).to_contain_text(re.compile(r"Slower since version 2.*with version 1.*env\.DELAY"))
     expect(page.locator("#version-list tr", has_text="slower").get_by_role("rowheader")).to_have_text("2")
-    press(page, "Roll back to 1", "Version 4 is deployed")
+    press(page, "Roll back to 1", "Version 4 is created")
     expect(page.locator("#suspect")).to_have_count(0)
     until(lambda: cluster.invoke("checkout") == (200, "0\n"), tolerate=())
 

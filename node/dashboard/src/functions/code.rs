@@ -37,7 +37,8 @@ pub(super) async fn show(
             p.empty { "The code cannot be edited here: " (failure.into_reason()?) ". Deploy it with " code { "muster up" } "." }
         },
     };
-    let content = html! { (rollout::section(&function, &versions)) (content) };
+    let state = rollout::section(&visitor, &function, &versions).await;
+    let content = html! { (state) (content) };
     Ok(function_page(&visitor, &function, "/code", true, content).await)
 }
 

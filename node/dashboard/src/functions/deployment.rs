@@ -59,14 +59,14 @@ pub(super) async fn put(
     }
 }
 
-/// `response` is the API's to a deployment or rollback.
+/// `response` is the API's to a deployment or rollback. The new version may still fail to start.
 pub(super) fn deployed(visitor: &Visitor, response: &[u8], page: &str) -> Result<Response, Failure> {
     let FullFunction { name, version, warning, .. } = parse(response)?;
     let warning = warning.map(|warning| format!(" Warning: {warning}")).unwrap_or_default();
     Ok(done(
         visitor,
         &format!("{}{page}", path_of(&name)),
-        &format!("Version {version} is deployed.{warning}"),
+        &format!("Version {version} is created.{warning}"),
     ))
 }
 

@@ -2,25 +2,29 @@
 
 use axum::extract::Path;
 use maud::{Markup, html};
-use muster_api::{FullFunction, FullVersion};
+use muster_api::{FullFunction, FullVersion, Instance, LogLine, without_escapes};
 
-use super::{function_page, managed, path_of};
+use super::{api_path, function_page, managed, path_of};
 use crate::failure::Failure;
 use crate::layout::{DOT, live};
-use crate::visitor::Visitor;
+use crate::visitor::{Visitor, parse, read};
+
+/// Enough for Node.js, which names the file and line above its stack trace.
+const OUTPUT_LINES_MAX: usize = 30;
 
 /// The editor polls this page, because its own unpacks the whole package.
 pub(super) async fn show(visitor: Visitor, Path(function): Path<String>) -> Result<Markup, Failure> {
     let (function, versions) = managed(&visitor, &function).await?;
-    let content = section(&function, &versions);
+    let content = section(&visitor, &function, &versions).await;
     Ok(function_page(&visitor, &function, "/code", true, content).await)
 }
 
-pub(super) fn section(function: &FullFunction, versions: &[FullVersion]) -> Markup {
+pub(super) async fn section(visitor: &Visitor, function: &FullFunction, versions: &[FullVersion]) -> Markup {
     let (path, version) = (path_of(&function.name), function.version);
     let has_started = versions.iter().any(|known| known.version == version && known.worked);
     let serving = function.fallback_version.map(|earlier| format!(" Version {earlier} serves the requests."));
     let serving = serving.unwrap_or_default();
+    let output = failed_output(visitor, function).await;
     let state = html! {
         @if function.health != "ok" {
             p.banner.bad {
@@ -35,6 +39,7 @@ pub(super) fn section(function: &FullFunction, versions: &[FullVersion]) -> Mark
                 a href={ (path) "/logs" } { "Read the log" } (DOT) a href={ (path) "#versions" } { "Roll back" }
             }
             @if let Some(failure) = &function.last_failure { pre.problem { (failure) } }
+            @if let Some(output) = &output { pre #failed-output tabindex="0" { (output) } }
         } @else if has_started {
             p.good { "Version " (version) " has started." }
         } @else if let Some(reason) = &function.blocked {
@@ -44,4 +49,26 @@ pub(super) fn section(function: &FullFunction, versions: &[FullVersion]) -> Mark
         }
     };
     html! { div data-poll={ (path) "/rollout" } aria-live="polite" { (live("rollout", state)) } }
+}
+
+/// The end of the log of the current version's last failed instance, if the visitor can read it. `last_failure` is too short
+/// to include the file and line of an error.
+async fn failed_output(visitor: &Visitor, function: &FullFunction) -> Option<String> {
+    if function.health == "ok" {
+        return None;
+    }
+    let instances: Vec<Instance> =
+        visitor.get_all(&format!("/v1/instances?function={}&all=true", function.name)).await.ok()?;
+    let failed =
+        instances.iter().rfind(|known| known.version == function.version && known.phase == "failed")?;
+    let path = api_path(&function.name).ok()?;
+    let path = format!("{path}/logs?consistency=local&tail={OUTPUT_LINES_MAX}&instance={}", failed.id);
+    let log = read(visitor.open(&path).await.ok()?).await.ok()?;
+    let lines: Vec<String> = log
+        .split(|byte| *byte == b'\n')
+        .filter_map(|line| parse::<LogLine>(line).ok())
+        .filter(|line| line.stream != "muster")
+        .map(|line| without_escapes(&line.text, false))
+        .collect();
+    (!lines.is_empty()).then(|| lines.join("\n"))
 }
