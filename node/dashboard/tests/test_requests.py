@@ -63,6 +63,7 @@ def test_the_log_filters_by_level_and_time(cluster: Cluster, page: Page) -> None
     page.goto(dashboard("/ui/functions/leveled/logs?since=1h"))
     lines = page.locator("#log .stderr .text")
     expect(lines).to_have_count(5)
+    expect(page.get_by_text("Times are UTC.")).to_be_visible()
     page.get_by_label("Level").select_option("error")
     expect(lines).to_have_text(trace)
     page.reload()

@@ -54,6 +54,7 @@ pub(super) fn view(function: &str, filter: &Filter) -> Markup {
             label { span.unseen { "Stream" } (select("stream", STREAMS, &filter.stream)) }
             datalist #log-instances {}
         }
+        p.note { "Times are UTC." }
         p #log-status .warn role="status" {}
         div #log data-log=(function) data-lines-max=(LINES_MAX) role="log" aria-live="off" aria-label="Log" tabindex="0" {}
         noscript { p { "The log needs JavaScript. " code { "muster logs " (function) } " shows it too." } }
