@@ -40,10 +40,8 @@ struct ReadParams {
     #[param(default = false)]
     follow: bool,
     /// Only lines of this time or later: RFC 3339, a date, or a duration before now such as `10m`.
-    #[param(format = DateTime)]
     since: Option<String>,
     /// Only lines before this time, which is written like `since`. Not with `follow`.
-    #[param(format = DateTime)]
     until: Option<String>,
     /// Only lines of this level or a higher one: `debug`, `info`, `warn` or `error`. A line that names none is `info`.
     level: Option<String>,
