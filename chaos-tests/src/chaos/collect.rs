@@ -132,11 +132,10 @@ pub async fn final_state(context: &RunContext, plan: &Plan, executions: &Executi
     };
     let unsettled = until_within("usage and instances are consistent", within, still).await;
     let taken = latest.into_inner();
-    let Some((usage, instances, running)) = taken else {
+    let Some(taken) = taken else {
         return Err(unsettled.err().context("nothing was collected")?);
     };
-    (final_state.usage, final_state.instances, final_state.running) = (usage, instances, running);
-    final_state.remains = context.cluster.remains().await?;
+    (final_state.usage, final_state.instances, final_state.running, final_state.remains) = taken;
     final_state.networks = context.cluster.networks()?;
     final_state.executions = Some(executions.executions()?);
     final_state.jobs = jobs::collect(context);
@@ -186,10 +185,10 @@ async fn get<T: serde::de::DeserializeOwned>(context: &RunContext, node: u64, pa
     context.cluster.get(node, path).await
 }
 
-type UsageAndInstances = (Vec<Usage>, Vec<Instance>, BTreeMap<String, u64>);
+type UsageAndInstances = (Vec<Usage>, Vec<Instance>, BTreeMap<String, u64>, Vec<String>);
 
-/// Usage, listed instances and running instances, and whether the instances stayed the same meanwhile. Otherwise an instance
-/// that ended between two requests would be in one result only.
+/// Usage, listed instances, running instances and those with a container or a folder, and whether the instances stayed the same
+/// meanwhile. Otherwise an instance that began or ended between two requests would be in one result only.
 async fn usage_and_instances(context: &RunContext) -> Result<(UsageAndInstances, bool)> {
     let phases = |instances: &[Instance]| -> BTreeSet<(String, String)> {
         instances.iter().map(|i| (i.id.clone(), i.phase.clone())).collect()
@@ -197,13 +196,15 @@ async fn usage_and_instances(context: &RunContext) -> Result<(UsageAndInstances,
     let before: Vec<Instance> = get(context, 1, "/v1/instances?all=true").await?;
     let usage = get(context, 1, "/v1/usage?by=total").await?;
     let running = running(context).await?;
+    let remains = context.cluster.remains().await?;
     let after: Vec<Instance> = get(context, 1, "/v1/instances?all=true").await?;
     let moving = |i: &Instance| ["placed", "starting", "draining"].contains(&i.phase.as_str());
     let live: BTreeSet<&str> =
         after.iter().filter(|i| i.ended_at.is_none()).map(|instance| instance.id.as_str()).collect();
     let really: BTreeSet<&str> = running.keys().map(String::as_str).collect();
     let same = phases(&before) == phases(&after) && !after.iter().any(moving) && live == really;
-    Ok(((usage, after, running), same))
+    let removed = remains.iter().all(|id| live.contains(id.as_str()));
+    Ok(((usage, after, running, remains), same && removed))
 }
 
 async fn quiet(context: &RunContext) -> Result<()> {
