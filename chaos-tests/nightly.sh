@@ -1,149 +1,159 @@
 #!/usr/bin/env bash
-# The nightly tests: chaos runs with all faults, alone and combined, with new seeds; then a turnover of all stores,
-# simulated clusters, rolling upgrades from two releases, the package on hosts in QEMU, and then all mutants (seeded bugs).
-#
-#     chaos-tests/nightly.sh [--hours H] [--rounds R] [--seconds S] [--seed N] [--turnover T] [--simulate M] [--no-mutants]
-#
-# H (default 6): no chaos run is started after this many hours, or after R rounds through all faults and engines. S (default 120):
-# the seconds of faults in each run. N: the first seed (default: from the date). T (default 1800): the seconds of the turnover.
-# M (default 10000): the number of simulated clusters. Exit status 1: an invariant was violated, a run failed, or a mutant
-# survived; the evidence is kept in target/chaos/nightly. Inconclusive runs are listed, but are no failures.
+# The nightly tests. Exit status 1: a check failed, and its evidence is in target/chaos/nightly.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 usage() {
-    echo "usage: $0 [--hours H] [--rounds R] [--seconds S] [--seed N] [--turnover T] [--simulate M] [--no-mutants], with whole numbers" >&2
-    exit 2
-}
+    cat <<'USAGE'
+usage: nightly.sh [OPTION...] [PART...]
 
-hours=6 rounds=1000000 seconds=120 seed=$(date +%y%m%d00) turnover_s=1800 simulate=10000 mutants=yes
+The parts, of which all run unless some are named:
+  chaos        every fault with every engine, alone and combined; inconclusive runs are listed, but are no failures
+  turnover     five nodes whose stores are destroyed in turn
+  simulation   simulated clusters
+  interop      the slow tests with clients and servers of other projects
+  browser      the slow tests of the dashboard
+  upgrades     rolling upgrades from two releases
+  hosts        the Debian package in QEMU
+  mutants      all seeded bugs
+
+  --hours N      start no chaos run after this many hours (6)
+  --rounds N     or after this many rounds through all faults and engines
+  --seconds N    the seconds of faults in each chaos run (120)
+  --seed N       the first seed (from the date)
+  --turnover N   the seconds of the turnover (1800)
+  --simulate N   the number of simulated clusters (10000)
+  --no-mutants   leave out the part `mutants`
+
+MUSTER_BIN_DIR selects programs that are built already. Earlier releases and mutants are built in any case.
+USAGE
+}
+bad_usage() { echo "nightly.sh: $*" >&2 && usage >&2 && exit 2; }
+
+all=(chaos turnover simulation interop browser upgrades hosts mutants) parts=()
+hours=6 rounds=1000000 seconds=120 seed=$(date +%y%m%d00) turnover=1800 simulate=10000 mutants=yes
 while [ $# -gt 0 ]; do
-    [[ $1 == --no-mutants || ${2:-} =~ ^(0|[1-9][0-9]*)$ ]] || usage
     case "$1" in
-        --hours) hours=$2 && shift 2 ;;
-        --rounds) rounds=$2 && shift 2 ;;
-        --seconds) seconds=$2 && shift 2 ;;
-        --seed) seed=$2 && shift 2 ;;
-        --turnover) turnover_s=$2 && shift 2 ;;
-        --simulate) simulate=$2 && shift 2 ;;
-        --no-mutants) mutants=no && shift ;;
-        *) usage ;;
+        --hours | --rounds | --seconds | --seed | --turnover | --simulate)
+            [[ ${2:-} =~ ^(0|[1-9][0-9]*)$ ]] || bad_usage "$1 needs a whole number"
+            declare "${1#--}=$2" && shift ;;
+        --no-mutants) mutants=no ;;
+        -h | --help) usage && exit 0 ;;
+        *)
+            [[ $1 != *" "* && " ${all[*]} " == *" $1 "* ]] || bad_usage "unknown argument '$1'"
+            parts+=("$1") ;;
     esac
+    shift
 done
+wanted() { [[ " ${parts[*]:-${all[*]}} " == *" $1 "* ]]; }
 
 deadline=$(($(date +%s) + hours * 3600))
 source .ci/tools.bash
 reports=$target/chaos/nightly
-rm -rf "$reports"
-mkdir -p "$reports"
+for part in "${all[@]}"; do
+    if wanted "$part"; then rm -rf "${reports:?}/$part" && mkdir -p "$reports/$part"; fi
+done
 install_packages ip:iproute2 iptables:iptables nft:nftables strace:strace
-cargo build --workspace
-build_optimized
+given=${MUSTER_BIN_DIR:-}
+if [ -z "$given" ]; then
+    cargo build --workspace
+    build_optimized
+fi
 chaos=$MUSTER_BIN_DIR/muster-chaos
 
-engines=(process)
-if [ "$(id -u)" -eq 0 ] && "$target/debug/muster-node" check-sandbox; then
-    engines+=(sandbox)
-fi
-if docker info >/dev/null 2>&1; then
-    engines+=(docker)
-else
-    echo "Docker is not available: its faults are skipped"
-fi
-
-passed=0 failures=() inconclusive=()
+# A failure does not keep the later checks from running.
+passed=0 failures=() inconclusive=() skipped=()
+check() { # a part, then the command
+    step "${*:2}"
+    if "${@:2}" 2>&1 | tee -a "$reports/$1/output.txt"; then passed=$((passed + 1)); else failures+=("${*:2}"); fi
+}
 
 run() { # engine, comma-separated faults
-    local dir="$reports/$seed-$1-${2:0:200}" # the list of all faults is too long for a file name
-    local command=("$chaos" --seed "$seed" --seconds "$seconds" --faults "$2" --engine "$1")
+    local dir="$reports/chaos/$seed-$1-${2:0:200}" # the list of all faults is too long for a file name
+    local command=("$chaos" --seed "$seed" --seconds "$seconds" --faults "$2" --engine "$1") status=0
     # Debug builds on few cores recover more slowly than the documented limit of 5 s.
     command+=(--recovery-bound-ms 15000 --report "$dir")
     seed=$((seed + 1))
     mkdir -p "$dir"
-    if "${command[@]}" >"$dir/output.txt" 2>&1; then
-        passed=$((passed + 1))
-        rm -rf "$dir"
-    elif head -n 1 "$dir/report.txt" 2>/dev/null | grep -q ^INCONCLUSIVE; then
-        inconclusive+=("${command[*]}")
-        rm -rf "$dir"
-    else
-        failures+=("${command[*]}")
-        echo "FAILED: ${command[*]}"
-    fi
+    printf '%s with %s (%ss): ' "$2" "$1" "$SECONDS"
+    "${command[@]}" >"$dir/output.txt" 2>&1 || status=$?
+    case $status in
+        0) echo passed && passed=$((passed + 1)) && rm -rf "$dir" ;;
+        3) echo inconclusive && inconclusive+=("${command[*]}") && find "$dir" -mindepth 1 ! -name report.txt -delete ;;
+        *) echo FAILED && failures+=("${command[*]}") ;;
+    esac
 }
 
 # Selects faults at random. The choice depends only on the seed.
 some() { # the number, then the faults
-    local count=$1
-    shift
-    printf '%s\n' "$@" | shuf -n "$count" --random-source=<(yes "$seed") | paste -sd,
+    printf '%s\n' "${@:2}" | shuf -n "$1" --random-source=<(yes "$(sha256sum <<<"$seed")") | paste -sd,
 }
 
-for ((round = 0; round < rounds && $(date +%s) < deadline; round++)); do
-    for engine in "${engines[@]}"; do
-        mapfile -t faults < <("$chaos" --list-faults --engine "$engine")
-        for fault in "${faults[@]}"; do
-            [ "$(date +%s)" -lt "$deadline" ] || break 2
-            run "$engine" "$fault"
-        done
-        for count in 2 3 2 3 "${#faults[@]}"; do
-            [ "$(date +%s)" -lt "$deadline" ] || break 2
-            run "$engine" "$(some "$count" "${faults[@]}")"
+if wanted chaos; then
+    engines=(process)
+    if [ "$(id -u)" -eq 0 ] && "$MUSTER_BIN_DIR/muster-node" check-sandbox; then
+        engines+=(sandbox)
+    else
+        skipped+=("faults of sandboxes: they need root and namespaces")
+    fi
+    if docker info >/dev/null 2>&1; then engines+=(docker); else skipped+=("faults of containers: Docker is not available"); fi
+    for ((round = 0; round < rounds && $(date +%s) < deadline; round++)); do
+        for engine in "${engines[@]}"; do
+            mapfile -t faults < <("$chaos" --list-faults --engine "$engine")
+            for fault in "${faults[@]}"; do
+                [ "$(date +%s)" -lt "$deadline" ] || break 2
+                run "$engine" "$fault"
+            done
+            for count in 2 3 2 3 "${#faults[@]}"; do
+                [ "$(date +%s)" -lt "$deadline" ] || break 2
+                run "$engine" "$(some "$count" "${faults[@]}")"
+            done
         done
     done
-done
-
-turnover=("$chaos" turnover --seed "$seed" --seconds "$turnover_s" --report "$reports/turnover")
-if "${turnover[@]}"; then
-    passed=$((passed + 1))
-else
-    failures+=("${turnover[*]}")
 fi
 
-simulated=yes
-if [ "$simulate" -gt 0 ]; then
-    cargo build --quiet --release -p muster-simulation
-    "$target/release/muster-simulation" --seed "$seed" --seeds "$simulate" --seconds 10 \
-        | tee "$reports/simulation.txt" || simulated=no
+if wanted turnover; then
+    check turnover "$chaos" turnover --seed "$seed" --seconds "$turnover" --report "$reports/turnover/run"
 fi
 
-deployed=yes
-unpack_servers
-chaos-tests/interop/run.sh -m slow | tee "$reports/interop.txt" || deployed=no
-if install_browser; then
-    node/dashboard/tests/run.sh -m slow | tee "$reports/dashboard.txt" || deployed=no
-else
-    echo "Chromium is not available: the slow browser tests are skipped"
+if wanted simulation && [ "$simulate" -gt 0 ]; then
+    [ -n "$given" ] || cargo build --quiet --release -p muster-simulation
+    check simulation "${given:-$target/release}/muster-simulation" --seed "$seed" --seeds "$simulate" --seconds 10
 fi
 
-# The remaining checks build what they need.
-unset MUSTER_BIN_DIR
-
-upgraded=yes
-chaos-tests/releases/rolling_upgrade.py 2>&1 | tee "$reports/upgrade.txt" || upgraded=no
-chaos-tests/releases/rolling_upgrade.py --release d51ae4f 2>&1 | tee -a "$reports/upgrade.txt" || upgraded=no
-
-hosted=yes
-if [ "$(id -u)" -eq 0 ] && command -v qemu-system-x86_64 >/dev/null && command -v mmdebstrap >/dev/null; then
-    chaos-tests/hosts/run.sh 2>&1 | tee "$reports/hosts.txt" || hosted=no
-else
-    hosted=skipped
+if wanted interop; then
+    unpack_servers
+    check interop chaos-tests/interop/run.sh -m slow
 fi
 
-survivors=no
-if [ "$mutants" = yes ]; then
-    "$target/debug/muster-mutants" | tee "$reports/mutants.md" || survivors=yes
+if wanted browser; then
+    if install_browser; then
+        check browser node/dashboard/tests/run.sh -m slow
+    else
+        skipped+=("the slow browser tests: Chromium or Playwright could not be installed")
+    fi
+fi
+
+if wanted upgrades; then
+    check upgrades chaos-tests/releases/rolling_upgrade.py --new "$MUSTER_BIN_DIR"
+    check upgrades chaos-tests/releases/rolling_upgrade.py --new "$MUSTER_BIN_DIR" --release d51ae4f
+fi
+
+if wanted hosts; then
+    if [ "$(id -u)" -eq 0 ] && command -v qemu-system-x86_64 >/dev/null && command -v mmdebstrap >/dev/null; then
+        check hosts chaos-tests/hosts/run.sh
+    else
+        skipped+=("the hosts in QEMU: they need root, qemu-system-x86 and mmdebstrap")
+    fi
+fi
+
+if wanted mutants && [ "$mutants" = yes ]; then
+    check mutants "${given:-$target/debug}/muster-mutants"
 fi
 
 echo
-echo "$passed runs passed, ${#inconclusive[@]} were inconclusive, ${#failures[@]} failed"
+echo "$passed checks passed, ${#inconclusive[@]} were inconclusive, ${#failures[@]} failed"
+for reason in "${skipped[@]}"; do echo "  skipped:      $reason"; done
 for command in "${inconclusive[@]}"; do echo "  inconclusive: $command"; done
 for command in "${failures[@]}"; do echo "  failed:       $command"; done
-[ "$survivors" = no ] || echo "a mutant survived, or its proof fails without it: see above"
-[ "$simulated" = yes ] || echo "a simulated cluster violated an invariant: see above"
-[ "$deployed" = yes ] || echo "a slow interoperability or browser test failed: see above"
-[ "$upgraded" = yes ] || echo "the rolling upgrade failed: see above"
-[ "$hosted" != no ] || echo "a check of a host in QEMU failed: see above"
-[ "$hosted" != skipped ] || echo "the hosts in QEMU were skipped: they need root, qemu-system-x86 and mmdebstrap"
-[ ${#failures[@]} -eq 0 ] && [ "$deployed" = yes ] && [ "$upgraded" = yes ] && [ "$survivors" = no ] && [ "$simulated" = yes ] \
-    && [ "$hosted" != no ]
+[ ${#failures[@]} -eq 0 ]

@@ -5,7 +5,7 @@
 #
 # The variant nftables has a default-drop policy and Debian's systemd; firewalld has the newer systemd from backports.
 # --hold keeps each guest running after its checks. It needs root on Debian for amd64, qemu-system-x86 and mmdebstrap.
-# With MUSTER_BIN_DIR, nothing is built: that directory must be the one into which `cargo test --no-run` has built.
+# MUSTER_BIN_DIR selects built programs for the package. The engine's conformance tests are built in any case.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 here=chaos-tests/hosts
@@ -33,15 +33,15 @@ trap 'rm -rf "$work"' EXIT
 mkdir -p "$reports" "$work"/{bin,share}
 cp -r "$here/guest" "$work/share/"
 
-[ -n "${MUSTER_BIN_DIR:-}" ] || cargo test --workspace --no-run
-bin=$(realpath "${MUSTER_BIN_DIR:-${CARGO_TARGET_DIR:-target}/debug}")
-for name in muster muster-node muster-adapter; do strip -o "$work/bin/$name" "$bin/$name"; done
+[ -n "${MUSTER_BIN_DIR:-}" ] || cargo build --workspace
+bin=$(realpath -m "${CARGO_TARGET_DIR:-target}/debug")
+for name in muster muster-node muster-adapter; do strip -o "$work/bin/$name" "${MUSTER_BIN_DIR:-$bin}/$name"; done
 DPKG_DEB_COMPRESSOR_TYPE=none deploy/debian/build.sh "$work/bin" "$work/share" >/dev/null
 
 if selects conformance; then
-    newest=$(find "$bin/deps" -name 'conformance-*' -type f -executable -printf '%T@ %p\n' | sort -n | tail -n 1)
-    [ -n "$newest" ] || { echo "$bin has no tests: run cargo test --workspace --no-run" >&2; exit 2; }
-    strip -o "$work/share/conformance" "${newest#* }"
+    tests=$(cargo test --workspace --test conformance --no-run --message-format json-render-diagnostics \
+        | sed -n 's|.*"executable":"\([^"]*/conformance-[^"]*\)".*|\1|p')
+    strip -o "$work/share/conformance" "$tests"
     # Any test compiles the fixture, which the guest cannot do. The tests have the paths of both binaries compiled in.
     "$work/share/conformance" --exact on_processes::gets_its_environment >/dev/null
     tar -cf "$work/share/conformance.tar" -C / "${bin#/}/sandbox-for-tests" "$(dirname "${bin#/}")/tmp/engine-fixture"
