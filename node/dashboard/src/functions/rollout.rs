@@ -1,8 +1,11 @@
 //! Says above the editor whether the current version has started.
 
+use std::time::Duration;
+
 use axum::extract::Path;
 use maud::{Markup, html};
 use muster_api::{FullFunction, FullVersion, Instance, LogLine, without_escapes};
+use tokio::time::timeout;
 
 use super::{api_path, function_page, managed, path_of};
 use crate::failure::Failure;
@@ -11,6 +14,8 @@ use crate::visitor::{Visitor, parse, read};
 
 /// Enough for Node.js, which names the file and line above its stack trace.
 const OUTPUT_LINES_MAX: usize = 30;
+/// A log waits for every host, and one that hangs must not hold up the editor.
+const OUTPUT_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The editor polls this page, because its own unpacks the whole package.
 pub(super) async fn show(visitor: Visitor, Path(function): Path<String>) -> Result<Markup, Failure> {
@@ -24,7 +29,7 @@ pub(super) async fn section(visitor: &Visitor, function: &FullFunction, versions
     let has_started = versions.iter().any(|known| known.version == version && known.worked);
     let serving = function.fallback_version.map(|earlier| format!(" Version {earlier} serves the requests."));
     let serving = serving.unwrap_or_default();
-    let output = failed_output(visitor, function).await;
+    let output = timeout(OUTPUT_WAIT_MAX, failed_output(visitor, function)).await.ok().flatten();
     let state = html! {
         @if function.health != "ok" {
             p.banner.bad {
