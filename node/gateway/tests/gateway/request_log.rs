@@ -7,10 +7,11 @@ use futures_util::FutureExt;
 use http::{HeaderMap, Method, Response, Uri};
 use http_body_util::BodyExt;
 use muster_core::ids::AccountName;
+use muster_core::units::Millis;
 use muster_gateway::{BackgroundRequest, ControlPlane, RequestRecord, Waiter};
 
 use crate::cluster::*;
-use crate::function::raw_server;
+use crate::function::{Function, raw_server};
 
 fn kept(cluster: &Cluster, node: usize, name: &str) -> Vec<RequestRecord> {
     let created_at = cluster.plane.state().functions.get(name).unwrap().created_at;
@@ -41,6 +42,35 @@ async fn a_failure_is_kept_only_by_its_entry_node_and_without_its_query() {
                 (Some(id), Some(instance), Some(1))
             );
         }
+    }
+}
+
+#[tokio::test]
+async fn the_gateways_own_refusals_are_kept_with_their_codes() {
+    let cluster = Cluster::start(1).await;
+    let busy = Function::start().await;
+    cluster.deploy("large", |spec| spec.memory_mb = 100_001);
+    cluster.deploy("late", |spec| spec.timeout = Millis(100));
+    cluster.deploy("full", |spec| spec.max_waiting = 1);
+    cluster.run(0, "full", busy.addr);
+    let held = spawn(request(&cluster.url(0, "full/hold"), ""));
+    holds(|| cluster.in_flight() == 1).await;
+    let waiting = spawn(request(&cluster.url(0, "full"), ""));
+    holds(|| cluster.waiting(0) == 1).await;
+    for (name, status, code) in
+        [("full", 429, "queue_full"), ("large", 503, "no_capacity"), ("late", 504, "deadline_exceeded")]
+    {
+        let (head, _) = post(&cluster.url(0, &format!("{name}/cart")), "").await;
+        assert_eq!((head.status, head.get("muster-error-code")), (status, code));
+        holds(|| !kept(&cluster, 0, name).is_empty()).await;
+        let [record] = <[RequestRecord; 1]>::try_from(kept(&cluster, 0, name)).unwrap();
+        assert_eq!((record.status, record.error.as_deref(), record.has_failed), (status, Some(code), true));
+        assert_eq!(record.invocation.as_deref(), Some(head.get("muster-invocation-id")));
+        assert_eq!((record.path.as_str(), record.instance), ("/cart", None));
+    }
+    busy.gate.add_permits(1);
+    for admitted in [held, waiting] {
+        assert_eq!(done(admitted).await.unwrap().status(), 200);
     }
 }
 
