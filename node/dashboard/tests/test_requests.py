@@ -56,6 +56,18 @@ def test_requests_need_the_permission_of_logs(cluster: Cluster, stranger: Page) 
         assert response and response.status == status, path
 
 
+def test_the_overview_links_no_requests_for_an_auditor(cluster: Cluster, stranger: Page) -> None:
+    cluster.deploy("audited", "exit 1")
+    assert cluster.invoke("audited")[0] == 500
+    sign_in(stranger, cluster.account("inspector", "auditor")["key"])
+    stranger.get_by_label("Search").fill("audited")
+    expect(stranger.locator("#functions tbody th")).to_have_text(["audited"])
+    expect(stranger.locator("#functions td.number .bad")).to_contain_text("100")
+    expect(stranger.locator("#functions a[href*='/requests']")).to_have_count(0)
+    response = stranger.goto(dashboard("/ui/functions/audited/requests"))
+    assert response and response.status == 403
+
+
 def test_the_log_filters_by_level_and_time(cluster: Cluster, page: Page) -> None:
     trace = ["Traceback (most recent call last):", '  File "a.py"', "KeyError: 1"]
     cluster.deploy("leveled", "cat >&2")

@@ -152,3 +152,22 @@ impl Pending {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loading_excuses_a_timeout_unless_it_hangs_or_ended_early() {
+        let ago = |seconds: u64| Instant::now() - Duration::from_secs(seconds);
+        for (started_s, loaded_s, is_excused) in
+            [(30, None, true), (60, None, false), (30, Some(1), true), (30, Some(15), false)]
+        {
+            let mut pending = Pending::new(true);
+            pending.started_at = ago(started_s);
+            pending.loaded_at = loaded_s.map(ago);
+            let was_held_up = pending.was_held_up_by_loading(Duration::from_secs(30));
+            assert_eq!(was_held_up, is_excused, "started {started_s} s ago, loaded {loaded_s:?} s ago");
+        }
+    }
+}
