@@ -20,6 +20,7 @@ The parts, of which all run unless some are named:
   --hours N      start no chaos run after this many hours (6)
   --rounds N     or after this many rounds through all faults and engines
   --seconds N    the seconds of faults in each chaos run (120)
+  --engine NAME  the only engine of the chaos runs: process, sandbox or docker
   --seed N       the first seed (from the date)
   --turnover N   the seconds of the turnover (1800)
   --simulate N   the number of simulated clusters (10000)
@@ -31,12 +32,15 @@ USAGE
 bad_usage() { echo "nightly.sh: $*" >&2 && usage >&2 && exit 2; }
 
 all=(chaos turnover simulation interop browser upgrades hosts mutants) parts=()
-hours=6 rounds=1000000 seconds=120 seed=$(date +%y%m%d00) turnover=1800 simulate=10000 mutants=yes
+hours=6 rounds=1000000 seconds=120 seed=$(date +%y%m%d00) turnover=1800 simulate=10000 mutants=yes only=
 while [ $# -gt 0 ]; do
     case "$1" in
         --hours | --rounds | --seconds | --seed | --turnover | --simulate)
             [[ ${2:-} =~ ^(0|[1-9][0-9]*)$ ]] || bad_usage "$1 needs a whole number"
             declare "${1#--}=$2" && shift ;;
+        --engine)
+            [[ ${2:-} =~ ^(process|sandbox|docker)$ ]] || bad_usage "$1 needs process, sandbox or docker"
+            only=$2 && shift ;;
         --no-mutants) mutants=no ;;
         -h | --help) usage && exit 0 ;;
         *)
@@ -97,6 +101,10 @@ if wanted chaos; then
         skipped+=("faults of sandboxes: they need root and namespaces")
     fi
     if docker info >/dev/null 2>&1; then engines+=(docker); else skipped+=("faults of containers: Docker is not available"); fi
+    if [ -n "$only" ]; then
+        [[ " ${engines[*]} " == *" $only "* ]] || { echo "nightly.sh: the engine $only does not work here" >&2 && exit 1; }
+        engines=("$only") skipped=()
+    fi
     for ((round = 0; round < rounds && $(date +%s) < deadline; round++)); do
         for engine in "${engines[@]}"; do
             mapfile -t faults < <("$chaos" --list-faults --engine "$engine")
