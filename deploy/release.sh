@@ -55,14 +55,19 @@ can_build() { # architecture
 }
 
 build() { # architecture
-    local triple linker variable
+    local triple linker variable flags='-C target-feature=+crt-static'
     triple=$(triple_of "$1")
     linker=$(linker_of "$1")
     say "building for $triple"
+    if [[ $triple == *-gnu ]]; then
+        # A static glibc crashes when a lookup of a user or a host loads one of the system's NSS modules, such as systemd's.
+        flags=
+        say "these binaries need glibc; for static ones, run \`rustup target add $1-unknown-linux-musl\`"
+    fi
     variable=CARGO_TARGET_$(tr 'a-z-' 'A-Z_' <<<"$triple")_LINKER
     # The C compiler has the headers of glibc, so mimalloc would call `backtrace`, which musl does not have.
     env -u MUSTER_TEST_HOOKS MIMALLOC_DEFINES=MI_HAS_EXECINFOH=0 "$variable=$linker" "CC_${triple//-/_}=$linker" \
-        RUSTFLAGS='-C target-feature=+crt-static' cargo build --profile static --locked --target "$triple" -p muster
+        RUSTFLAGS="$flags" cargo build --profile static --locked --target "$triple" -p muster
     pack "$1" "$target/$triple/static"
 }
 

@@ -52,6 +52,9 @@ async fn the_debian_package() {
     let script = programs::repository().join("deploy/debian/build.sh");
     let built = succeed(Command::new(script).arg(programs::built()).arg(user.home.path()));
     let package = String::from_utf8(built.stdout).unwrap();
+    let depends = succeed(Command::new("dpkg-deb").args(["--field", package.trim(), "Depends"]));
+    let depends = String::from_utf8(depends.stdout).unwrap();
+    assert_eq!(depends.contains(", libc6 (>= 2."), cfg!(target_env = "gnu"), "{depends}");
     let root = user.home.path().join("root");
     succeed(Command::new("dpkg-deb").args(["--extract", package.trim()]).arg(&root));
     assert!(root.join("usr/share/doc/muster/docs/operations/install.md").is_file());

@@ -19,6 +19,8 @@ install -D -m 644 -t "$tree/usr/share/doc/muster" "$root"/{README,CHANGELOG,SECU
 cp -r --no-preserve=mode "$root/docs" "$tree/usr/share/doc/muster/"
 install -m 644 "$root/LICENSE" "$tree/usr/share/doc/muster/copyright"
 install -D -t "$tree/DEBIAN" "$here"/{postinst,prerm,postrm}
+# Static binaries name no version.
+glibc=$(LC_ALL=C readelf --version-info "$tree"/usr/bin/* | sed -n 's/.*Name: GLIBC_\([0-9][0-9.]*\) .*/\1/p' | sort -V | tail -n 1)
 cat >"$tree/DEBIAN/control" <<CONTROL
 Package: muster
 Version: $version
@@ -27,7 +29,7 @@ Maintainer: ${DEBFULLNAME:-Muster} <${DEBEMAIL:-root@localhost}>
 Section: net
 Priority: optional
 Installed-Size: $(du -sk "$tree" | cut -f1)
-Depends: nftables | iptables, passwd
+Depends: nftables | iptables, passwd${glibc:+, libc6 (>= $glibc), libgcc-s1}
 Recommends: ca-certificates, e2fsprogs, nftables
 Description: self-hosted serverless cluster
  Muster runs functions on a few identical nodes, starts more instances
