@@ -1,6 +1,6 @@
 //! Runs all proofs: first without a bug, then with each bug.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 use anyhow::{Result, ensure};
@@ -25,17 +25,26 @@ impl Verdict {
     }
 }
 
-/// Runs the proofs of these mutants, `jobs` at a time. `seconds` replaces the durations of the table.
+/// Runs the proofs of these mutants, `jobs` at a time. `seconds` replaces the durations of the table. If a proof fails without a
+/// bug, its mutants survive with no runs.
 ///
 /// # Errors
-/// If something cannot be built or run, or if a proof fails without a bug.
+/// If something cannot be built or run.
 pub async fn run(mutants: &[Mutant], seconds: Option<u64>, jobs: usize) -> Result<Vec<Verdict>> {
     let proofs: BTreeSet<Proof> = mutants.iter().map(|mutant| with_seconds(mutant.proof, seconds)).collect();
     let tests = &programs::build(&proofs)?;
-    let controls = stream::iter(proofs).map(|proof| control(proof, tests));
-    controls.buffer_unordered(jobs).try_collect::<()>().await?;
+    let controls = stream::iter(proofs).map(|proof| async move {
+        (proof, control(proof, tests).await.inspect_err(|error| eprintln!("{error:#}")).is_ok())
+    });
+    let is_sound: &BTreeMap<Proof, bool> = &controls.buffer_unordered(jobs).collect().await;
 
-    let hunt = |mutant: Mutant| try_one(mutant, with_seconds(mutant.proof, seconds), tests);
+    let hunt = |mutant: Mutant| async move {
+        let proof = with_seconds(mutant.proof, seconds);
+        match is_sound[&proof] {
+            true => try_one(mutant, proof, tests).await,
+            false => Ok(Verdict { mutant, caught_by: Vec::new(), runs: 0 }),
+        }
+    };
     let hunts = stream::iter(mutants.iter().copied()).map(hunt);
     let mut verdicts: Vec<Verdict> = hunts.buffer_unordered(jobs).try_collect().await?;
     verdicts.sort_by_key(|verdict| mutants.iter().position(|mutant| mutant.name == verdict.mutant.name));
@@ -125,7 +134,11 @@ pub fn table(verdicts: &[Verdict]) -> String {
             Proof::Simulation { seeds, .. } => format!("simulation: {seeds} seeds"),
             Proof::Cluster { .. } => "cluster tests".to_owned(),
         };
-        let caught_by = if caught_by.is_empty() { "**nothing**".to_owned() } else { caught_by.join(", ") };
+        let caught_by = match (runs, caught_by.is_empty()) {
+            (0, _) => "**the proof fails without a bug**".to_owned(),
+            (_, true) => "**nothing**".to_owned(),
+            (_, false) => caught_by.join(", "),
+        };
         writeln!(text, "| `{}` | {} | {proof} | {caught_by} | {runs} |", mutant.name, mutant.wrong)
             .expect("writing to a String cannot fail");
     }
