@@ -130,6 +130,7 @@ if wanted simulation && [ "$simulate" -gt 0 ]; then
 fi
 
 if wanted interop; then
+    install_packages debootstrap:debootstrap # for base images
     unpack_servers
     check interop chaos-tests/interop/run.sh -m slow
 fi
