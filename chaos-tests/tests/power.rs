@@ -3,14 +3,18 @@
 //! The environment variable `MUSTER_POWER_CUTS` sets the number of repetitions.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::ensure;
-use muster_api::Function;
+use muster_api::{CallState, Function};
 use muster_chaos::load::{Load, Outcome};
 use muster_chaos::{Cluster, Settings, functions};
+use muster_client::Request;
 use muster_faultdisk::{Command, Survivors};
-use muster_testing::wait::{until, until_within};
+use muster_testing::wait::{holds, until, until_within};
+use serde_json::Value;
 
 use crate::needs::FUSE;
 
@@ -67,6 +71,42 @@ async fn a_power_cut_of_all_nodes_loses_no_acknowledged_write() {
     }
     assert_eq!(least.len(), WRITERS);
     assert!(dropped > 0, "{cuts} power cuts lost no unsynced data, so nothing was tested");
+}
+
+#[test(needs(FUSE))]
+#[ignore = "left to .ci/full: restarts nodes under load"]
+async fn a_power_cut_of_all_nodes_loses_no_accepted_invocation() {
+    let cluster = Cluster::start(Settings::shipped().faulty_disks()).await.unwrap();
+    let mut spec = functions::faulty("echo");
+    spec.concurrency = 8;
+    cluster.client().put_function("echo", &spec).await.unwrap();
+    let (client, accepted) = (cluster.client(), Arc::new(AtomicU64::new(0)));
+    let counter = Arc::clone(&accepted);
+    let invocations = Load::start(WRITERS, Duration::from_millis(1), move |_, turn| {
+        let (client, counter) = (client.clone(), Arc::clone(&counter));
+        async move {
+            // Small bodies are in the log, and large ones in files.
+            let bytes = if turn % 2 == 0 { 100_000 } else { 5 };
+            let sent = client.invoke_async("echo", Request::post("x".repeat(bytes)).path("?work_ms=200"));
+            let id = tokio::time::timeout(Duration::from_secs(2), sent).await.ok()?.ok()?;
+            counter.fetch_add(1, Ordering::Relaxed);
+            Some((id, bytes))
+        }
+    });
+    holds(|| accepted.load(Ordering::Relaxed) >= 40).await;
+    power_cut(&cluster, Survivors::None).await;
+    let outcomes = invocations.stop().await;
+    cluster.start_all().await.unwrap();
+    let client = cluster.client();
+    for (id, bytes) in outcomes.into_iter().filter_map(|outcome| outcome.value) {
+        let seen = until("the invocation has succeeded", async || {
+            let found = client.invocation(&id).await?;
+            ensure!(found.state == CallState::Succeeded, "{found:?}");
+            let body = client.invocation_result(&id).await?.body.bytes().await?;
+            Ok(serde_json::from_slice::<Value>(&body)?)
+        });
+        assert_eq!(seen.await.unwrap()["body_bytes"], bytes);
+    }
 }
 
 /// After a failed sync, the page cache contains data that is not on the disk. A restarted node reads this data, but must not

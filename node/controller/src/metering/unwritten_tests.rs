@@ -1,4 +1,4 @@
-//! Usage that results take along, also if its commit is late and the journal refuses it.
+//! When usage becomes durable, also if the commit that takes it along is late and the journal refuses it.
 
 use muster_consensus::{CallAnswer, CallError, Config, Identity, Member, Transport};
 use muster_core::ids::StoreId;
@@ -110,4 +110,17 @@ async fn repeated_rows_count_once_with_results_and_in_the_journal() {
     [10, 20, 40].into_iter().for_each(|invocations| node.record(invocations));
     assert!(node.meter.settle(DEADLINE).await);
     assert_eq!(node.billed(), 77);
+}
+
+#[tokio::test(start_paused = true)]
+async fn steady_usage_is_durable_after_100_ms() {
+    let node = Node::start().await;
+    node.repair_journal().await;
+    node.lead().await;
+    node.commit_result().await.unwrap();
+    for recorded in 1..=100_u64 {
+        node.record(1);
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        assert!(recorded - node.billed() <= 10, "{} of {recorded} are billed", node.billed());
+    }
 }
