@@ -1,11 +1,13 @@
 //! Finds out whether this node and its peers are able to work. `muster_core::health` has the rules.
 //!
 //! * This file checks the node itself, and tells the leader what is wrong. A healthy node sends nothing.
+//! * [`commits`] times the commits of a leader.
 //! * [`links`] probes the other nodes.
 //! * [`leader`] collects the reports, and commits impairments.
 //!
 //! All times are derived from `controller.down_after_ms`.
 
+mod commits;
 mod leader;
 mod links;
 
@@ -25,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
+use self::commits::Commits;
 use crate::config;
 
 /// Enough for the ids of all nodes and some messages.
@@ -146,9 +149,10 @@ impl Health {
 
     async fn check_and_report(self) {
         let consensus = &self.0.consensus;
-        let (mut progress, mut is_outdated) = (Progress::new(), false);
+        let (mut progress, mut commits, mut is_outdated) = (Progress::new(), Commits::default(), false);
         loop {
             self.check_replica(&mut progress);
+            self.check_commits(&mut commits);
             let report = self.report();
             let is_impaired = consensus.with_state(|state| {
                 state.nodes.get(consensus.node()).is_some_and(|it| it.impairment.is_some())
@@ -174,18 +178,22 @@ impl Health {
 
     /// A replica that is behind is only slow as long as it applies entries.
     fn check_replica(&self, progress: &mut Progress) {
-        const WRITES_STALLED: &str = "writes_stalled";
         let consensus = &self.0.consensus;
         let (published, now, node) = (consensus.state(), Instant::now(), consensus.node());
         if progress.applied != published.applied_index() {
-            *progress = Progress { applied: published.applied_index(), ..Progress::new() };
+            *progress = Progress { applied: published.applied_index(), since: now };
         }
         let lacks_lease = !consensus.holds_lease() && published.state.members.may_serve(node);
         self.0.own.lock().is_stuck = lacks_lease && now - progress.since >= self.0.down_after / 2;
-        let waits = consensus.is_leader() && consensus.last_index() > progress.applied;
-        progress.waiting_since = waits.then(|| progress.waiting_since.unwrap_or(now));
-        if progress.waiting_since.is_some_and(|since| now - since >= self.stalled_after()) {
-            let message = format!("writes are stalled: node {node} cannot commit them");
+    }
+
+    fn check_commits(&self, commits: &mut Commits) {
+        const WRITES_STALLED: &str = "writes_stalled";
+        let consensus = &self.0.consensus;
+        let (applied, node) = (consensus.state().applied_index(), consensus.node());
+        let last = consensus.is_leader().then(|| consensus.last_index());
+        if commits.late_for(Instant::now(), applied, last, self.0.down_after) >= self.stalled_after() {
+            let message = format!("writes are stalled: node {node} cannot commit them in time");
             self.raise(ClusterProblem::failure(WRITES_STALLED, Some(node.0), message));
         } else {
             self.clear(WRITES_STALLED);
@@ -223,12 +231,10 @@ impl Health {
 struct Progress {
     applied: u64,
     since: Instant,
-    /// Since when it has led with a later entry in its log.
-    waiting_since: Option<Instant>,
 }
 
 impl Progress {
     fn new() -> Self {
-        Progress { applied: 0, since: Instant::now(), waiting_since: None }
+        Progress { applied: 0, since: Instant::now() }
     }
 }
