@@ -39,7 +39,8 @@ pub(super) fn of_versions<'a>(versions: &'a [FullVersion], series: Option<&Serie
             Some(_) => from,
         };
         let (requests, failures, p95_ms) = series.map(|series| between(series, from, to)).unwrap_or_default();
-        let judged = p95_ms.filter(|_| requests >= REQUESTS_MIN);
+        // While a version is not ready, an earlier one serves its requests.
+        let judged = p95_ms.filter(|_| version.worked && requests >= REQUESTS_MIN);
         let slower_than = baseline.filter(|&(_, before)| judged.is_some_and(|p95| is_slower(p95, before)));
         baseline = judged.map(|p95| (version.version, p95)).or(baseline);
         let changes = earlier.map(|earlier| changes(earlier, version)).unwrap_or_default();
@@ -118,6 +119,10 @@ mod tests {
 
     /// Each version is deployed 5 s into a minute of its own, and has that minute's p95. Returns the blamed one.
     fn blamed(versions: &[(f64, Option<u64>)]) -> Option<u64> {
+        blamed_unless_broken(versions, None)
+    }
+
+    fn blamed_unless_broken(versions: &[(f64, Option<u64>)], never_ready: Option<u64>) -> Option<u64> {
         let mut series = Series { step_seconds: 10, ..Series::default() };
         let mut deployed = Vec::new();
         for (minute, (p95, restores)) in (0u64..).zip(versions) {
@@ -130,7 +135,7 @@ mod tests {
             }
             let version = json!({
                 "version": minute + 1, "current": false, "created_at": format!("1970-01-01T00:{minute:02}:05Z"),
-                "by": "a", "restores": restores, "aliases": {}, "spec": {},
+                "by": "a", "restores": restores, "aliases": {}, "spec": {}, "worked": never_ready != Some(minute + 1),
             });
             deployed.insert(0, serde_json::from_value(version).unwrap());
         }
@@ -145,6 +150,12 @@ mod tests {
         assert_eq!(blamed(&[(10.0, None), (300.0, None), (310.0, None)]), Some(2));
         assert_eq!(blamed(&[(10.0, None), (300.0, None), (11.0, None)]), None);
         assert_eq!(blamed(&[(10.0, None), (300.0, None), (300.0, Some(1))]), None);
+    }
+
+    #[test]
+    fn a_version_that_was_never_ready_is_not_blamed() {
+        assert_eq!(blamed_unless_broken(&[(10.0, None), (300.0, None)], Some(2)), None);
+        assert_eq!(blamed_unless_broken(&[(10.0, None), (300.0, None), (300.0, None)], Some(2)), Some(3));
     }
 
     #[test]
