@@ -82,7 +82,7 @@ fn row(function: &str, request: &RecentRequest) -> Markup {
     let logs = format!("{}/logs?", path_of(function));
     html! {
         th scope="row" { (time(&request.time)) }
-        td { code { (request.method) " " (request.path) } @if request.is_async { " " (badge("async")) } }
+        td { code { (request.method) " " (visible(&request.path)) } @if request.is_async { " " (badge("async")) } }
         td {
             span.bad[request.kind == "failed"] { (request.status) }
             @if let Some(error) = &request.error { " " small { (error) } }
@@ -90,7 +90,7 @@ fn row(function: &str, request: &RecentRequest) -> Markup {
         td.number { (latency(request.wait_ms)) @if request.cold_start { " " (badge("cold_start")) } }
         td.number.warn[request.kind == "slow"] { (latency(Some(request.duration_ms))) }
         td { @if let Some(version) = request.version { (version) } @else { "–" } }
-        td { (request.instance.as_deref().unwrap_or("–")) }
+        td.instance { (request.instance.as_deref().unwrap_or("–")) }
         td {
             @if let (Some(id), Some(_)) = (&request.invocation_id, &request.instance) {
                 a href={ (logs) "invocation=" (encoded(id)) } { "Its lines" } (DOT)
@@ -98,6 +98,11 @@ fn row(function: &str, request: &RecentRequest) -> Markup {
             @if let Some(query) = around(request) { a href={ (logs) (query) } { "Around it" } }
         }
     }
+}
+
+/// Spells out invisible characters, such as those that reverse the direction of the text.
+fn visible(path: &str) -> String {
+    path.chars().map(|c| if c.is_ascii() { c.to_string() } else { c.escape_debug().to_string() }).collect()
 }
 
 /// Selects log lines by time, which still works when the host has forgotten the invocation. A request without an instance
@@ -124,6 +129,7 @@ mod tests {
         let window = "logs?instance=&amp;since=2026-11-25T10:00:08.250Z&amp;until=2026-11-25T10:00:13.750Z";
         assert!(unserved.contains(window) && !unserved.contains("invocation="), "{unserved}");
         assert!(unserved.contains("/&lt;td&gt;&lt;script&gt;"), "{unserved}");
+        assert_eq!(visible("/é'\u{202e}gpj.exe"), r"/é'\u{202e}gpj.exe");
         request.instance = Some("i-1".into());
         let served = row("shop", &request).0;
         assert!(
