@@ -31,6 +31,9 @@ const FAILURES: [&str; 6] = [
     "muster-adapter:",
 ];
 
+/// How PHP begins the report of an error that ends a script.
+const PHP_FAILURES: [&str; 2] = ["PHP Fatal error:", "PHP Parse error:"];
+
 /// The severity of a log line, lowest first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
@@ -159,7 +162,12 @@ fn of_value(value: &Value) -> Option<LogLevel> {
 }
 
 fn of_text(line: &str) -> Option<LogLevel> {
-    if FAILURES.iter().any(|start| line.starts_with(start)) {
+    // PHP's server puts the time in brackets first.
+    let message =
+        line.strip_prefix('[').and_then(|rest| rest.split_once("] ")).map_or(line, |(_, rest)| rest);
+    if FAILURES.iter().any(|start| line.starts_with(start))
+        || PHP_FAILURES.iter().any(|start| message.starts_with(start))
+    {
         return Some(LogLevel::Error);
     }
     words(line).enumerate().find_map(|(index, word)| match word.split_once('=') {
@@ -225,6 +233,11 @@ mod tests {
             (Warn, "app.py:3: DeprecationWarning: old"),
             (Error, "cannot save TypeError: no"),
             (Error, "the process exited with code 3"),
+            (Error, "PHP Parse error:  syntax error, unexpected end of file in /app/index.php on line 3"),
+            (
+                Error,
+                "[Wed Nov 25 10:00:00 2026] PHP Fatal error:  Allowed memory size of 2097152 bytes exhausted",
+            ),
             (Info, "no error in GET /ERROR with ERROR_RATE 0"),
             (Info, "é [ \" ="),
         ] {
