@@ -73,7 +73,7 @@ build() { # architecture
 
 check_version() { # a directory of binaries
     local binary reported
-    for binary in "$1"/{muster,muster-node}; do
+    for binary in "$1"/{muster,muster-node,muster-adapter}; do
         reported=$("$binary" --version) || fail "$binary does not run"
         [[ "$reported " == *" $version "* ]] || fail "$binary is \`$reported\`, but Cargo.toml has version $version"
     done

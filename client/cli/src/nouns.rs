@@ -97,6 +97,10 @@ pub(super) fn add(root: clap::Command, customize: fn(clap::Command) -> clap::Com
 /// Parses the arguments of this process.
 pub(super) fn parse() -> Result<Arguments, clap::Error> {
     let mut root = super::command();
+    // Without a function's name, `version` cannot mean the noun. clap returns the version as an error.
+    if std::env::args_os().skip(1).eq(["version"]) {
+        root.try_get_matches_from_mut(["muster", "--version"])?;
+    }
     let with_verbs = root.try_get_matches_from_mut(std::env::args_os()).and_then(|found| read(&root, &found));
     if with_verbs.as_ref().is_ok_and(|parsed| !matches!(parsed.command, Command::Verb(_))) {
         return with_verbs;

@@ -27,6 +27,7 @@ mod pending;
 mod process;
 mod stdio;
 
+use std::io::Write;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,6 +65,10 @@ pub async fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
     let protocol = arguments.next().unwrap_or_default();
     let command: Vec<String> = arguments.collect();
+    if protocol == "--version" {
+        let printed = writeln!(std::io::stdout(), "muster-adapter {}", env!("CARGO_PKG_VERSION"));
+        return printed.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    }
     if let ("env", [file, program, arguments @ ..]) = (protocol.as_str(), command.as_slice()) {
         let Err(error) = replace_with(program, arguments, file);
         eprintln!("muster-adapter: cannot start `{program}`: {error}");
