@@ -86,8 +86,9 @@ pub const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "replicas-use-their-clocks",
         wrong: "applying an entry uses the local clock",
-        proof: CALM,
-        catchers: &["replicas"],
+        // Real nodes compare their digests, so their cluster would not even start.
+        proof: Proof::Simulation { seconds: 1, seeds: 2 },
+        catchers: &[],
     },
     Mutant {
         name: "clock-runs-back",
