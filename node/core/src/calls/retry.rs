@@ -25,9 +25,9 @@ impl Default for Retry {
     }
 }
 
-/// Callbacks are tried for about a day, as the Standard Webhooks recommend.
+/// Callbacks are tried for about a day, as the Standard Webhooks recommend. Their deadline ends the attempts.
 pub const CALLBACK_RETRY: Retry =
-    Retry { attempts: 12, min_wait: Millis::from_secs(5), max_wait: Millis::from_secs(4 * 3600) };
+    Retry { attempts: 20, min_wait: Millis::from_secs(5), max_wait: Millis::from_secs(4 * 3600) };
 
 /// The longest pause after an attempt that Muster refused. It is short because an admin may raise the limit that was
 /// hit.

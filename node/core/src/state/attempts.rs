@@ -156,4 +156,22 @@ mod tests {
             assert_eq!(next, want, "{:?}, attempt {attempts}, {result:?}, at {now}", call.kind);
         }
     }
+
+    #[test]
+    fn a_callback_is_retried_for_about_a_day() {
+        const HOUR_MS: u64 = 3_600_000;
+        let failed =
+            AttemptResult { status: Some(500), not_started: false, crashed: false, retry_after: None };
+        for random in [0, 1_000, 3_000_000, u64::MAX] {
+            let mut callback = Call { deadline: Timestamp(24 * HOUR_MS), ..call(CallKind::Callback, 1) };
+            let (state, mut now) = (ClusterState::default(), Timestamp(0));
+            while let NextStep::Retry { due } = state.after_attempt(&callback, failed, now, random) {
+                (callback.attempts, now) = (callback.attempts + 1, due);
+            }
+            assert!(
+                (20 * HOUR_MS..24 * HOUR_MS).contains(&now.0),
+                "{random}: the last attempt is at {now:?}"
+            );
+        }
+    }
 }
