@@ -11,6 +11,7 @@ import argparse
 import json
 import re
 import shutil
+import statistics
 import struct
 import subprocess
 import time
@@ -27,6 +28,8 @@ Figures = dict[str, float]
 VOTERS = 3
 # The most nodes that `muster dev` starts.
 HOSTS = 9
+# The cost of a host is a small difference between two clusters, which one disturbed round can reverse.
+ROUNDS = 3
 WRITES_PER_SECOND = 100
 # Lets the allocator return what a start or an election has used.
 SETTLE_SECONDS = 3
@@ -131,6 +134,10 @@ def slopes(small: Figures, large: Figures, added: int) -> Figures:
     return {name: (large[name] - value) / added for name, value in small.items()}
 
 
+def medians(rounds: list[Figures]) -> Figures:
+    return {name: statistics.median(each[name] for each in rounds) for name in rounds[0]}
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--functions", type=int, default=50_000)
@@ -139,8 +146,11 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=5, help="duration of each measurement")
     arguments = parser.parse_args()
     run, seconds = report.Run("costs", arguments), arguments.seconds
-    small = measure_cluster(VOTERS, seconds)
-    costs = {"host": slopes(small, measure_cluster(HOSTS, seconds), HOSTS - VOTERS)}
+    rounds = [(measure_cluster(VOTERS, seconds), measure_cluster(HOSTS, seconds)) for _ in range(ROUNDS)]
+    small = medians([few for few, _ in rounds])
+    costs = {"host": medians([slopes(few, many, HOSTS - VOTERS) for few, many in rounds])}
+    if costs["host"]["entry_cpu_seconds"] <= 0:
+        raise RuntimeError("the leader used less CPU with more hosts: this machine is too noisy")
     base = measure_state(BASE, seconds)
     for unit, option, added in (
         ("function", "functions", arguments.functions),
