@@ -5,6 +5,7 @@
 #[macro_use]
 extern crate muster_testing;
 
+mod access;
 mod agreement;
 mod backups;
 mod billing;

@@ -21,6 +21,7 @@
 //! * [`billing`] decides who pays for an instance, [`plans`] what usage costs, and [`statement`] computes what an account
 //!   pays for a month.
 
+pub mod access;
 pub mod accounts;
 pub mod audit;
 pub mod authority;

@@ -1,6 +1,5 @@
 //! Decides whether a request is admitted: authentication, permissions, and limits of its head.
 
-use std::fmt;
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
@@ -9,8 +8,9 @@ use http::request::Parts;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, Method, Uri};
 use muster_api::{ErrorCode, OPENFAAS_NAMESPACE, ProblemSubject};
+use muster_core::access::{Denial, Invoker, Via};
 use muster_core::accounts::{Action, Role, Unauthenticated};
-use muster_core::functions::{Callee, Function, Protocol, Qualifier, Spec, Version, Webhook};
+use muster_core::functions::{Callee, Function, Protocol, Spec, Webhook};
 use muster_core::ids::{AccountName, AliasName, FunctionName, NAME_MAX};
 use muster_core::instance_key::is_instance_key;
 use muster_core::references::Owner;
@@ -20,7 +20,7 @@ use muster_core::{ClusterState, Rejection};
 use crate::admission::aliases::{AliasCalls, Sender};
 use crate::admission::webhook::{SignatureCheck, is_signed, unsigned};
 use crate::config::Config;
-use crate::error::{ErrorKind, InvocationError, Refusal};
+use crate::error::{ErrorKind, InvocationError, Refusal, SOON_S};
 use crate::headers::api_key::no_api_key;
 use crate::headers::prefix::PREFIX;
 use crate::queue::unserved::{fails_to_start, takes_no_requests};
@@ -82,11 +82,30 @@ pub(crate) fn admit(
     let caller = authenticate(state, key, now)?;
     let path = head.uri.path_and_query().map_or("", PathAndQuery::as_str);
     let (called, target) = split(path);
-    let (name, version) = split_version(called);
-    let refused = |error| if caller.is_none() { no_key(&head.headers) } else { error };
-    let function = FunctionName::new(name).map_err(|_| refused(missing(caller, name)))?;
-    let public = state.functions.get(name).and_then(|known| known.settings_named(version)?.public);
-    let known = permitted_as(state, caller, &function, public).map_err(refused)?;
+    let (name, qualifier) = split_version(called);
+    let refused = |error: InvocationError| match error.kind {
+        ErrorKind::Unauthenticated => no_key(&head.headers),
+        _ => error,
+    };
+    let found = FunctionName::new(name).ok().zip(state.functions.get(name));
+    let (function, known) = found.ok_or_else(|| refused(missing(caller, name)))?;
+    let alias = qualifier.and_then(|qualifier| known.aliases().get_key_value(qualifier));
+    let check = |version: Option<u64>| {
+        let called = version.and_then(|number| known.version(number)).unwrap_or(known.current());
+        let invoker = invoker(caller, known.webhook_of(called).is_some());
+        let via = Via::new(alias.map(|(name, _)| name), version);
+        state.access(invoker, &function, known, via).map_err(|why| denied(state, invoker, &function, why))
+    };
+    let version = match alias {
+        Some((name, alias)) if alias.weights.keys().any(|version| check(Some(*version)).is_ok()) => {
+            let chosen = alias_calls.choose(&function, name, alias, Sender { account: caller, address });
+            Some(other_version(state, &function, name, chosen, now).unwrap_or(chosen))
+        }
+        // Requests that are refused anyway must not shift the shares of the others.
+        Some((_, alias)) => alias.weights.keys().next().copied(),
+        None => qualifier.and_then(|number| number.parse().ok()),
+    };
+    check(version).map_err(refused)?;
     check_calls(state, key, &function)?;
     if head.method == Method::CONNECT {
         return Err(InvocationError::not_started(ErrorKind::Malformed, "functions do not support CONNECT"));
@@ -106,28 +125,11 @@ pub(crate) fn admit(
         false if target.starts_with('/') => PathAndQuery::try_from(target).map_err(malformed)?,
         false => PathAndQuery::try_from(format!("/{target}")).map_err(malformed)?,
     };
-    let alias = version.and_then(|version| Some(known.aliases().get_key_value(version)?.0.clone()));
-    let version = match (version, &alias) {
-        (None, _) => None,
-        (Some(_), Some(name)) => {
-            let alias = &known.aliases()[name];
-            let chosen = alias_calls.choose(&function, name, alias, Sender { account: caller, address });
-            Some(other_version(state, &function, name, chosen, now).unwrap_or(chosen))
-        }
-        (Some(version), None) => Some(version.parse::<u64>().map_err(|_| no_version(&function, version))?),
-    };
     let callee = Callee { function, version };
-    let Some(called) = known.called(callee.version) else {
-        return Err(no_version(&callee.function, version.unwrap_or_default()));
+    let Some(called) = known.called(version).filter(|_| version.is_some() || qualifier.is_none()) else {
+        return Err(no_version(&callee.function, qualifier.unwrap_or_default()));
     };
     if callee.version.is_some() {
-        let own = || known.settings(&Qualifier::Version(called.version.number))?.public;
-        let spec = &called.version.spec;
-        if caller.is_none() && !public.or_else(own).unwrap_or(spec.public) && spec.webhook.is_none() {
-            // The current version is public, but this one is not.
-            return Err(no_key(&head.headers));
-        }
-        check_version(state, caller, &callee.function, called.version, alias.is_none()).map_err(refused)?;
         let removed = |error: Rejection| {
             InvocationError::not_started(ErrorKind::NoFunction, error.to_string())
                 .with_code(ErrorCode::NoPackage)
@@ -152,8 +154,7 @@ pub(crate) fn admit(
             Refusal::of_action(caller, role_of(state, caller), Action::Invoke, Some(&callee.function));
         return Err(InvocationError::not_started(ErrorKind::Forbidden, detail).with_cause(cause));
     }
-    // The current secret also applies to earlier versions.
-    let webhook = known.current().spec.webhook.as_ref().or(called.version.spec.webhook.as_ref());
+    let webhook = known.webhook_of(called.version);
     if let Some(webhook) = webhook
         && caller.is_none()
         && !is_signed(webhook.scheme, &head.headers)
@@ -174,31 +175,11 @@ pub(crate) fn admit(
         key: key.map(str::to_owned),
         account: caller.unwrap_or(&known.owner).clone(),
         callee,
-        alias,
+        alias: alias.map(|(name, _)| name.clone()),
         spec: Arc::clone(&called.version.spec),
         target: Uri::from(target),
         checked: PermissionCheck::default(),
     })
-}
-
-/// Refuses a version deployed by an account that may no longer manage the function, because its code could read what the
-/// function may read now. Calls through an alias are exempt, because a manager of the function chose that version.
-fn check_version(
-    state: &ClusterState,
-    caller: Option<&AccountName>,
-    function: &FunctionName,
-    version: &Version,
-    by_number: bool,
-) -> Result<(), InvocationError> {
-    if by_number && !state.allows(&version.by, Action::Manage, function) && !manages(state, caller, function)
-    {
-        let detail = format!(
-            "version {} of `{function}` was deployed by an account that may not manage the function any more",
-            version.number
-        );
-        return Err(InvocationError::not_started(ErrorKind::Forbidden, detail));
-    }
-    Ok(())
 }
 
 /// The function of a request that was refused although the caller may invoke the function.
@@ -220,15 +201,12 @@ pub(crate) fn still_admitted(
     state: &ClusterState,
     now: Timestamp,
     key: Option<&str>,
-    callee: &Callee,
+    is_signed: bool,
+    function: &FunctionName,
+    via: Via<'_>,
 ) -> Result<(), InvocationError> {
-    let caller = authenticate(state, key, now)?;
-    permitted(state, caller, callee)?;
-    check_calls(state, key, &callee.function)
-}
-
-fn manages(state: &ClusterState, caller: Option<&AccountName>, function: &FunctionName) -> bool {
-    caller.is_some_and(|account| state.allows(account, Action::Manage, function))
+    permitted_via(state, invoker(authenticate(state, key, now)?, is_signed), function, via)?;
+    check_calls(state, key, function)
 }
 
 /// The version of an alias to use if `chosen` fails to start, or is not in use any more: the one with the largest share
@@ -255,9 +233,9 @@ pub(crate) fn other_version(
     others.max_by_key(|(_, weight)| **weight).map(|(version, _)| *version)
 }
 
-fn no_version(function: &FunctionName, version: impl fmt::Display) -> InvocationError {
+fn no_version(function: &FunctionName, version: &str) -> InvocationError {
     // The client chose the text, so it may be long.
-    let shown: String = version.to_string().chars().take(2 * NAME_MAX).collect();
+    let shown: String = version.chars().take(2 * NAME_MAX).collect();
     let detail = format!("function `{function}` has no version or alias `{shown}`");
     InvocationError::not_started(ErrorKind::NoFunction, detail).with_code(ErrorCode::NoVersion)
 }
@@ -335,25 +313,49 @@ pub(crate) fn permitted<'a>(
     caller: Option<&AccountName>,
     callee: &Callee,
 ) -> Result<&'a Function, InvocationError> {
-    let is_public = |version| {
-        state.functions.get(callee.function.as_str()).is_some_and(|f| f.has_public_qualifier(version))
-    };
-    permitted_as(state, caller, &callee.function, callee.version.is_some_and(is_public).then_some(true))
+    // The entry node has checked the signature, if one is needed.
+    permitted_via(state, invoker(caller, true), &callee.function, Via::admitted(callee.version))
 }
 
-/// `public`: the setting of the version or alias that is called, which overrides the spec.
-fn permitted_as<'a>(
+fn permitted_via<'a>(
     state: &'a ClusterState,
-    caller: Option<&AccountName>,
+    invoker: Invoker<'_>,
     function: &FunctionName,
-    public: Option<bool>,
+    via: Via<'_>,
 ) -> Result<&'a Function, InvocationError> {
-    let known = state.functions.get(function.as_str()).ok_or_else(|| missing(caller, function.as_str()))?;
-    match caller {
-        _ if public.unwrap_or(known.current().spec.public) => Ok(known),
-        None if known.current().spec.webhook.is_some() => Ok(known),
-        None => Err(no_key(&HeaderMap::new())),
-        Some(account) if !state.allows(account, Action::Invoke, function) => {
+    let known = state
+        .functions
+        .get(function.as_str())
+        .ok_or_else(|| missing(invoker.account(), function.as_str()))?;
+    state.access(invoker, function, known, via).map_err(|why| denied(state, invoker, function, why))?;
+    Ok(known)
+}
+
+fn invoker(caller: Option<&AccountName>, is_signed: bool) -> Invoker<'_> {
+    caller.map_or(if is_signed { Invoker::Signed } else { Invoker::Anonymous }, Invoker::Account)
+}
+
+fn denied(
+    state: &ClusterState,
+    invoker: Invoker<'_>,
+    function: &FunctionName,
+    why: Denial,
+) -> InvocationError {
+    match (why, invoker.account()) {
+        (Denial::StillPrivate, _) => {
+            let detail =
+                format!("`{function}` needs a grant until its new version has replaced a private one");
+            let error = InvocationError::not_started(ErrorKind::NoCapacity, detail);
+            error.with_code(ErrorCode::Unavailable).retry_after(SOON_S)
+        }
+        (_, None) => no_key(&HeaderMap::new()),
+        (Denial::FormerManager { version }, Some(_)) => {
+            let detail = format!(
+                "version {version} of `{function}` was deployed by an account that may not manage the function any more"
+            );
+            InvocationError::not_started(ErrorKind::Forbidden, detail)
+        }
+        (Denial::Private, Some(account)) => {
             let role = role_of(state, account);
             let no_grant = || match state.is_grant_suspended(account, function) {
                 true => format!(
@@ -363,9 +365,8 @@ fn permitted_as<'a>(
             };
             let detail = role.excludes(Action::Invoke, account).unwrap_or_else(no_grant);
             let cause = Refusal::of_action(account, role, Action::Invoke, Some(function));
-            Err(InvocationError::not_started(ErrorKind::Forbidden, detail).with_cause(cause))
+            InvocationError::not_started(ErrorKind::Forbidden, detail).with_cause(cause)
         }
-        Some(_) => Ok(known),
     }
 }
 

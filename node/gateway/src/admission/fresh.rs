@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use http::request::Parts;
+use muster_api::ErrorCode;
 use muster_core::{ClusterState, mutant};
 
 use super::admit::{AdmittedRequest, PermissionCheck, admit};
@@ -31,8 +32,8 @@ pub(crate) async fn admit_fresh(
         Ok::<_, InvocationError>(admitted)
     };
     match admit(&state) {
-        // The key, function or grant may have been created through another node a moment ago.
-        Err(error) if error.kind.may_be_stale() => {
+        // The key, function or grant may have been created through another node a moment ago, or a private version drained.
+        Err(error) if error.kind.may_be_stale() || error.code() == ErrorCode::Unavailable => {
             gateway.refresh(needs).await;
             admit(&gateway.control.state())
         }

@@ -118,7 +118,7 @@ async fn invoke(
     timer: &mut InvocationTimer,
 ) -> Result<(Response<ResponseBody>, RequestPermits), InvocationError> {
     let address = gateway.client_address(&head.headers, remote.ip());
-    let (mut invocation, alias, signature) = stages::admit(gateway, id, head, address, client, timer).await?;
+    let (mut invocation, signature) = stages::admit(gateway, id, head, address, client, timer).await?;
     let mut held = stages::limit_caller(&invocation, address)?;
     invocation.request.upgrade = Upgrade::take(head, held.permit.clone());
     // nginx, for one, takes a 103 for the final response. Other HTTP versions get none.
@@ -134,7 +134,7 @@ async fn invoke(
     if signature.is_none() {
         stages::receive_body(&mut invocation, unread).await?;
     }
-    let mut response = stages::run(&mut invocation, alias.as_ref(), &mut held, timer).await?;
+    let mut response = stages::run(&mut invocation, &mut held, timer).await?;
     stages::finish_headers(&mut invocation, stamp, response.headers_mut());
     Ok((response, held))
 }

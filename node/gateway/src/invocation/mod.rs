@@ -20,7 +20,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{HeaderMap, Method, Uri};
 use muster_core::functions::{Callee, Spec};
-use muster_core::ids::AccountName;
+use muster_core::ids::{AccountName, AliasName};
 use muster_core::instance_key::is_instance_key;
 use muster_core::references::Owner;
 use muster_http1::HeaderLines;
@@ -43,6 +43,8 @@ struct Invocation<'a> {
     id: &'a str,
     caller: Caller,
     callee: Callee,
+    /// The alias that a client has named. Another of its versions can serve the request, too.
+    alias: Option<AliasName>,
     spec: Arc<Spec>,
     pool: Arc<Pool>,
     /// For a job, the end of its wait for a slot.
@@ -63,7 +65,12 @@ struct Caller {
 
 enum Origin {
     /// A client waits for the response. Its key must permit the invocation, unless the function is public.
-    Client { key: Option<String>, checked: PermissionCheck, connection: Option<Arc<ClientConnection>> },
+    Client {
+        key: Option<String>,
+        is_signed: bool,
+        checked: PermissionCheck,
+        connection: Option<Arc<ClientConnection>>,
+    },
     /// No client waits. The account itself must have the right to invoke the function.
     Background { is_anonymous: bool, waiter: Waiter },
 }
@@ -96,7 +103,18 @@ impl<'a> Invocation<'a> {
     ) -> Self {
         let pool = gateway.instances.pool(&callee);
         let deadline = arrived + spec.time_limit().to_duration();
-        Invocation { gateway, id, caller, callee, spec, pool, deadline, request, recording: None }
+        Invocation {
+            gateway,
+            id,
+            caller,
+            callee,
+            alias: None,
+            spec,
+            pool,
+            deadline,
+            request,
+            recording: None,
+        }
     }
 
     fn billing(&self, may_retry: bool) -> Billing {

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
+use muster_core::access::Via;
 use muster_core::accounts::{NO_KEY, parse_key};
 use muster_core::functions::Callee;
-use muster_core::ids::{AliasName, KeyId, NodeId};
+use muster_core::ids::{KeyId, NodeId};
 use tokio::time::Instant;
 
 use super::background_request::Waiter;
 use super::{Invocation, Origin};
-use crate::admission::admit::{check_owner, other_version, permitted, still_admitted};
+use crate::admission::admit::{PermissionCheck, check_owner, other_version, permitted, still_admitted};
 use crate::admission::fresh::permissions;
 use crate::admission::lease::Needs;
 use crate::error::InvocationError;
@@ -55,7 +56,8 @@ impl Invocation<'_> {
     }
 
     /// Changes to another version of an alias if the present one cannot serve. Returns whether there is one.
-    pub(super) fn use_other_version(&mut self, alias: &AliasName) -> bool {
+    pub(super) fn use_other_version(&mut self) -> bool {
+        let Some(alias) = &self.alias else { return false };
         let (state, now) = (self.gateway.control.state(), self.gateway.control.now());
         let (function, chosen) = (&self.callee.function, self.callee.version.unwrap_or_default());
         let Some(version) = other_version(&state, function, alias, chosen, now) else { return false };
@@ -64,6 +66,9 @@ impl Invocation<'_> {
         self.spec = Arc::clone(&called.version.spec);
         self.pool = self.gateway.instances.pool(&callee);
         self.callee = callee;
+        if let Origin::Client { checked, .. } = &mut self.caller.origin {
+            *checked = PermissionCheck::default();
+        }
         true
     }
 
@@ -73,7 +78,10 @@ impl Invocation<'_> {
         match &self.caller.origin {
             Origin::Background { .. } => permitted(&state, Some(&self.caller.account), callee).map(drop)?,
             Origin::Client { checked, .. } if checked.is_for(&state, now) => return Ok(()),
-            Origin::Client { .. } => still_admitted(&state, now, self.caller.key(), callee)?,
+            Origin::Client { key, is_signed, .. } => {
+                let via = Via::new(self.alias.as_ref(), callee.version);
+                still_admitted(&state, now, key.as_deref(), *is_signed, &callee.function, via)?;
+            }
         }
         check_owner(&state, &callee.function, &self.caller.recipient)
     }

@@ -8,7 +8,6 @@ use http::header::LOCATION;
 use http::request::Parts;
 use http::{HeaderMap, Response};
 use muster_api::InvocationState;
-use muster_core::ids::AliasName;
 use muster_http1::HeaderLines;
 use muster_net::ClientConnection;
 
@@ -28,8 +27,8 @@ use crate::metrics::recent::counted_function;
 use crate::proxy::response_body::ResponseBody;
 use crate::proxy::timer::InvocationTimer;
 
-/// Authenticates and authorizes the caller, and finds the function. Also returns the alias that the request names, and
-/// the signature that its body must have, if any.
+/// Authenticates and authorizes the caller, and finds the function. Also returns the signature that the
+/// body must have, if any.
 pub(super) async fn admit<'a>(
     gateway: &'a Arc<Gateway>,
     id: &'a str,
@@ -37,7 +36,7 @@ pub(super) async fn admit<'a>(
     address: IpAddr,
     connection: Option<Arc<ClientConnection>>,
     timer: &mut InvocationTimer,
-) -> Result<(Invocation<'a>, Option<AliasName>, Option<SignatureCheck>), InvocationError> {
+) -> Result<(Invocation<'a>, Option<SignatureCheck>), InvocationError> {
     let admitted =
         admit_fresh(gateway, head, Some(address), Needs::Instance(called_name(head.uri.path()))).await;
     let AdmittedRequest { key, account, callee, created_at, owner, alias, spec, target, unverified, checked } =
@@ -48,15 +47,17 @@ pub(super) async fn admit<'a>(
             timer.pool = function.map(|function| gateway.instances.pool(&function.into()));
         })?;
     timer.function = Some((callee.function.clone(), created_at));
-    let caller = Caller { account, recipient: owner, origin: Origin::Client { key, checked, connection } };
+    let origin = Origin::Client { key, is_signed: unverified.is_some(), checked, connection };
+    let caller = Caller { account, recipient: owner, origin };
     let request = FunctionRequest::new(head.method.clone(), target);
-    let invocation = Invocation::new(gateway, id, caller, callee, spec, request, timer.arrived);
+    let mut invocation = Invocation::new(gateway, id, caller, callee, spec, request, timer.arrived);
+    invocation.alias = alias;
     if let Some(key) = invocation.caller.key() {
         gateway.key_uses.note(key);
     }
     invocation.pool.function_counts().started();
     timer.pool = Some(Arc::clone(&invocation.pool));
-    Ok((invocation, alias, unverified))
+    Ok((invocation, unverified))
 }
 
 /// Applies this node's limits: on the requests of anonymous callers, or on the connections of an account.
@@ -154,15 +155,14 @@ pub(super) async fn receive_body(
 /// another one does.
 pub(super) async fn run(
     invocation: &mut Invocation<'_>,
-    alias: Option<&AliasName>,
     held: &mut RequestPermits,
     timer: &mut InvocationTimer,
 ) -> Result<Response<ResponseBody>, InvocationError> {
     let mut served = invocation.serve(held, &mut timer.wait).await;
-    if let (Err(error), Some(alias)) = (&served, alias)
+    if let Err(error) = &served
         && matches!(error.kind, ErrorKind::CrashLoop | ErrorKind::NoFunction)
         && error.state == InvocationState::NotStarted
-        && invocation.use_other_version(alias)
+        && invocation.use_other_version()
     {
         timer.pool = Some(Arc::clone(&invocation.pool));
         served = invocation.serve(held, &mut timer.wait).await;

@@ -6,6 +6,7 @@
 mod cluster;
 mod function;
 
+mod access;
 mod affinity;
 mod ahead;
 mod answers;

@@ -10,7 +10,7 @@ use muster_core::ids::{AliasName, ChangeId};
 use crate::cluster::*;
 use crate::function::{Function, ReceivedRequest, raw_server};
 
-fn set_alias(cluster: &Cluster, weights: &[(u64, u32)], sticky: bool) {
+pub(crate) fn set_alias(cluster: &Cluster, weights: &[(u64, u32)], sticky: bool) {
     let setting = Alias {
         weights: weights.iter().copied().collect(),
         sticky,

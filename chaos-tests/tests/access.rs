@@ -1,0 +1,179 @@
+//! Who may invoke which version: each kind of caller, with each kind of version, in each way to invoke.
+
+use http::Method;
+use muster_api::{Action, EditFunction, FullSpec, Route};
+use muster_chaos::cluster::send;
+use muster_chaos::{Access, SharedCluster, functions};
+use serde_json::{from_value, json};
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Caller {
+    Anonymous,
+    /// An account without a grant.
+    Stranger,
+    /// An instance of that account, with the function in `calls`.
+    Instance,
+    Grantee,
+    Owner,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Way {
+    Direct,
+    OpenFaas,
+    Idempotent,
+    Domain,
+    Async,
+    Lambda,
+    LambdaEvent,
+    LambdaStream,
+}
+
+/// What follows the function's name, and whether it needs no grant in each stage of the test.
+const VERSIONS: [(&str, [bool; 2]); 10] = [
+    ("", [true, false]),
+    // It was never public.
+    (":1", [false, false]),
+    (":to-private", [false, false]),
+    (":opened", [true, true]),
+    // It was public.
+    (":2", [true, false]),
+    (":to-public", [true, false]),
+    (":closed", [false, false]),
+    // Their settings override their specs.
+    (":3", [true, true]),
+    (":4", [false, false]),
+    // The current one of the first stage.
+    (":5", [true, false]),
+];
+const ALIASES: [(&str, &str); 4] =
+    [("to-private", "1"), ("opened", "1"), ("to-public", "2"), ("closed", "2")];
+
+struct Scene<'a> {
+    cluster: &'a Access,
+    function: &'static str,
+    stranger: String,
+    grantee: String,
+}
+
+#[test]
+async fn a_version_needs_a_grant_unless_it_is_open() {
+    let cluster = SharedCluster::join().await.unwrap();
+    let scene = Scene::new(&cluster).await;
+    scene.check(0).await;
+    cluster.client().put_full_function(scene.function, &scene.routed(false)).await.unwrap();
+    scene.check(1).await;
+}
+
+fn spec(public: bool) -> FullSpec {
+    let mut spec = functions::faulty("hello");
+    (spec.public, spec.concurrency, spec.scaling.max, spec.cpu_millis) = (public, 32, 1, 100);
+    spec.into()
+}
+
+impl<'a> Scene<'a> {
+    async fn new(cluster: &'a Access) -> Self {
+        let [function, stranger, grantee, proxy] = cluster.names(["payroll", "stranger", "grantee", "proxy"]);
+        let client = cluster.client();
+        let scene = Scene {
+            cluster,
+            function,
+            stranger: cluster.key_for(stranger).await.unwrap(),
+            grantee: cluster.key_for(grantee).await.unwrap(),
+        };
+        for public in [false, true, false, true] {
+            client.put_full_function(function, &spec(public)).await.unwrap();
+        }
+        let (open, closed) = (json!({ "public": true }), json!({ "public": false }));
+        let alias = |version: &str| from_value(json!({ "weights": { version: 1 } })).unwrap();
+        let edit = EditFunction {
+            if_revision: 4,
+            aliases: ALIASES.map(|(name, version)| (name.to_owned(), alias(version))).into(),
+            settings: from_value(json!({ "3": open, "4": closed, "opened": open, "closed": closed }))
+                .unwrap(),
+            ..EditFunction::default()
+        };
+        client.edit_function(function, &edit).await.unwrap();
+        client.put_full_function(function, &scene.routed(true)).await.unwrap();
+        client.put_grant(grantee, function, &[Action::Invoke]).await.unwrap();
+        client.put_grant(stranger, proxy, &[Action::Manage]).await.unwrap();
+        let mut reach = functions::faulty("reach");
+        reach.calls.push(function.into());
+        cluster.client_of(&[1], &scene.stranger).put_function(proxy, &reach).await.unwrap();
+        scene
+    }
+
+    /// With a domain for the function and for each alias.
+    fn routed(&self, public: bool) -> FullSpec {
+        let route = |alias: Option<&str>| Route {
+            host: self.host(alias.unwrap_or_default()),
+            path: "/".into(),
+            alias: alias.map(str::to_owned),
+        };
+        let mut spec = spec(public);
+        spec.routes = ALIASES.iter().map(|(alias, _)| Some(*alias)).chain([None]).map(route).collect();
+        spec
+    }
+
+    fn host(&self, alias: &str) -> String {
+        format!("{}{alias}.test", self.function)
+    }
+
+    async fn check(&self, stage: usize) {
+        use {Caller::*, Way::*};
+        self.cluster.await_applied().await.unwrap();
+        for (version, is_open) in VERSIONS {
+            for way in [Direct, OpenFaas, Idempotent, Domain, Async, Lambda, LambdaEvent, LambdaStream] {
+                for caller in [Anonymous, Stranger, Instance, Grantee, Owner] {
+                    let Some(status) = self.status(caller, version, way, stage).await else { continue };
+                    let wanted = match (caller, way) {
+                        (Anonymous, Async) => 401,
+                        (Anonymous, Lambda | LambdaEvent | LambdaStream) => 403,
+                        (Anonymous, _) if !is_open[stage] => 401,
+                        (Stranger | Instance, _) if !is_open[stage] => 403,
+                        (_, Async | LambdaEvent) => 202,
+                        _ => 200,
+                    };
+                    assert_eq!(status, wanted, "stage {stage}: {caller:?} invokes `{version}`, {way:?}");
+                }
+            }
+        }
+    }
+
+    /// `None` if there is no such request.
+    async fn status(&self, caller: Caller, version: &str, way: Way, stage: usize) -> Option<u16> {
+        let (cluster, called) = (self.cluster, format!("{}{version}", self.function));
+        let path = match way {
+            Way::Direct | Way::Idempotent => format!("/function/{called}"),
+            Way::OpenFaas => format!("/function/{called}.openfaas-fn"),
+            Way::Domain if version.contains(char::is_numeric) => return None,
+            Way::Domain => "/".to_owned(),
+            Way::Async => format!("/async-function/{called}"),
+            Way::Lambda | Way::LambdaEvent => format!("/2015-03-31/functions/{called}/invocations"),
+            Way::LambdaStream => format!("/2021-11-15/functions/{called}/response-streaming-invocations"),
+        };
+        let key = match caller {
+            Caller::Anonymous => None,
+            Caller::Stranger => Some(&*self.stranger),
+            Caller::Grantee => Some(&*self.grantee),
+            Caller::Owner => Some(cluster.root_key()),
+            Caller::Instance if matches!(way, Way::Direct | Way::Async) => {
+                let target = format!("{}/call{path}", cluster.name("proxy"));
+                let told = cluster.invoke(1, &self.stranger, &target, "").await.unwrap().body;
+                return Some(String::from_utf8_lossy(&told)[..3].parse().unwrap());
+            }
+            Caller::Instance => return None,
+        };
+        let request = cluster.request(2, Method::POST, &path, key).body("{}");
+        let request = match way {
+            Way::Idempotent => request.header("idempotency-key", format!("{called}-{stage}")),
+            Way::Domain => request.header("host", self.host(version.trim_start_matches(':'))),
+            Way::LambdaEvent => request.header("x-amz-invocation-type", "Event"),
+            _ => request,
+        };
+        let response = send(request).await.unwrap();
+        // On a slow machine, the head of a stream precedes the refusal.
+        let is_refused = String::from_utf8_lossy(&response.body).contains("has no grant");
+        Some(if way == Way::LambdaStream && is_refused { 403 } else { response.status })
+    }
+}

@@ -1,0 +1,148 @@
+//! Who may invoke which version of a function. Every way to invoke asks [`ClusterState::access`]: when a request arrives, and
+//! again when it has waited.
+
+use crate::ClusterState;
+use crate::accounts::Action;
+use crate::functions::{Function, Qualifier, Spec, Version, Webhook};
+use crate::ids::{AccountName, AliasName, FunctionName};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Invoker<'a> {
+    Anonymous,
+    /// It has no key, and its request runs only if its webhook signature is valid.
+    Signed,
+    Account(&'a AccountName),
+}
+
+/// How a request names its version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Via<'a> {
+    /// It names only the function.
+    Function,
+    Number(u64),
+    /// The alias has chosen this version, and may have moved since.
+    Alias(&'a AliasName, u64),
+    /// It was admitted to this version and then stored or forwarded, without its alias.
+    Admitted(u64),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Denial {
+    /// The version needs a grant.
+    Private,
+    /// The function is public, but an instance with the code of a private version could get the request.
+    StillPrivate,
+    /// Its deployer may not manage the function any more, and its code could read what the function may read now.
+    FormerManager { version: u64 },
+}
+
+impl<'a> Via<'a> {
+    pub fn new(alias: Option<&'a AliasName>, version: Option<u64>) -> Self {
+        match (alias, version) {
+            (_, None) => Via::Function,
+            (None, Some(number)) => Via::Number(number),
+            (Some(alias), Some(number)) => Via::Alias(alias, number),
+        }
+    }
+
+    pub fn admitted(version: Option<u64>) -> Self {
+        version.map_or(Via::Function, Via::Admitted)
+    }
+
+    fn version(self) -> Option<u64> {
+        match self {
+            Via::Function => None,
+            Via::Number(number) | Via::Alias(_, number) | Via::Admitted(number) => Some(number),
+        }
+    }
+}
+
+impl ClusterState {
+    /// A version that does not exist is judged like the function.
+    ///
+    /// # Errors
+    /// If `invoker` may not reach the version in this way.
+    pub fn access(
+        &self,
+        invoker: Invoker<'_>,
+        name: &FunctionName,
+        function: &Function,
+        via: Via<'_>,
+    ) -> Result<(), Denial> {
+        let may = |action| invoker.account().is_some_and(|account| self.allows(account, action, name));
+        let named = via.version().and_then(|number| function.version(number));
+        if !may(Action::Invoke) {
+            if !function.is_open_to(invoker, via, named.unwrap_or(function.current())) {
+                return Err(Denial::Private);
+            }
+            if named.is_none() && self.serves_private_code(invoker, name, function) {
+                return Err(Denial::StillPrivate);
+            }
+        }
+        // The version of an alias is a manager's choice.
+        match named.filter(|_| matches!(via, Via::Number(_))) {
+            Some(version) if !self.allows(&version.by, Action::Manage, name) && !may(Action::Manage) => {
+                Err(Denial::FormerManager { version: version.number })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Earlier versions serve a function until the current one has replaced them, which never happens if it fails to start.
+    fn serves_private_code(&self, invoker: Invoker<'_>, name: &FunctionName, function: &Function) -> bool {
+        let is_private = |version: &Version| {
+            !invoker.passes(None, &version.spec) && !version.runs_like(function.current())
+        };
+        // Most public functions have no such version, however many instances they have.
+        function.versions().iter().any(is_private)
+            && self.instances.serving(&name.clone().into()).any(|(_, instance)| {
+                instance.phase.is_wanted() && function.version(instance.version).is_some_and(is_private)
+            })
+    }
+}
+
+impl Function {
+    /// What checks the signatures of requests to a version. The current secret applies to earlier versions too.
+    pub fn webhook_of<'a>(&'a self, version: &'a Version) -> Option<&'a Webhook> {
+        self.current().spec.webhook.as_deref().or(version.spec.webhook.as_deref())
+    }
+
+    /// Without a grant, both the function and the version must be open. The setting of the version or alias that the request
+    /// names overrides both.
+    fn is_open_to(&self, invoker: Invoker<'_>, via: Via<'_>, version: &Version) -> bool {
+        let setting = |of: Qualifier| self.settings(&of)?.public;
+        let own = via.version().and_then(|number| setting(Qualifier::Version(number)));
+        let named = match via {
+            Via::Function => None,
+            Via::Number(_) => own,
+            Via::Alias(alias, _) => setting(Qualifier::Alias(alias.clone())),
+            Via::Admitted(number) => self.has_public_qualifier(number).then_some(true),
+        };
+        invoker.passes(named, &self.current().spec)
+            && invoker.passes(named.or(own), &version.spec)
+            && (invoker != Invoker::Anonymous || self.webhook_of(version).is_none())
+    }
+}
+
+impl<'a> Invoker<'a> {
+    pub fn account(self) -> Option<&'a AccountName> {
+        match self {
+            Invoker::Account(account) => Some(account),
+            Invoker::Anonymous | Invoker::Signed => None,
+        }
+    }
+
+    fn passes(self, public: Option<bool>, spec: &Spec) -> bool {
+        public.unwrap_or(spec.public) || self == Invoker::Signed && spec.webhook.is_some()
+    }
+}
+
+impl Version {
+    /// Whether both run the same code with the same configuration, so that opening one shows all that the other would.
+    fn runs_like(&self, other: &Version) -> bool {
+        let (a, b) = (&*self.spec, &*other.spec);
+        (&a.source, &a.container, &a.env, &a.secrets, &a.app.secret_env)
+            == (&b.source, &b.container, &b.env, &b.secrets, &b.app.secret_env)
+            && self.image.zip(other.image).is_none_or(|(a, b)| a.is_same(&b))
+    }
+}
