@@ -53,6 +53,27 @@ async fn a_static_site_serves_its_pages_and_nothing_private() {
     }
 }
 
+#[test(needs(PYTHON))]
+async fn a_site_whose_build_gains_a_server_is_refused() {
+    let desk = Desk::shared().await;
+    let site = desk.cluster.name("hybrid");
+    let settings =
+        "command = ['python3', '.muster/helpers/static.py', 'dist']\nbuild = 'rm -rf dist; cp -r src dist'";
+    assert_eq!(desk.up(site, &[("function.toml", settings), ("src/index.html", "home")]).0, "home");
+
+    desk.write(site, &[("src/_worker.js/index.js", "code"), ("src/index.html", "new")]);
+    let (_, said) = desk.shell(&format!("! muster up {site}"));
+    assert!(said.contains("is server code") && said.contains("`/dist/_worker.js*`"), "{said}");
+    assert!(get(&desk, site, "/").ends_with("home"));
+
+    assert_eq!(desk.up(site, &[(".musterignore", "/dist/_worker.js*")]).0, "new");
+    assert!(get(&desk, site, "/_worker.js/index.js").starts_with("HTTP/1.1 404"));
+
+    let unchecked = settings.replace("']", "', '--unchecked']");
+    desk.up(site, &[("function.toml", &unchecked), (".musterignore", "")]);
+    assert!(get(&desk, site, "/_worker.js/index.js").ends_with("code"));
+}
+
 #[test(needs(PYTHON, NODE))]
 async fn a_server_with_a_fixed_address_is_moved() {
     let desk = Desk::shared().await;

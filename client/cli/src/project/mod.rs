@@ -3,7 +3,7 @@
 //! [`detect`] writes a missing `function.toml`. [`python`], [`node`] and [`compiled`] run the [`tools`] of each language for
 //! the nodes' [`platform`], if their [`inputs`] have changed. [`files`] packs what [`walk`] lists, [`layer`] packs the
 //! dependencies apart, and [`warnings`] names what is probably a mistake. [`interpreters`] chooses Python and Node, and
-//! [`credentials`] keeps the logins of indexes out of the package.
+//! [`credentials`] keeps the logins of indexes out of the package. [`site`] checks what a static site would publish.
 
 mod commands;
 mod compiled;
@@ -21,6 +21,7 @@ mod python;
 mod range;
 mod ruby;
 mod rustflags;
+mod site;
 mod tools;
 mod walk;
 mod warnings;
@@ -89,6 +90,9 @@ impl Project {
             None if detect::helpers::is_static(dir, &file.spec) => Some(build_site(dir, &mut file).await?),
             None => Some(build_package(dir, &mut file, &Target::new(nodes)).await?),
         };
+        if let (Some(files), Some(command)) = (&files, &file.spec.command) {
+            site::check(files, command)?;
+        }
         Ok(Project {
             name: file.name,
             spec: file.spec,

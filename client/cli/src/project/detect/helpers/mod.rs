@@ -7,7 +7,7 @@ use muster_client::api::FullSpec;
 use crate::failure::Failure;
 use crate::project::tools::{self, Built};
 
-pub(super) const STATIC: &str = ".muster/helpers/static.py";
+pub(in crate::project) const STATIC: &str = ".muster/helpers/static.py";
 pub(super) const PHP_ROUTER: &str = ".muster/helpers/router.php";
 pub(super) const LISTEN_PYTHON: &str = ".muster/helpers/listen.py";
 pub(super) const LISTEN_NODE: &str = ".muster/helpers/listen.cjs";

@@ -113,6 +113,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("directory", type=Path)
     parser.add_argument("--spa", action="store_true", help="respond with index.html to unknown pages")
+    parser.add_argument("--unchecked", action="store_true", help="`muster up` looks for neither pages nor server code")
     options = parser.parse_args()
     Handler.root, Handler.is_spa = options.directory.resolve(), options.spa
     if not Handler.root.is_dir():
