@@ -9,13 +9,15 @@ from typing import Any
 # The format is unstable. This is the one of Rust 1.95.
 FORMAT_VERSION = 57
 PRELUDE = {"AsRef", "Box", "Clone", "Copy", "Default", "Eq", "Fn", "FnMut", "FnOnce", "From", "Future", "Into"}
-PRELUDE |= {"IntoIterator", "Option", "Ord", "PartialEq", "PartialOrd", "Send", "String", "Sync", "Unpin", "Vec"}
+PRELUDE |= {"IntoIterator", "Iterator", "Option", "Ord", "PartialEq", "PartialOrd", "Send", "String", "Sync", "ToString", "Unpin", "Vec"}
 # rustdoc names the module that defines an item, which is often private. By default, the crate's root has the item.
 PUBLIC_MODULES = {
     "futures_core::stream": "futures_util",
     "hyper::body::incoming": "hyper::body",
     "serde_core::de": "serde::de",
     "serde_core::ser": "serde",
+    "tokio::io::async_read": "tokio::io",
+    "tokio::io::async_write": "tokio::io",
     "tokio::net::tcp::listener": "tokio::net",
 }
 
@@ -111,6 +113,9 @@ class Printer:
             case "dyn_trait":
                 traits = [self.path(bound["trait"]) for bound in inner["traits"]]
                 return "dyn " + " + ".join(filter(None, [*traits, inner["lifetime"]]))
+            # For `T::Name`, rustdoc omits the arguments of the trait.
+            case "qualified_path" if not inner["trait"]["path"] and inner["self_type"] != {"generic": "Self"}:
+                return f"{self.type(inner['self_type'])}::{inner['name']}"
             case "qualified_path":
                 return f"<{self.type(inner['self_type'])} as {self.path(inner['trait'])}>::{inner['name']}"
         raise ValueError(f"cannot print the type {value}")

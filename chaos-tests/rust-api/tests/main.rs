@@ -1,7 +1,7 @@
 //! Enforces the rules in `docs/reference/compatibility.md#rust-crates`.
 //!
-//! Each file in `golden/` uses the whole Rust API of a release, and passes by compiling. Nothing calls its functions, so no
-//! code is generated for them.
+//! Each file in `golden/` uses all that a release has added to the Rust API, and passes by compiling. Nothing calls its
+//! functions, so no code is generated for them.
 
 #![expect(clippy::unwrap_used, reason = "test code may panic")]
 
@@ -9,4 +9,8 @@
 #[expect(unused, deprecated, clippy::all, reason = "generated, and only type-checked")]
 #[path = "golden/3cc5843.rs"]
 mod release_3cc5843;
+#[rustfmt::skip]
+#[expect(unused, clippy::all, reason = "generated, and only type-checked")]
+#[path = "golden/75e0889.rs"]
+mod release_75e0889;
 mod sealed;
