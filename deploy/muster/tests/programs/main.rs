@@ -10,6 +10,7 @@ mod cli;
 mod dev;
 mod node;
 mod reference;
+mod released;
 mod version;
 
 fn main() -> std::process::ExitCode {
