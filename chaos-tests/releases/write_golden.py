@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Runs a release, and keeps what it wrote in chaos-tests/tests/golden/COMMIT, for the tests in releases.rs.
 
-    data.tar.zst  the node's data directory after SIGKILL, and the cluster's secret
+    data.tar.zst  the node's data directory after SIGKILL, and the cluster's keys
     NAME.backup   a backup
-    NAME.json     the time of that backup, API keys, and the release's responses at that time
+    NAME.json     the time of that backup, API keys, and the release's responses at that time: to root, and in `seen_by` to others
 
 The node's clock is set to fixed dates. The files of a release are written once and never changed.
 """
@@ -24,6 +24,7 @@ from typing import Any
 
 from authority import Authority
 from nodes import ROOT, Node, build, check, package, until
+from versions_8_to_10 import Tenant
 
 # Usage of the first date is rolled up by month at the last one, and usage of the second by day.
 DATES = ["2026-01-15T12:00:00+00:00", "2026-05-20T12:00:00+00:00", "2026-06-15T12:00:00+00:00"]
@@ -56,6 +57,8 @@ class Release:
         self.keys: dict[str, str] = {}
         self.versions: dict[str, list[Any]] = {}
         self.last_node_id = 1
+        # The paths to record with the keys of other accounts than root.
+        self.readers: dict[str, list[str]] = {}
         (directory / "peer.secret").write_text("0123456789abcdef" * 4)
 
     def start_at(self, date: str, env: dict[str, str] | None = None) -> None:
@@ -152,6 +155,15 @@ class Release:
 
         until(lambda: periods() == {"hour", "day", "month"}, "usage is rolled up")
 
+    def await_snapshot(self) -> None:
+        applied = self.node.get("/v1/cluster")["digest"]["index"]
+
+        def has_snapshot() -> object:
+            self.node.call("PUT", "/v1/accounts/bob/grants/echo", {"actions": ["invoke"]})
+            return self.node.metric("muster_raft_snapshot_index") >= applied
+
+        until(has_snapshot, "a snapshot has all entries so far")
+
     def record(self, name: str, paths: list[str], facts: dict[str, Any] | None = None) -> None:
         """Writes a backup, and the responses for the same log index."""
         paths = ["/v1/functions", "/v1/accounts", "/v1/packages", "/v1/decisions", "/v1/usage?by=hour", *paths]
@@ -160,6 +172,10 @@ class Release:
             backup = self.node.call("GET", "/v1/cluster/backup")
             # The first frame of a backup is JSON.
             metadata, _ = json.JSONDecoder().raw_decode(backup.body[14:].decode("latin-1"))
+            seen_by = {
+                reader: {path: stable(self.node.call("GET", path, key=self.keys[reader]).json()) for path in own}
+                for reader, own in self.readers.items()
+            }
             responses = {path: self.node.call("GET", path) for path in [*paths, "/v1/instances?all=true"]}
             if any(int(r.headers["Muster-Applied"]) != metadata["index"] for r in responses.values()):
                 return False
@@ -174,7 +190,7 @@ class Release:
             for function, versions in self.versions.items():
                 bodies.setdefault(f"/v1/functions/{function}/versions", versions)
             golden = {"time_ms": int((time.time() + self.shift_s) * 1000), "last_node_id": self.last_node_id}
-            text = json.dumps(golden | {"keys": self.keys, **(facts or {}), "responses": bodies}, indent=1)
+            text = json.dumps(golden | {"keys": self.keys, **(facts or {}), "responses": bodies, "seen_by": seen_by}, indent=1)
             check(str(self.node.directory) not in text, "a response contains a path of this host")
             (self.out / f"{name}.json").write_text(text + "\n")
             (self.out / f"{name}.backup").write_bytes(backup.body)
@@ -195,7 +211,9 @@ class Release:
 
         with tarfile.open(self.out / "data.tar", "w") as archive:
             archive.add(node.data, "data", filter=anonymous)
-            archive.add(node.directory / "peer.secret", "peer.secret", filter=anonymous)
+            for pattern in ["peer.secret", "peer-*.key", "secrets.key"]:
+                for file in node.directory.glob(pattern):
+                    archive.add(file, file.name, filter=anonymous)
         subprocess.run(["zstd", "-19", "--quiet", "--rm", self.out / "data.tar"], check=True)
 
 
@@ -382,13 +400,7 @@ def write_3cc5843(release: Release) -> None:
     ]
     release.start_at("2026-06-15T12:10:00+00:00")
     early, facts["in-snapshot"] = add_versions_5_to_7(release, "in-snapshot", authority)
-    applied = node.get("/v1/cluster")["digest"]["index"]
-
-    def has_snapshot() -> object:
-        node.call("PUT", "/v1/accounts/bob/grants/echo", {"actions": ["invoke"]})
-        return node.metric("muster_raft_snapshot_index") >= applied
-
-    until(has_snapshot, "a snapshot has the sleeping instance")
+    release.await_snapshot()
     check(node.get("/v1/instances"), "the sleeping instance has stopped too early")
     release.await_idle()
 
@@ -404,8 +416,36 @@ def write_3cc5843(release: Release) -> None:
     release.keep_data()
 
 
+def write_75e0889(release: Release) -> None:
+    """The store has what cluster versions 8 to 10 add twice: in its snapshot, and in the log entries after it."""
+    node = release.node
+    paths, facts = add_all_of_fa31001e(release)
+    release.readers = {"reader": ["/v1/functions"], "giver": ["/v1/decisions"], "taker": ["/v1/decisions"]}
+    for name in release.readers:
+        node.call("POST", "/v1/accounts", {"name": name, "role": "user"})
+    release.readers["auditor"] = ["/v1/decisions", "/v1/instances?all=true"]
+    for name in release.readers:
+        release.keys[name] = node.call("POST", f"/v1/accounts/{name}/keys").json()["key"]
+    early, late = Tenant(release, "in-snapshot"), Tenant(release, "in-log")
+    early.add_all()
+    release.await_snapshot()
+
+    release.settings.remove("raft.snapshot_after_entries = 100")
+    release.start_at("2026-06-15T12:20:00+00:00")
+    applied = node.get("/v1/cluster")["digest"]["index"]
+    late.add_all()
+    for tenant in (early, late):
+        paths += tenant.paths
+        facts[tenant.name] = tenant.facts
+        release.readers[tenant.name] = ["/v1/secrets", f"/v1/decisions?function={tenant.name}-crashes"]
+    release.record("version-10", [*paths, "/v1/plan-changes", "/v1/grants", "/v1/months/2026-05"], facts)
+    check(node.metric("muster_raft_snapshot_index") <= applied, "a snapshot has replaced the log entries")
+    release.keep_data()
+
+
 def main() -> None:
     writers = {"36a0362": write_36a0362, "d51ae4f": write_d51ae4f, "fa31001e": write_fa31001e, "3cc5843": write_3cc5843}
+    writers["75e0889"] = write_75e0889
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("commit", choices=writers)
     parser.add_argument("--binaries", type=Path, help="a debug build of the commit; by default it is built")
