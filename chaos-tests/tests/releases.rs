@@ -2,6 +2,7 @@
 //! binaries.
 
 mod host;
+mod version_10;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -15,8 +16,10 @@ use serde_json::{Value, json};
 
 use host::Host;
 
-/// The store of 3cc5843 has what cluster versions 5 to 7 add under each of these names.
+/// The stores of 3cc5843 and 75e0889 have what their cluster versions add under each of these names.
 const PLACES: [&str; 2] = ["in-snapshot", "in-log"];
+/// The store of 75e0889 has these in settings, in output, and in decisions that name another function.
+const PRIVATE_WORDS: [&str; 6] = ["confidential", "TOKEN", "sesame", "hunter2", "-giver", "-taker"];
 
 #[test]
 async fn a_store_of_3cc5843_opens() {
@@ -189,21 +192,9 @@ async fn echoed(host: &Host, id: &Value) -> Value {
 
 /// Checks the release's responses, keys and grants, and that the cluster goes on with the newest version.
 async fn has_everything(host: &Host) {
-    for (path, recorded) in host.golden["responses"].as_object().unwrap() {
-        let mut found = host.get(path).await.unwrap();
-        if path == "/v1/audit" {
-            // A restore adds records.
-            found.as_array_mut().unwrap().truncate(recorded.as_array().unwrap().len());
-        }
-        let mut recorded = recorded.clone();
-        if path == "/v1/accounts" {
-            // 36a0362 listed grants in another order.
-            for account in [&mut found, &mut recorded].into_iter().flat_map(|all| all.as_array_mut().unwrap())
-            {
-                account["grants"].as_array_mut().unwrap().sort_by_key(|grant| grant["pattern"].to_string());
-            }
-        }
-        assert_includes(&found, &recorded, path);
+    responds_as_recorded(host, "root", &host.golden["responses"]).await;
+    for (reader, responses) in host.golden["seen_by"].as_object().into_iter().flatten() {
+        responds_as_recorded(host, reader, responses).await;
     }
     for (key, path, status) in [
         ("bob", "/function/echo", 200),
@@ -225,6 +216,37 @@ async fn has_everything(host: &Host) {
     let token = host.call("root", Method::POST, "/v1/cluster/tokens", "").await.unwrap();
     let node = serde_json::from_str::<Value>(&token).unwrap()["node_id"].as_u64();
     assert!(node > host.golden["last_node_id"].as_u64(), "the id {node:?} is used again");
+}
+
+async fn responds_as_recorded(host: &Host, key: &str, responses: &Value) {
+    for (path, recorded) in responses.as_object().unwrap() {
+        let text = host.call(key, Method::GET, path, "").await.unwrap();
+        let at = format!("{path} for {key}:");
+        // Not even an added field may show what the release has hidden.
+        for word in PRIVATE_WORDS.iter().filter(|word| key != "root" && text.contains(**word)) {
+            assert!(recorded.to_string().contains(word), "{at} `{word}` is in {text}");
+        }
+        let mut found: Value = text.parse().unwrap();
+        if path.starts_with("/v1/decisions") {
+            // A new leader repeats why it cannot launch an instance.
+            let found = found.as_array_mut().unwrap();
+            let added = found.len().saturating_sub(recorded.as_array().unwrap().len());
+            assert!(found.drain(..added).all(|decision| decision["action"] == "hold"), "{at} {text}");
+        }
+        if path == "/v1/audit" {
+            // A restore adds records.
+            found.as_array_mut().unwrap().truncate(recorded.as_array().unwrap().len());
+        }
+        let mut recorded = recorded.clone();
+        if path == "/v1/accounts" {
+            // 36a0362 listed grants in another order.
+            for account in [&mut found, &mut recorded].into_iter().flat_map(|all| all.as_array_mut().unwrap())
+            {
+                account["grants"].as_array_mut().unwrap().sort_by_key(|grant| grant["pattern"].to_string());
+            }
+        }
+        assert_includes(&found, &recorded, &at);
+    }
 }
 
 async fn runs_secrets_and_aliases(host: &Host) {

@@ -104,6 +104,25 @@ impl Host {
         panic!("other processes have taken the node's ports");
     }
 
+    pub(super) fn key(&self, name: &str) -> &str {
+        self.golden["keys"][name].as_str().unwrap()
+    }
+
+    /// Runs a command of the CLI that must succeed, and returns its output.
+    pub(super) fn muster(&self, key: &str, arguments: &[&str]) -> String {
+        let mut command = Command::new(programs::built().join("muster"));
+        command.env("MUSTER_URL", format!("http://{}", self.address)).env("MUSTER_KEY", self.key(key));
+        command.envs(["HOME", "XDG_CACHE_HOME", "XDG_CONFIG_HOME"].map(|name| (name, self.dir())));
+        let output = command.args(arguments).current_dir(self.dir()).output().unwrap();
+        assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// A request without a key.
+    pub(super) fn request(&self, method: Method, path: &str) -> reqwest::RequestBuilder {
+        self.http.request(method, format!("http://{}{path}", self.address))
+    }
+
     /// Sends a request with a key that the release has issued.
     pub(super) async fn send(
         &self,
@@ -112,12 +131,7 @@ impl Host {
         path: &str,
         body: &str,
     ) -> Result<reqwest::Response> {
-        let request = self.http.request(method, format!("http://{}{path}", self.address));
-        Ok(request
-            .bearer_auth(self.golden["keys"][key].as_str().unwrap())
-            .body(body.to_owned())
-            .send()
-            .await?)
+        Ok(self.request(method, path).bearer_auth(self.key(key)).body(body.to_owned()).send().await?)
     }
 
     /// Like [`send`](Self::send), for a request that must succeed. Returns the body of the response.
