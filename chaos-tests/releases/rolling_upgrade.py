@@ -21,9 +21,8 @@ from load import Load
 from nodes import ROOT, TARGET, Failure, Node, build, check, run, until
 
 # The newest cluster version of each release.
-RELEASES = {"d51ae4f": 1, "3cc5843": 7}
+RELEASES = {"d51ae4f": 1, "3cc5843": 7, "75e0889": 10}
 LAST_RELEASE = list(RELEASES)[-1]
-NEW_VERSION = 10
 # Frequent snapshots and a short log, so that each release has to read snapshots of the other.
 SETTINGS = ["raft.snapshot_after_entries = 100", "raft.keep_entries = 20"]
 HOLD = "raft.hold_version = true"
@@ -76,14 +75,15 @@ class Upgrade:
 
             self.say("upgrade for good")
             self.roll(self.new)
-            self.await_version(NEW_VERSION)
+            new_version = first.get("/v1/cluster")["nodes"][0]["versions"]["newest"]
+            self.await_version(new_version)
             self.nodes[0].call("PATCH", "/v1/functions/echo/settings", PUBLISH)
             self.deploy("resilient", NEW_SPEC)
             self.await_snapshots()
             self.compare_digests()
             self.use_old_cli()
             self.deploy("released", RELEASE_SPEC)
-            if old_version < NEW_VERSION:
+            if old_version < new_version:
                 self.see_old_release_refused(self.nodes[-1])
         self.load.verify(first)
         self.compare_digests()
@@ -191,7 +191,7 @@ class Upgrade:
         # It binds its port before it reads its store, so its exit would reset the connections of clients.
         with self.load.paused():
             self.start(node, self.old)
-            check(node.wait() != 0, f"{self.release} ran at version {NEW_VERSION}")
+            check(node.wait() != 0, f"{self.release} ran at a version that it does not know")
         reason = node.log.read_bytes()[logged:].decode()
         advice = "Rolling upgrade" if self.release == "d51ae4f" else "docs/operations/upgrade.md"
         check(advice in reason, f"{self.release} does not say why it cannot start: {reason}")
