@@ -1,0 +1,90 @@
+//! A function and its versions.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{FunctionSpec, Route};
+
+/// A function as `GET /v1/functions/{name}` shows it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Function {
+    pub name: String,
+    /// The account that owns the function.
+    pub owner: String,
+    /// Increases with each change.
+    pub version: u64,
+    /// The earlier version that the current one restores, if it was made by a rollback.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restores: Option<u64>,
+    #[cfg_attr(feature = "openapi", schema(format = DateTime))]
+    pub created_at: String,
+    #[cfg_attr(feature = "openapi", schema(format = DateTime))]
+    pub changed_at: String,
+    pub spec: FunctionSpec,
+    pub instances: InstanceCounts,
+    /// `ok`, `failing` (backing off), `crash_loop` or `release_failed`.
+    pub health: String,
+    /// Why the last launch failed. Absent if the function is healthy.
+    pub last_failure: Option<String>,
+    /// The time of the next launch attempt, while backing off.
+    #[cfg_attr(feature = "openapi", schema(format = DateTime))]
+    pub retry_at: Option<String>,
+    /// Why a needed instance is not launched. Absent in lists of functions.
+    pub blocked: Option<String>,
+    /// The earlier version that serves invocations, because the current one cannot start or is not ready yet. Absent if no
+    /// other version serves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fallback_version: Option<u64>,
+    /// Why the receiving node could not run the function, or which protection of the function a rollback has removed, in
+    /// the response to a deployment or rollback. In any response: which target has an owner that was not chosen.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+    /// Where browsers reach the function, if the node has `http.apps_domain`. Absent in lists of functions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
+}
+
+/// A function's live instances by phase.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct InstanceCounts {
+    pub launching: u32,
+    pub ready: u32,
+    pub draining: u32,
+}
+
+/// A version of a function that is kept.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Version {
+    /// From 1. `/function/NAME:VERSION` invokes it.
+    pub version: u64,
+    /// Whether `/function/NAME` invokes it.
+    pub current: bool,
+    #[cfg_attr(feature = "openapi", schema(format = DateTime))]
+    pub created_at: String,
+    /// The account that deployed it.
+    pub by: String,
+    /// The earlier version that it restores, if it was made by a rollback.
+    pub restores: Option<u64>,
+    /// Whether an instance of it has been ready. A rollback that names no version prefers such a version.
+    #[serde(default)]
+    pub worked: bool,
+    /// The exact image that it runs, if it is known.
+    pub image_id: Option<String>,
+    /// The aliases that name it, each with the weight of this version.
+    pub aliases: BTreeMap<String, u32>,
+    /// `public` is that of the version's settings, if they have one.
+    pub spec: FunctionSpec,
+}
+
+/// `PUT /v1/functions/{name}/routes`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct FunctionRoutes {
+    /// As in a spec, but they may belong to other functions.
+    pub routes: Vec<Route>,
+}

@@ -1,0 +1,308 @@
+//! The spec of a function.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::printed::{Printed, printed};
+use crate::{
+    Affinity, Background, Cors, EventFilter, Queue, Rate, Retry, ReuseConnections, Route, Scaling, Schedule,
+    Webhook,
+};
+
+/// The specification of a function. It must have either `image` or `command`. All of its strings together may take at
+/// most 24 KiB.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct FunctionSpec {
+    /// A container image, `[host[:port]/]name[:tag]` or `name@sha256:…`, for the sandbox and Docker engines. Hosts pull
+    /// it, or load it from `package`. Each version is pinned to one exact image, even if the tag moves: deploy again to
+    /// use the new one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<String>,
+    /// An executable and its arguments, at most 256 strings. A relative path starts at the package, which is the
+    /// function's directory. A bare name such as `python3` is a binary of the host. The Docker engine runs a command
+    /// only with a `package`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<Vec<String>>,
+    /// The digest of an uploaded package that contains the image or the executable: `sha256:` and 64 hexadecimal
+    /// digits. `muster up`, `muster deploy --package` and `muster deploy --image-archive` set it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub package: Option<String>,
+    /// Environment variables, at most 256. `PORT` and the variables that describe the instance, such as
+    /// `MUSTER_FUNCTION`, are set by Muster and cannot be overridden.
+    #[serde(default)]
+    pub env: BTreeMap<String, String>,
+    /// The port on which an instance listens inside its container, 1 to 65535. A process gets a free port instead. In
+    /// both cases the variable `PORT` holds the port to use.
+    #[serde(default = "defaults::port")]
+    #[cfg_attr(feature = "openapi", schema(default = defaults::port))]
+    pub port: u16,
+    /// The path of the readiness probe, starting with `/`. An instance is ready once a GET returns 2xx; after that, any
+    /// response shows that it is alive. If absent, an instance is ready once it accepts a TCP connection and, in a new version,
+    /// has responded to the `startup_probe`. Only for the protocol `http`.
+    #[serde(default)]
+    pub readiness_path: Option<String>,
+    /// The memory reserved for each instance on its host, in MiB: 4 to 1,048,576.
+    #[serde(default = "defaults::memory_mb")]
+    #[cfg_attr(feature = "openapi", schema(default = defaults::memory_mb))]
+    pub memory_mb: u32,
+    /// The CPU of each instance, in thousandths of a core: 1 to 1,024,000. This is its limit, and its share while the
+    /// host is busy. Hosts overcommit CPU.
+    #[serde(default = "defaults::cpu_millis")]
+    #[cfg_attr(feature = "openapi", schema(default = defaults::cpu_millis))]
+    pub cpu_millis: u32,
+    /// How many requests an instance serves at the same time: 1 to 10,000.
+    #[serde(default = "defaults::concurrency")]
+    #[cfg_attr(feature = "openapi", schema(default = defaults::concurrency))]
+    pub concurrency: u32,
+    /// The time limit of an invocation, including the queue and a cold start, in milliseconds: 1 to 86,400,000, so an
+    /// invocation may run for up to 24 hours. It also ends WebSocket connections and event streams.
+    #[serde(default = "defaults::timeout_ms")]
+    #[cfg_attr(feature = "openapi", schema(default = defaults::timeout_ms))]
+    pub timeout_ms: u64,
+    /// How long an instance may take from launch to ready, in milliseconds: 1 to 3,600,000 (one hour).
+    /// Time in its host's launch queue does not count.
+    #[serde(default = "defaults::startup_timeout_ms")]
+    #[cfg_attr(feature = "openapi", schema(default = defaults::startup_timeout_ms))]
+    pub startup_timeout_ms: u64,
+    #[serde(default)]
+    pub scaling: Scaling,
+    #[serde(default)]
+    pub queue: Queue,
+    /// Who pays for instance time.
+    #[serde(default)]
+    pub payer: Payer,
+    /// How durable the usage record of an invocation must be before its response ends.
+    #[serde(default)]
+    pub usage_durability: UsageDurability,
+    /// Whether running a request twice is harmless. Muster then retries a request that failed even if the function may
+    /// have received it.
+    #[serde(default)]
+    pub idempotent: bool,
+    /// Whether anyone may invoke the function without an API key. The owner pays for these requests.
+    #[serde(default)]
+    pub public: bool,
+    #[serde(default)]
+    pub cors: Cors,
+    /// How the function receives requests.
+    #[serde(default)]
+    pub protocol: Protocol,
+    /// The names of the owner's secrets that instances need, at most 32. Each is a file in the directory that
+    /// `MUSTER_SECRETS_DIR` names: `/run/secrets` in a container.
+    #[serde(default)]
+    pub secrets: Vec<String>,
+    /// The functions that instances may invoke, at most 64, with the address in `MUSTER_URL` and the key in
+    /// `MUSTER_KEY`. The owner must be allowed to invoke them, and pays for these invocations.
+    #[serde(default)]
+    pub calls: Vec<String>,
+    #[serde(default)]
+    pub retry: Retry,
+    /// A function name or URL that receives the response of each async invocation that succeeds, as a POST.
+    #[serde(default)]
+    pub on_success: Option<String>,
+    /// A function name or URL that receives the request of each async invocation that becomes a dead letter, as a POST.
+    #[serde(default)]
+    pub on_failure: Option<String>,
+    /// A function may have at most 20 schedules.
+    #[serde(default)]
+    pub schedules: Vec<Schedule>,
+    /// The function receives an event if any of its filters matches. It may have at most 20 filters.
+    #[serde(default)]
+    pub events: Vec<EventFilter>,
+    #[serde(default)]
+    pub rate: Rate,
+    #[serde(default)]
+    pub webhook: Option<Webhook>,
+    #[serde(default)]
+    pub background: Background,
+    /// A function may have at most 32 routes.
+    #[serde(default, alias = "route")]
+    pub routes: Vec<Route>,
+    #[serde(default)]
+    pub container: Container,
+    /// Metadata for people and tools, at most 64 entries. Muster does not interpret them.
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
+    /// Like `labels`, but visible only to accounts that manage the function.
+    #[serde(default)]
+    pub annotations: BTreeMap<String, String>,
+    /// Whether a node without a quorum keeps serving the instances that it reaches, with the last permissions that it
+    /// knew. Revocations, rate limits and budgets take effect only when the quorum is back. No instance can be launched
+    /// meanwhile, so set `scaling.min` too. Needs cluster version 2. Responses omit it if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub serve_without_quorum: bool,
+    /// The services that instances may reach, at most 32: `db` as `db.internal`, at the service's port. The variable
+    /// `MUSTER_SERVICE_DB` holds both. The owner must be allowed to use them. Not for the Docker engine.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<String>,
+    /// If set, instances reach only these destinations, their `services` and `calls`, and the name servers. At most 64 host
+    /// names, IPv4 addresses or IPv4 networks, each with or without a port: `api.example.com:443`, `10.1.0.0/16`. Needs the
+    /// sandbox engine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub egress: Option<Vec<String>>,
+    /// The labels that a node must have to run instances, at most 64.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub placement: BTreeMap<String, String>,
+    /// Scratch space on disk for each instance, in MiB, up to the node's `engine.disk_max_mb`. It holds `/tmp` and the
+    /// changes to the package or image, and ends with the instance. If absent, these are in memory. Not for the Docker engine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_mb: Option<u32>,
+    /// The largest request body, up to the node's `gateway.function_body_max_bytes`. If absent, the node's
+    /// `gateway.body_max_bytes`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub body_max_bytes: Option<u64>,
+    /// Whether a new version of an HTTP server without a `readiness_path` must respond to
+    /// `OPTIONS /.well-known/muster-probe` before it gets invocations. If false, it gets no probe for
+    /// `reuse_connections` either. Responses omit it if true.
+    #[serde(default = "defaults::startup_probe", skip_serializing_if = "Clone::clone")]
+    #[cfg_attr(feature = "openapi", schema(default = true))]
+    pub startup_probe: bool,
+    /// Whether an HTTP/1 connection to an instance is used again after a request with a body or an anonymous request. If
+    /// absent, `"auto"`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reuse_connections: Option<ReuseConnections>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub affinity: Option<Affinity>,
+    /// How many requests without an API key may run or wait at the same time, per node: 1 to 1,000,000. If absent, it
+    /// follows the function's capacity. A limit in `node.toml` caps it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub anonymous_in_flight: Option<u32>,
+    /// How many requests without an API key one client address may send each second, per node: 1 to 1,000,000. If absent,
+    /// it follows the function's capacity. A limit in `node.toml` caps it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub anonymous_requests_per_second: Option<u32>,
+    /// The function that gets every event which instances send to `/events`, whatever its filters, with the address in
+    /// `MUSTER_URL` and the key in `MUSTER_KEY`. This allows no invocation. The owner must be allowed to invoke it, and
+    /// pays. `muster connect` sets it. Needs cluster version 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sends_events_to: Option<String>,
+    /// Environment variables whose values are the owner's secrets, at most 100: `{ DATABASE_URL = "db-url" }` names the secret
+    /// `db-url`. The values must be UTF-8 without NUL, and may take 256 KiB together. Needs cluster version 10.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub secret_env: BTreeMap<String, String>,
+    /// A shell command, such as `python manage.py migrate`, that runs in an instance of each new version before the version gets
+    /// requests. If it fails, the previous version keeps serving. Needs cluster version 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<String>,
+    /// How long `release` may run, in milliseconds: 1 to 86,400,000. If absent, 10 minutes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release_timeout_ms: Option<u64>,
+}
+
+printed! {
+    FunctionSpec;
+    shown: image, package, port, readiness_path, memory_mb, cpu_millis, concurrency, timeout_ms,
+        startup_timeout_ms, scaling, queue, payer, usage_durability, idempotent, public, cors, protocol, secrets,
+        calls, retry, on_success, on_failure, schedules, events, rate, webhook, background, routes, container,
+        labels, serve_without_quorum, services, egress, placement, disk_mb, body_max_bytes, startup_probe,
+        reuse_connections, affinity, anonymous_in_flight, anonymous_requests_per_second, sends_events_to,
+        secret_env, release_timeout_ms;
+    hidden: command, env, annotations, release
+}
+
+/// The defaults of all fields. It still needs an `image` or a `command`.
+impl Default for FunctionSpec {
+    fn default() -> Self {
+        serde_json::from_str("{}").expect("every field has a default")
+    }
+}
+
+impl FunctionSpec {
+    pub fn is_worker(&self) -> bool {
+        self.protocol == Protocol::None
+    }
+}
+
+/// Overrides settings of the function's `image`, with at most 256 strings in all.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields, default)]
+pub struct Container {
+    /// Replaces `ENTRYPOINT`.
+    pub entrypoint: Option<Vec<String>>,
+    /// Replaces `CMD`.
+    pub args: Option<Vec<String>>,
+    /// Replaces `WORKDIR`. An absolute path.
+    pub working_dir: Option<String>,
+}
+
+printed!(Container; shown: working_dir; hidden: entrypoint, args);
+
+/// The protocol between Muster and a function.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum Protocol {
+    /// The function is an HTTP/1.1 server.
+    #[default]
+    Http,
+    /// The function is an HTTP/2 server without TLS (prior knowledge), such as a gRPC server.
+    H2c,
+    /// The `command` is started for each request. It reads the request body from stdin and writes the response body to
+    /// stdout.
+    Stdio,
+    /// The `command` keeps running and exchanges one line of JSON for each request and response.
+    Lines,
+    /// The function polls for requests with the AWS Lambda Runtime API.
+    Lambda,
+    /// The function is a worker without a port. `scaling.min` instances run, and at least one. Needs cluster version 10.
+    None,
+}
+
+impl Printed for Protocol {}
+
+/// Who pays for the time of a function's instances.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum Payer {
+    /// The function's owner.
+    #[default]
+    Owner,
+    /// The callers, in proportion to their share of each instance's busy time.
+    Callers,
+}
+
+impl Printed for Payer {}
+
+/// How durable the usage record of an invocation is when its response ends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum UsageDurability {
+    /// In memory. A crash may lose the usage of the last 100 ms.
+    #[default]
+    Interval,
+    /// In the journal on the disk of the instance's host.
+    Acknowledged,
+    /// In the replicated ledger.
+    Replicated,
+}
+
+impl Printed for UsageDurability {}
+
+mod defaults {
+    pub(super) fn startup_probe() -> bool {
+        true
+    }
+    pub(super) fn port() -> u16 {
+        8080
+    }
+    pub(super) fn memory_mb() -> u32 {
+        128
+    }
+    pub(super) fn cpu_millis() -> u32 {
+        1000
+    }
+    pub(super) fn concurrency() -> u32 {
+        1
+    }
+    pub(super) fn timeout_ms() -> u64 {
+        30_000
+    }
+    pub(super) fn startup_timeout_ms() -> u64 {
+        60_000
+    }
+}
