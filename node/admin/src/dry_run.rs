@@ -1,6 +1,7 @@
 //! Dry runs: applies changes to a copy of the state, with the rules that the real requests would meet.
 
 mod commands;
+mod request;
 mod response;
 mod views;
 
@@ -55,7 +56,7 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 #[utoipa::path(
     post,
     path = "/v1/dry-run",
-    request_body(content = api::DryRun, description = "The changes, in at most 4 MiB."),
+    request_body(content = request::DryRun, description = "The changes, in at most 4 MiB."),
     responses((status = 200, description = "What each change would do.", body = api::DryRunResult))
 )]
 async fn dry_run(
@@ -75,7 +76,7 @@ async fn dry_run(
     let body = read_body(request, BODY_MAX).await?;
     let running = app.pools.running_dry_runs.take(&caller.account).await;
     let run = running.spawn_blocking(move || {
-        let api::DryRun { changes } =
+        let request::DryRun { changes } =
             parse(&body).map_err(|why| ApiError::new(ErrorCode::InvalidBody, why))?;
         if changes.len() > CHANGES_MAX {
             return Err(ApiError::BadRequest(format!("`changes`: at most {CHANGES_MAX} are allowed")));

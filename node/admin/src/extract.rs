@@ -362,7 +362,7 @@ pub(crate) struct Read {
 
 #[cfg(test)]
 mod tests {
-    use muster_api::FunctionSpec;
+    use muster_wire::FunctionSpec;
 
     use super::*;
 

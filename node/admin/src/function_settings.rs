@@ -2,17 +2,18 @@
 
 use axum::Json;
 use axum::extract::State;
-use muster_api as api;
 use muster_core::accounts::Action;
 use muster_core::functions::{
-    Background, Command, Destination, Edit, Function, InvalidSpec, Qualifier, Settings, SpecEdit,
+    Background, Command, Edit, Function, InvalidSpec, Qualifier, Settings, SpecEdit,
 };
 use muster_core::ids::{AliasName, ChangeId, FunctionName};
 use muster_core::instances::Phase;
+use muster_core::private::Clearance;
 use muster_core::rejection::{Rejection, ResourceKind};
 use muster_core::{ClusterState, Command as Any};
 use muster_problem::ApiError;
 use muster_util::random;
+use muster_wire as wire;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -33,14 +34,14 @@ pub(super) fn routes() -> OpenApiRouter<App> {
     get,
     path = "/v1/functions/{name}/settings",
     params(Read),
-    responses((status = 200, description = "The settings.", body = api::FunctionSettings), (status = 403), (status = 404))
+    responses((status = 200, description = "The settings.", body = wire::FunctionSettings), (status = 403), (status = 404))
 )]
 async fn get_function_settings(
     State(app): State<App>,
     caller: Caller,
     Path(name): Path<String>,
     Params(read): Params<Read>,
-) -> Result<Json<api::FunctionSettings>, ApiError> {
+) -> Result<Json<wire::FunctionSettings>, ApiError> {
     let name = FunctionName::new(&name)?;
     read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
@@ -57,9 +58,9 @@ async fn get_function_settings(
 #[utoipa::path(
     patch,
     path = "/v1/functions/{name}/settings",
-    request_body(content = api::FullEdit, description = "The changes."),
+    request_body(content = wire::EditFunction, description = "The changes."),
     responses(
-        (status = 200, description = "The settings after the edit.", body = api::FunctionSettings),
+        (status = 200, description = "The settings after the edit.", body = wire::FunctionSettings),
         (status = 404),
         (status = 409),
         (status = 507),
@@ -70,8 +71,8 @@ async fn edit_function(
     caller: Caller,
     Path(name): Path<String>,
     _: Params<NoParams>,
-    JsonBody(body): JsonBody<api::FullEdit>,
-) -> Result<Json<api::FunctionSettings>, ApiError> {
+    JsonBody(body): JsonBody<wire::EditFunction>,
+) -> Result<Json<wire::FunctionSettings>, ApiError> {
     let name = FunctionName::new(&name)?;
     let mut edit = Edit { if_revision: body.if_revision, ..Edit::default() };
     for (alias, setting) in body.aliases {
@@ -101,7 +102,7 @@ async fn edit_function(
     let function = find(&published.state, &name)?;
     let made = function.versions().iter().rfind(|version| version.change == change);
     let version = made.unwrap_or(function.current()).number;
-    Ok(Json(api::FunctionSettings { version, ..shown(&published.state, &caller, &name, function) }))
+    Ok(Json(wire::FunctionSettings { version, ..shown(&published.state, &caller, &name, function) }))
 }
 
 /// Names the first version or alias that is public although the spec is not.
@@ -125,16 +126,16 @@ fn shown(
     caller: &Caller,
     name: &FunctionName,
     function: &Function,
-) -> api::FunctionSettings {
-    let manages = state.allows(&caller.account, Action::Manage, name);
+) -> wire::FunctionSettings {
+    let clearance = state.clearance(&caller.account, name);
     let provisioned = function.all_settings().filter(|(_, settings)| settings.provisioned > 0);
     let provisioning = provisioned.map(|(of, settings)| {
         (of.to_string(), provisioning(state, caller, name, function, of, settings.provisioned))
     });
-    api::FunctionSettings {
+    wire::FunctionSettings {
         revision: function.revision(),
         version: function.current().number,
-        settings: function.all_settings().map(|(of, own)| (of.to_string(), to_api(own, manages))).collect(),
+        settings: function.all_settings().map(|(of, own)| (of.to_string(), to_api(own, clearance))).collect(),
         provisioning: provisioning.collect(),
     }
 }
@@ -147,7 +148,7 @@ fn provisioning(
     function: &Function,
     of: &Qualifier,
     wanted: u32,
-) -> api::Provisioning {
+) -> wire::Provisioning {
     let share = |version: u64| match of {
         Qualifier::Alias(alias) => {
             function.aliases().get(alias).map_or(0, |alias| alias.share_of(wanted, version))
@@ -155,7 +156,7 @@ fn provisioning(
         _ if *of == Qualifier::Version(version) => wanted,
         _ => 0,
     };
-    let mut found = api::Provisioning { ready: wanted, failure: None };
+    let mut found = wire::Provisioning { ready: wanted, failure: None };
     for version in function.versions().iter().filter(|version| share(version.number) > 0) {
         let instances = state.instances.of_function(name.as_str()).map(|(_, instance)| instance);
         let ready =
@@ -174,10 +175,10 @@ fn provisioning(
     found
 }
 
-fn from_api(settings: api::Settings) -> Result<Settings, InvalidSpec> {
+fn from_api(settings: wire::Settings) -> Result<Settings, InvalidSpec> {
     let background =
-        settings.background.map(|api::AsyncSettings { retry, max_age_ms, on_success, on_failure }| {
-            let limits = api::Background { max_age_ms, ..api::Background::default() };
+        settings.background.map(|wire::AsyncSettings { retry, max_age_ms, on_success, on_failure }| {
+            let limits = wire::Background { max_age_ms, ..wire::Background::default() };
             spec::background_from_api(retry, on_success, on_failure, Vec::new(), Vec::new(), None, &limits)
         });
     Ok(Settings {
@@ -193,23 +194,34 @@ fn from_api(settings: api::Settings) -> Result<Settings, InvalidSpec> {
     })
 }
 
-fn to_api(settings: &Settings, manages: bool) -> api::Settings {
-    let destination = |to: Option<&Destination>| to.filter(|_| manages).map(|to| to.as_str().to_owned());
-    let background = |background: &Background| api::AsyncSettings {
-        retry: spec::retry_to_api(background.retry),
-        max_age_ms: background.max_age.map(|age| age.0),
-        on_success: destination(background.on_success.as_ref()),
-        on_failure: destination(background.on_failure.as_ref()),
-    };
-    api::Settings {
-        description: settings.description.clone(),
-        primary: settings.primary,
-        follows_current: settings.follows_current,
-        provisioned: settings.provisioned,
-        public: settings.public,
-        cors: settings.cors.as_ref().map(spec::cors_to_api),
-        cors_max_age_s: settings.cors_max_age_s,
-        background: settings.background.as_ref().map(background),
-        annotations: settings.annotations.clone().into_iter().filter(|_| manages).collect(),
+fn to_api(settings: &Settings, clearance: Option<Clearance>) -> wire::Settings {
+    let Settings {
+        description,
+        primary,
+        follows_current,
+        provisioned,
+        public,
+        cors,
+        cors_max_age_s,
+        background,
+        annotations,
+    } = settings.clone();
+    let background =
+        background.map(|Background { retry, max_age, on_success, on_failure, .. }| wire::AsyncSettings {
+            retry: spec::retry_to_api(retry),
+            max_age_ms: max_age.map(|age| age.0),
+            on_success: spec::destination_to_api(on_success, clearance),
+            on_failure: spec::destination_to_api(on_failure, clearance),
+        });
+    wire::Settings {
+        description,
+        primary,
+        follows_current,
+        provisioned,
+        public,
+        cors: cors.as_ref().map(spec::cors_to_api),
+        cors_max_age_s,
+        background,
+        annotations: spec::private(clearance, annotations),
     }
 }

@@ -2,7 +2,6 @@
 
 pub(super) mod launchable;
 pub(super) mod spec;
-mod traffic;
 
 use axum::Json;
 use axum::extract::State;
@@ -22,6 +21,7 @@ use muster_jobs::CronSchedule;
 use muster_problem::ApiError;
 use muster_util::random;
 use muster_util::time::time;
+use muster_wire as wire;
 use serde::Deserialize;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -57,10 +57,10 @@ struct PutParams {
     put,
     path = "/v1/functions/{name}",
     params(PutParams),
-    request_body(content = api::FullSpec, description = "The whole spec. An omitted field gets its default."),
+    request_body(content = wire::FunctionSpec, description = "The whole spec. An omitted field gets its default."),
     responses(
-        (status = 200, description = "The function was updated, or is unchanged.", body = api::FullFunction),
-        (status = 201, description = "The function is new.", body = api::FullFunction),
+        (status = 200, description = "The function was updated, or is unchanged.", body = wire::Function),
+        (status = 201, description = "The function is new.", body = wire::Function),
         (status = 404),
         (status = 409),
         (status = 507),
@@ -72,10 +72,10 @@ async fn put_function(
     Path(name): Path<String>,
     Params(params): Params<PutParams>,
     origin: Origin,
-    JsonBody(spec): JsonBody<api::FullSpec>,
-) -> Result<(StatusCode, Json<api::FullFunction>), ApiError> {
+    JsonBody(given): JsonBody<wire::FunctionSpec>,
+) -> Result<(StatusCode, Json<wire::Function>), ApiError> {
     let name = FunctionName::new(&name)?;
-    let spec = checked(&app, spec)?;
+    let spec = checked(&app, given.clone())?;
     let may_put = |state: &ClusterState| state.may_put(&caller.account, &name);
     must_be_allowed(&app, &caller, &name, may_put).await?;
     // Before the image is looked up: that may take seconds and ask a registry.
@@ -83,7 +83,7 @@ async fn put_function(
     app.disk.room_for_change()?;
     launchable::check_secret_env(&app, &name, &spec, &caller.account).await?;
     let looked_up = app.images.look_up(&name, &spec, &caller.account).await;
-    let (given, source) = (spec::to_api(&spec), spec.source.clone());
+    let source = spec.source.clone();
     let events = spec.background.events_to.iter().map(|to| ("sends_events_to", to.clone()));
     let calls: Vec<_> = spec.calls.iter().map(|called| ("calls", called.clone())).chain(events).collect();
     let command = Command::Put {
@@ -126,7 +126,7 @@ async fn put_function(
 }
 
 /// These settings do no harm, and often come from a template or an option that was meant for the app.
-fn ignored_by_worker(spec: &api::FullSpec) -> Option<String> {
+fn ignored_by_worker(spec: &wire::FunctionSpec) -> Option<String> {
     let is_set = spec.public || spec.scaling.sleep_after_ms.is_some();
     (spec.is_worker() && is_set)
         .then(|| "`public` and `scaling.sleep_after_ms` have no effect on a worker".to_owned())
@@ -153,7 +153,7 @@ fn ungranted_call(
 }
 
 /// The spec of a request, if it is valid on this node.
-pub(super) fn checked(app: &App, spec: api::FullSpec) -> Result<Spec, ApiError> {
+pub(super) fn checked(app: &App, spec: wire::FunctionSpec) -> Result<Spec, ApiError> {
     let spec = spec::from_api(spec).map_err(Rejection::Invalid)?;
     must_be_understood(app, &spec)?;
     launchable::check_disk(app, &spec)?;
@@ -189,7 +189,7 @@ fn must_be_understood(app: &App, spec: &Spec) -> Result<(), ApiError> {
     get,
     path = "/v1/functions/{name}",
     params(Read),
-    responses((status = 200, description = "The function.", body = api::FullFunction), (status = 403), (status = 404))
+    responses((status = 200, description = "The function.", body = wire::Function), (status = 403), (status = 404))
 )]
 async fn get_function(
     State(app): State<App>,
@@ -197,7 +197,7 @@ async fn get_function(
     Path(name): Path<String>,
     Params(read): Params<Read>,
     origin: Origin,
-) -> Result<Json<api::FullFunction>, ApiError> {
+) -> Result<Json<wire::Function>, ApiError> {
     let name = FunctionName::new(&name)?;
     read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
@@ -214,20 +214,20 @@ async fn get_function(
     get,
     path = "/v1/functions",
     params(Read, PageParams),
-    responses((status = 200, description = "The functions, by name.", body = [api::FullFunction]))
+    responses((status = 200, description = "The functions, by name.", body = [wire::Function]))
 )]
 async fn list_functions(
     State(app): State<App>,
     caller: Caller,
     Paged(read, paging): Paged<Read>,
-) -> Result<Page<api::FullFunction>, ApiError> {
+) -> Result<Page<wire::Function>, ApiError> {
     read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let state = &published.state;
     let visible = state.functions.iter().filter(|(name, _)| may_see(state, &caller, name));
     let now = app.consensus.now();
     let page = paging.by_name(visible, |(name, _)| name.as_str());
-    Ok(page.map(|(name, found)| redacted(state, &caller, name, function(state, &caller, name, found, now))))
+    Ok(page.map(|(name, found)| function(state, &caller, name, found, now)))
 }
 
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
@@ -275,7 +275,7 @@ async fn delete_function(
     put,
     path = "/v1/functions/{name}/owner",
     request_body(content = api::ChangeOwner, description = "The new owner."),
-    responses((status = 200, description = "The function.", body = api::FullFunction), (status = 404), (status = 409))
+    responses((status = 200, description = "The function.", body = wire::Function), (status = 404), (status = 409))
 )]
 async fn set_owner(
     State(app): State<App>,
@@ -283,7 +283,7 @@ async fn set_owner(
     Path(name): Path<String>,
     _: Params<NoParams>,
     JsonBody(body): JsonBody<api::ChangeOwner>,
-) -> Result<Json<api::FullFunction>, ApiError> {
+) -> Result<Json<wire::Function>, ApiError> {
     caller.must_be_admin()?;
     let name = FunctionName::new(&name)?;
     let command = Command::SetOwner { name: name.clone(), owner: AccountName::new(&body.account)? };
@@ -337,37 +337,12 @@ pub(super) fn find(
     caller: &Caller,
     name: &FunctionName,
     now: Timestamp,
-) -> Result<api::FullFunction, ApiError> {
+) -> Result<wire::Function, ApiError> {
     let found = state.functions.get(name.as_str());
     let found =
         found.ok_or_else(|| Rejection::NotFound { kind: ResourceKind::Function, name: name.to_string() })?;
-    let mut shown = function(state, caller, name, found, now);
-    shown.blocked = blocked(state, caller, name);
-    Ok(redacted(state, caller, name, shown))
-}
-
-/// Removes what may contain secrets from the spec, unless the caller may manage the function.
-fn redacted(
-    state: &ClusterState,
-    caller: &Caller,
-    name: &FunctionName,
-    mut function: api::FullFunction,
-) -> api::FullFunction {
-    if !state.allows(&caller.account, Action::Manage, name) {
-        function.spec.env.clear();
-        function.spec.secret_env.clear();
-        (function.spec.release, function.spec.release_timeout_ms) = (None, None);
-        function.spec.annotations.clear();
-        function.spec.container = api::Container::default();
-        function.spec.schedules.clear();
-        (function.spec.services, function.spec.egress) = (Vec::new(), None);
-        (function.spec.on_success, function.spec.on_failure) = (None, None);
-        if let Some(command) = &mut function.spec.command {
-            command.truncate(1);
-        }
-        (function.blocked, function.warning) = (None, None);
-    }
-    function
+    let blocked = spec::private(state.clearance(&caller.account, name), blocked(state, caller, name));
+    Ok(wire::Function { blocked, ..function(state, caller, name, found, now) })
 }
 
 /// Why the leader does not launch an instance that the function needs: the reason of its last decision to hold, unless
@@ -388,8 +363,8 @@ fn function(
     name: &FunctionName,
     function: &Function,
     now: Timestamp,
-) -> api::FullFunction {
-    let mut instances = api::InstanceCounts::default();
+) -> wire::Function {
+    let mut instances = wire::InstanceCounts::default();
     for (_, instance) in state.instances.of_function(name.as_str()) {
         match instance.phase {
             _ if instance.cause.trigger == muster_core::instances::Trigger::Exec => {}
@@ -404,14 +379,14 @@ fn function(
     let clearance = state.clearance(&caller.account, name);
     let failing = health.consecutive_failures > 0;
     let current = function.current();
-    let mut shown = api::FullFunction::from(api::Function {
+    wire::Function {
         name: name.to_string(),
         owner: function.owner.to_string(),
         version: current.number,
         restores: current.restores,
         created_at: time(function.created_at),
         changed_at: time(current.created_at),
-        spec: api::FunctionSpec::default(),
+        spec: spec::to_api(&current.spec, clearance),
         instances,
         health: match (health.is_crash_loop(), failing) {
             _ if current.release.has_failed() => "release_failed".to_owned(),
@@ -427,10 +402,10 @@ fn function(
         fallback_version: state.serving_fallback(name),
         warning: (state.first_target_problem(name).into_iter())
             .chain(super::function_settings::public_warning(name, function))
-            .reduce(|first, next| format!("{first}; {next}")),
-    });
-    shown.spec = spec::to_api(&current.spec);
-    shown
+            .reduce(|first, next| format!("{first}; {next}"))
+            .filter(|_| clearance.is_some()),
+        url: None,
+    }
 }
 
 /// A function that was deleted right after it was put. Made from what the request contained.
@@ -439,24 +414,16 @@ fn deleted_function(
     owner: &AccountName,
     version: u64,
     put_at: Timestamp,
-    spec: api::FullSpec,
-) -> api::FullFunction {
-    let mut shown = api::FullFunction::from(api::Function {
+    spec: wire::FunctionSpec,
+) -> wire::Function {
+    wire::Function {
         name: name.to_string(),
         owner: owner.to_string(),
         version,
-        restores: None,
         created_at: time(put_at),
         changed_at: time(put_at),
-        spec: api::FunctionSpec::default(),
-        instances: api::InstanceCounts::default(),
+        spec,
         health: "ok".to_owned(),
-        last_failure: None,
-        retry_at: None,
-        blocked: None,
-        fallback_version: None,
-        warning: None,
-    });
-    shown.spec = spec;
-    shown
+        ..wire::Function::default()
+    }
 }

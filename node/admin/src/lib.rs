@@ -1,7 +1,7 @@
 //! The admin API: everything under `/v1`, health and metrics. Invocations do not pass through this crate.
 //!
 //! There is a file for each resource, with its handlers, their OpenAPI descriptions, and the conversion between the
-//! types of `muster-api` and those of `muster-core`. A new endpoint is a handler with `#[utoipa::path]` that the
+//! types of `muster-wire` or `muster-api` and those of `muster-core`. A new endpoint is a handler with `#[utoipa::path]` that the
 //! `routes` of its file names.
 
 mod account_limits;

@@ -9,10 +9,12 @@ use muster_api as api;
 use muster_core::Command as Any;
 use muster_core::functions::{Command, Function, Qualifier, Version};
 use muster_core::ids::{ChangeId, FunctionName};
+use muster_core::private::Clearance;
 use muster_core::rejection::{Rejection, ResourceKind};
 use muster_problem::ApiError;
 use muster_util::random;
 use muster_util::time::time;
+use muster_wire as wire;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -35,14 +37,14 @@ pub(super) fn routes() -> OpenApiRouter<App> {
     get,
     path = "/v1/functions/{name}/versions",
     params(Read, PageParams),
-    responses((status = 200, description = "The versions, the newest first.", body = [api::FullVersion]), (status = 403), (status = 404))
+    responses((status = 200, description = "The versions, the newest first.", body = [wire::Version]), (status = 403), (status = 404))
 )]
 async fn list_versions(
     State(app): State<App>,
     caller: Caller,
     Path(name): Path<String>,
     Paged(read, paging): Paged<Read>,
-) -> Result<Page<api::FullVersion>, ApiError> {
+) -> Result<Page<wire::Version>, ApiError> {
     let name = FunctionName::new(&name)?;
     read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
@@ -50,9 +52,10 @@ async fn list_versions(
     let function = function
         .ok_or_else(|| Rejection::NotFound { kind: ResourceKind::Function, name: name.to_string() })?;
     must_manage(&app, &caller, &name).await?;
+    let clearance = app.consensus.with_state(|state| state.clearance(&caller.account, &name));
     Ok(paging
         .by_falling_number(function.versions().iter().rev(), |found| found.number)?
-        .map(|found| version(function, found)))
+        .map(|found| version(function, found, clearance)))
 }
 
 /// Deletes a version.
@@ -89,7 +92,7 @@ async fn delete_version(
     path = "/v1/functions/{name}/rollback",
     request_body(content = api::Rollback, description = "The version to restore."),
     responses(
-        (status = 200, description = "The function with its new version.", body = api::FullFunction),
+        (status = 200, description = "The function with its new version.", body = wire::Function),
         (status = 404),
         (status = 409),
     )
@@ -100,7 +103,7 @@ async fn roll_back(
     Path(name): Path<String>,
     _: Params<NoParams>,
     JsonBody(body): JsonBody<api::Rollback>,
-) -> Result<Json<api::FullFunction>, ApiError> {
+) -> Result<Json<wire::Function>, ApiError> {
     let name = FunctionName::new(&name)?;
     must_manage(&app, &caller, &name).await?;
     app.disk.room_for_change()?;
@@ -117,7 +120,7 @@ async fn roll_back(
 }
 
 /// What a rollback has done that its caller may not expect.
-fn warning(before: &Function, after: &api::FullFunction) -> Option<String> {
+fn warning(before: &Function, after: &wire::Function) -> Option<String> {
     let mut warnings = Vec::from_iter(after.warning.clone());
     if before.current().spec.webhook.is_some() && after.spec.webhook.is_none() {
         warnings.push(unchecked(after.spec.public).to_owned());
@@ -147,13 +150,13 @@ fn unchecked(is_public: bool) -> &'static str {
     }
 }
 
-fn version(function: &Function, version: &Version) -> api::FullVersion {
+fn version(function: &Function, version: &Version, clearance: Option<Clearance>) -> wire::Version {
     let number = version.number;
     let weight = |weights: &BTreeMap<u64, u32>| weights.get(&number).copied();
     let aliases = function.aliases().iter();
     let aliases = aliases.filter_map(|(name, alias)| Some((name.to_string(), weight(&alias.weights)?)));
     let public = function.settings(&Qualifier::Version(number)).and_then(|own| own.public);
-    let mut shown = api::FullVersion::from(api::Version {
+    wire::Version {
         version: number,
         current: number == function.current().number,
         created_at: time(version.created_at),
@@ -162,9 +165,9 @@ fn version(function: &Function, version: &Version) -> api::FullVersion {
         worked: version.has_worked,
         image_id: version.image.map(|image| image.id.to_string()),
         aliases: aliases.collect(),
-        spec: api::FunctionSpec::default(),
-    });
-    shown.spec = spec::to_api(&version.spec);
-    shown.spec.public = public.unwrap_or(version.spec.public);
-    shown
+        spec: wire::FunctionSpec {
+            public: public.unwrap_or(version.spec.public),
+            ..spec::to_api(&version.spec, clearance)
+        },
+    }
 }

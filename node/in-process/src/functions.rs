@@ -4,7 +4,8 @@ use std::io;
 
 use futures_util::{Stream, TryStreamExt, stream};
 use http::{Method, StatusCode};
-use muster_api::{ErrorCode, FullFunction, FunctionSpec, LogLine};
+use muster_api::{ErrorCode, LogLine};
+use muster_wire::{Function, FunctionSpec};
 use tokio::io::AsyncBufReadExt;
 use tokio_util::io::StreamReader;
 
@@ -14,12 +15,12 @@ use crate::{Api, Client, Refusal, encode};
 const CHANGE_ATTEMPTS: usize = 10;
 
 impl<A: Api + ?Sized> Client<A> {
-    pub async fn function(&self, name: &str) -> Result<FullFunction, Refusal> {
+    pub async fn function(&self, name: &str) -> Result<Function, Refusal> {
         self.get(&function_path(name, "")).await
     }
 
     /// Creates a function. 409 if it exists.
-    pub async fn create(&self, name: &str, spec: &FunctionSpec) -> Result<FullFunction, Refusal> {
+    pub async fn create(&self, name: &str, spec: &FunctionSpec) -> Result<Function, Refusal> {
         self.put(&function_path(name, "?if_version=0"), spec).await
     }
 
@@ -27,8 +28,8 @@ impl<A: Api + ?Sized> Client<A> {
     pub async fn change(
         &self,
         name: &str,
-        edit: impl Fn(&mut FullFunction) -> Result<(), Refusal>,
-    ) -> Result<FullFunction, Refusal> {
+        edit: impl Fn(&mut Function) -> Result<(), Refusal>,
+    ) -> Result<Function, Refusal> {
         let mut function = self.function(name).await?;
         for _ in 0..CHANGE_ATTEMPTS {
             let version = function.version;

@@ -1,12 +1,12 @@
 //! The command that the request for a change would propose.
 
-use muster_api::Change;
 use muster_core::accounts::{self, Pattern};
 use muster_core::ids::{AccountName, ChangeId, FunctionName, PlanName};
 use muster_core::{Command, functions, packages, plans};
 use muster_problem::ApiError;
 use muster_util::random;
 
+use super::request::Change;
 use super::views::Subject;
 use crate::app::App;
 use crate::extract::Caller;
@@ -21,8 +21,7 @@ pub(super) fn of(app: &App, caller: &Caller, change: Change) -> Result<(Command,
                 packages::Command::Store { package: digest.parse()?, sizes, owner, dependencies: None };
             (Command::Packages(store), Subject::Package)
         }
-        Change::PutFunction { name, spec } => of(app, caller, Change::put_function(&name, (*spec).into()))?,
-        Change::PutFullFunction { name, spec, .. } => {
+        Change::PutFunction { name, spec } => {
             let name = FunctionName::new(&name)?;
             let put = functions::Command::Put {
                 name: name.clone(),
@@ -36,7 +35,7 @@ pub(super) fn of(app: &App, caller: &Caller, change: Change) -> Result<(Command,
             crate::app_hosts::check_known_routes(app, &put)?;
             (Command::Functions(put), Subject::Function(name))
         }
-        Change::TakeRoutes { name, routes, .. } => {
+        Change::TakeRoutes { name, routes } => {
             let name = FunctionName::new(&name)?;
             (crate::uses::routes_command(&name, routes, owner)?, Subject::Function(name))
         }
@@ -97,7 +96,6 @@ pub(super) fn of(app: &App, caller: &Caller, change: Change) -> Result<(Command,
             of_account(&name, |account| accounts::Command::Revoke { account, pattern })?
         }
         Change::DeleteAccount { name } => of_account(&name, |name| accounts::Command::Delete { name })?,
-        _ => return Err(ApiError::BadRequest("this kind of change cannot be tried".into())),
     })
 }
 

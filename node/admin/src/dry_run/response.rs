@@ -11,6 +11,7 @@ use muster_core::{ClusterState, Command, Rejection};
 use muster_problem::ApiError;
 use serde_json::json;
 
+use super::request::Change;
 use super::views::Subject;
 use super::{attempt, commands};
 use crate::app::App;
@@ -24,7 +25,7 @@ const RESPONSE_MAX: usize = 64 << 20;
 type Prepared = Result<(Command, Subject), ApiError>;
 
 /// An [`api::DryRunResult`] as JSON. Each effect is written at once, because a tree of values is many times larger.
-pub(super) fn of(app: &App, caller: &Caller, changes: Vec<api::Change>) -> Result<Vec<u8>, ApiError> {
+pub(super) fn of(app: &App, caller: &Caller, changes: Vec<Change>) -> Result<Vec<u8>, ApiError> {
     let mut state = ClusterState::clone(&app.consensus.cluster_state());
     state.clock = state.clock.max(app.consensus.now());
     let changes: Vec<Prepared> =
@@ -36,9 +37,9 @@ pub(super) fn of(app: &App, caller: &Caller, changes: Vec<api::Change>) -> Resul
         let effect = change.and_then(|(command, subject)| {
             let old = state.clone();
             attempt(app, caller, &mut state, command.clone(), sequence)?;
-            let [before, after] = match subject.difference(&command, [&old, &state]) {
+            let [before, after] = match subject.difference(&caller.account, &command, [&old, &state]) {
                 None => [None, None],
-                Some(_) if is_whole => [subject.view(&old), subject.view(&state)],
+                Some(_) if is_whole => [&old, &state].map(|state| subject.view(&caller.account, state)),
                 Some(abridged) => abridged,
             };
             Ok(api::Effect { before, after, refused: None })
@@ -68,7 +69,7 @@ fn first_and_last_effects(
         if attempt(app, caller, &mut state, command.clone(), sequence).is_ok()
             // Functions are never abridged.
             && !matches!(subject, Subject::Function(_))
-            && subject.difference(command, [&old, &state]).is_some()
+            && subject.difference(&caller.account, command, [&old, &state]).is_some()
         {
             ends.entry(subject).or_insert([sequence; 2])[1] = sequence;
         }

@@ -20,11 +20,12 @@ pub(super) enum Subject {
 
 impl Subject {
     /// `None` if it does not exist.
-    pub(super) fn view(&self, state: &ClusterState) -> Option<Value> {
+    pub(super) fn view(&self, reader: &AccountName, state: &ClusterState) -> Option<Value> {
         match self {
             Subject::Package => None,
             Subject::Function(name) => {
-                Some(json!(functions::spec::to_api(&state.functions.get(name.as_str())?.current().spec)))
+                let spec = &state.functions.get(name.as_str())?.current().spec;
+                Some(json!(functions::spec::to_api(spec, state.clearance(reader, name))))
             }
             Subject::Plan(name) => plan(state, name, None),
             Subject::Account(name) => Some(account(state, name, state.accounts.get(name.as_str())?, None)),
@@ -35,6 +36,7 @@ impl Subject {
     /// they are equal.
     pub(super) fn difference(
         &self,
+        reader: &AccountName,
         command: &Command,
         states: [&ClusterState; 2],
     ) -> Option<[Option<Value>; 2]> {
@@ -52,7 +54,7 @@ impl Subject {
                 Some(view)
             }
             (Subject::Plan(name), _) => plan(state, name, Some(other)),
-            _ => self.view(state),
+            _ => self.view(reader, state),
         };
         let [old, new] = states;
         Some([abridged(old, new), abridged(new, old)]).filter(|[before, after]| before != after)

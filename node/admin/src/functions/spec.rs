@@ -1,22 +1,22 @@
-//! The spec of a function, between `muster-api` and `muster-core`.
+//! The spec of a function, between `muster-wire` and `muster-core`.
+//!
+//! Stored structs are taken apart without `..`, so a new field does not compile until [`to_api`] says who may read it.
 
-use muster_api as api;
 use muster_core::calls::{CatchUp, Overlap, Retry, Rule, Schedule};
 use muster_core::functions::{
-    self, Destination, EventFilter, InvalidSpec, KeepAlive, Program, ScalingPolicy, Source, Spec,
+    self, Affinity, Destination, EventFilter, InvalidSpec, KeepAlive, Program, ReuseConnections,
+    ScalingPolicy, Source, Spec, Traffic,
 };
 use muster_core::ids::{InvalidId, PackageDigest};
+use muster_core::private::Clearance;
 use muster_core::units::Millis;
 use muster_jobs::CronSchedule;
+use muster_wire as wire;
 use serde_json::Value;
 
-use super::traffic;
-
-pub(super) fn from_api(full: api::FullSpec) -> Result<Spec, InvalidSpec> {
-    let (app, is_worker) = (Box::new(app_from_api(&full)?), full.is_worker());
-    let mut spec = Spec { app, ..base_from_api(full.into_base())? };
-    if is_worker {
-        spec.protocol = functions::Protocol::None;
+pub(super) fn from_api(spec: wire::FunctionSpec) -> Result<Spec, InvalidSpec> {
+    let mut spec = unchecked_from_api(spec)?;
+    if spec.is_worker() {
         // No request would ever start it.
         spec.scaling.min = spec.scaling.min.max(1);
     }
@@ -24,7 +24,7 @@ pub(super) fn from_api(full: api::FullSpec) -> Result<Spec, InvalidSpec> {
     Ok(spec)
 }
 
-fn app_from_api(spec: &api::FullSpec) -> Result<functions::App, InvalidSpec> {
+fn app_from_api(spec: &wire::FunctionSpec) -> Result<functions::App, InvalidSpec> {
     let secret_env = spec.secret_env.iter().map(|(variable, secret)| {
         functions::check_secret_variable(variable)?;
         // Without the string, which is probably the value itself.
@@ -41,9 +41,9 @@ fn app_from_api(spec: &api::FullSpec) -> Result<functions::App, InvalidSpec> {
     })
 }
 
-fn base_from_api(spec: api::FunctionSpec) -> Result<Spec, InvalidSpec> {
+fn unchecked_from_api(spec: wire::FunctionSpec) -> Result<Spec, InvalidSpec> {
     let invalid = |field: &str, problem: &str| InvalidSpec { field: field.into(), problem: problem.into() };
-    let traffic = Box::new(traffic::from_api(&spec)?);
+    let (app, traffic) = (Box::new(app_from_api(&spec)?), Box::new(traffic_from_api(&spec)?));
     let package = spec.package.as_deref().map(str::parse::<PackageDigest>).transpose();
     let package = package.map_err(|error| invalid("package", error.rule))?;
     let program = match (spec.image, spec.command) {
@@ -88,23 +88,24 @@ fn base_from_api(spec: api::FunctionSpec) -> Result<Spec, InvalidSpec> {
         },
         max_waiting: spec.queue.max_waiting,
         payer: match spec.payer {
-            api::Payer::Owner => functions::Payer::Owner,
-            api::Payer::Callers => functions::Payer::Callers,
+            wire::Payer::Owner => functions::Payer::Owner,
+            wire::Payer::Callers => functions::Payer::Callers,
         },
         usage_durability: match spec.usage_durability {
-            api::UsageDurability::Interval => functions::UsageDurability::Interval,
-            api::UsageDurability::Acknowledged => functions::UsageDurability::Acknowledged,
-            api::UsageDurability::Replicated => functions::UsageDurability::Replicated,
+            wire::UsageDurability::Interval => functions::UsageDurability::Interval,
+            wire::UsageDurability::Acknowledged => functions::UsageDurability::Acknowledged,
+            wire::UsageDurability::Replicated => functions::UsageDurability::Replicated,
         },
         idempotent: spec.idempotent,
         public: spec.public,
         cors: Box::new(cors_from_api(spec.cors)),
         protocol: match spec.protocol {
-            api::Protocol::Http => functions::Protocol::Http1,
-            api::Protocol::H2c => functions::Protocol::H2c,
-            api::Protocol::Stdio => functions::Protocol::Stdio,
-            api::Protocol::Lines => functions::Protocol::Lines,
-            api::Protocol::Lambda => functions::Protocol::Lambda,
+            wire::Protocol::Http => functions::Protocol::Http1,
+            wire::Protocol::H2c => functions::Protocol::H2c,
+            wire::Protocol::Stdio => functions::Protocol::Stdio,
+            wire::Protocol::Lines => functions::Protocol::Lines,
+            wire::Protocol::Lambda => functions::Protocol::Lambda,
+            wire::Protocol::None => functions::Protocol::None,
         },
         secrets,
         calls,
@@ -140,39 +141,60 @@ fn base_from_api(spec: api::FunctionSpec) -> Result<Spec, InvalidSpec> {
             skips_probe: !spec.startup_probe,
         }),
         traffic,
-        app: Box::default(),
+        app,
     })
 }
 
-pub(crate) fn cors_from_api(cors: api::Cors) -> functions::Cors {
-    let api::Cors { origins, methods, headers, exposed_headers, credentials } = cors;
+fn traffic_from_api(spec: &wire::FunctionSpec) -> Result<Traffic, InvalidSpec> {
+    let affinity = spec.affinity.clone().map(|wire::Affinity { header, cookie }| match (header, cookie) {
+        (Some(name), None) => Ok(Affinity::Header(name)),
+        (None, Some(name)) => Ok(Affinity::Cookie(name)),
+        _ => Err(InvalidSpec {
+            field: "affinity".into(),
+            problem: "give exactly one of `header` and `cookie`".into(),
+        }),
+    });
+    Ok(Traffic {
+        reuse_connections: spec.reuse_connections.map(|reuse| match reuse {
+            wire::ReuseConnections::Auto => ReuseConnections::Auto,
+            wire::ReuseConnections::Always => ReuseConnections::Always,
+            wire::ReuseConnections::Never => ReuseConnections::Never,
+        }),
+        affinity: affinity.transpose()?,
+        anonymous_in_flight: spec.anonymous_in_flight,
+        anonymous_requests_per_second: spec.anonymous_requests_per_second,
+    })
+}
+
+pub(crate) fn cors_from_api(cors: wire::Cors) -> functions::Cors {
+    let wire::Cors { origins, methods, headers, exposed_headers, credentials } = cors;
     functions::Cors { origins, methods, headers, exposed_headers, credentials }
 }
 
-pub(crate) fn cors_to_api(cors: &functions::Cors) -> api::Cors {
+pub(crate) fn cors_to_api(cors: &functions::Cors) -> wire::Cors {
     let functions::Cors { origins, methods, headers, exposed_headers, credentials } = cors.clone();
-    api::Cors { origins, methods, headers, exposed_headers, credentials }
+    wire::Cors { origins, methods, headers, exposed_headers, credentials }
 }
 
-pub(crate) fn retry_to_api(retry: Retry) -> api::Retry {
-    api::Retry { attempts: retry.attempts, min_wait_ms: retry.min_wait.0, max_wait_ms: retry.max_wait.0 }
+pub(crate) fn retry_to_api(Retry { attempts, min_wait, max_wait }: Retry) -> wire::Retry {
+    wire::Retry { attempts, min_wait_ms: min_wait.0, max_wait_ms: max_wait.0 }
 }
 
-fn keep_alive_from_api(time: api::KeepAlive) -> KeepAlive {
+fn keep_alive_from_api(time: wire::KeepAlive) -> KeepAlive {
     match time {
-        api::KeepAlive::Millis(millis) => KeepAlive::Fixed(Millis(millis)),
-        api::KeepAlive::Named(api::NamedKeepAlive::Adaptive) => KeepAlive::Adaptive,
+        wire::KeepAlive::Millis(millis) => KeepAlive::Fixed(Millis(millis)),
+        wire::KeepAlive::Named(wire::NamedKeepAlive::Adaptive) => KeepAlive::Adaptive,
     }
 }
 
-fn keep_alive_to_api(time: KeepAlive) -> api::KeepAlive {
+fn keep_alive_to_api(time: KeepAlive) -> wire::KeepAlive {
     match time {
-        KeepAlive::Fixed(span) => api::KeepAlive::Millis(span.0),
-        KeepAlive::Adaptive => api::KeepAlive::ADAPTIVE,
+        KeepAlive::Fixed(span) => wire::KeepAlive::Millis(span.0),
+        KeepAlive::Adaptive => wire::KeepAlive::ADAPTIVE,
     }
 }
 
-pub(crate) fn route_from_api(route: api::Route) -> Result<functions::Route, InvalidSpec> {
+pub(crate) fn route_from_api(route: wire::Route) -> Result<functions::Route, InvalidSpec> {
     let invalid = |error: InvalidId| InvalidSpec { field: "routes.alias".into(), problem: error.to_string() };
     Ok(functions::Route {
         host: route.host.trim_end_matches('.').to_ascii_lowercase(),
@@ -181,32 +203,29 @@ pub(crate) fn route_from_api(route: api::Route) -> Result<functions::Route, Inva
     })
 }
 
-pub(crate) fn route_to_api(route: &functions::Route) -> api::Route {
-    let path = if route.prefix.is_empty() { "/" } else { &route.prefix };
-    api::Route {
-        host: route.host.clone(),
-        path: path.to_owned(),
-        alias: route.alias.as_ref().map(ToString::to_string),
-    }
+pub(crate) fn route_to_api(route: &functions::Route) -> wire::Route {
+    let functions::Route { host, prefix, alias } = route.clone();
+    let path = if prefix.is_empty() { "/".to_owned() } else { prefix };
+    wire::Route { host, path, alias: alias.map(|alias| alias.to_string()) }
 }
 
-fn scheme_from_api(scheme: api::WebhookScheme) -> functions::Scheme {
+fn scheme_from_api(scheme: wire::WebhookScheme) -> functions::Scheme {
     match scheme {
-        api::WebhookScheme::GitHub => functions::Scheme::GitHub,
-        api::WebhookScheme::Stripe => functions::Scheme::Stripe,
-        api::WebhookScheme::Slack => functions::Scheme::Slack,
-        api::WebhookScheme::Standard => functions::Scheme::Standard,
+        wire::WebhookScheme::GitHub => functions::Scheme::GitHub,
+        wire::WebhookScheme::Stripe => functions::Scheme::Stripe,
+        wire::WebhookScheme::Slack => functions::Scheme::Slack,
+        wire::WebhookScheme::Standard => functions::Scheme::Standard,
     }
 }
 
 pub(crate) fn background_from_api(
-    retry: api::Retry,
+    retry: wire::Retry,
     on_success: Option<String>,
     on_failure: Option<String>,
-    schedules: Vec<api::Schedule>,
-    events: Vec<api::EventFilter>,
+    schedules: Vec<wire::Schedule>,
+    events: Vec<wire::EventFilter>,
     events_to: Option<&str>,
-    limits: &api::Background,
+    limits: &wire::Background,
 ) -> Result<functions::Background, InvalidSpec> {
     let destination =
         |text: Option<String>, field| text.map(|text| Destination::parse(&text, field)).transpose();
@@ -240,115 +259,170 @@ fn ratio(permille: u32) -> f64 {
     f64::from(permille) / 1000.0
 }
 
-pub(crate) fn to_api(spec: &Spec) -> api::FullSpec {
-    let mut full = api::FullSpec::from(base_to_api(spec));
-    full.set_worker(spec.is_worker());
-    full.secret_env =
-        spec.app.secret_env.iter().map(|(name, secret)| (name.clone(), secret.to_string())).collect();
-    full.release.clone_from(&spec.app.release);
-    full.release_timeout_ms = spec.app.release_timeout.map(|timeout| timeout.0);
-    full
-}
-
-fn base_to_api(spec: &Spec) -> api::FunctionSpec {
-    api::FunctionSpec {
-        image: spec.source.image().map(str::to_owned),
-        command: spec.source.command().map(<[String]>::to_vec),
-        package: spec.source.package.map(|package| package.to_string()),
-        env: spec.env.clone(),
-        port: spec.port,
-        readiness_path: spec.readiness_path.clone(),
-        memory_mb: spec.memory_mb,
-        cpu_millis: spec.cpu_millis,
-        concurrency: spec.concurrency,
-        timeout_ms: spec.timeout.0,
-        startup_timeout_ms: spec.startup_timeout.0,
-        scaling: api::Scaling {
-            min: spec.scaling.min,
-            max: spec.scaling.max,
-            step: spec.scaling.step,
-            target_utilization: ratio(spec.scaling.target_permille),
-            window_ms: spec.scaling.window.0,
-            keep_alive_ms: keep_alive_to_api(spec.scaling.keep_alive),
-            sleep_after_ms: spec.scaling.sleep_after.map(keep_alive_to_api),
+/// The spec as a reader may see it. Whatever may hold a secret goes through [`private`].
+pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::FunctionSpec {
+    let Spec {
+        source: Source { program, package },
+        env,
+        port,
+        readiness_path,
+        memory_mb,
+        cpu_millis,
+        concurrency,
+        timeout,
+        startup_timeout,
+        scaling,
+        max_waiting,
+        payer,
+        usage_durability,
+        idempotent,
+        public,
+        cors,
+        protocol,
+        secrets,
+        calls,
+        background,
+        rate: functions::CallRate { requests_per_second, in_flight },
+        webhook,
+        routes,
+        container,
+        labels,
+        annotations,
+        serve_without_quorum,
+        hosting,
+        traffic,
+        app,
+    } = spec.clone();
+    let functions::Background {
+        events_to,
+        concurrency: jobs,
+        max_age,
+        retry,
+        on_success,
+        on_failure,
+        schedules,
+        events,
+    } = *background;
+    let functions::Container { entrypoint, args, working_dir } = *container;
+    let functions::Hosting { services, egress, placement, disk_mb, body_max_bytes, skips_probe } = *hosting;
+    let Traffic { reuse_connections, affinity, anonymous_in_flight, anonymous_requests_per_second } =
+        *traffic;
+    let functions::App { secret_env, release, release_timeout } = *app;
+    let (image, command) = match program {
+        Program::Image(image) => (Some(image), None),
+        Program::Command(words) if clearance.is_some() => (None, Some(words)),
+        Program::Command(words) => (None, Some(words.into_iter().take(1).collect())),
+    };
+    let filter = |EventFilter { source, kind, subject }| wire::EventFilter { source, kind, subject };
+    let secret_env = secret_env.into_iter().map(|(variable, secret)| (variable, secret.to_string()));
+    wire::FunctionSpec {
+        // For accounts that manage the function.
+        env: private(clearance, env),
+        secret_env: private(clearance, secret_env.collect()),
+        annotations: private(clearance, annotations),
+        container: private(clearance, wire::Container { entrypoint, args, working_dir }),
+        release: private(clearance, release),
+        release_timeout_ms: private(clearance, release_timeout.map(|timeout| timeout.0)),
+        schedules: private(clearance, schedules.into_iter().map(schedule_to_api).collect()),
+        on_success: destination_to_api(on_success, clearance),
+        on_failure: destination_to_api(on_failure, clearance),
+        services: private(clearance, services.into_iter().collect()),
+        egress: private(clearance, egress),
+        // For every account that may see it.
+        image,
+        command,
+        package: package.map(|package| package.to_string()),
+        port,
+        readiness_path,
+        memory_mb,
+        cpu_millis,
+        concurrency,
+        timeout_ms: timeout.0,
+        startup_timeout_ms: startup_timeout.0,
+        scaling: scaling_to_api(scaling),
+        queue: wire::Queue { max_waiting },
+        payer: match payer {
+            functions::Payer::Owner => wire::Payer::Owner,
+            functions::Payer::Callers => wire::Payer::Callers,
         },
-        queue: api::Queue { max_waiting: spec.max_waiting },
-        payer: match spec.payer {
-            functions::Payer::Owner => api::Payer::Owner,
-            functions::Payer::Callers => api::Payer::Callers,
+        usage_durability: match usage_durability {
+            functions::UsageDurability::Interval => wire::UsageDurability::Interval,
+            functions::UsageDurability::Acknowledged => wire::UsageDurability::Acknowledged,
+            functions::UsageDurability::Replicated => wire::UsageDurability::Replicated,
         },
-        usage_durability: match spec.usage_durability {
-            functions::UsageDurability::Interval => api::UsageDurability::Interval,
-            functions::UsageDurability::Acknowledged => api::UsageDurability::Acknowledged,
-            functions::UsageDurability::Replicated => api::UsageDurability::Replicated,
+        idempotent,
+        public,
+        cors: cors_to_api(&cors),
+        protocol: match protocol {
+            functions::Protocol::Http1 => wire::Protocol::Http,
+            functions::Protocol::H2c => wire::Protocol::H2c,
+            functions::Protocol::Stdio => wire::Protocol::Stdio,
+            functions::Protocol::Lines => wire::Protocol::Lines,
+            functions::Protocol::Lambda => wire::Protocol::Lambda,
+            functions::Protocol::None => wire::Protocol::None,
         },
-        idempotent: spec.idempotent,
-        public: spec.public,
-        cors: cors_to_api(&spec.cors),
-        protocol: match spec.protocol {
-            functions::Protocol::Http1 | functions::Protocol::None => api::Protocol::Http,
-            functions::Protocol::H2c => api::Protocol::H2c,
-            functions::Protocol::Stdio => api::Protocol::Stdio,
-            functions::Protocol::Lines => api::Protocol::Lines,
-            functions::Protocol::Lambda => api::Protocol::Lambda,
-        },
-        secrets: spec.secrets.iter().map(ToString::to_string).collect(),
-        calls: spec.calls.iter().map(ToString::to_string).collect(),
-        retry: retry_to_api(spec.background.retry),
-        on_success: spec.background.on_success.as_ref().map(|to| to.as_str().to_owned()),
-        on_failure: spec.background.on_failure.as_ref().map(|to| to.as_str().to_owned()),
-        schedules: spec.background.schedules.iter().map(schedule_to_api).collect(),
-        events: spec
-            .background
-            .events
-            .iter()
-            .map(|filter| api::EventFilter {
-                source: filter.source.clone(),
-                kind: filter.kind.clone(),
-                subject: filter.subject.clone(),
-            })
-            .collect(),
-        rate: api::Rate {
-            requests_per_second: spec.rate.requests_per_second,
-            in_flight: spec.rate.in_flight,
-        },
-        webhook: spec.webhook.as_ref().map(|webhook| api::Webhook {
-            scheme: match webhook.scheme {
-                functions::Scheme::GitHub => api::WebhookScheme::GitHub,
-                functions::Scheme::Stripe => api::WebhookScheme::Stripe,
-                functions::Scheme::Slack => api::WebhookScheme::Slack,
-                functions::Scheme::Standard => api::WebhookScheme::Standard,
-            },
-            secret: webhook.secret.to_string(),
+        secrets: secrets.iter().map(ToString::to_string).collect(),
+        calls: calls.iter().map(ToString::to_string).collect(),
+        retry: retry_to_api(retry),
+        events: events.into_iter().map(filter).collect(),
+        rate: wire::Rate { requests_per_second, in_flight },
+        webhook: webhook.map(|webhook| webhook_to_api(*webhook)),
+        background: wire::Background { concurrency: jobs, max_age_ms: max_age.map(|age| age.0) },
+        routes: routes.iter().map(route_to_api).collect(),
+        labels,
+        serve_without_quorum,
+        placement,
+        disk_mb,
+        body_max_bytes,
+        startup_probe: !skips_probe,
+        reuse_connections: reuse_connections.map(|reuse| match reuse {
+            ReuseConnections::Auto => wire::ReuseConnections::Auto,
+            ReuseConnections::Always => wire::ReuseConnections::Always,
+            ReuseConnections::Never => wire::ReuseConnections::Never,
         }),
-        background: api::Background {
-            concurrency: spec.background.concurrency,
-            max_age_ms: spec.background.max_age.map(|age| age.0),
-        },
-        routes: spec.routes.iter().map(route_to_api).collect(),
-        container: api::Container {
-            entrypoint: spec.container.entrypoint.clone(),
-            args: spec.container.args.clone(),
-            working_dir: spec.container.working_dir.clone(),
-        },
-        labels: spec.labels.clone(),
-        annotations: spec.annotations.clone(),
-        serve_without_quorum: spec.serve_without_quorum,
-        services: spec.hosting.services.iter().cloned().collect(),
-        egress: spec.hosting.egress.clone(),
-        placement: spec.hosting.placement.clone(),
-        disk_mb: spec.hosting.disk_mb,
-        body_max_bytes: spec.hosting.body_max_bytes,
-        startup_probe: !spec.hosting.skips_probe,
-        reuse_connections: spec.traffic.reuse_connections.map(traffic::reuse_to_api),
-        affinity: spec.traffic.affinity.as_ref().map(traffic::affinity_to_api),
-        sends_events_to: spec.background.events_to.as_ref().map(ToString::to_string),
-        anonymous_in_flight: spec.traffic.anonymous_in_flight,
-        anonymous_requests_per_second: spec.traffic.anonymous_requests_per_second,
+        affinity: affinity.map(|affinity| match affinity {
+            Affinity::Header(name) => wire::Affinity { header: Some(name), cookie: None },
+            Affinity::Cookie(name) => wire::Affinity { header: None, cookie: Some(name) },
+        }),
+        sends_events_to: events_to.map(|to| to.to_string()),
+        anonymous_in_flight,
+        anonymous_requests_per_second,
     }
 }
 
-fn schedule_from_api(schedule: api::Schedule) -> Result<Schedule, InvalidSpec> {
+/// A reader without a clearance sees the value as not set.
+pub(crate) fn private<T: Default>(clearance: Option<Clearance>, value: T) -> T {
+    clearance.map(|_| value).unwrap_or_default()
+}
+
+pub(crate) fn destination_to_api(to: Option<Destination>, clearance: Option<Clearance>) -> Option<String> {
+    private(clearance, to.map(|to| to.as_str().to_owned()))
+}
+
+fn scaling_to_api(policy: ScalingPolicy) -> wire::Scaling {
+    let ScalingPolicy { min, max, step, target_permille, window, keep_alive, sleep_after } = policy;
+    wire::Scaling {
+        min,
+        max,
+        step,
+        target_utilization: ratio(target_permille),
+        window_ms: window.0,
+        keep_alive_ms: keep_alive_to_api(keep_alive),
+        sleep_after_ms: sleep_after.map(keep_alive_to_api),
+    }
+}
+
+fn webhook_to_api(functions::Webhook { scheme, secret }: functions::Webhook) -> wire::Webhook {
+    let scheme = match scheme {
+        functions::Scheme::GitHub => wire::WebhookScheme::GitHub,
+        functions::Scheme::Stripe => wire::WebhookScheme::Stripe,
+        functions::Scheme::Slack => wire::WebhookScheme::Slack,
+        functions::Scheme::Standard => wire::WebhookScheme::Standard,
+    };
+    wire::Webhook { scheme, secret: secret.to_string() }
+}
+
+fn schedule_from_api(schedule: wire::Schedule) -> Result<Schedule, InvalidSpec> {
     let rule = Rule { cron: schedule.cron, time_zone: schedule.time_zone };
     CronSchedule::check(&rule)?;
     let (body, is_json) = match schedule.body {
@@ -362,133 +436,42 @@ fn schedule_from_api(schedule: api::Schedule) -> Result<Schedule, InvalidSpec> {
         body,
         is_json,
         overlap: match schedule.overlap {
-            api::Overlap::Skip => Overlap::Skip,
-            api::Overlap::Queue => Overlap::Queue,
-            api::Overlap::Allow => Overlap::Allow,
+            wire::Overlap::Skip => Overlap::Skip,
+            wire::Overlap::Queue => Overlap::Queue,
+            wire::Overlap::Allow => Overlap::Allow,
         },
         catch_up: match schedule.catch_up {
-            api::CatchUp::None => CatchUp::None,
-            api::CatchUp::One => CatchUp::One,
-            api::CatchUp::All => CatchUp::All,
+            wire::CatchUp::None => CatchUp::None,
+            wire::CatchUp::One => CatchUp::One,
+            wire::CatchUp::All => CatchUp::All,
         },
     })
 }
 
-fn schedule_to_api(schedule: &Schedule) -> api::Schedule {
-    let text = || Value::String(schedule.body.clone());
-    api::Schedule {
-        name: schedule.name.clone(),
-        cron: schedule.rule.cron.clone(),
-        time_zone: schedule.rule.time_zone.clone(),
-        body: match schedule.is_json {
-            true => Some(serde_json::from_str(&schedule.body).unwrap_or_else(|_| text())),
-            false => Some(text()).filter(|_| !schedule.body.is_empty()),
+fn schedule_to_api(schedule: Schedule) -> wire::Schedule {
+    let Schedule { name, rule: Rule { cron, time_zone }, body, is_json, overlap, catch_up } = schedule;
+    let text = || Value::String(body.clone());
+    wire::Schedule {
+        name,
+        cron,
+        time_zone,
+        body: match is_json {
+            true => Some(serde_json::from_str(&body).unwrap_or_else(|_| text())),
+            false => Some(text()).filter(|_| !body.is_empty()),
         },
-        overlap: match schedule.overlap {
-            Overlap::Skip => api::Overlap::Skip,
-            Overlap::Queue => api::Overlap::Queue,
-            Overlap::Allow => api::Overlap::Allow,
+        overlap: match overlap {
+            Overlap::Skip => wire::Overlap::Skip,
+            Overlap::Queue => wire::Overlap::Queue,
+            Overlap::Allow => wire::Overlap::Allow,
         },
-        catch_up: match schedule.catch_up {
-            CatchUp::None => api::CatchUp::None,
-            CatchUp::One => api::CatchUp::One,
-            CatchUp::All => api::CatchUp::All,
+        catch_up: match catch_up {
+            CatchUp::None => wire::CatchUp::None,
+            CatchUp::One => wire::CatchUp::One,
+            CatchUp::All => wire::CatchUp::All,
         },
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_converted_spec_converts_back() {
-        for json in [
-            r#"{"image":"a:b","idempotent":true,"serve_without_quorum":true,"protocol":"h2c"}"#,
-            r#"{"image":"a:b","secrets":["DB_PASSWORD","db.pem"],"calls":["resize"]}"#,
-            r#"{"image":"a:b","webhook":{"scheme":"github","secret":"hook"}}"#,
-            r#"{"command":["sh","a.sh"],"protocol":"stdio"}"#,
-            r#"{"command":["a"],"protocol":"lines"}"#,
-            r#"{"command":["a"],"protocol":"none","scaling":{"min":1}}"#,
-            r#"{"image":"a","secret_env":{"A":"b"},"release":"c","release_timeout_ms":5}"#,
-            r#"{"image":"a:b","services":["db"],"egress":[],"placement":{"disk":"ssd"}}"#,
-            r#"{"image":"a:b","disk_mb":5,"body_max_bytes":7,"startup_probe":false}"#,
-            r#"{"image":"a:b","reuse_connections":"auto","affinity":{"header":"Mcp-Session-Id"}}"#,
-            r#"{"image":"a:b","reuse_connections":"always","affinity":{"cookie":"io"}}"#,
-            r#"{"image":"a:b","reuse_connections":"never","anonymous_in_flight":1}"#,
-            r#"{"image":"a:b","anonymous_requests_per_second":1000000}"#,
-            r#"{"image":"a:b","rate":{"requests_per_second":5}}"#,
-            r#"{"image":"a:b","scaling":{"keep_alive_ms":"adaptive","step":3}}"#,
-            r#"{"image":"a:b","scaling":{"sleep_after_ms":"adaptive"}}"#,
-            r#"{"image":"a:b","scaling":{"sleep_after_ms":0}}"#,
-            r#"{"image":"a:b","retry":{"attempts":2},"on_success":"b","on_failure":"https://a.example/x"}"#,
-            r#"{"image":"a:b","events":[{"source":"/shop","type":"order.*"},{"subject":"a"}]}"#,
-            r#"{"image":"a:b","schedules":[{"name":"a","cron":"0 * * * *"},{"name":"b","cron":"@daily","time_zone":"Europe/Berlin","body":{"a":1},"overlap":"queue","catch_up":"all"}]}"#,
-            r#"{"image":"a:b","public":true,"cors":{"origins":["https://a.example"],"methods":["PUT"],"credentials":true}}"#,
-        ] {
-            let spec: api::FullSpec = serde_json::from_str(json).unwrap();
-            assert_eq!(to_api(&from_api(spec.clone()).unwrap()), spec);
-        }
-    }
-
-    #[test]
-    fn only_the_settings_for_apps_need_cluster_version_10() {
-        for (setting, version) in [(r#""port":1"#, 7), (r#""protocol":"none""#, 10), (r#""release":"a""#, 10)]
-        {
-            let spec =
-                from_api(serde_json::from_str(&format!(r#"{{"image":"a",{setting}}}"#)).unwrap()).unwrap();
-            let spec = Some(functions::SpecEdit::Deploy { spec: Box::new(spec), image: None });
-            let edit = functions::Command::Edit {
-                name: "a".parse().unwrap(),
-                edit: functions::Edit { spec, ..functions::Edit::default() },
-                by: "root".parse().unwrap(),
-                change: muster_core::ids::ChangeId(1),
-            };
-            assert_eq!(muster_core::Command::Functions(edit).required_version().0, version, "{setting}");
-        }
-    }
-
-    #[test]
-    fn errors_name_the_invalid_field() {
-        for (json, field) in [
-            (r"{}", "image"),
-            (r#"{"image":"a","secret_env":{"A":"pg://a"}}"#, "secret_env.A"),
-            (r#"{"image":"a","secret_env":{"A":"a"},"env":{"A":""}}"#, "secret_env.A"),
-            (r#"{"image":"a","secret_env":{"A=b":"a"}}"#, "secret_env"),
-            (r#"{"image":"a","secret_env":{"PORT":"a"}}"#, "secret_env.PORT"),
-            (r#"{"image":"a","secret_env":{"MUSTER_KEY":"a"}}"#, "secret_env.MUSTER_KEY"),
-            (r#"{"image":"a","release":" "}"#, "release"),
-            (r#"{"image":"a","release_timeout_ms":1}"#, "release_timeout_ms"),
-            (r#"{"image":"a","protocol":"none","readiness_path":"/"}"#, "readiness_path"),
-            (r#"{"image":"a","protocol":"none","events":[{"type":"a"}]}"#, "events"),
-            (r#"{"image":"a","command":["b"]}"#, "image"),
-            (r#"{"image":"a","scaling":{"target_utilization":0}}"#, "scaling.target_utilization"),
-            (r#"{"image":"a","scaling":{"target_utilization":1.5}}"#, "scaling.target_utilization"),
-            (r#"{"image":"a","concurrency":0}"#, "concurrency"),
-            (r#"{"image":"a","secrets":["../key"]}"#, "secrets"),
-            (r#"{"image":"a","webhook":{"scheme":"slack","secret":"../key"}}"#, "webhook.secret"),
-            (r#"{"image":"a","calls":["a b"]}"#, "calls"),
-            (r#"{"image":"a","services":["a.b"]}"#, "services"),
-            (r#"{"image":"a","egress":["https://a.example"]}"#, "egress"),
-            (r#"{"image":"a","disk_mb":0}"#, "disk_mb"),
-            (r#"{"image":"a","body_max_bytes":0}"#, "body_max_bytes"),
-            (r#"{"image":"a","affinity":{}}"#, "affinity"),
-            (r#"{"image":"a","affinity":{"header":"a","cookie":"b"}}"#, "affinity"),
-            (r#"{"image":"a","affinity":{"header":"Upgrade"}}"#, "affinity.header"),
-            (r#"{"image":"a","affinity":{"cookie":""}}"#, "affinity.cookie"),
-            (r#"{"image":"a","anonymous_in_flight":0}"#, "anonymous_in_flight"),
-            (r#"{"image":"a","anonymous_requests_per_second":1000001}"#, "anonymous_requests_per_second"),
-            (r#"{"image":"a","on_success":"ftp://a"}"#, "on_success"),
-            (r#"{"image":"a","retry":{"attempts":0}}"#, "retry.attempts"),
-            (r#"{"image":"a","schedules":[{"name":"a","cron":"x"}]}"#, "schedules.cron"),
-            (r#"{"image":"a","schedules":[{"name":"a","cron":"0 0 31 2 *"}]}"#, "schedules.cron"),
-            (r#"{"image":"a","schedules":[{"name":"a b","cron":"@daily"}]}"#, "schedules.name"),
-            (r#"{"image":"a","scaling":{"step":0}}"#, "scaling.step"),
-            (r#"{"image":"a","scaling":{"sleep_after_ms":2592000001}}"#, "scaling.sleep_after_ms"),
-            (r#"{"image":"a","scaling":{"keep_alive_ms":18446744073709551615}}"#, "scaling.keep_alive_ms"),
-        ] {
-            let spec: api::FullSpec = serde_json::from_str(json).unwrap();
-            assert_eq!(from_api(spec).unwrap_err().field, field, "{json}");
-        }
-    }
-}
+#[path = "spec_tests.rs"]
+mod tests;

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use data_encoding::{BASE64, HEXLOWER};
-use muster_api::{Container, ErrorCode, FullFunction, FunctionSpec, Protocol, Retry};
+use muster_api::ErrorCode;
+use muster_wire::{Container, Function, FunctionSpec, Protocol, Retry};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
@@ -104,7 +105,7 @@ pub(super) fn set_code(spec: &mut FunctionSpec, code: &Code, fields: &FunctionFi
 }
 
 impl FunctionFields {
-    pub(super) fn check_revision(&self, function: &FullFunction) -> Result<(), Refusal> {
+    pub(super) fn check_revision(&self, function: &Function) -> Result<(), Refusal> {
         check_revision(self.revision_id.as_deref(), &function.version.to_string())
     }
 
@@ -215,8 +216,8 @@ pub(super) fn time(rfc_3339: &str) -> String {
 }
 
 /// The configuration of `function.spec`. `qualifier`: how the client has named this version.
-pub(super) fn describe(call: &Call, function: &FullFunction, qualifier: Option<&str>) -> Value {
-    let FullFunction { name, spec, version, .. } = function;
+pub(super) fn describe(call: &Call, function: &Function, qualifier: Option<&str>) -> Value {
+    let Function { name, spec, version, .. } = function;
     let annotation = |name| annotations::get(&spec.annotations, name);
     let mut env = spec.env.clone();
     env.extend(annotation("port").map(|port| (PORT.to_owned(), port.to_owned())));

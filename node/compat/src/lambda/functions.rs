@@ -1,6 +1,6 @@
 //! Operations on functions.
 
-use muster_api::{FullFunction, FunctionSpec};
+use muster_wire::{Function, FunctionSpec};
 use serde_json::{Value, json};
 
 use super::call::{Call, LATEST, Target};
@@ -13,7 +13,7 @@ use super::{aliases, annotations, code, tags, versions};
 use crate::client::{Refusal, function_path, parse};
 
 pub(super) async fn list(call: &Call) -> Result<Value, Refusal> {
-    let mut functions: Vec<FullFunction> = call.client.get("/v1/functions").await?;
+    let mut functions: Vec<Function> = call.client.get("/v1/functions").await?;
     // The marker is the last name, so that functions can be deleted between two pages.
     let marker = call.parameter("Marker").unwrap_or_default();
     functions.retain(|function| function.name > marker);
@@ -121,7 +121,7 @@ async fn deploy(
     target: &Target,
     fields: &FunctionFields,
     edit: impl Fn(&mut FunctionSpec) -> Result<(), Refusal>,
-) -> Result<FullFunction, Refusal> {
+) -> Result<Function, Refusal> {
     target.unqualified()?;
     let edit = |view: &mut View| {
         fields.check_revision(&view.function)?;
@@ -146,7 +146,7 @@ async fn deploy(
 async fn roll_out(
     call: &Call,
     target: &Target,
-    function: &FullFunction,
+    function: &Function,
     publish: bool,
 ) -> Result<Value, Refusal> {
     if publish {

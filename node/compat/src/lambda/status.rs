@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use http::StatusCode;
-use muster_api::{FullFunction, Instance};
+use muster_api::Instance;
+use muster_wire::Function;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -17,7 +18,7 @@ const SETTLE_LIMIT: Duration = Duration::from_secs(4);
 const SETTLE_PAUSE: Duration = Duration::from_millis(50);
 
 /// Starts a new version, and describes it when it serves or after [`SETTLE_LIMIT`]. The change is made, so nothing fails here.
-pub(super) async fn await_rollout(call: &Call, changed: &FullFunction, publish: bool) -> Value {
+pub(super) async fn await_rollout(call: &Call, changed: &Function, publish: bool) -> Value {
     let end = Instant::now() + SETTLE_LIMIT;
     let watch = async {
         call.client.start(&changed.name).await?;
@@ -46,7 +47,7 @@ pub(super) enum UpdateStatus {
 }
 
 impl UpdateStatus {
-    pub(super) async fn of(call: &Call, function: &FullFunction) -> Result<UpdateStatus, Refusal> {
+    pub(super) async fn of(call: &Call, function: &Function) -> Result<UpdateStatus, Refusal> {
         let instances: Vec<Instance> =
             call.client.get(&format!("/v1/instances?function={}", function.name)).await?;
         let ready = || instances.iter().filter(|instance| instance.phase == "ready" && !instance.by_version);
@@ -62,7 +63,7 @@ impl UpdateStatus {
     }
 
     /// The configuration with the fields that waiters read.
-    pub(super) fn describe(self, call: &Call, function: &FullFunction, qualifier: Option<&str>) -> Value {
+    pub(super) fn describe(self, call: &Call, function: &Function, qualifier: Option<&str>) -> Value {
         let is_new = function.version == 1;
         let (state, update, reason) = match self {
             UpdateStatus::Done => ("Active", "Successful", None),

@@ -1,7 +1,8 @@
 //! Published versions. They have Muster's numbers, so the changes between two of them leave gaps.
 
 use http::StatusCode;
-use muster_api::{ErrorCode, FullFunction, FullVersion, FunctionSpec};
+use muster_api::ErrorCode;
+use muster_wire::{Function, FunctionSpec, Version};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -36,7 +37,7 @@ pub(super) fn is_unlisted(spec: &FunctionSpec) -> bool {
 }
 
 /// The function with the spec of the version that a qualifier names.
-pub(super) async fn qualified(call: &Call, view: &View, target: &Target) -> Result<FullFunction, Refusal> {
+pub(super) async fn qualified(call: &Call, view: &View, target: &Target) -> Result<Function, Refusal> {
     let Some(qualifier) = &target.qualifier else { return Ok(view.function.clone()) };
     let missing =
         |code, what| call.not_found(target, Refusal::new(code, format!("there is no {what} `{qualifier}`")));
@@ -52,15 +53,14 @@ pub(super) async fn qualified(call: &Call, view: &View, target: &Target) -> Resu
 }
 
 /// The versions that the caller may see, oldest first, each with the description with which it was published.
-async fn kept(call: &Call, view: &View) -> Result<Vec<FullFunction>, Refusal> {
+async fn kept(call: &Call, view: &View) -> Result<Vec<Function>, Refusal> {
     let current = &view.function;
-    let mut versions: Vec<FullVersion> =
-        match call.client.get(&function_path(&current.name, "/versions")).await {
-            Err(refusal) if refusal.status == StatusCode::FORBIDDEN => return Ok(vec![current.clone()]),
-            versions => versions?,
-        };
+    let mut versions: Vec<Version> = match call.client.get(&function_path(&current.name, "/versions")).await {
+        Err(refusal) if refusal.status == StatusCode::FORBIDDEN => return Ok(vec![current.clone()]),
+        versions => versions?,
+    };
     versions.sort_by_key(|version| version.version);
-    let at = |FullVersion { version, spec, created_at, .. }| {
+    let at = |Version { version, spec, created_at, .. }| {
         let mut function = current.clone();
         (function.version, function.spec, function.changed_at) = (version, spec, created_at);
         as_published(view, function)
@@ -68,7 +68,7 @@ async fn kept(call: &Call, view: &View) -> Result<Vec<FullFunction>, Refusal> {
     Ok(versions.into_iter().map(at).collect())
 }
 
-fn as_published(view: &View, mut function: FullFunction) -> FullFunction {
+fn as_published(view: &View, mut function: Function) -> Function {
     let settings = view.settings.get(&function.version.to_string());
     if let Some(settings) = settings.filter(|settings| !settings.description.is_empty()) {
         annotations::set(&mut function.spec.annotations, "description", Some(&settings.description));

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use http::{Method, StatusCode};
-use muster_api::{
-    Alias, ErrorCode, FullEdit, FullFunction, FunctionSettings, Provisioning, PutAlias, Settings,
-};
+use muster_api::{Alias, ErrorCode};
+use muster_wire::{EditFunction, Function, FunctionSettings, Provisioning, PutAlias, Settings};
 
 use super::call::{Call, LATEST, Target};
 use crate::client::{Refusal, encode, function_path, read};
@@ -15,7 +14,7 @@ const ATTEMPTS: usize = 32;
 
 #[derive(Clone)]
 pub(super) struct View {
-    pub(super) function: FullFunction,
+    pub(super) function: Function,
     pub(super) aliases: BTreeMap<String, PutAlias>,
     /// By version, alias or `$LATEST`. A version with an entry is published.
     pub(super) settings: BTreeMap<String, Settings>,
@@ -112,7 +111,7 @@ impl View {
         std::iter::once(None).chain(qualified.map(Some))
     }
 
-    fn difference(&self, before: &View, change: Change) -> FullEdit {
+    fn difference(&self, before: &View, change: Change) -> EditFunction {
         // An equal spec is deployed too, because the name of its image may stand for another image by now.
         let has_spec = change == Change::NewVersion || self.function.spec != before.function.spec;
         let aliases = changed(&self.aliases, &before.aliases);
@@ -120,7 +119,7 @@ impl View {
         // Replacing an alias clears its primary version.
         settings
             .extend(aliases.keys().filter_map(|name| Some((name.clone(), self.settings.get(name)?.clone()))));
-        let mut edit = FullEdit::default();
+        let mut edit = EditFunction::default();
         (edit.if_revision, edit.in_place) = (before.revision, change == Change::InPlace);
         edit.spec = has_spec.then(|| self.function.spec.clone());
         (edit.aliases, edit.settings) = (aliases, settings);
@@ -149,8 +148,8 @@ fn changed<T: Clone + PartialEq>(
 }
 
 /// Returns the version that has the spec.
-async fn save(call: &Call, before: &View, edit: FullEdit) -> Result<u64, Refusal> {
-    let (client, FullFunction { name, version, .. }) = (&call.client, &before.function);
+async fn save(call: &Call, before: &View, edit: EditFunction) -> Result<u64, Refusal> {
+    let (client, Function { name, version, .. }) = (&call.client, &before.function);
     if client.backend.keeps_settings() {
         let body = serde_json::to_vec(&edit).map_err(Refusal::internal)?;
         let saved = client.send(Method::PATCH, &function_path(name, "/settings"), body).await?;
@@ -162,5 +161,5 @@ async fn save(call: &Call, before: &View, edit: FullEdit) -> Result<u64, Refusal
     }
     let Some(spec) = &edit.spec else { return Ok(*version) };
     let path = function_path(name, &format!("?if_version={version}"));
-    client.put::<FullFunction>(&path, spec).await.map(|function| function.version)
+    client.put::<Function>(&path, spec).await.map(|function| function.version)
 }

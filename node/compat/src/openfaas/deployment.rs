@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use muster_api::{FullFunction, FunctionSpec, Retry, Scaling, Schedule};
+use muster_wire::{Function, FunctionSpec, Retry, Scaling, Schedule};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -222,8 +222,8 @@ fn quantity(text: &str) -> Option<f64> {
 }
 
 /// A function as OpenFaaS lists it.
-pub(super) fn status(function: &FullFunction, counts: &BTreeMap<String, u64>) -> Value {
-    let FullFunction { name, spec, instances, .. } = function;
+pub(super) fn status(function: &Function, counts: &BTreeMap<String, u64>) -> Value {
+    let Function { name, spec, instances, .. } = function;
     let (mut env, mut annotations) = (spec.env.clone(), spec.annotations.clone());
     let verbatim: Option<VerbatimFields> =
         annotations.remove(VERBATIM).and_then(|text| serde_json::from_str(&text).ok());
@@ -308,7 +308,7 @@ mod tests {
     fn status_of(spec: &FunctionSpec) -> Value {
         let function = json!({
             "name": "f", "owner": "root", "version": 1, "created_at": "", "changed_at": "", "health": "ok",
-            "spec": spec, "instances": muster_api::InstanceCounts::default(),
+            "spec": spec, "instances": muster_wire::InstanceCounts::default(),
         });
         status(&serde_json::from_value(function).unwrap(), &BTreeMap::new())
     }

@@ -16,7 +16,8 @@ use axum::{Json, Router};
 use data_encoding::BASE64;
 use http::header::WWW_AUTHENTICATE;
 use http::{HeaderValue, Method, StatusCode};
-use muster_api::{ErrorCode, FullFunction, Usage};
+use muster_api::{ErrorCode, Usage};
+use muster_wire::Function;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -76,7 +77,7 @@ async fn dispatch(backend: Arc<dyn Backend>, request: Request) -> Result<Respons
     Ok(match (head.method.as_str(), &path[..]) {
         ("GET", ["info"]) => Json(info()).into_response(),
         ("GET", ["functions"]) => {
-            let (functions, counts): (Vec<FullFunction>, _) =
+            let (functions, counts): (Vec<Function>, _) =
                 (client.get("/v1/functions").await?, counts(client, "").await?);
             Json(Vec::from_iter(functions.iter().map(|function| deployment::status(function, &counts))))
                 .into_response()
@@ -93,7 +94,7 @@ async fn dispatch(backend: Arc<dyn Backend>, request: Request) -> Result<Respons
         }
         ("PUT", ["functions"]) => {
             let deployment: Deployment = parse(&body)?;
-            let edit = |function: &mut FullFunction| {
+            let edit = |function: &mut Function| {
                 deployment.check_secrets(|name| {
                     has_secret(name) || function.spec.secrets.iter().any(|own| own == name)
                 })?;
@@ -113,7 +114,7 @@ async fn dispatch(backend: Arc<dyn Backend>, request: Request) -> Result<Respons
         }
         ("POST", ["scale-function", name]) => {
             let replicas = required(fields.replicas, "replicas")?;
-            let edit = |function: &mut FullFunction| {
+            let edit = |function: &mut Function| {
                 let scaling = &mut function.spec.scaling;
                 (scaling.min, scaling.max) = (replicas, scaling.max.max(replicas));
                 Ok(())

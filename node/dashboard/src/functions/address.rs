@@ -2,7 +2,8 @@
 
 use http::request::Parts;
 use maud::{Markup, html};
-use muster_api::{Cluster, FullFunction, Route};
+use muster_api::Cluster;
+use muster_wire::{Function, Route};
 
 use crate::failure::Failure;
 use crate::layout::copyable;
@@ -24,7 +25,7 @@ pub(super) async fn origin(
     Ok(format!("{scheme}://{}", node.map_or("NODE", |node| &node.address)))
 }
 
-pub(super) fn section(origin: &str, function: &FullFunction) -> Markup {
+pub(super) fn section(origin: &str, function: &Function) -> Markup {
     if function.spec.is_worker() {
         return html! { p { "This is a worker. It gets no requests." } };
     }

@@ -6,7 +6,8 @@ use axum::extract::Path;
 use axum::response::Response;
 use http::Method;
 use maud::{Markup, html};
-use muster_api::{Alias, FullVersion};
+use muster_api::Alias;
+use muster_wire::Version;
 use serde_json::json;
 
 use super::routing::PAGE;
@@ -17,12 +18,7 @@ use crate::forms::{button_with_question, done, form, select};
 use crate::layout::table;
 use crate::visitor::{VerifiedForm, Visitor, name};
 
-pub(super) fn section(
-    visitor: &Visitor,
-    function: &str,
-    aliases: &[Alias],
-    versions: &[FullVersion],
-) -> Markup {
+pub(super) fn section(visitor: &Visitor, function: &str, aliases: &[Alias], versions: &[Version]) -> Markup {
     let path = format!("{}/aliases", path_of(function));
     let row = |alias: &Alias| {
         let sum = alias.weights.values().map(|weight| u64::from(*weight)).sum();
@@ -44,7 +40,7 @@ pub(super) fn section(
     }
 }
 
-fn fields(alias: Option<&Alias>, versions: &[FullVersion]) -> Markup {
+fn fields(alias: Option<&Alias>, versions: &[Version]) -> Markup {
     let numbers: Vec<String> = versions.iter().map(|version| version.version.to_string()).collect();
     let newest = numbers.first().map_or("", String::as_str);
     let mut shares: Vec<(&str, Option<u32>)> = match alias {

@@ -6,7 +6,7 @@ use axum::response::Response;
 use http::Method;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use maud::{Markup, html};
-use muster_api::{FullFunction, FullSpec};
+use muster_wire::{Function, FunctionSpec};
 use serde::Deserialize;
 use tokio::task::spawn_blocking;
 
@@ -42,7 +42,7 @@ pub(super) async fn show(
     Ok(function_page(&visitor, &function, "/code", true, content).await)
 }
 
-fn editor(visitor: &Visitor, function: &FullFunction, archive: &Archive, chosen: &str) -> Markup {
+fn editor(visitor: &Visitor, function: &Function, archive: &Archive, chosen: &str) -> Markup {
     let files = archive.texts();
     let command = function.spec.command.as_deref().unwrap_or_default();
     let is_run = |file: &&str| command.iter().any(|word| word.trim_start_matches("./") == *file);
@@ -79,8 +79,7 @@ pub(super) async fn deploy(
     Path(function): Path<String>,
     VerifiedForm { visitor, fields }: VerifiedForm,
 ) -> Result<Response, Failure> {
-    let FullFunction { name: function, version, mut spec, .. } =
-        unchanged(&visitor, &function, &fields).await?;
+    let Function { name: function, version, mut spec, .. } = unchanged(&visitor, &function, &fields).await?;
     let archive = open(&visitor, &spec).await?;
     let (file, text) = (fields.lines("file"), fields.lines("text"));
     let page = format!("/code?file={}", encoded(&file));
@@ -109,7 +108,7 @@ pub(super) async fn deploy(
     Ok(response)
 }
 
-async fn open(visitor: &Visitor, spec: &FullSpec) -> Result<Archive, Failure> {
+async fn open(visitor: &Visitor, spec: &FunctionSpec) -> Result<Archive, Failure> {
     let digest = match (&spec.image, &spec.package) {
         (Some(_), _) => return Err(Failure::conflict("the function runs an image")),
         (None, None) => return Err(Failure::conflict("the function has no package")),

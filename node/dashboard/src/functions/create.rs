@@ -3,7 +3,7 @@
 use axum::response::Response;
 use http::StatusCode;
 use maud::{Markup, html};
-use muster_api::{FullFunction, FunctionSpec, KeepAlive, Protocol, Scaling};
+use muster_wire::{Function, FunctionSpec, KeepAlive, Protocol, Scaling};
 
 use super::api_path;
 use super::archive::Archive;
@@ -72,7 +72,7 @@ pub(super) async fn create(VerifiedForm { visitor, fields }: VerifiedForm) -> Re
     let name = fields.name("name")?;
     let template = TEMPLATES.iter().find(|template| template.title == fields.text("template"));
     let template = template.ok_or_else(|| Failure::bad_request("choose a template"))?;
-    match visitor.get_latest::<FullFunction>(&api_path(name)?).await {
+    match visitor.get_latest::<Function>(&api_path(name)?).await {
         Ok(_) => return Err(Failure::conflict(format!("the function `{name}` already exists"))),
         Err(failure) if failure.is(StatusCode::NOT_FOUND) => {}
         Err(failure) => return Err(failure),
@@ -87,5 +87,5 @@ pub(super) async fn create(VerifiedForm { visitor, fields }: VerifiedForm) -> Re
         scaling: Scaling { keep_alive_ms: adaptive, sleep_after_ms: Some(adaptive), ..Scaling::default() },
         ..FunctionSpec::default()
     };
-    put(&visitor, name, 0, &spec.into(), "/code").await
+    put(&visitor, name, 0, &spec, "/code").await
 }

@@ -6,7 +6,7 @@ use axum::response::Response;
 use data_encoding::HEXLOWER;
 use http::Method;
 use maud::{Markup, html};
-use muster_api::{FullFunction, FullSpec};
+use muster_wire::{Function, FunctionSpec};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
@@ -17,12 +17,12 @@ use crate::visitor::{Visitor, parse};
 
 /// The version alone is not enough: some settings can be changed in place, and a function that is deleted and created again
 /// counts anew.
-pub(super) fn revision(function: &FullFunction) -> String {
+pub(super) fn revision(function: &Function) -> String {
     blake3::hash(json!([function.version, function.created_at, function.spec]).to_string().as_bytes())
         .to_string()
 }
 
-pub(super) fn revision_field(function: &FullFunction) -> Markup {
+pub(super) fn revision_field(function: &Function) -> Markup {
     html! { input type="hidden" name="revision" value=(revision(function)); }
 }
 
@@ -31,8 +31,8 @@ pub(super) async fn unchanged(
     visitor: &Visitor,
     function: &str,
     fields: &Fields,
-) -> Result<FullFunction, Failure> {
-    let function: FullFunction = visitor.get_latest(&api_path(function)?).await?;
+) -> Result<Function, Failure> {
+    let function: Function = visitor.get_latest(&api_path(function)?).await?;
     if fields.text("revision") != revision(&function) {
         return Err(Failure::conflict(format!(
             "nothing was deployed, because the function was changed after this page was loaded: it is at version {} now. \
@@ -48,12 +48,12 @@ pub(super) async fn put(
     visitor: &Visitor,
     function: &str,
     based_on: u64,
-    spec: &FullSpec,
+    spec: &FunctionSpec,
     page: &str,
 ) -> Result<Response, Failure> {
     let path = format!("{}?if_version={based_on}", api_path(function)?);
     let response = visitor.send(Method::PUT, &path, spec).await?;
-    match parse::<FullFunction>(&response)?.version == based_on {
+    match parse::<Function>(&response)?.version == based_on {
         true => Ok(done(visitor, &format!("{}{page}", path_of(function)), "Nothing has changed.")),
         false => deployed(visitor, &response, page),
     }
@@ -61,7 +61,7 @@ pub(super) async fn put(
 
 /// `response` is the API's to a deployment or rollback. The new version may still fail to start.
 pub(super) fn deployed(visitor: &Visitor, response: &[u8], page: &str) -> Result<Response, Failure> {
-    let FullFunction { name, version, warning, .. } = parse(response)?;
+    let Function { name, version, warning, .. } = parse(response)?;
     let warning = warning.map(|warning| format!(" Warning: {warning}")).unwrap_or_default();
     Ok(done(
         visitor,

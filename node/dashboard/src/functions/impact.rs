@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use muster_api::{FullVersion, Series};
+use muster_api::Series;
+use muster_wire::Version;
 use serde_json::{Value, json};
 
 use crate::format::unix_seconds;
@@ -14,7 +15,7 @@ const SLOWER_MS: f64 = 20.0;
 const REQUESTS_MIN: u64 = 5;
 
 pub(super) struct Impact<'a> {
-    pub(super) version: &'a FullVersion,
+    pub(super) version: &'a Version,
     /// Against the version before. Empty if that is not retained.
     pub(super) changes: Vec<String>,
     pub(super) requests: u64,
@@ -26,10 +27,10 @@ pub(super) struct Impact<'a> {
 }
 
 /// `versions` and the result are newest first.
-pub(super) fn of_versions<'a>(versions: &'a [FullVersion], series: Option<&Series>) -> Vec<Impact<'a>> {
+pub(super) fn of_versions<'a>(versions: &'a [Version], series: Option<&Series>) -> Vec<Impact<'a>> {
     let (mut impacts, mut baseline) = (Vec::new(), None);
     for (index, version) in versions.iter().enumerate().rev() {
-        let is_next_to = |other: &&FullVersion| other.version.abs_diff(version.version) == 1;
+        let is_next_to = |other: &&Version| other.version.abs_diff(version.version) == 1;
         let (earlier, later) = (versions.get(index + 1).filter(is_next_to), versions[..index].last());
         let from = unix_seconds(&version.created_at);
         let to = match later {
@@ -84,7 +85,7 @@ fn between(series: &Series, from: u64, to: u64) -> (u64, u64, Option<f64>) {
     (requests, failures, median.map(|(p95, _)| *p95))
 }
 
-fn changes(earlier: &FullVersion, version: &FullVersion) -> Vec<String> {
+fn changes(earlier: &Version, version: &Version) -> Vec<String> {
     let mut found = Vec::new();
     compare("", &json!(earlier.spec), &json!(version.spec), &mut found);
     if earlier.image_id != version.image_id && earlier.spec.image == version.spec.image {

@@ -1,7 +1,8 @@
 //! A function's instances, why they were started, and what they make callers wait for.
 
 use maud::{Markup, html};
-use muster_api::{Decision, FullFunction, Instance, Usage};
+use muster_api::{Decision, Instance, Usage};
+use muster_wire::Function;
 
 use crate::format::{duration, percent};
 use crate::layout::{badge, table, time};
@@ -12,7 +13,7 @@ const DECISIONS_SHOWN: usize = 8;
 const SLEEP_DECISIONS_SHOWN: usize = 2;
 
 /// What the time of a call consists of, and what could be changed.
-pub(super) fn speed(function: &FullFunction, usage: &[Usage], instances: &[Instance]) -> Markup {
+pub(super) fn speed(function: &Function, usage: &[Usage], instances: &[Instance]) -> Markup {
     let mut sum = UsageTotals::default();
     usage.iter().for_each(|row| sum.add(row));
     let spec = &function.spec;

@@ -24,7 +24,8 @@ use axum::routing::{get, post};
 use futures_util::future::join;
 use http::request::Parts;
 use maud::{Markup, html};
-use muster_api::{Decision, FullFunction, FullVersion, Instance, ScheduleStatus, Usage};
+use muster_api::{Decision, Instance, ScheduleStatus, Usage};
+use muster_wire::{Function, Version};
 use serde::Deserialize;
 
 use self::health::{Health, Symptoms};
@@ -84,7 +85,7 @@ async fn show(
 ) -> Result<Markup, Failure> {
     let range = Range::parse(&params.range, "1h")?;
     let path = api_path(&function)?;
-    let function: FullFunction = visitor.get(&path).await?;
+    let function: Function = visitor.get(&path).await?;
     let name = &function.name;
     let (traffic, recent) =
         join(charts::read(&visitor, Some(name), range), health::totals(&visitor, health::RANGE)).await;
@@ -95,7 +96,7 @@ async fn show(
         visitor.get_if_allowed(&format!("/v1/instances?function={name}")).await?;
     let decisions: Option<Vec<Decision>> =
         visitor.get_if_allowed(&format!("/v1/decisions?function={name}")).await?;
-    let versions: Option<Vec<FullVersion>> = visitor.get_if_allowed(&format!("{path}/versions")).await?;
+    let versions: Option<Vec<Version>> = visitor.get_if_allowed(&format!("{path}/versions")).await?;
     let schedules: Option<Vec<ScheduleStatus>> = visitor.get_if_allowed(&format!("{path}/schedules")).await?;
     let origin = address::origin(&dashboard, &visitor, &request).await?;
     let grants = access::section(&visitor, name).await?;
@@ -148,7 +149,7 @@ async fn show(
 
 async fn function_page(
     visitor: &Visitor,
-    function: &FullFunction,
+    function: &Function,
     tab: &str,
     may_manage: bool,
     content: Markup,
@@ -173,7 +174,7 @@ async fn function_page(
 }
 
 /// A function and its versions, newest first. Fails unless the person manages it: others get only a part of the spec.
-async fn managed(visitor: &Visitor, function: &str) -> Result<(FullFunction, Vec<FullVersion>), Failure> {
+async fn managed(visitor: &Visitor, function: &str) -> Result<(Function, Vec<Version>), Failure> {
     let path = api_path(function)?;
     let versions = visitor.get(&format!("{path}/versions")).await?;
     Ok((visitor.get(&path).await?, versions))

@@ -5,7 +5,8 @@ use std::time::Duration;
 use axum::extract::{Path, Query};
 use jiff::Timestamp;
 use maud::{Markup, html};
-use muster_api::{FullFunction, REQUESTS_LIMIT_DEFAULT, RecentRequest, RecentRequests, SLOW_REQUEST_MS};
+use muster_api::{REQUESTS_LIMIT_DEFAULT, RecentRequest, RecentRequests, SLOW_REQUEST_MS};
+use muster_wire::Function;
 use serde::Deserialize;
 
 use super::{api_path, function_page, path_of};
@@ -52,7 +53,7 @@ pub(super) async fn show(
     let (.., query) = view.ok_or_else(|| Failure::bad_request("`only` must be `failed` or `slow`"))?;
     let path = api_path(&function)?;
     let recent: RecentRequests = visitor.get(&format!("{path}/requests{query}")).await?;
-    let function: FullFunction = visitor.get(&path).await?;
+    let function: Function = visitor.get(&path).await?;
     let columns = ["Time (UTC)", "Request", "Status", "Wait", "Duration", "Version", "Instance", "Log"];
     let rows: Vec<Markup> = recent.requests.iter().map(|request| row(&function.name, request)).collect();
     let content = html! {

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use axum::extract::Path;
 use maud::{Markup, html};
-use muster_api::{FullFunction, FullVersion, Instance, LogLine, without_escapes};
+use muster_api::{Instance, LogLine, without_escapes};
+use muster_wire::{Function, Version};
 use tokio::time::timeout;
 
 use super::{api_path, function_page, managed, path_of};
@@ -24,7 +25,7 @@ pub(super) async fn show(visitor: Visitor, Path(function): Path<String>) -> Resu
     Ok(function_page(&visitor, &function, "/code", true, content).await)
 }
 
-pub(super) async fn section(visitor: &Visitor, function: &FullFunction, versions: &[FullVersion]) -> Markup {
+pub(super) async fn section(visitor: &Visitor, function: &Function, versions: &[Version]) -> Markup {
     let (path, version) = (path_of(&function.name), function.version);
     let has_started = versions.iter().any(|known| known.version == version && known.worked);
     let serving = function.fallback_version.map(|earlier| format!(" Version {earlier} serves the requests."));
@@ -58,7 +59,7 @@ pub(super) async fn section(visitor: &Visitor, function: &FullFunction, versions
 
 /// The end of the log of the current version's last failed instance, if the visitor can read it. `last_failure` is too short
 /// to include the file and line of an error.
-async fn failed_output(visitor: &Visitor, function: &FullFunction) -> Option<String> {
+async fn failed_output(visitor: &Visitor, function: &Function) -> Option<String> {
     if function.health == "ok" {
         return None;
     }

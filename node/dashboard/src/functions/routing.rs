@@ -3,7 +3,8 @@
 use axum::extract::Path;
 use axum::response::Response;
 use maud::{Markup, html};
-use muster_api::{Alias, Domain, Route};
+use muster_api::{Alias, Domain};
+use muster_wire::Route;
 
 use super::address::of_route;
 use super::deployment::{put, revision, revision_field, unchanged};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::extract::Path;
 use axum::response::Response;
 use maud::{Markup, html};
-use muster_api::{FullFunction, FullSpec, KeepAlive};
+use muster_wire::{Function, FunctionSpec, KeepAlive};
 use serde_json::{Value, json};
 
 use super::deployment::{put, revision_field, unchanged};
@@ -51,7 +51,7 @@ pub(super) async fn show(visitor: Visitor, Path(function): Path<String>) -> Resu
     Ok(function_page(&visitor, &function, PAGE, true, content).await)
 }
 
-fn common_fields(function: &FullFunction) -> Markup {
+fn common_fields(function: &Function) -> Markup {
     let (spec, values) = (&function.spec, json!(function.spec));
     let shown = |key: &str| match key.split('.').fold(&values, |table, part| &table[part]) {
         Value::Null => String::new(),
@@ -91,8 +91,8 @@ pub(super) async fn save(
     put(&visitor, &function.name, function.version, &changed(&function.spec, &fields)?, PAGE).await
 }
 
-fn changed(spec: &FullSpec, fields: &Fields) -> Result<FullSpec, Failure> {
-    let (mut values, defaults) = (json!(spec), json!(FullSpec::default()));
+fn changed(spec: &FunctionSpec, fields: &Fields) -> Result<FunctionSpec, Failure> {
+    let (mut values, defaults) = (json!(spec), json!(FunctionSpec::default()));
     for (key, label, _) in NUMBERS {
         *key.split('.').fold(&mut values, |table, part| &mut table[part]) = match fields.text(key) {
             "" => key.split('.').fold(&defaults, |table, part| &table[part]).clone(),
@@ -101,7 +101,7 @@ fn changed(spec: &FullSpec, fields: &Fields) -> Result<FullSpec, Failure> {
         };
     }
     let secrets = fields.text("secrets").split([' ', ',']).filter(|name| !name.is_empty());
-    let mut changed: FullSpec = serde_json::from_value(values).map_err(Failure::bad_request)?;
+    let mut changed: FunctionSpec = serde_json::from_value(values).map_err(Failure::bad_request)?;
     changed.public = fields.is_checked("public");
     changed.secrets = secrets.map(str::to_owned).collect();
     changed.env = environment(&spec.env, fields)?;

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use axum::extract::Query;
 use futures_util::future::join3;
 use maud::{Markup, html};
-use muster_api::{ClusterStatus, FunctionTotals, InstanceCounts, RecentTotals, Role};
+use muster_api::{ClusterStatus, FunctionTotals, RecentTotals, Role};
+use muster_wire::InstanceCounts;
 use serde::Deserialize;
 
 use self::list::Filter;
