@@ -2,12 +2,12 @@
 
 use muster_api::{
     Account, AccountLimits, Action, ChangeAccount, CreateAccount, CreateKey, CreatedKey, Grant, Key, Limits,
-    PutGrant, Role, RotateKey,
+    PutGrant, Role, RotateKey, view,
 };
 use serde_json::{Value, json};
 
 use crate::unknown::updated;
-use crate::{Client, Error, lenient};
+use crate::{Client, Error};
 
 impl Client {
     /// Creates an account. The client never retries this after sending it: after an error, check whether the
@@ -119,9 +119,9 @@ impl Client {
 
 fn read_limits(json: &Value) -> serde_json::Result<AccountLimits> {
     Ok(AccountLimits {
-        set: lenient::read(json)?,
-        in_effect: lenient::read(&json["in_effect"])?,
-        used: lenient::read(&json["used"])?,
-        warning: lenient::read(&json["warning"])?,
+        set: view::read(json)?,
+        in_effect: view::read(&json["in_effect"])?,
+        used: view::read(&json["used"])?,
+        warning: view::read(&json["warning"])?,
     })
 }

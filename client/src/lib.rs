@@ -35,7 +35,6 @@ mod functions;
 mod grants;
 mod invoke;
 mod key;
-mod lenient;
 mod lists;
 mod log_reader;
 mod logs;

@@ -2,13 +2,13 @@
 
 use http::HeaderMap;
 use http::header::LINK;
-use muster_api as api;
+use muster_api::{self as api, view};
 use reqwest::Url;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::{Client, Error, UsageQuery, lenient, plans};
+use crate::{Client, Error, UsageQuery, plans};
 
 /// A list with its filters. [`Client::page`] reads a part of it.
 #[derive(Clone, Debug)]
@@ -31,7 +31,7 @@ fn list<T: DeserializeOwned>(segments: &[&str], query: &[(&'static str, Option<&
     List {
         segments: segments.iter().map(|&segment| segment.to_owned()).collect(),
         query: query.iter().filter_map(|&(name, value)| Some((name, value?.to_owned()))).collect(),
-        read: lenient::read,
+        read: view::read,
     }
 }
 
@@ -97,7 +97,7 @@ impl List<()> {
     }
 
     pub fn plans() -> List<api::NamedPlan> {
-        let read = |json: &Value| lenient::read::<Vec<Value>>(json)?.iter().map(plans::read_plan).collect();
+        let read = |json: &Value| view::read::<Vec<Value>>(json)?.iter().map(plans::read_plan).collect();
         List { read, ..list(&["plans"], &[]) }
     }
 

@@ -3,13 +3,13 @@
 use http::Method;
 use muster_api::{
     AccountDetails, AssignPlan, AssignedPlan, Correction, Margin, NamedPlan, NewCorrection, Plan, PlanChange,
-    Reschedule, Statement,
+    Reschedule, Statement, view,
 };
 use serde_json::Value;
 
 use crate::client::{json, route};
 use crate::transport::RetryRule;
-use crate::{Client, Error, List, lenient};
+use crate::{Client, Error, List};
 
 const DELETED: (&str, &str) = ("deleted", "true");
 
@@ -46,9 +46,8 @@ impl Client {
     /// An account with the plans that it gets later.
     pub async fn account_details(&self, name: &str) -> Result<AccountDetails, Error> {
         self.get_response(&["v1", "accounts", name], &[]).await?.json_with(|json: &Value| {
-            let mut details = AccountDetails::from(lenient::read::<muster_api::Account>(json)?);
-            details.scheduled_plans =
-                lenient::read::<Option<_>>(&json["scheduled_plans"])?.unwrap_or_default();
+            let mut details = AccountDetails::from(view::read::<muster_api::Account>(json)?);
+            details.scheduled_plans = view::read::<Option<_>>(&json["scheduled_plans"])?.unwrap_or_default();
             Ok(details)
         })
     }
@@ -143,10 +142,10 @@ fn with_period<'a>(query: &[(&'a str, &'a str)], period: Option<&'a str>) -> Vec
 }
 
 pub(crate) fn read_plan(json: &Value) -> serde_json::Result<NamedPlan> {
-    let others: Option<Vec<Plan>> = lenient::read(&json["others"])?;
+    let others: Option<Vec<Plan>> = view::read(&json["others"])?;
     Ok(NamedPlan {
-        name: lenient::read(&json["name"])?,
-        plan: lenient::read(json)?,
+        name: view::read(&json["name"])?,
+        plan: view::read(json)?,
         others: others.unwrap_or_default(),
     })
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures_util::FutureExt;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap};
 use http::{Method, StatusCode};
-use muster_api::{ErrorCode, InvocationState, PROBLEM_JSON, Problem, ProblemDetails, headers};
+use muster_api::{ErrorCode, InvocationState, PROBLEM_JSON, Problem, ProblemDetails, headers, view};
 use muster_outbound::Proxy;
 use reqwest::Url;
 use serde::Serialize;
@@ -17,7 +17,7 @@ use crate::body::COLLECTED_MAX;
 use crate::error::root_cause;
 use crate::nodes::{Nodes, Watch};
 use crate::unknown::UnknownLog;
-use crate::{Body, Error, Key, Options, ResponseBody, UnreachableNode, detailed, lenient, proxy, uncoded};
+use crate::{Body, Error, Key, Options, ResponseBody, UnreachableNode, detailed, proxy, uncoded};
 
 /// The most nodes that a client accepts: it may try each of them before it gives up.
 pub(crate) const NODES_MAX: usize = 256;
@@ -332,10 +332,10 @@ impl Response {
 
     /// The body as JSON, without what this version does not know.
     pub(crate) fn json<T: DeserializeOwned + Serialize>(&self) -> Result<T, Error> {
-        serde_json::from_slice(self.body.peek()).or_else(|_| self.json_with(lenient::read))
+        serde_json::from_slice(self.body.peek()).or_else(|_| self.json_with(view::read))
     }
 
-    /// As [`json`](Self::json), for types that [`lenient::read`] cannot read as a whole.
+    /// As [`json`](Self::json), for types that [`view::read`] cannot read as a whole.
     pub(crate) fn json_with<T: Serialize>(
         &self,
         read: impl FnOnce(&Value) -> serde_json::Result<T>,
@@ -355,7 +355,7 @@ impl Response {
     /// The problem document of Muster itself. A function may respond with any document, but cannot set Muster's headers.
     fn problem(&self, invocation: bool) -> Option<ProblemDetails> {
         let mut json: Value = serde_json::from_slice(self.body.peek()).ok()?;
-        let problem: Problem = lenient::read(&json).ok()?;
+        let problem: Problem = view::read(&json).ok()?;
         let has = |name: &str| self.headers.get(name).is_some_and(|value| !value.is_empty());
         // The first release marks its errors only with `invocation_state`, and sends no `Muster-Version`.
         let is_marked = has(headers::ERROR_CODE)
@@ -368,7 +368,7 @@ impl Response {
         let Some(name) = in_header.or(json["code"].as_str()) else { return Some(uncoded::infer(problem)) };
         let code = ErrorCode::from_name(name).unwrap_or(ErrorCode::general(problem.status));
         json.as_object_mut()?.insert("code".to_owned(), code.as_str().into());
-        Some(lenient::read(&json).unwrap_or_else(|_| problem.into()))
+        Some(view::read(&json).unwrap_or_else(|_| problem.into()))
     }
 
     fn refusal(&self, error: Error, not_started: bool) -> Failure {

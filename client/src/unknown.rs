@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use muster_api::view;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::Value;
@@ -88,34 +89,8 @@ pub(crate) fn updated<T: Serialize>(
         |value: &T| serde_json::to_value(value).map_err(|e| Error::invalid("the request", e.to_string()));
     let before = json(&read)?;
     change(&mut read);
-    apply(&mut sent, &before, &json(&read)?);
+    view::merge(&mut sent, &before, &json(&read)?);
     Ok(sent)
-}
-
-/// Changes in `sent` what differs between `before` and `after`.
-fn apply(sent: &mut Value, before: &Value, after: &Value) {
-    match (sent, before, after) {
-        _ if before == after => {}
-        (Value::Object(sent), Value::Object(before), Value::Object(after)) => {
-            sent.retain(|name, _| after.contains_key(name) || !before.contains_key(name));
-            for (name, new) in after.iter().filter(|(name, new)| before.get(*name) != Some(*new)) {
-                apply(sent.entry(name).or_insert(Value::Null), before.get(name).unwrap_or(&Value::Null), new);
-            }
-        }
-        (Value::Array(sent), Value::Array(before), Value::Array(after)) if sent.len() == before.len() => {
-            let item = |(at, new): (usize, &Value)| match before.iter().position(|old| old == new) {
-                Some(unchanged) => sent[unchanged].clone(),
-                None if before.len() == after.len() => {
-                    let mut edited = sent[at].clone();
-                    apply(&mut edited, &before[at], new);
-                    edited
-                }
-                None => new.clone(),
-            };
-            *sent = after.iter().enumerate().map(item).collect();
-        }
-        (sent, ..) => sent.clone_from(after),
-    }
 }
 
 #[cfg(test)]

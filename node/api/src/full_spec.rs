@@ -1,16 +1,17 @@
 //! The sealed successor of [`FunctionSpec`].
 
-#[cfg(feature = "openapi")]
-mod schema;
-mod wire;
-
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 
-use crate::{FunctionSpec, Protocol};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
+use serde_json::{Value, json};
+
+use crate::{FunctionSpec, Protocol, view};
 
 /// A [`FunctionSpec`], to which it dereferences, and the settings that this open type cannot hold. In JSON they are one object.
-#[derive(Clone, Debug, Default, PartialEq)]
+///
+/// Settings without a field are kept. [`setting`](Self::setting) and [`set_setting`](Self::set_setting) reach every setting by its path.
+#[derive(Clone, Debug, Default)]
 pub struct FullSpec {
     base: FunctionSpec,
     is_worker: bool,
@@ -20,6 +21,15 @@ pub struct FullSpec {
     pub release: Option<String>,
     /// How long `release` may run. `None`: 10 minutes.
     pub release_timeout_ms: Option<u64>,
+    /// `None` if the fields hold everything.
+    read: Option<Box<Read>>,
+}
+
+/// A spec as it was read, and what the fields held of it then.
+#[derive(Clone, Debug)]
+struct Read {
+    whole: Value,
+    fields: Value,
 }
 
 impl FullSpec {
@@ -39,6 +49,117 @@ impl FullSpec {
     pub fn into_base(self) -> FunctionSpec {
         self.base
     }
+
+    /// The setting at a path such as `scaling.max` or `schedules.0.cron`. `None` if it is not set.
+    pub fn setting(&self, path: &str) -> Option<Value> {
+        path.split('.')
+            .try_fold(&mut self.document(), child)
+            .map(Value::take)
+            .filter(|value| !value.is_null())
+    }
+
+    /// Changes the setting at a path. `Value::Null` restores its default.
+    ///
+    /// # Errors
+    /// If there is no such setting, or the value has the wrong type. The spec is then unchanged.
+    pub fn set_setting(&mut self, path: &str, value: impl Into<Value>) -> Result<(), serde_json::Error> {
+        let (mut document, mut steps) = (self.document(), path.split('.'));
+        let missing = || <serde_json::Error as de::Error>::custom(format!("there is no setting `{path}`"));
+        let last = steps.next_back().ok_or_else(missing)?;
+        match (steps.try_fold(&mut document, child).ok_or_else(missing)?, value.into()) {
+            (Value::Object(table), Value::Null) => drop(table.remove(last)),
+            (Value::Null, Value::Null) => return Ok(()),
+            (parent, value) => *child(parent, last).ok_or_else(missing)? = value,
+        }
+        *self = serde_json::from_value(document)?;
+        Ok(())
+    }
+
+    fn fields(&self) -> Value {
+        let mut fields = json!(self.base);
+        let added = [
+            ("protocol", self.is_worker.then(|| json!("none"))),
+            ("secret_env", (!self.secret_env.is_empty()).then(|| json!(self.secret_env))),
+            ("release", self.release.as_deref().map(Value::from)),
+            ("release_timeout_ms", self.release_timeout_ms.map(Value::from)),
+        ];
+        for (name, value) in added {
+            if let Some(value) = value {
+                fields[name] = value;
+            }
+        }
+        fields
+    }
+
+    fn document(&self) -> Value {
+        let Some(read) = &self.read else { return self.fields() };
+        let mut whole = read.whole.clone();
+        view::merge(&mut whole, &read.fields, &self.fields());
+        whole
+    }
+}
+
+/// A missing key is added as null.
+fn child<'a>(parent: &'a mut Value, step: &str) -> Option<&'a mut Value> {
+    match parent {
+        Value::Array(items) => items.get_mut(step.parse::<usize>().ok()?),
+        Value::Object(_) | Value::Null => Some(&mut parent[step]),
+        _ => None,
+    }
+}
+
+impl PartialEq for FullSpec {
+    fn eq(&self, other: &Self) -> bool {
+        self.document() == other.document()
+    }
+}
+
+/// Through the derived type, which keeps the order of the fields, and writes no null to formats that lack it.
+impl Serialize for FullSpec {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        muster_wire::FunctionSpec::deserialize(self.document())
+            .map_err(ser::Error::custom)?
+            .serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for FullSpec {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let given = muster_wire::FunctionSpec::deserialize(deserializer)?;
+        let whole = json!(given);
+        let spec = FullSpec {
+            base: view::read(&whole).map_err(de::Error::custom)?,
+            is_worker: given.is_worker(),
+            secret_env: given.secret_env,
+            release: given.release,
+            release_timeout_ms: given.release_timeout_ms,
+            read: None,
+        };
+        let fields = spec.fields();
+        Ok(FullSpec { read: (fields != whole).then(|| Box::new(Read { whole, fields })), ..spec })
+    }
+}
+
+#[cfg(feature = "openapi")]
+mod schema {
+    use muster_wire::FunctionSpec;
+    use utoipa::openapi::{RefOr, Schema};
+
+    impl utoipa::PartialSchema for super::FullSpec {
+        fn schema() -> RefOr<Schema> {
+            FunctionSpec::schema()
+        }
+    }
+
+    impl utoipa::ToSchema for super::FullSpec {
+        fn name() -> std::borrow::Cow<'static, str> {
+            FunctionSpec::name()
+        }
+
+        fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
+            FunctionSpec::schemas(schemas);
+        }
+    }
 }
 
 impl From<FunctionSpec> for FullSpec {
@@ -49,6 +170,7 @@ impl From<FunctionSpec> for FullSpec {
             secret_env: BTreeMap::new(),
             release: None,
             release_timeout_ms: None,
+            read: None,
         }
     }
 }
@@ -91,6 +213,26 @@ mod tests {
         assert_eq!((spec.is_worker(), spec.release.as_deref(), spec.port), (true, Some("b"), 2));
         let change = Change::put_function("a", spec);
         assert_eq!(from_str::<Change>(&to_string(&change).unwrap()).unwrap(), change);
+    }
+
+    #[test]
+    fn settings_are_reached_by_path() {
+        let mut spec: FullSpec = from_str(r#"{"schedules":[{"name":"a","cron":"b"}]}"#).unwrap();
+        for (path, value) in
+            [("scaling.step", json!(3)), ("schedules.0.cron", json!("c")), ("affinity.cookie", json!("io"))]
+        {
+            spec.set_setting(path, value.clone()).unwrap();
+            assert_eq!(spec.setting(path), Some(value));
+        }
+        assert_eq!((spec.scaling.step, &*spec.schedules[0].cron), (Some(3), "c"));
+        spec.port = 1;
+        assert_eq!((spec.setting("port"), spec.setting("release")), (Some(json!(1)), None));
+        let before = spec.clone();
+        for path in ["", "prot", "port.a", "public", "scaling.mx", "schedules.1.cron"] {
+            assert!(spec.set_setting(path, 1).is_err() && spec == before, "{path}");
+        }
+        spec.set_setting("port", Value::Null).unwrap();
+        assert_eq!(spec.port, 8080);
     }
 
     #[test]

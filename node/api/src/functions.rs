@@ -9,46 +9,37 @@ use serde::{Deserialize, Serialize};
 use crate::invocations::{EventFilter, Retry, Schedule};
 use crate::traffic::{Affinity, ReuseConnections};
 
-/// The specification of a function. It must have either `image` or `command`. All of its strings together may take at
-/// most 24 KiB.
+/// The specification of a function, with either `image` or `command`. `docs/reference/function-toml.md` has the details of each
+/// setting, and [`FullSpec`](crate::FullSpec) holds those that this type lacks.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct FunctionSpec {
-    /// A container image, `[host[:port]/]name[:tag]` or `name@sha256:…`, for the sandbox and Docker engines. Hosts pull
-    /// it, or load it from `package`. Each version is pinned to one exact image, even if the tag moves: deploy again to
-    /// use the new one.
+    /// A container image, `[host[:port]/]name[:tag]` or `name@sha256:…`, for the sandbox and Docker engines.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
-    /// An executable and its arguments, at most 256 strings. A relative path starts at the package, which is the
-    /// function's directory. A bare name such as `python3` is a binary of the host. The Docker engine runs a command
-    /// only with a `package`.
+    /// An executable and its arguments, at most 256 strings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<Vec<String>>,
     /// The digest of an uploaded package that contains the image or the executable: `sha256:` and 64 hexadecimal
-    /// digits. `muster up`, `muster deploy --package` and `muster deploy --image-archive` set it.
+    /// digits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub package: Option<String>,
-    /// Environment variables, at most 256. `PORT` and the variables that describe the instance, such as
-    /// `MUSTER_FUNCTION`, are set by Muster and cannot be overridden.
+    /// Environment variables, at most 256.
     #[serde(default)]
     pub env: BTreeMap<String, String>,
-    /// The port on which an instance listens inside its container, 1 to 65535. A process gets a free port instead. In
-    /// both cases the variable `PORT` holds the port to use.
+    /// The port on which an instance listens inside its container, 1 to 65535.
     #[serde(default = "defaults::port")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::port))]
     pub port: u16,
-    /// The path of the readiness probe, starting with `/`. An instance is ready once a GET returns 2xx; after that, any
-    /// response shows that it is alive. If absent, an instance is ready once it accepts a TCP connection and, in a new version,
-    /// has responded to the `startup_probe`. Only for the protocol `http`.
+    /// The path of the readiness probe, starting with `/`.
     #[serde(default)]
     pub readiness_path: Option<String>,
     /// The memory reserved for each instance on its host, in MiB: 4 to 1,048,576.
     #[serde(default = "defaults::memory_mb")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::memory_mb))]
     pub memory_mb: u32,
-    /// The CPU of each instance, in thousandths of a core: 1 to 1,024,000. This is its limit, and its share while the
-    /// host is busy. Hosts overcommit CPU.
+    /// The CPU of each instance, in thousandths of a core: 1 to 1,024,000.
     #[serde(default = "defaults::cpu_millis")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::cpu_millis))]
     pub cpu_millis: u32,
@@ -57,12 +48,11 @@ pub struct FunctionSpec {
     #[cfg_attr(feature = "openapi", schema(default = defaults::concurrency))]
     pub concurrency: u32,
     /// The time limit of an invocation, including the queue and a cold start, in milliseconds: 1 to 86,400,000, so an
-    /// invocation may run for up to 24 hours. It also ends WebSocket connections and event streams.
+    /// invocation may run for up to 24 hours.
     #[serde(default = "defaults::timeout_ms")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::timeout_ms))]
     pub timeout_ms: u64,
     /// How long an instance may take from launch to ready, in milliseconds: 1 to 3,600,000 (one hour).
-    /// Time in its host's launch queue does not count.
     #[serde(default = "defaults::startup_timeout_ms")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::startup_timeout_ms))]
     pub startup_timeout_ms: u64,
@@ -76,11 +66,10 @@ pub struct FunctionSpec {
     /// How durable the usage record of an invocation must be before its response ends.
     #[serde(default)]
     pub usage_durability: UsageDurability,
-    /// Whether running a request twice is harmless. Muster then retries a request that failed even if the function may
-    /// have received it.
+    /// Whether running a request twice is harmless.
     #[serde(default)]
     pub idempotent: bool,
-    /// Whether anyone may invoke the function without an API key. The owner pays for these requests.
+    /// Whether anyone may invoke the function without an API key.
     #[serde(default)]
     pub public: bool,
     #[serde(default)]
@@ -88,12 +77,11 @@ pub struct FunctionSpec {
     /// How the function receives requests.
     #[serde(default)]
     pub protocol: Protocol,
-    /// The names of the owner's secrets that instances need, at most 32. Each is a file in the directory that
-    /// `MUSTER_SECRETS_DIR` names: `/run/secrets` in a container.
+    /// The names of the owner's secrets that instances need, at most 32.
     #[serde(default)]
     pub secrets: Vec<String>,
     /// The functions that instances may invoke, at most 64, with the address in `MUSTER_URL` and the key in
-    /// `MUSTER_KEY`. The owner must be allowed to invoke them, and pays for these invocations.
+    /// `MUSTER_KEY`.
     #[serde(default)]
     pub calls: Vec<String>,
     #[serde(default)]
@@ -107,7 +95,7 @@ pub struct FunctionSpec {
     /// A function may have at most 20 schedules.
     #[serde(default)]
     pub schedules: Vec<Schedule>,
-    /// The function receives an event if any of its filters matches. It may have at most 20 filters.
+    /// The function receives an event if any of its filters matches.
     #[serde(default)]
     pub events: Vec<EventFilter>,
     #[serde(default)]
@@ -121,65 +109,54 @@ pub struct FunctionSpec {
     pub routes: Vec<Route>,
     #[serde(default)]
     pub container: Container,
-    /// Metadata for people and tools, at most 64 entries. Muster does not interpret them.
+    /// Metadata for people and tools, at most 64 entries.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
     /// Like `labels`, but visible only to accounts that manage the function.
     #[serde(default)]
     pub annotations: BTreeMap<String, String>,
     /// Whether a node without a quorum keeps serving the instances that it reaches, with the last permissions that it
-    /// knew. Revocations, rate limits and budgets take effect only when the quorum is back. No instance can be launched
-    /// meanwhile, so set `scaling.min` too. Needs cluster version 2. Responses omit it if false.
+    /// knew.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub serve_without_quorum: bool,
-    /// The services that instances may reach, at most 32: `db` as `db.internal`, at the service's port. The variable
-    /// `MUSTER_SERVICE_DB` holds both. The owner must be allowed to use them. Not for the Docker engine.
+    /// The services that instances may reach, at most 32: `db` as `db.internal`, at the service's port.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<String>,
-    /// If set, instances reach only these destinations, their `services` and `calls`, and the name servers. At most 64 host
-    /// names, IPv4 addresses or IPv4 networks, each with or without a port: `api.example.com:443`, `10.1.0.0/16`. Needs the
-    /// sandbox engine.
+    /// If set, instances reach only these destinations, their `services` and `calls`, and the name servers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub egress: Option<Vec<String>>,
     /// The labels that a node must have to run instances, at most 64.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub placement: BTreeMap<String, String>,
-    /// Scratch space on disk for each instance, in MiB, up to the node's `engine.disk_max_mb`. It holds `/tmp` and the
-    /// changes to the package or image, and ends with the instance. If absent, these are in memory. Not for the Docker engine.
+    /// Scratch space on disk for each instance, in MiB, up to the node's `engine.disk_max_mb`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_mb: Option<u32>,
-    /// The largest request body, up to the node's `gateway.function_body_max_bytes`. If absent, the node's
-    /// `gateway.body_max_bytes`.
+    /// The largest request body, up to the node's `gateway.function_body_max_bytes`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body_max_bytes: Option<u64>,
-    /// Whether a new version of an HTTP server without a `readiness_path` must respond to
-    /// `OPTIONS /.well-known/muster-probe` before it gets invocations. If false, it gets no probe for
-    /// `reuse_connections` either. Responses omit it if true.
+    /// Whether a new version of an HTTP server without a `readiness_path` must respond to `OPTIONS
+    /// /.well-known/muster-probe` before it gets invocations.
     #[serde(default = "defaults::startup_probe", skip_serializing_if = "Clone::clone")]
     #[cfg_attr(feature = "openapi", schema(default = true))]
     pub startup_probe: bool,
-    /// Whether an HTTP/1 connection to an instance is used again after a request with a body or an anonymous request. If
-    /// absent, `"auto"`.
+    /// Whether an HTTP/1 connection to an instance is used again after a request with a body or an anonymous request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reuse_connections: Option<ReuseConnections>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<Affinity>,
-    /// How many requests without an API key may run or wait at the same time, per node: 1 to 1,000,000. If absent, it
-    /// follows the function's capacity. A limit in `node.toml` caps it.
+    /// How many requests without an API key may run or wait at the same time, per node: 1 to 1,000,000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub anonymous_in_flight: Option<u32>,
-    /// How many requests without an API key one client address may send each second, per node: 1 to 1,000,000. If absent,
-    /// it follows the function's capacity. A limit in `node.toml` caps it.
+    /// How many requests without an API key one client address may send each second, per node: 1 to 1,000,000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub anonymous_requests_per_second: Option<u32>,
     /// The function that gets every event which instances send to `/events`, whatever its filters, with the address in
-    /// `MUSTER_URL` and the key in `MUSTER_KEY`. This allows no invocation. The owner must be allowed to invoke it, and
-    /// pays. `muster connect` sets it. Needs cluster version 7.
+    /// `MUSTER_URL` and the key in `MUSTER_KEY`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sends_events_to: Option<String>,
 }
 
-/// The defaults of all fields. It still needs an `image` or a `command`.
+/// The defaults of all fields.
 impl Default for FunctionSpec {
     fn default() -> Self {
         serde_json::from_str("{}").expect("every field has a default")
@@ -191,28 +168,24 @@ impl Default for FunctionSpec {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct Background {
-    /// How many async invocations run at the same time, at least 1. If absent, `scaling.max` times `concurrency`.
-    /// Those on draining instances count too.
+    /// How many async invocations run at the same time, at least 1.
     pub concurrency: Option<u32>,
     /// How long after it was accepted an invocation may still begin an attempt, in milliseconds: 1,000 to 86,400,000.
-    /// After that it becomes a dead letter. If absent, 24 hours.
     pub max_age_ms: Option<u64>,
 }
 
-/// Serves the function under a custom domain. Callers need the same permissions as at `/function/NAME`. Only an admin
-/// can add a new host name.
+/// Serves the function under a custom domain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Route {
     /// A host name without a port or wildcard, such as `shop.example.com`.
     pub host: String,
-    /// A path prefix in whole segments, such as `/api/v2`: at most 200 letters, digits and `-._~`. The longest match
-    /// wins. The function receives the rest of the path, and the prefix in `X-Forwarded-Prefix`.
+    /// A path prefix in whole segments, such as `/api/v2`: at most 200 letters, digits and `-._~`.
     #[serde(default = "defaults::path")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::path))]
     pub path: String,
-    /// The alias that receives the requests, which must exist. If absent, the current version does.
+    /// The alias that receives the requests, which must exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alias: Option<String>,
 }
@@ -226,21 +199,18 @@ pub struct Container {
     pub entrypoint: Option<Vec<String>>,
     /// Replaces `CMD`.
     pub args: Option<Vec<String>>,
-    /// Replaces `WORKDIR`. An absolute path.
+    /// Replaces `WORKDIR`.
     pub working_dir: Option<String>,
 }
 
-/// Lets a service that signs its requests invoke the function without an API key. Every request without a key then
-/// needs a valid signature, even if the function is `public`; any other returns 401 and starts no instance. A signed
-/// timestamp may be at most five minutes old. The owner pays.
+/// Lets a service that signs its requests invoke the function without an API key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Webhook {
     /// How the service signs its requests.
     pub scheme: WebhookScheme,
-    /// The name of the owner's secret that holds the signing key. During a rotation it may hold several keys, one per
-    /// line.
+    /// The name of the owner's secret that holds the signing key.
     pub secret: String,
 }
 
@@ -249,7 +219,7 @@ pub struct Webhook {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum WebhookScheme {
-    /// `X-Hub-Signature-256`. It has no timestamp, so the function must detect replays by `X-GitHub-Delivery`.
+    /// `X-Hub-Signature-256`.
     GitHub,
     /// `Stripe-Signature`.
     Stripe,
@@ -259,15 +229,14 @@ pub enum WebhookScheme {
     Standard,
 }
 
-/// Rate limits on the function's invocations, across all accounts and nodes. A request above a limit returns 429; an
-/// async invocation waits.
+/// Rate limits on the function's invocations, across all accounts and nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct Rate {
-    /// Invocations per second: 1 to 1,000,000,000. If absent, there is no limit.
+    /// Invocations per second: 1 to 1,000,000,000.
     pub requests_per_second: Option<u64>,
-    /// Invocations that run or wait at the same time: 0 to 1,000,000,000. If absent, there is no limit.
+    /// Invocations that run or wait at the same time: 0 to 1,000,000,000.
     pub in_flight: Option<u64>,
 }
 
@@ -281,8 +250,7 @@ pub enum Protocol {
     Http,
     /// The function is an HTTP/2 server without TLS (prior knowledge), such as a gRPC server.
     H2c,
-    /// The `command` is started for each request. It reads the request body from stdin and writes the response body to
-    /// stdout.
+    /// The `command` is started for each request.
     Stdio,
     /// The `command` keeps running and exchanges one line of JSON for each request and response.
     Lines,
@@ -290,10 +258,7 @@ pub enum Protocol {
     Lambda,
 }
 
-/// Cross-origin resource sharing (CORS): which web pages may invoke the function from a browser. Muster responds to
-/// preflight requests without a key and without starting an instance, and replaces the function's `Access-Control-…`
-/// headers. If `origins` is empty, the function handles CORS itself, which works only if it is public. Each list may
-/// have 100 entries.
+/// Cross-origin resource sharing (CORS): which web pages may invoke the function from a browser.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
@@ -304,14 +269,13 @@ pub struct Cors {
     pub methods: Vec<String>,
     /// The request headers that pages may send, for example `content-type` for JSON, or `*` for all.
     pub headers: Vec<String>,
-    /// The function's response headers that pages may read. Muster's own headers are always exposed.
+    /// The function's response headers that pages may read.
     pub exposed_headers: Vec<String>,
-    /// Whether browsers may send cookies. Not allowed with `*` in `origins`.
+    /// Whether browsers may send cookies.
     pub credentials: bool,
 }
 
-/// When instances are launched and stopped. A version that is invoked by its number or an alias is scaled separately:
-/// `max` applies to each version, and `min` to each version with a share of an alias.
+/// When instances are launched and stopped.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
@@ -320,22 +284,17 @@ pub struct Scaling {
     pub min: u32,
     /// The maximum number of instances: 1 to 1,000.
     pub max: u32,
-    /// How many instances may be starting at the same time: 1 to 1,000. If absent, as many as are ready, and at least
-    /// 10.
+    /// How many instances may be starting at the same time: 1 to 1,000.
     pub step: Option<u32>,
-    /// The utilization that the autoscaler aims for, as the fraction of request slots or CPU in use, whichever is higher:
-    /// 0.001 to 1. A lower value gives fewer cold starts for more instance time.
+    /// The utilization that the autoscaler aims for, as the fraction of request slots or CPU in use, whichever is
+    /// higher: 0.001 to 1.
     pub target_utilization: f64,
-    /// The window over which utilization is averaged, in milliseconds: 500 to 3,600,000. Demand must stay lower for
-    /// this long before the function is scaled down.
+    /// The window over which utilization is averaged, in milliseconds: 500 to 3,600,000.
     pub window_ms: u64,
-    /// How long the function may be idle before it is scaled to zero, or to `min`. If adaptive, the start-up time counts too
-    /// when instances sleep; otherwise they stop when no request is expected soon, and are prewarmed before the next one.
+    /// How long the function may be idle before it is scaled to zero, or to `min`.
     pub keep_alive_ms: KeepAlive,
     /// How long an instance may be idle before it sleeps: it is frozen and paged out until the next request, or until
-    /// `keep_alive_ms` stops it. Instances within `min` sleep too. If absent, instances never sleep. If adaptive, the last one
-    /// stays awake through the short pauses that are usual, for at least 2 s, and for 10 s until enough idle times are known.
-    /// The others sleep after 2 s.
+    /// `keep_alive_ms` stops it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sleep_after_ms: Option<KeepAlive>,
 }
@@ -420,9 +379,7 @@ impl Default for Scaling {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct Queue {
-    /// The maximum number of waiting requests on each node: 0 to 100,000. Further requests return 429, except that
-    /// accounts with fewer waiting requests still get places. 0 also refuses the request that would start the first
-    /// instance.
+    /// The maximum number of waiting requests on each node: 0 to 100,000.
     pub max_waiting: u32,
 }
 
@@ -449,7 +406,7 @@ pub enum Payer {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum UsageDurability {
-    /// In memory. A crash may lose the usage of the last 100 ms.
+    /// In memory.
     #[default]
     Interval,
     /// In the journal on the disk of the instance's host.

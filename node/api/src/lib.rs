@@ -3,9 +3,13 @@
 //! Times are RFC 3339 in UTC. Durations are numbers with the unit in the name. Unknown fields in requests are refused,
 //! so that a misspelled field is an error. The client reads responses with a deserializer that skips what these types do not
 //! know.
+//!
+//! The types of functions are views: a node may have more settings than they hold. [`FullSpec`] keeps those too.
 
 #[doc(hidden)]
 pub mod ahead;
+#[doc(hidden)]
+pub mod view;
 
 mod accounts;
 mod audit;

@@ -151,10 +151,7 @@ impl<'a> Page<'a> {
             "Value" => "any".to_owned(),
             "Interpreters" => "table of strings".to_owned(),
             name if STRINGS.contains(&name) => "string".to_owned(),
-            // A frozen enum of the API has a successor with all values.
-            _ => match (self.sources.nearest_enum(&format!("Full{name}"), source))
-                .or_else(|| self.sources.nearest_enum(&name, source))
-            {
+            _ => match self.sources.nearest_enum(&name, source) {
                 Some(declaration) => return self.variants(&declaration, source),
                 None => panic!(
                     "`{name}` is new: add a table to the required keys in mod.rs, or a scalar to `type_of`"

@@ -11,8 +11,8 @@ mod source;
 use std::fs;
 use std::path::Path;
 
-use muster_client::api::FunctionSpec;
 use muster_node::Config;
+use muster_wire::FunctionSpec;
 
 use self::keys::Page;
 use self::source::Sources;
@@ -52,19 +52,16 @@ fn the_cli_page_is_current() {
 
 #[test]
 fn the_function_toml_page_is_current() {
-    let sources = Sources::below(&["node/api/src", "client/cli/src"]);
+    let sources = Sources::below(&["node/wire/src", "client/cli/src"]);
     let mut page = Page::new(&sources);
     page.add_key("FunctionFile", "name", "required");
     page.add_key("FunctionFile", "build", "unset");
     page.add_key("FunctionFile", "workers", "unset");
-    for key in ["secret_env", "release", "release_timeout_ms"] {
-        page.add_key("Additions", key, "unset");
-    }
     page.add_key("FunctionFile", "interpreters", "unset");
     check("function-toml.md", &page.render::<FunctionSpec>(FUNCTION_TABLES));
     for mut example in examples("function-toml.md") {
         assert!(example.remove("name").is_some(), "an example has no `name`");
-        example.try_into::<muster_client::api::FullSpec>().expect("a valid example");
+        example.try_into::<FunctionSpec>().expect("a valid example");
     }
 }
 

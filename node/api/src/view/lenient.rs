@@ -1,16 +1,17 @@
-//! Reads the responses of newer nodes.
+//! Reads JSON that has more than a type can hold, such as the response of a newer node.
 //!
 //! The API's types refuse unknown fields and variants, because nodes read requests with them. This deserializer hides
 //! unknown fields from a type, and gives it a substitute for an unknown variant. Values of a wrong type are still errors.
 
-use muster_api::{Action, KeepAlive};
 use serde::de::value::{MapDeserializer, SeqDeserializer};
 use serde::de::{DeserializeOwned, IntoDeserializer, Visitor};
 use serde::{Deserialize, Deserializer, forward_to_deserialize_any};
 use serde_json::{Error, Map, Value};
 
+use crate::{Action, CallState, KeepAlive};
+
 /// Serde buffers the fields of a `#[serde(flatten)]` member, so read such a member with a call of its own.
-pub(crate) fn read<T: DeserializeOwned>(json: &Value) -> Result<T, Error> {
+pub fn read<T: DeserializeOwned>(json: &Value) -> Result<T, Error> {
     T::deserialize(Lenient(json.clone()))
 }
 
@@ -39,7 +40,7 @@ fn repair(name: &str, fields: &mut Map<String, Value>) {
         }),
         // So that nobody waits for an invocation that has ended.
         "InvocationStatus"
-            if fields.get("state").is_some_and(is_unknown::<muster_api::CallState>)
+            if fields.get("state").is_some_and(is_unknown::<CallState>)
                 && fields.get("ended_at").is_some_and(Value::is_string) =>
         {
             fields.insert("state".to_owned(), "failed".into());
