@@ -1,20 +1,13 @@
 //! Functions, their instances, and the leader's scaling decisions.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use http::{Method, StatusCode};
-use muster_api::{
-    ChangeOwner, Decision, FullFunction, FullSpec, Function, FunctionSpec, Instance, InstanceCounts,
-};
-use serde_json::Value;
+use http::StatusCode;
+use muster_api::{Decision, FullFunction, FullSpec, Function, FunctionSpec, Instance, view};
+use serde_json::{Value, json};
 
-use crate::client::route;
-use crate::transport::RetryRule;
 use crate::unknown::updated;
-use crate::{Body, Client, Error};
-
-/// Between two checks of a function that is starting.
-const POLL: Duration = Duration::from_millis(200);
+use crate::{Client, Error};
 
 impl Client {
     /// Creates or changes a function. The `bool` is true if it was created. It is false if an earlier attempt
@@ -100,9 +93,7 @@ impl Client {
 
     /// Transfers a function to another account, which pays for it from now on.
     pub async fn set_owner(&self, name: &str, account: &str) -> Result<Function, Error> {
-        let body = ChangeOwner { account: account.to_owned() };
-        let (_, function) = self.put(&["v1", "functions", name, "owner"], &[], &body).await?;
-        Ok(FullFunction::into_base(function))
+        self.viewed(&self.wire().set_owner(name, account).await?)
     }
 
     /// Deletes a function. Without `force`, a function with live instances is refused (409).
@@ -131,11 +122,7 @@ impl Client {
     /// Starts an instance of the function without a request, unless one is ready. It is kept for the keep-alive time.
     /// This does not wait for it: see [`wait_ready`](Self::wait_ready).
     pub async fn start_function(&self, name: &str) -> Result<Function, Error> {
-        let path = route(&["v1", "functions", name, "start"], &[])?;
-        self.call(Method::POST, path, Body::empty(), RetryRule::Harmless)
-            .await?
-            .json()
-            .map(FullFunction::into_base)
+        self.viewed(&self.wire().start_function(name).await?)
     }
 
     /// Waits until `scaling.min` instances of the function's current version are ready, and at least one. If the
@@ -158,120 +145,19 @@ impl Client {
         &self,
         name: &str,
         within: Duration,
-        mut observed: impl FnMut(&str),
+        observed: impl FnMut(&str),
     ) -> Result<Function, Error> {
-        let mut began = Instant::now();
-        let (mut started, mut last) = (false, None);
-        loop {
-            let mut function = self.function(name).await?;
-            let mut instances = self.instances(Some(name)).await?;
-            let release = instances.iter().find(|instance| instance.cause == "release");
-            let release =
-                release.map(|it| format!("the release command of version {} is running", it.version));
-            if release.is_some() {
-                began = Instant::now();
-            }
-            instances.retain(|instance| instance.cause != "exec");
-            // The list is newer than the function's own counts, and the result must agree with it.
-            function.instances = by_phase(&instances);
-            // Calls that name a version have instances of their own, which say nothing about the current version.
-            instances.retain(|instance| !instance.by_version);
-            let mut counts = LiveInstanceCounts::default();
-            instances.iter().for_each(|instance| counts.add(instance, function.version));
-            let wanted = function.spec.scaling.min.max(1);
-            let fallback = function.fallback_version;
-            let gave_up = |mut why: String| {
-                if let Some(version) = fallback {
-                    why = format!("{why}\n  invocations go to version {version}, which worked last");
-                }
-                Err(Error::NotReady { function: name.to_owned(), why })
-            };
-            // While older instances serve, some answers are still those of the old version.
-            if counts.ready >= wanted && counts.outdated == 0 {
-                return Ok(function);
-            }
-            if function.health == "release_failed" {
-                return gave_up(function.last_failure.unwrap_or_default());
-            }
-            if !started {
-                self.start_function(name).await?;
-                started = true;
-            }
-            let cause = instances.iter().filter(|i| matches!(i.phase.as_str(), "placed" | "starting"));
-            let cause = cause.filter_map(|instance| instance.reason.clone()).next().or(release);
-            // Without an instance: why none can be placed.
-            let cause = cause.or_else(|| function.blocked.clone().filter(|_| counts.starting == 0));
-            if let Some(cause) = cause.as_ref().filter(|cause| last.as_ref() != Some(*cause)) {
-                observed(cause);
-                last = Some(cause.clone());
-            }
-            let startup = Duration::from_millis(function.spec.startup_timeout_ms);
-            let failed_slowly = function.last_failure.is_some() && began.elapsed() >= startup;
-            if function.health == "crash_loop" || failed_slowly {
-                let cause = function.last_failure.map(|why| format!(": {why}")).unwrap_or_default();
-                return gave_up(format!("its instances fail to start{cause}"));
-            } else if began.elapsed() >= within {
-                let (version, waited) = (function.version, within.as_secs());
-                let cause = cause
-                    .or_else(|| counts.cause(&function))
-                    .map(|why| format!(": {why}"))
-                    .unwrap_or_default();
-                return gave_up(format!(
-                    "{} of {wanted} instances of version {version} after {waited} s{cause}",
-                    counts.ready
-                ));
-            }
-            // A short wait gets short pauses, which add a tenth to it.
-            tokio::time::sleep((began.elapsed() / 10).clamp(POLL / 10, POLL)).await;
-        }
-    }
-}
-
-/// The live instances of one function.
-#[derive(Clone, Copy, Debug, Default)]
-struct LiveInstanceCounts {
-    /// Of the current version.
-    ready: u32,
-    /// Of earlier versions, and still serving.
-    outdated: u32,
-    starting: u32,
-    draining: u32,
-}
-
-impl LiveInstanceCounts {
-    fn add(&mut self, instance: &Instance, version: u64) {
-        let present = instance.version == version;
-        match instance.phase.as_str() {
-            "ready" if present => self.ready += 1,
-            "ready" => self.outdated += 1,
-            "placed" | "starting" if present => self.starting += 1,
-            "draining" => self.draining += 1,
-            _ => {}
-        }
+        self.viewed(&self.wire().wait_ready(name, within, observed).await?)
     }
 
-    /// Why there are no more ready instances, if known.
-    fn cause(&self, function: &Function) -> Option<String> {
-        let starting = || {
-            let count = self.starting;
-            (count > 0).then(|| format!("{count} still starting, or waiting for the image or package"))
-        };
-        let draining =
-            || (self.draining > 0).then(|| format!("{} are still finishing requests", self.draining));
-        function.last_failure.clone().or_else(|| function.blocked.clone()).or_else(starting).or_else(draining)
+    /// Records what the view leaves out.
+    fn viewed(&self, function: &muster_wire::Function) -> Result<Function, Error> {
+        let whole = json!(function);
+        let viewed: Function =
+            view::read(&whole).map_err(|e| Error::invalid("the response", e.to_string()))?;
+        self.transport.unknown.record(&json!({ "spec": whole["spec"] }), &viewed);
+        Ok(viewed)
     }
-}
-
-fn by_phase(live: &[Instance]) -> InstanceCounts {
-    let mut counts = InstanceCounts::default();
-    for instance in live {
-        match instance.phase.as_str() {
-            "placed" | "starting" => counts.launching += 1,
-            "ready" => counts.ready += 1,
-            _ => counts.draining += 1,
-        }
-    }
-    counts
 }
 
 fn function_filter(function: Option<&str>) -> Vec<(&'static str, &str)> {

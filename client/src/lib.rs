@@ -44,6 +44,7 @@ mod packages;
 mod plans;
 mod probe;
 mod proxy;
+mod readiness;
 mod references;
 mod requests;
 mod secrets;
@@ -59,6 +60,7 @@ mod unknown;
 mod usage;
 mod uses;
 mod versions;
+mod wire;
 
 pub use body::{Body, ResponseBody};
 pub use client::{Client, Consistency, Options};
@@ -75,6 +77,8 @@ pub use muster_archive as archive;
 pub use requests::RequestFilter;
 pub use unknown::Unknown;
 pub use usage::UsageQuery;
+#[doc(hidden)]
+pub use wire::Wire;
 
 /// An earlier name of [`UnreachableNode`].
 #[deprecated(note = "renamed to `UnreachableNode`")]

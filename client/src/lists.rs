@@ -27,7 +27,10 @@ pub struct Page<T> {
     pub next: Option<String>,
 }
 
-fn list<T: DeserializeOwned>(segments: &[&str], query: &[(&'static str, Option<&str>)]) -> List<T> {
+pub(crate) fn list<T: DeserializeOwned>(
+    segments: &[&str],
+    query: &[(&'static str, Option<&str>)],
+) -> List<T> {
     List {
         segments: segments.iter().map(|&segment| segment.to_owned()).collect(),
         query: query.iter().filter_map(|&(name, value)| Some((name, value?.to_owned()))).collect(),

@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::io::BufWriter;
 use std::path::PathBuf;
 
-use muster_client::api::{FullSpec, Protocol};
 use muster_core::with_causes;
 use muster_image::package::StoredPackage;
+use muster_wire::Protocol;
 
 use super::failure::Failure;
 use super::output::{Output, note};
@@ -38,18 +38,19 @@ pub(super) async fn run(output: &Output, arguments: Arguments) -> Result<(), Fai
         return Err(Failure::Usage("the function has an `image` already: `muster up` deploys it".into()));
     };
     let command = match spec.protocol {
-        Protocol::Http | Protocol::H2c => muster_image::start::expand(&command, ([0; 4], spec.port).into()),
+        Protocol::Http | Protocol::H2c | Protocol::None => {
+            muster_image::start::expand(&command, ([0; 4], spec.port).into())
+        }
         _ => command,
     };
     let image = arguments.tag.unwrap_or_else(|| format!("muster/{}:latest", name.to_lowercase()));
     let protocol = match spec.protocol {
         Protocol::Stdio => Some("stdio"),
         Protocol::Lines => Some("lines"),
-        Protocol::Http | Protocol::H2c | Protocol::Lambda => None,
+        Protocol::Http | Protocol::H2c | Protocol::Lambda | Protocol::None => None,
     };
     if protocol.is_some() {
         // The adapter is in the image, so the cluster sees a server.
-        let spec = &mut *spec;
         spec.protocol = Protocol::Http;
         spec.env.insert("MUSTER_CONCURRENCY".into(), spec.concurrency.to_string());
         spec.env.insert("MUSTER_TIMEOUT_MS".into(), spec.timeout_ms.to_string());
@@ -63,21 +64,13 @@ pub(super) async fn run(output: &Output, arguments: Arguments) -> Result<(), Fai
     let stored = StoredPackage::new(package.path(), files.changed_at());
     let to = BufWriter::new(File::create(&archive).map_err(cannot)?);
     muster_image::build_image(&image, &stored, &command, protocol, to).map_err(cannot)?;
-    fs::write(&file, format!("name = {name:?}\n{}", to_toml(spec).map_err(cannot)?)).map_err(cannot)?;
+    fs::write(&file, format!("name = {name:?}\n{}", toml::to_string(&spec).map_err(cannot)?))
+        .map_err(cannot)?;
     note(&format!("the image `{image}` is built. This deploys it:"));
     let built = serde_json::json!({ "image": image, "archive": archive, "file": file });
     output.show(&built, || {
         format!("muster deploy -f {} --image-archive {} --wait", quoted(&file), quoted(&archive))
     })
-}
-
-/// A worker's spec is serialized with the nulls of JSON, which TOML lacks.
-fn to_toml(mut spec: FullSpec) -> Result<String, toml::ser::Error> {
-    let protocol = spec.is_worker().then(|| ("protocol".to_owned(), toml::Value::from("none")));
-    spec.set_worker(false);
-    let mut table: toml::Table = toml::to_string(&spec)?.parse().expect("it was written as TOML");
-    table.extend(protocol);
-    toml::to_string(&table)
 }
 
 fn cannot(error: impl std::error::Error + 'static) -> Failure {

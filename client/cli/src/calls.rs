@@ -187,7 +187,7 @@ pub(super) async fn redrive(context: &Context, arguments: RedriveArguments) -> R
     }
     if dead.is_empty() {
         // Fails if there is no such function.
-        client.function(&target).await.doing(&doing)?;
+        client.wire().function(&target).await.doing(&doing)?;
     }
     // In the order of acceptance, which is that of invocations with an ordering key.
     dead.sort_unstable();
@@ -216,7 +216,7 @@ pub(super) async fn cancel(context: &Context, arguments: CancelArguments) -> Res
         return Ok(());
     }
     // Fails if there is no such function.
-    client.function(&target).await.doing(&doing)?;
+    client.wire().function(&target).await.doing(&doing)?;
     arguments.confirmation.require(&format!("cancel all unfinished invocations of `{target}`"))?;
     let mut count = 0;
     // In the order in which an invocation passes through the states, so that none is missed.

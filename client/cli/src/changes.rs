@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use muster_client::api::FullSpec;
+use muster_wire::FunctionSpec;
 use serde_json::{Map, Value};
 
 use super::functions::first_words;
@@ -13,21 +13,21 @@ use super::redact;
 const VALUE_WIDTH: usize = 24;
 
 /// The fields of `after` that differ from `before`, such as `memory_mb 256` and `schedules.nightly removed`.
-pub(super) fn changes(before: &FullSpec, after: &FullSpec) -> Vec<String> {
+pub(super) fn changes(before: &FunctionSpec, after: &FunctionSpec) -> Vec<String> {
     let mut changes = Vec::new();
     compare("", &fields(before), &fields(after), &mut changes);
     changes.iter().map(|change| escaped(change)).collect()
 }
 
 /// The image or command, in the same form.
-pub(super) fn program(spec: &FullSpec) -> String {
+pub(super) fn program(spec: &FunctionSpec) -> String {
     let (fields, mut changes) = (fields(spec), Vec::new());
     ["image", "command"].iter().for_each(|name| compare(name, &Value::Null, &fields[name], &mut changes));
     changes.join(", ")
 }
 
 /// The spec as JSON, with its schedules by name.
-fn fields(spec: &FullSpec) -> Value {
+fn fields(spec: &FunctionSpec) -> Value {
     let mut fields = serde_json::to_value(spec).expect("a spec is valid JSON");
     let schedules = spec.schedules.iter().map(|schedule| {
         let value = serde_json::to_value(schedule).expect("a schedule is valid JSON");
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn changes_list_fields_and_hide_environment_values() {
-        let spec = |text: &str| -> FullSpec { serde_json::from_str(text).unwrap() };
+        let spec = |text: &str| -> FunctionSpec { serde_json::from_str(text).unwrap() };
         let nightly = r#"{"name":"nightly","cron":"@daily"}"#;
         let before = spec(&format!(
             r#"{{"image":"registry.test/a:1","env":{{"A":"secret","B":"1"}},"schedules":[{nightly}],

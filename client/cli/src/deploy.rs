@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_client::Error;
-use muster_client::api::{FullFunction, Function, FunctionSpec};
 use muster_client::detailed;
 use muster_core::functions::ImageRef;
+use muster_wire::{Function, FunctionSpec};
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
@@ -63,7 +63,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         pack(context, &arguments, &file.name, &mut file.spec).await?;
     }
     let name = &file.name.clone();
-    let before = match context.client.function(name).await {
+    let before = match context.client.wire().function(name).await {
         // An account that may not see the function gets the reason from the attempt to change it.
         Err(error) if matches!(error.status(), Some(403 | 404)) => None,
         before => Some(before.doing(format_args!("look at function `{name}`"))?),
@@ -87,10 +87,8 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         );
     }
     super::unknown::warn_of_reset(&context.client);
-    let put = match arguments.restart {
-        true => detailed(context.client.restart_full_function(name, &file.spec)).await,
-        false => detailed(context.client.put_full_function(name, &file.spec)).await,
-    };
+    let query = arguments.restart.then_some(("restart", "true"));
+    let put = detailed(context.client.wire().put_function(name, &file.spec, query.as_slice())).await;
     if let Err(error) = &put
         && let Some(field) = error.problem.as_ref().and_then(|problem| problem.subject.field.as_ref())
         && let Some(place) = file.location_of(field)
@@ -116,14 +114,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     if arguments.wait {
         function = wait(context, &function).await?;
     }
-    let mut shown = FullFunction::from(function);
-    // The deployment has succeeded, even if this read does not.
-    if let Ok(full) = context.client.full_function(name).await
-        && full.version == shown.version
-    {
-        (shown.spec, shown.url) = (full.spec, full.url);
-    }
-    context.output.show(&shown, || functions::table([&shown]).to_string())
+    context.output.show(&function, || functions::table([&function]).to_string())
 }
 
 /// Waits until the current version serves.
@@ -136,7 +127,7 @@ pub(super) async fn wait(context: &Context, function: &Function) -> Result<Funct
         count => format!("waiting for {count} ready instances"),
     });
     let observed = |why: &str| note(&format!("not ready yet: {why}"));
-    match context.client.wait_ready_observed(name, within, observed).await {
+    match context.client.wire().wait_ready(name, within, observed).await {
         Err(error @ Error::NotReady { .. }) => Err(Failure::failed(format!(
             "{error}\n  `muster logs {name}` shows its output; the function stays deployed"
         ))),

@@ -4,8 +4,8 @@
 use std::io::Read;
 use std::path::Path;
 
-use muster_client::api::FunctionSpec;
 use muster_quantity::units::{self, Refused};
+use muster_wire::FunctionSpec;
 use serde::de::DeserializeOwned;
 use toml::de::{DeTable, DeValue};
 
@@ -117,7 +117,10 @@ fn mistake(toml: Option<&str>, path: &serde_path_to_error::Path, message: &str) 
         },
     };
     match toml.and_then(|text| line_of(text, &field)) {
-        Some((line, text)) => format!(", line {line}: {explained}\n  {line} | {text}"),
+        Some((line, text)) => {
+            let text = if unknown.is_some() { redact::unknown_line(text) } else { text };
+            format!(", line {line}: {explained}\n  {line} | {text}")
+        }
         None => format!(": {explained}"),
     }
 }

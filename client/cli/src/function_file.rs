@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use muster_client::api::FullSpec;
 use muster_core::ids::FunctionName;
+use muster_wire::FunctionSpec;
 use serde::Deserialize;
 use serde::de::value::{MapAccessDeserializer, StringDeserializer};
 use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, Visitor};
@@ -30,7 +30,7 @@ pub(super) struct FunctionFile {
     /// The Python and Node to run, such as `interpreters.python = "3.13"`: a version, a range, or the directory of an installation.
     /// It overrides what the project's own files declare. Only the file has this key, and `muster deploy` ignores it.
     pub(super) interpreters: super::project::Interpreters,
-    pub(super) spec: FullSpec,
+    pub(super) spec: FunctionSpec,
     /// The file's path, for messages.
     shown: String,
     text: String,
@@ -98,6 +98,10 @@ pub(super) fn parse(text: &str, is_json: bool) -> Result<FunctionFile, String> {
             return Err(format!(": field `workers.{key}`: the command must begin with an executable"));
         }
     }
+    // TOML has `nan` and `inf`, and JSON does not.
+    if !file.spec.scaling.target_utilization.is_finite() {
+        return Err(": field `scaling.target_utilization`: must be between 0.001 and 1".to_owned());
+    }
     match file.spec.image.is_some() && file.spec.command.is_some() {
         true => Err(": give `image` or `command`, not both".to_owned()),
         false => Ok(file),
@@ -121,7 +125,7 @@ impl<'de> Visitor<'de> for FileVisitor {
 
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<FunctionFile, A::Error> {
         let (mut name, mut file) = (None, FunctionFile::default());
-        let spec = FullSpec::deserialize(MapAccessDeserializer::new(OnlySpec {
+        let spec = FunctionSpec::deserialize(MapAccessDeserializer::new(OnlySpec {
             map,
             name: &mut name,
             file: &mut file,
@@ -222,6 +226,7 @@ mod tests {
             ),
             (false, "memory_mb = '4096TiB'", "line 1: field `memory_mb`: \"4096TiB\" is too large"),
             (false, "scaling.keep_alive_ms = 'adaptiv'", "d and w, or \"adaptive\""),
+            (false, "name = 'a'\nscaling.target_utilization = nan", "`scaling.target_utilization`"),
             (false, "port = '30s'", "field `port`: invalid type"),
             (true, r#"{"timeout_ms":"1s","disk_mb":"1KiB"}"#, "`disk_mb`: \"1KiB\" is not a whole number"),
             (true, r#"{"memory_mb":"4096TiB"}"#, "\"4096TiB\" is too large"),

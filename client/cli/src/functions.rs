@@ -1,10 +1,8 @@
 //! `muster functions`: list functions.
 
-use muster_client::List;
-use muster_client::api::{
-    Affinity, FullFunction, FunctionSpec, KeepAlive, NamedKeepAlive, Payer, ReuseConnections,
-};
+use muster_client::Wire;
 use muster_outbound::redact;
+use muster_wire::{Affinity, Function, FunctionSpec, KeepAlive, NamedKeepAlive, Payer, ReuseConnections};
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
@@ -54,7 +52,7 @@ impl Verb {
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     if let Some(name) = arguments.name {
         let function =
-            context.client.full_function(&name).await.doing(format_args!("show function `{name}`"))?;
+            context.client.wire().function(&name).await.doing(format_args!("show function `{name}`"))?;
         let grants = match context.output.is_for_people() {
             true => super::grants::section(&context.client, &name).await?,
             false => String::new(),
@@ -62,11 +60,11 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         return context.output.show(&function, || details(&function) + &grants);
     }
     let functions =
-        arguments.paging.read(&context.client, List::full_functions()).await.doing("list functions")?;
+        arguments.paging.read(&context.client, Wire::function_list()).await.doing("list functions")?;
     context.output.list(&functions, "functions", || table(&functions))
 }
 
-pub(super) fn table<'a>(functions: impl IntoIterator<Item = &'a FullFunction>) -> Table {
+pub(super) fn table<'a>(functions: impl IntoIterator<Item = &'a Function>) -> Table {
     let mut table = Table::new(&[
         "NAME",
         "?OWNER",
@@ -120,7 +118,7 @@ fn whole_source(spec: &FunctionSpec) -> String {
     }
 }
 
-fn details(function: &FullFunction) -> String {
+fn details(function: &Function) -> String {
     let (spec, counts) = (&function.spec, function.instances);
     let scaling = &spec.scaling;
     let payer = match spec.payer {

@@ -164,7 +164,7 @@ pub(super) async fn warn_if_missing(context: &Context, function: &str) {
         return;
     }
     // Best effort: the grant has already succeeded.
-    let Ok(functions) = context.client.functions().await else { return };
+    let Ok(functions) = context.client.wire().functions().await else { return };
     let names = || functions.iter().map(|known| known.name.as_str());
     if names().all(|name| name != function) {
         let meant = closest(function, names()).map(|meant| format!("; did you mean `{meant}`?"));

@@ -86,7 +86,7 @@ pub(super) async fn login(global: GlobalOptions, arguments: LoginArguments) -> R
     };
     let client = Client::with_options(&urls, Some(parse_key(&key, "the key")?), options)
         .map_err(|error| Failure::Usage(error.to_string()))?;
-    let functions = client.functions().await.doing("log in")?;
+    let functions = client.wire().functions().await.doing("log in")?;
     let name = name.unwrap_or_else(|| DEFAULT.to_owned());
     let file = Logins::update(|logins| {
         logins.clusters.insert(name.clone(), Login { urls, key, ca_file });

@@ -18,7 +18,7 @@ pub(super) struct Arguments {
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let Arguments { name, account } = arguments;
-    let changed = context.client.set_owner(&name, &account).await;
+    let changed = context.client.wire().set_owner(&name, &account).await;
     changed.changing(format_args!("transfer function `{name}` to account `{account}`"))?;
     note(&format!("function `{name}` now belongs to account `{account}`"));
     Ok(())

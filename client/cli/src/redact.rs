@@ -1,19 +1,21 @@
 //! What diffs and messages leave out of a spec, because many people can read the logs of CI.
 
 use muster_outbound::redact::{HIDDEN, tokens};
+use muster_wire::{FunctionSpec, Printing};
 use serde_json::Value;
 
-/// Fields whose values may be secrets, at any depth.
-const PRIVATE: [&str; 8] =
-    ["env", "release", "workers", "annotations", "command", "entrypoint", "args", "body"];
-
-/// Whether a path such as `schedules[0].body.token` leads to or through a private field.
+/// Whether a path such as `schedules[0].body.token` leads to or through a field whose value may be a secret.
 pub(super) fn is_private(path: &str) -> bool {
-    let fields = path.split(['.', '[']);
-    // The keys of these are chosen by users.
-    fields
-        .take_while(|field| !matches!(*field, "labels" | "placement" | "grants"))
-        .any(|field| PRIVATE.contains(&field))
+    // Only a file has `workers`. Each is a command.
+    path.split('.').next() == Some("workers") || FunctionSpec::printing(path) == Printing::Hidden
+}
+
+/// A line with an unknown key, which may be a private one that is misspelled or in the wrong table.
+pub(super) fn unknown_line(line: String) -> String {
+    match line.split_once('=') {
+        Some((key, given)) if key.contains('.') || given.contains(['"', '\'']) => format!("{key}= {HIDDEN}"),
+        _ => line,
+    }
 }
 
 /// The value at `path` as it may be printed. A command keeps its executable.
@@ -45,7 +47,7 @@ pub(super) fn line(path: &str, line: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use muster_client::api::FunctionSpec;
+    use muster_wire::FunctionSpec;
 
     use crate::file::from_toml;
 
@@ -56,6 +58,9 @@ mod tests {
             "[env]\nPIN = '4711",
             "\nenvs = { PIN = '4711' }",
             "\ncommand = 'app --pin 4711'",
+            "\nrelese = 'app --pin 4711'",
+            "[scaling]\nrelease = 'app --pin 4711'",
+            "[scaling]\nenv.PIN = 4711",
             "\ncomand = ['app', '4711']",
             "\nschedules = [{ name = 1, body = '4711' }]",
             "\non_sucess = 'https://a:4711@h/4711'",

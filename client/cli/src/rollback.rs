@@ -22,8 +22,8 @@ pub(super) struct Arguments {
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let Arguments { name, to } = arguments;
     let doing = format!("roll back function `{name}`");
-    let before = context.client.full_function(&name).await.doing(&doing)?.spec;
-    let function = context.client.roll_back_full(&name, to).await.changing(&doing)?;
+    let before = context.client.wire().function(&name).await.doing(&doing)?.spec;
+    let function = context.client.wire().roll_back(&name, to).await.changing(&doing)?;
     let restored =
         function.restores.map_or("an earlier version".to_owned(), |number| format!("version {number}"));
     note(&format!("function `{name}` goes back: version {} is a copy of {restored}", function.version));
@@ -47,5 +47,5 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             ));
         }
     }
-    super::deploy::wait(context, &function.into_base()).await.map(drop)
+    super::deploy::wait(context, &function).await.map(drop)
 }

@@ -25,7 +25,7 @@ pub(super) async fn of_missing(client: &Client, problem: &ProblemDetails) -> Opt
     let (wanted, names): (_, Vec<String>) = match problem.code {
         ErrorCode::NoFunction => (
             problem.subject.function.as_ref()?,
-            client.functions().await.ok()?.into_iter().map(|function| function.name).collect(),
+            client.wire().functions().await.ok()?.into_iter().map(|function| function.name).collect(),
         ),
         ErrorCode::NoAccount => (
             problem.subject.account.as_ref()?,

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use muster_client::api::{CallState, Cluster, Function, InvocationStatus, Node, RecentTotals, Totals};
+use muster_client::api::{CallState, Cluster, InvocationStatus, Node, RecentTotals, Totals};
 use muster_client::{Consistency, Error};
+use muster_wire::Function;
 use serde::Serialize;
 
 use super::cluster::status::{fetch, must_have_quorum, warnings};
@@ -64,7 +65,7 @@ pub(super) async fn run(context: &Context, _: Arguments) -> Result<(), Failure> 
     };
     let (hosts, functions, recent, dead) = tokio::join!(
         client.nodes(),
-        client.functions(),
+        client.wire().functions(),
         client.recent_totals(Duration::from_millis(RECENT_MS)),
         client.invocations(None, Some(CallState::Dead), None),
     );

@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_client::Error;
-use muster_client::api::{FullSpec, Function, FunctionSpec};
 use muster_core::ids::FunctionName;
+use muster_wire::{Function, FunctionSpec};
 use serde::Serialize;
 use tokio::process::Command;
 
@@ -68,14 +68,14 @@ pub(super) struct DeployedFunction {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     workers: Vec<String>,
     #[serde(skip)]
-    spec: FullSpec,
+    spec: FunctionSpec,
 }
 
 /// A project that is built and packed, but not uploaded.
 pub(super) struct Packed {
     pub(super) name: String,
     /// Names the last of `packages`.
-    pub(super) spec: FullSpec,
+    pub(super) spec: FunctionSpec,
     /// The command of each worker.
     pub(super) workers: BTreeMap<String, Vec<String>>,
     /// In the order of their upload.
@@ -138,10 +138,9 @@ async fn deploy_with(
     }
     let workers: Vec<String> = started.iter().map(|(_, worker, _)| worker.clone()).collect();
     workers::remove_others(&ticket.client, &app, &workers).await?;
-    let found = client.full_function(&name).await.doing(format_args!("look up function `{name}`"))?;
     let deployed = DeployedFunction {
         url: format!("{}/function/{name}", client.node()),
-        app_url: found.url.map(|url| address::as_reached(client, url)),
+        app_url: app.url.map(|url| address::as_reached(client, url)),
         name,
         version: version.number,
         unchanged: version.unchanged,
@@ -161,12 +160,12 @@ async fn deploy_with(
 async fn wait(
     context: &Context,
     name: &str,
-    spec: &FullSpec,
+    spec: &FunctionSpec,
     version: &Version,
 ) -> Result<Function, Failure> {
     let within = context.timeout.unwrap_or(Duration::from_millis(spec.startup_timeout_ms) + WAIT_MARGIN);
     let observed = |why: &str| note(&format!("not ready yet: {why}"));
-    let function = match context.client.wait_ready_observed(name, within, observed).await {
+    let function = match context.client.wire().wait_ready(name, within, observed).await {
         Err(error @ Error::NotReady { .. }) => return Err(Failure::failed(error.to_string())),
         ready => ready.doing(format_args!("wait for function `{name}`"))?,
     };

@@ -1,7 +1,7 @@
 //! `muster versions`: the versions of a function.
 
-use muster_client::List;
-use muster_client::api::FullVersion;
+use muster_client::Wire;
+use muster_wire::Version;
 
 use super::changes::{changes, program};
 use super::confirm::Confirmation;
@@ -59,7 +59,7 @@ impl Verb {
             Verb::List(arguments) => run(context, arguments).await,
             Verb::Show(Chosen { name, number }) => {
                 let what = format!("version {number} of function `{name}`");
-                let all = context.client.full_versions(&name).await.doing(format_args!("show {what}"))?;
+                let all = context.client.wire().versions(&name).await.doing(format_args!("show {what}"))?;
                 let version = nouns::find(all, &what, |version| version.version == number)?;
                 let public = public_by_settings(context, &name).await?;
                 let health = health(context, &name).await?;
@@ -80,7 +80,7 @@ impl Verb {
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let name = arguments.name;
-    let versions = arguments.paging.read(&context.client, List::full_versions(&name)).await;
+    let versions = arguments.paging.read(&context.client, Wire::version_list(&name)).await;
     let versions = versions.doing(format_args!("list the versions of function `{name}`"))?;
     let public = public_by_settings(context, &name).await?;
     let health = health(context, &name).await?;
@@ -91,7 +91,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
 
 /// The versions and aliases that their own settings make public.
 async fn public_by_settings(context: &Context, name: &str) -> Result<Vec<String>, Failure> {
-    let found = match context.client.function_settings(name).await {
+    let found = match context.client.wire().function_settings(name).await {
         // A node of an earlier release.
         Err(error) if error.status() == Some(404) => return Ok(Vec::new()),
         found => found.doing(format_args!("read the settings of function `{name}`"))?,
@@ -100,7 +100,7 @@ async fn public_by_settings(context: &Context, name: &str) -> Result<Vec<String>
 }
 
 async fn health(context: &Context, name: &str) -> Result<String, Failure> {
-    let function = context.client.full_function(name).await;
+    let function = context.client.wire().function(name).await;
     Ok(function.doing(format_args!("read function `{name}`"))?.health)
 }
 
@@ -114,7 +114,7 @@ fn state(current: bool, worked: bool, health: &str) -> &'static str {
     }
 }
 
-fn table(versions: &[FullVersion], public: &[String], health: &str) -> Table {
+fn table(versions: &[Version], public: &[String], health: &str) -> Table {
     let mut table = Table::new(&[">VERSION", "ALIASES", "?BY", "CREATED", "CODE", "STATE", "CHANGES"]);
     for (at, version) in versions.iter().enumerate() {
         let aliases = version.aliases.iter().map(|(alias, weight)| format!("{alias}={weight}"));
@@ -140,7 +140,7 @@ fn table(versions: &[FullVersion], public: &[String], health: &str) -> Table {
 }
 
 /// The beginning of the digest of the version's package or image, which tells it apart from other versions.
-fn code(version: &FullVersion) -> String {
+fn code(version: &Version) -> String {
     let digest = version.spec.package.as_ref().or(version.image_id.as_ref());
     let digits = digest.map(|digest| digest.trim_start_matches("sha256:").chars().take(DIGITS));
     digits.map(Iterator::collect).unwrap_or_default()

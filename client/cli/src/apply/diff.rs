@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use muster_client::api::FunctionSpec;
+use muster_outbound::redact::HIDDEN;
+use muster_wire::{FunctionSpec, Printing};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -41,7 +42,7 @@ struct Field {
 
 impl Difference {
     pub(super) fn new(step: &Step, before: Option<&Value>, after: Option<&Value>) -> Difference {
-        let (action, fields) = match (before, after) {
+        let (action, mut fields) = match (before, after) {
             (Some(before), Some(after)) => (Action::Update, compare(before, after)),
             (None, Some(after)) => {
                 let defaults = step.spec().map(|_| FunctionSpec::default());
@@ -50,6 +51,9 @@ impl Difference {
             }
             (_, None) => (Action::Delete, Vec::new()),
         };
+        if step.kind.namespace() == Kind::Function {
+            fields.iter_mut().for_each(Field::hide_if_unknown);
+        }
         Difference { action, kind: step.kind, name: step.name.clone(), fields }
     }
 
@@ -70,6 +74,16 @@ impl Difference {
             };
         }
         text
+    }
+}
+
+impl Field {
+    /// A setting of a newer release may be private. `health` and `settings` are not from the spec.
+    fn hide_if_unknown(&mut self) {
+        let is_of_spec = self.field != "health" && !self.field.starts_with("settings.");
+        if is_of_spec && FunctionSpec::printing(&self.field) == Printing::Unknown {
+            self.before.iter_mut().chain(&mut self.after).for_each(|value| *value = HIDDEN.into());
+        }
     }
 }
 
@@ -112,6 +126,14 @@ impl fmt::Display for Action {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_value_of_a_newer_setting_is_hidden() {
+        let (before, after) = (json!({"novel": "hunter2", "port": 1}), json!({"port": 2}));
+        let text =
+            Difference::new(&Step::new(Kind::Function, "a", Vec::new()), Some(&before), Some(&after)).text();
+        assert_eq!(text, "~ function a\n    - novel = \"(hidden)\"\n    ~ port = 1 -> 2\n");
+    }
 
     #[test]
     fn a_diff_has_one_line_for_each_field_and_no_private_value() {

@@ -1,6 +1,7 @@
 //! What the cluster has, as far as the caller may see it.
 
-use muster_client::api::{Account, Function, NamedPlan};
+use muster_client::api::{Account, NamedPlan};
+use muster_wire::Function;
 use serde_json::{Value, json};
 
 use super::steps::{Kind, Step};
@@ -21,8 +22,12 @@ impl Present {
     pub(super) async fn read(context: &Context, caller: String) -> Result<Present, Failure> {
         // A stale list could prune what was just created.
         let client = context.client.clone().with_consistency(muster_client::Consistency::Linearizable);
-        let lists =
-            tokio::try_join!(client.functions(), client.plans(), client.accounts(), Scheduled::read(&client));
+        let lists = tokio::try_join!(
+            client.wire().functions(),
+            client.plans(),
+            client.accounts(),
+            Scheduled::read(&client)
+        );
         let (mut functions, plans, accounts, scheduled) =
             lists.doing("list the functions, plans and accounts")?;
         functions.sort_by(|a, b| a.name.cmp(&b.name));

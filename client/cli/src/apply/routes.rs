@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_client::api::{Change, FullSpec, Route};
+use muster_client::api::{self, Change};
+use muster_wire::{FunctionSpec, Route};
 use serde_json::json;
 
 use super::Present;
-use super::steps::Step;
+use super::steps::{Step, converted, put};
 
 /// As nodes compare routes: the host and the prefix.
 pub(super) type Address = (String, String);
@@ -34,7 +35,7 @@ pub(super) fn postpone(steps: &mut [Step], present: &Present) {
         present.functions.iter().flat_map(|function| &function.spec.routes).map(address).collect();
     for step in steps {
         let (lost, held, mut routes) = (given_up(step), held(step), wanted(step).to_vec());
-        let Some(Change::PutFullFunction { spec, .. }) = step.changes.last_mut() else { continue };
+        let Some(mut spec) = deployed(step) else { continue };
         if !lost.is_empty() {
             step.lost_routes = Some((json!(held), json!(routes)));
         }
@@ -48,7 +49,13 @@ pub(super) fn postpone(steps: &mut [Step], present: &Present) {
             spec.routes.push(route.clone());
             routes.push(route);
         }
+        step.changes.pop();
+        step.changes.push(put(&step.name, &spec));
         if spec.routes != routes {
+            let routes = routes
+                .into_iter()
+                .map(|Route { host, path, alias }| api::Route { host, path, alias })
+                .collect();
             step.handover.push(Change::take_routes(step.name.clone(), routes));
         }
     }
@@ -56,17 +63,14 @@ pub(super) fn postpone(steps: &mut [Step], present: &Present) {
 
 /// For clusters below version 9: deploys one function without the route, and then the other with it.
 pub(super) fn by_deployments(steps: &mut [Step], present: &Present) {
-    let mut specs: BTreeMap<_, _> = present
-        .functions
-        .iter()
-        .map(|found| (found.name.clone(), FullSpec::from(found.spec.clone())))
-        .collect();
+    let mut specs: BTreeMap<_, _> =
+        present.functions.iter().map(|found| (found.name.clone(), found.spec.clone())).collect();
     let named: BTreeSet<_> = steps.iter().filter_map(|step| Some(&present.function(step)?.name)).collect();
     specs.retain(|name, _| named.contains(name));
-    let put = |name: &str, spec: &FullSpec| Change::put_function(name, spec.clone());
     for step in steps {
-        let Some(Change::PutFullFunction { mut spec, .. }) = step.changes.last().cloned() else { continue };
+        let Some(mut spec) = deployed(step) else { continue };
         if let Some(Change::TakeRoutes { routes, .. }) = step.handover.pop() {
+            let routes: Vec<Route> = converted(&routes);
             for (name, other) in specs.iter_mut().filter(|(name, _)| **name != step.name) {
                 if other.routes.extract_if(.., |route| has(&routes, route)).count() > 0 {
                     step.handover.push(put(name, other));
@@ -75,8 +79,13 @@ pub(super) fn by_deployments(steps: &mut [Step], present: &Present) {
             spec.routes = routes;
             step.handover.push(put(&step.name, &spec));
         }
-        specs.insert(step.name.clone(), *spec);
+        specs.insert(step.name.clone(), spec);
     }
+}
+
+fn deployed(step: &Step) -> Option<FunctionSpec> {
+    let Change::PutFullFunction { spec, .. } = step.changes.last()? else { return None };
+    Some(converted(spec))
 }
 
 fn has(routes: &[Route], route: &Route) -> bool {

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-use muster_client::api::{Change, FullSpec, Function};
+use muster_client::api::Change;
 use muster_client::{Client, Error};
+use muster_wire::{Function, FunctionSpec};
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::Present;
@@ -54,7 +56,7 @@ pub(super) struct Step {
     pub(super) worker_of: Option<String>,
     /// Whether the function's release has failed. Deploying the same spec runs it again.
     pub(super) retries_release: bool,
-    spec: Option<FullSpec>,
+    spec: Option<FunctionSpec>,
     uploads: bool,
 }
 
@@ -142,7 +144,7 @@ impl Step {
 
     pub(super) fn put_function(
         &mut self,
-        mut spec: FullSpec,
+        mut spec: FunctionSpec,
         packages: &mut [PackageFile],
         present: &Present,
     ) -> Result<(), Failure> {
@@ -156,13 +158,13 @@ impl Step {
             let (digest, bytes) = package.measure()?;
             self.changes.push(Change::PutPackage { digest, bytes });
         }
-        self.changes.push(Change::put_function(&self.name, spec.clone()));
+        self.changes.push(put(&self.name, &spec));
         self.spec = Some(spec);
         Ok(())
     }
 
     /// The spec in its file.
-    pub(super) fn spec(&self) -> Option<&FullSpec> {
+    pub(super) fn spec(&self) -> Option<&FunctionSpec> {
         self.spec.as_ref()
     }
 
@@ -192,11 +194,20 @@ impl fmt::Display for Step {
     }
 }
 
+pub(super) fn put(name: &str, spec: &FunctionSpec) -> Change {
+    Change::put_function(name, converted(spec))
+}
+
+/// Between a spec and the view of it that a [`Change`] holds.
+pub(super) fn converted<T: DeserializeOwned>(spec: &impl Serialize) -> T {
+    serde_json::from_value(json!(spec)).expect("both types hold every setting")
+}
+
 /// Returns the function that it has deployed.
 pub(super) async fn send(client: &Client, change: &Change) -> Result<Option<Function>, Error> {
     match change {
         Change::PutFullFunction { name, spec, .. } => {
-            return Ok(Some(client.put_full_function(name, spec).await?.1));
+            return Ok(Some(client.wire().put_function(name, &converted(spec), &[]).await?.1));
         }
         Change::TakeRoutes { name, routes, .. } => client.take_routes(name, routes).await?,
         Change::DeleteFunction { name } => client.delete_function(name, true).await?,

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
-use muster_client::api::FunctionSpec;
 use muster_core::connectors::SOURCE_LABEL;
+use muster_wire::FunctionSpec;
 use serde_json::json;
 use tempfile::TempDir;
 

@@ -46,10 +46,7 @@ pub(super) fn remove(files: &mut Files) -> Result<(), Failure> {
 }
 
 /// Packs `.env` files without the variables that the function gets as secrets, because nodes store packages unencrypted.
-pub(super) fn remove_variables(
-    files: &mut Files,
-    spec: &muster_client::api::FullSpec,
-) -> Result<(), Failure> {
+pub(super) fn remove_variables(files: &mut Files, spec: &muster_wire::FunctionSpec) -> Result<(), Failure> {
     for path in std::mem::take(&mut files.own) {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let is_dotenv = name.split('.').skip(1).any(|part| part == "env");

@@ -30,7 +30,8 @@ mod workspace;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use muster_client::api::{FullSpec, PlatformDetails};
+use muster_client::api::PlatformDetails;
+use muster_wire::FunctionSpec;
 
 pub(super) use detect::locate;
 pub(super) use files::Files;
@@ -55,7 +56,7 @@ const FUNCTION_FILE: &str = "function.toml";
 /// A function's folder, with everything that it needs to run.
 pub(super) struct Project {
     pub(super) name: String,
-    pub(super) spec: FullSpec,
+    pub(super) spec: FunctionSpec,
     /// The commands of its workers, by their names.
     pub(super) workers: BTreeMap<String, Vec<String>>,
     dir: PathBuf,

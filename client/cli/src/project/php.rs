@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use muster_client::api::FullSpec;
+use muster_wire::FunctionSpec;
 use serde_json::Value;
 use tokio::process::Command;
 
@@ -14,7 +14,7 @@ use crate::output::note;
 const MANIFEST: &str = "composer.json";
 const VENDOR: &str = "vendor";
 
-pub(super) async fn install(dir: &Path, spec: &FullSpec, built: &mut Built) -> Result<(), Failure> {
+pub(super) async fn install(dir: &Path, spec: &FunctionSpec, built: &mut Built) -> Result<(), Failure> {
     if !spec.command.iter().flatten().any(|word| word.contains("php")) {
         return Ok(());
     }
@@ -65,7 +65,7 @@ pub(super) async fn install(dir: &Path, spec: &FullSpec, built: &mut Built) -> R
 }
 
 /// PHP's loaders for `.env` fail without the file, even if the environment has every variable.
-pub(super) fn add_empty_dotenv(files: &mut Files, spec: &FullSpec) -> Result<(), Failure> {
+pub(super) fn add_empty_dotenv(files: &mut Files, spec: &FunctionSpec) -> Result<(), Failure> {
     let path = Path::new(".env");
     let is_expected = [".env", ".env.example"].iter().any(|name| files.dir.join(name).is_file());
     let is_packed = files.own.iter().any(|own| own.starts_with(path)) || files.built.files.contains_key(path);

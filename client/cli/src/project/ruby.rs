@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use muster_client::api::FullSpec;
+use muster_wire::FunctionSpec;
 use tokio::process::Command;
 
 use super::detect::{matches, regex};
@@ -26,7 +26,7 @@ const PIN: &str = r"^ruby[ (].*";
 
 pub(super) async fn install(
     dir: &Path,
-    spec: &FullSpec,
+    spec: &FunctionSpec,
     target: &Target,
     built: &mut Built,
 ) -> Result<(), Failure> {
@@ -140,7 +140,7 @@ fn bundle(copy: &Path, words: &str) -> Command {
 }
 
 /// Writes `public/assets`, as the project's developer would.
-async fn compile_assets(dir: &Path, copy: &Path, spec: &FullSpec) -> Result<(), Failure> {
+async fn compile_assets(dir: &Path, copy: &Path, spec: &FunctionSpec) -> Result<(), Failure> {
     if !dir.join("app/assets").is_dir()
         || !matches("propshaft|sprockets-rails", &tools::read(&copy.join(LOCK))?)
     {

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use muster_client::api::{FullSpec, FunctionSpec, Protocol};
 use muster_image::start;
+use muster_wire::{FunctionSpec, Protocol};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tempfile::TempDir;
@@ -138,7 +138,7 @@ fn command(project: &Project, folder: &Path, address: SocketAddr) -> Result<Comm
     let Project { name, spec, .. } = project;
     let mut command = match (&spec.command, &spec.image) {
         (Some(words), _) => {
-            let is_server = matches!(spec.protocol, Protocol::Http | Protocol::H2c);
+            let is_server = matches!(spec.protocol, Protocol::Http | Protocol::H2c | Protocol::None);
             let words = if is_server { start::expand(words, address) } else { words.clone() };
             let (program, arguments) = words.split_first().ok_or_else(|| {
                 Failure::Usage("in function.toml: field `command`: it must begin with an executable".into())
@@ -176,7 +176,7 @@ fn command(project: &Project, folder: &Path, address: SocketAddr) -> Result<Comm
 
 fn behind_adapter(spec: &FunctionSpec, program: &Path) -> Result<Command, Failure> {
     let protocol = match spec.protocol {
-        Protocol::Http | Protocol::H2c => return Ok(without_variables(program)),
+        Protocol::Http | Protocol::H2c | Protocol::None => return Ok(without_variables(program)),
         Protocol::Stdio => "stdio",
         Protocol::Lines => "lines",
         Protocol::Lambda => "lambda",
@@ -197,7 +197,7 @@ fn without_variables(program: &Path) -> Command {
 }
 
 /// Runs an image with the host's Docker Engine.
-fn in_container(spec: &FullSpec, image: &str, port: u16) -> Command {
+fn in_container(spec: &FunctionSpec, image: &str, port: u16) -> Command {
     let mut command = Command::new("docker");
     command.args(["run", "--rm", "--init", "--publish"]).arg(format!("127.0.0.1:{port}:{}", spec.port));
     let cores = f64::from(spec.cpu_millis.max(10)) / 1000.0;

@@ -3,7 +3,7 @@
 use std::env;
 use std::path::{Path, PathBuf};
 
-use muster_client::api::{FullSpec, FunctionSpec};
+use muster_wire::FunctionSpec;
 
 use super::super::failure::Failure;
 use super::super::output::note;
@@ -59,7 +59,7 @@ pub(super) fn provide(dir: &Path, spec: &mut FunctionSpec) -> Result<(), Failure
 }
 
 /// Adds the variables of `secret_env`. A value comes from the secret's file, or else from this environment or the project's `.env`.
-pub(super) fn provide_variables(dir: &Path, spec: &mut FullSpec) -> Result<(), Failure> {
+pub(super) fn provide_variables(dir: &Path, spec: &mut FunctionSpec) -> Result<(), Failure> {
     let folder =
         env::var_os(FOLDER_VARIABLE).map_or_else(|| dir.join(project::BUILD_DIR).join(FOLDER), PathBuf::from);
     let dotenv = dir.join(".env");
@@ -102,7 +102,7 @@ mod tests {
         std::fs::create_dir_all(dir.path().join(".muster/secrets")).unwrap();
         std::fs::write(dir.path().join(".muster/secrets/a"), "file").unwrap();
         std::fs::write(dir.path().join(".env"), "SHOP_A=1\nSHOP_B=2\nUNNAMED=3").unwrap();
-        let mut spec: FullSpec =
+        let mut spec: FunctionSpec =
             toml::from_str("secret_env = { SHOP_A = 'a', SHOP_B = 'b', SHOP_C = 'c' }").unwrap();
         assert!(provide_variables(dir.path(), &mut spec).is_ok());
         assert_eq!(Vec::from_iter(spec.env.values()), ["file", "2"]);

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use muster_client::api::{Cluster, Decision, Function, Instance, MissingNode, Node, RecentTotals};
+use muster_client::api::{Cluster, Decision, Instance, MissingNode, Node, RecentTotals};
 use muster_client::{Client, Error};
+use muster_wire::Function;
 use serde::Serialize;
 use tokio::time::{Instant, timeout};
 
@@ -77,7 +78,7 @@ impl ClusterSample {
     ) -> Result<Self, Failure> {
         let (cluster, functions, instances, nodes, decisions, recent) = tokio::join!(
             client.cluster(),
-            client.functions(),
+            client.wire().functions(),
             client.instances(None),
             client.nodes(),
             client.decisions(None),

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use muster_client::Client;
-use muster_client::api::{FullSpec, Protocol};
+use muster_wire::{FunctionSpec, Protocol};
 
 use super::DeployedFunction;
 use crate::context::Context;
@@ -69,7 +69,7 @@ pub(super) fn how_to_call(context: &Context, deployed: &DeployedFunction) -> Str
     format!("{invoke}\ncurl {} -d Ada{key}{ca}", quoted(url))
 }
 
-fn is_open(spec: &FullSpec) -> bool {
+fn is_open(spec: &FunctionSpec) -> bool {
     spec.public && spec.webhook.is_none()
 }
 

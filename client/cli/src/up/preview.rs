@@ -1,7 +1,7 @@
 //! `--name`: a second function from the same directory, which must not act for the first.
 
 use muster_client::Client;
-use muster_client::api::FullSpec;
+use muster_wire::FunctionSpec;
 
 use super::overrides::Given;
 use super::{chosen_name, random_secrets};
@@ -29,7 +29,7 @@ impl Preview {
         let Some(name) = self.name.as_ref().filter(|name| **name != file.name) else { return Ok(()) };
         let production = std::mem::replace(&mut file.name, name.clone());
         let spec = &mut file.spec;
-        let has_production = match client.function(&production).await {
+        let has_production = match client.wire().function(&production).await {
             Err(error) if error.status() == Some(404) => false,
             Err(error) if error.status() == Some(403) => true,
             found => found.map(|_| true).doing(format_args!("look up function `{production}`"))?,
@@ -64,7 +64,7 @@ impl Preview {
 }
 
 /// A key of the file that may lead to a database or queue.
-fn way_to_data(spec: &FullSpec) -> Option<&'static str> {
+fn way_to_data(spec: &FunctionSpec) -> Option<&'static str> {
     let own = Given::of(spec).env;
     let mut env = spec.env.iter().filter(|(name, _)| !own.contains(*name));
     [

@@ -1,7 +1,7 @@
 //! Keys that an app needs, but that nobody has to know, such as the one that signs its cookies.
 
 use data_encoding::HEXLOWER;
-use muster_client::api::{FullSpec, Function};
+use muster_wire::{Function, FunctionSpec};
 use sha2::{Digest, Sha256};
 
 use crate::failure::{ErrorContext, Failure};
@@ -29,7 +29,7 @@ pub(super) fn is_random(secret: &str) -> bool {
 /// `deployed`: the function that `spec` replaces.
 pub(super) async fn create_missing(
     ticket: &Ticket,
-    spec: &FullSpec,
+    spec: &FunctionSpec,
     deployed: Option<&Function>,
 ) -> Result<(), Failure> {
     let client = &ticket.client;

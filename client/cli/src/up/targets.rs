@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use muster_client::Client;
-use muster_client::api::{FullSpec, Function};
+use muster_wire::{Function, FunctionSpec};
 
 use super::{chosen_name, workers};
 use crate::failure::{ErrorContext, Failure};
@@ -41,7 +41,7 @@ impl Targets {
                  directory\n  change `name` in function.toml{more}"
             ))
         };
-        let app = match client.function(name).await {
+        let app = match client.wire().function(name).await {
             Err(error) if error.status() == Some(404) => None,
             Err(error) if error.status() == Some(403) && is_chosen => return Err(taken("")),
             found => Some(found.doing(format_args!("look up function `{name}`"))?),
@@ -95,11 +95,14 @@ impl Targets {
         }
     }
 
-    pub(super) async fn put(&self, ticket: &Ticket, name: &str, spec: &FullSpec) -> Result<Version, Failure> {
-        let put = match self.free.contains(name) {
-            true => ticket.client.put_full_function_if(name, spec, 0).await,
-            false => ticket.client.put_full_function(name, spec).await,
-        };
+    pub(super) async fn put(
+        &self,
+        ticket: &Ticket,
+        name: &str,
+        spec: &FunctionSpec,
+    ) -> Result<Version, Failure> {
+        let query = self.free.contains(name).then_some(("if_version", "0"));
+        let put = ticket.client.wire().put_function(name, spec, query.as_slice()).await;
         let (_, function) = put.changing(format_args!("deploy function `{name}`"))?;
         if let Some(warning) = &function.warning {
             note(&format!("warning: {warning}"));

@@ -1,8 +1,8 @@
 //! Each entry of `workers` is a function of its own, with the app's package and settings.
 
 use muster_client::Client;
-use muster_client::api::{Container, FullSpec, Function, FunctionSpec, Scaling};
 use muster_core::ids::FunctionName;
+use muster_wire::{Container, Function, FunctionSpec, Protocol, Scaling};
 
 use super::{chosen_name, overrides};
 use crate::failure::{ErrorContext, Failure};
@@ -24,18 +24,20 @@ pub(crate) fn belongs_to(spec: &FunctionSpec, app: &str) -> bool {
 }
 
 /// One instance with the app's code, environment and resources, and with nothing that concerns requests.
-pub(crate) fn spec_of(app: &str, spec: &FullSpec, command: &[String]) -> FullSpec {
-    let of_app = FunctionSpec::clone(spec);
+pub(crate) fn spec_of(app: &str, spec: &FunctionSpec, command: &[String]) -> FunctionSpec {
+    let of_app = spec.clone();
     let (command, container) = match of_app.image {
         Some(_) => (None, Container { args: Some(command.to_vec()), ..of_app.container }),
         None => (Some(command.to_vec()), of_app.container),
     };
-    let mut worker = FullSpec::from(FunctionSpec {
+    let mut worker = FunctionSpec {
+        protocol: Protocol::None,
         image: of_app.image,
         command,
         container,
         package: of_app.package,
         env: of_app.env,
+        secret_env: of_app.secret_env,
         memory_mb: of_app.memory_mb,
         cpu_millis: of_app.cpu_millis,
         disk_mb: of_app.disk_mb,
@@ -50,9 +52,7 @@ pub(crate) fn spec_of(app: &str, spec: &FullSpec, command: &[String]) -> FullSpe
         labels: of_app.labels,
         annotations: of_app.annotations,
         ..FunctionSpec::default()
-    });
-    worker.set_worker(true);
-    worker.secret_env.clone_from(&spec.secret_env);
+    };
     worker.labels.insert(LABEL.to_owned(), app.to_owned());
     worker.annotations.retain(|key, _| key != chosen_name::ANNOTATION && key != overrides::ANNOTATION);
     worker
@@ -62,7 +62,7 @@ pub(crate) fn spec_of(app: &str, spec: &FullSpec, command: &[String]) -> FullSpe
 pub(super) async fn find(client: &Client, app: &str, key: &str) -> Result<Option<Function>, Failure> {
     let name = name_of(app, key);
     FunctionName::new(&name).map_err(|why| Failure::Usage(format!("`workers.{key}`: {why}")))?;
-    let found = match client.function(&name).await {
+    let found = match client.wire().function(&name).await {
         Err(error) if error.status() == Some(404) => return Ok(None),
         Err(error) if error.status() == Some(403) => None,
         found => Some(found.doing(format_args!("look up function `{name}`"))?),
@@ -77,7 +77,7 @@ pub(super) async fn find(client: &Client, app: &str, key: &str) -> Result<Option
 
 /// The functions that were deployed as workers of an app.
 pub(crate) async fn deployed(client: &Client, app: &str) -> Result<Vec<Function>, Failure> {
-    let mut all = client.functions().await.doing(format_args!("list the workers of `{app}`"))?;
+    let mut all = client.wire().functions().await.doing(format_args!("list the workers of `{app}`"))?;
     all.retain(|found| belongs_to(&found.spec, app) && found.name.starts_with(&name_of(app, "")));
     Ok(all)
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use muster_client::api::FullSpec;
+use muster_wire::FunctionSpec;
 use serde_json::Value;
 
 use super::procfile::Procfile;
@@ -39,7 +39,7 @@ const FOR_IMAGES: [(&str, &str); 9] = [
 const SHOWN_MAX: usize = 12;
 
 /// A message for each file. `spec` is the function file's, with the options of the command line.
-pub(in crate::project) fn unused(dir: &Path, spec: &FullSpec) -> Vec<String> {
+pub(in crate::project) fn unused(dir: &Path, spec: &FunctionSpec) -> Vec<String> {
     let (Ok(tree), Ok(file)) = (Tree::read(dir), function_file::read(&dir.join(function_file::NAME), true))
     else {
         return Vec::new();

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use muster_client::api::FullSpec;
+use muster_wire::FunctionSpec;
 
 use crate::failure::Failure;
 use crate::project::tools::{self, Built};
@@ -26,16 +26,16 @@ const DJANGO: [(&str, &str); 2] = [
 ];
 
 /// Whether the function only serves files, so that dependencies matter only to its `build`.
-pub(in crate::project) fn is_static(dir: &Path, spec: &FullSpec) -> bool {
+pub(in crate::project) fn is_static(dir: &Path, spec: &FunctionSpec) -> bool {
     spec.command.iter().flatten().any(|word| word == STATIC)
         && !tools::read(&dir.join("index.html")).is_ok_and(|page| page.contains("node_modules/"))
 }
 
-pub(in crate::project) fn is_php(spec: &FullSpec) -> bool {
+pub(in crate::project) fn is_php(spec: &FunctionSpec) -> bool {
     spec.command.iter().flatten().any(|word| word.contains(PHP_ROUTER))
 }
 
-pub(in crate::project) fn add(spec: &FullSpec, built: &mut Built) -> Result<(), Failure> {
+pub(in crate::project) fn add(spec: &FunctionSpec, built: &mut Built) -> Result<(), Failure> {
     let is_named = |(path, _): &(&str, &str)| spec.command.iter().flatten().any(|word| word.contains(path));
     let mut files = Vec::from_iter(SCRIPTS.into_iter().filter(is_named));
     if is_php(spec) {

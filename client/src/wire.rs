@@ -1,0 +1,76 @@
+//! The requests about functions with the types of `muster-wire`, for the CLI. Not covered by the compatibility promise.
+
+use http::{Method, StatusCode};
+use muster_api::{ChangeOwner, Rollback};
+use muster_wire::{EditFunction, Function, FunctionSettings, FunctionSpec, Version};
+
+use crate::client::route;
+use crate::lists::list;
+use crate::transport::RetryRule;
+use crate::{Body, Client, Error, List};
+
+/// Its methods do what those of [`Client`] with the same names do.
+#[derive(Clone, Copy, Debug)]
+pub struct Wire<'a>(pub(crate) &'a Client);
+
+impl Client {
+    #[doc(hidden)]
+    pub fn wire(&self) -> Wire<'_> {
+        Wire(self)
+    }
+}
+
+impl Wire<'_> {
+    pub fn function_list() -> List<Function> {
+        list(&["functions"], &[])
+    }
+
+    pub fn version_list(function: &str) -> List<Version> {
+        list(&["functions", function, "versions"], &[])
+    }
+
+    pub async fn function(self, name: &str) -> Result<Function, Error> {
+        self.0.get(&["v1", "functions", name], &[]).await
+    }
+
+    pub async fn functions(self) -> Result<Vec<Function>, Error> {
+        self.0.get(&["v1", "functions"], &[]).await
+    }
+
+    pub async fn versions(self, name: &str) -> Result<Vec<Version>, Error> {
+        self.0.get(&["v1", "functions", name, "versions"], &[]).await
+    }
+
+    /// `query`: `restart` or `if_version`.
+    pub async fn put_function(
+        self,
+        name: &str,
+        spec: &FunctionSpec,
+        query: &[(&str, &str)],
+    ) -> Result<(bool, Function), Error> {
+        let (status, function) = self.0.put(&["v1", "functions", name], query, spec).await?;
+        Ok((status == StatusCode::CREATED, function))
+    }
+
+    pub async fn roll_back(self, name: &str, to: Option<u64>) -> Result<Function, Error> {
+        self.0.post(&["v1", "functions", name, "rollback"], &Rollback { to }).await
+    }
+
+    pub async fn set_owner(self, name: &str, account: &str) -> Result<Function, Error> {
+        let body = ChangeOwner { account: account.to_owned() };
+        Ok(self.0.put(&["v1", "functions", name, "owner"], &[], &body).await?.1)
+    }
+
+    pub async fn start_function(self, name: &str) -> Result<Function, Error> {
+        let path = route(&["v1", "functions", name, "start"], &[])?;
+        self.0.call(Method::POST, path, Body::empty(), RetryRule::Harmless).await?.json()
+    }
+
+    pub async fn function_settings(self, name: &str) -> Result<FunctionSettings, Error> {
+        self.0.get(&["v1", "functions", name, "settings"], &[]).await
+    }
+
+    pub async fn edit_function(self, name: &str, edit: &EditFunction) -> Result<FunctionSettings, Error> {
+        self.0.patch(&["v1", "functions", name, "settings"], edit).await
+    }
+}
