@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures_util::{StreamExt, stream};
-use muster_api::{FunctionSpec, PutAlias};
+use muster_api::{EditFunction, FullSpec, FunctionSpec, PutAlias};
 use muster_chaos::cluster::NodeHttpResponse;
 use muster_chaos::load::Load;
 use muster_chaos::{Access, SharedCluster, functions};
+use muster_client::Unknown;
 use muster_testing::wait::until;
 
 /// A spec that differs from those with another number.
@@ -79,6 +80,45 @@ async fn no_request_fails_while_versions_change() {
         *versions.entry((called, answer.version)).or_default() += 1;
     }
     assert_eq!(versions.len(), 10, "both names were answered by five versions: {versions:?}");
+}
+
+#[test]
+async fn a_program_keeps_the_settings_that_it_could_not_read() {
+    let cluster = SharedCluster::join().await.unwrap();
+    let [shop, secret] = cluster.names(["shop", "db"]);
+    let new_client = || cluster.client_of(&[1], cluster.root_key());
+    new_client().set_secret(secret, "value").await.unwrap();
+    let mut whole = FullSpec::from(spec(1));
+    whole.secret_env.insert("DB".into(), secret.into());
+    whole.release = Some("true".into());
+    new_client().put_full_function(shop, &whole).await.unwrap();
+    for way in ["put", "restart", "edit"] {
+        let client = new_client();
+        let mut read = client.function(shop).await.unwrap().spec;
+        let told = client.take_unknown();
+        assert!(
+            ["spec.release", "spec.secret_env"]
+                .iter()
+                .all(|path| told.contains(&Unknown::Field { path: (*path).into() })),
+            "{told:?}"
+        );
+        read.memory_mb += 1;
+        whole.memory_mb += 1;
+        match way {
+            "put" => drop(client.put_function(shop, &read).await.unwrap()),
+            "restart" => drop(client.restart_function(shop, &read).await.unwrap()),
+            _ => {
+                let if_revision = client.function_settings(shop).await.unwrap().revision;
+                let edit = EditFunction { if_revision, spec: Some(read), ..EditFunction::default() };
+                client.edit_function(shop, &edit).await.unwrap();
+            }
+        }
+        assert_eq!(client.full_function(shop).await.unwrap().spec, whole, "{way}");
+    }
+    let client = new_client();
+    client.put_function(shop, &spec(2)).await.unwrap();
+    assert_eq!(client.function(shop).await.unwrap().spec, spec(2));
+    assert_eq!(client.take_unknown(), [], "a spec that was not read replaces everything");
 }
 
 #[test]

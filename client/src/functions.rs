@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use muster_api::{Decision, FullFunction, FullSpec, Function, FunctionSpec, Instance, view};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::unknown::updated;
@@ -12,8 +13,11 @@ use crate::{Client, Error};
 impl Client {
     /// Creates or changes a function. The `bool` is true if it was created. It is false if an earlier attempt
     /// created it and the response was lost.
+    ///
+    /// If this client has read the function with [`function`](Self::function) or [`functions`](Self::functions), the settings
+    /// that a [`FunctionSpec`] cannot hold, such as `secret_env`, stay as they are. Otherwise they are reset.
     pub async fn put_function(&self, name: &str, spec: &FunctionSpec) -> Result<(bool, Function), Error> {
-        self.put_full_function(name, &spec.clone().into()).await
+        self.put_spec(name, &[], &self.completed(name, spec).await?).await
     }
 
     /// As [`Client::put_function`], with all settings. [`Client::full_function`] reads them.
@@ -33,7 +37,7 @@ impl Client {
 
     /// As [`Client::put_function`], and replaces all instances even if the spec is unchanged.
     pub async fn restart_function(&self, name: &str, spec: &FunctionSpec) -> Result<(bool, Function), Error> {
-        self.restart_full_function(name, &spec.clone().into()).await
+        self.put_spec(name, &[("restart", "true")], &self.completed(name, spec).await?).await
     }
 
     /// As [`Client::restart_function`], with all settings.
@@ -49,32 +53,46 @@ impl Client {
         &self,
         name: &str,
         query: &[(&str, &str)],
-        spec: &FullSpec,
+        spec: &impl Serialize,
     ) -> Result<(bool, Function), Error> {
         let (status, function) = self.put(&["v1", "functions", name], query, spec).await?;
         Ok((status == StatusCode::CREATED, FullFunction::into_base(function)))
     }
 
-    /// Reads a function's spec, changes it and writes it back. Unlike [`function`](Self::function) followed by
-    /// [`put_function`](Self::put_function), this keeps the settings that only newer clients know. It overwrites a change
-    /// that somebody else makes between the two requests.
+    /// Reads a function's spec, changes it and writes it back, with the settings that a [`FunctionSpec`] cannot hold. It
+    /// overwrites a change that somebody else makes between the two requests.
     pub async fn update_function(
         &self,
         name: &str,
         change: impl FnOnce(&mut FunctionSpec),
     ) -> Result<Function, Error> {
-        let path = ["v1", "functions", name];
-        let present = self.get_for_update(&path).await?;
-        let spec = updated(
-            present.json::<Value>()?["spec"].clone(),
+        Ok(self.put_spec(name, &[], &self.changed_spec(name, change).await?).await?.1)
+    }
+
+    async fn changed_spec(&self, name: &str, change: impl FnOnce(&mut FunctionSpec)) -> Result<Value, Error> {
+        let present = self.get_for_update(&["v1", "functions", name]).await?;
+        updated(
+            present.json::<Value>()?["spec"].take(),
             present.json::<FullFunction>()?.spec.into_base(),
             change,
-        )?;
-        Ok(FullFunction::into_base(self.put(&path, &[], &spec).await?.1))
+        )
+    }
+
+    /// A spec with the settings that were left out when the program read the function.
+    pub(crate) async fn completed(&self, name: &str, spec: &FunctionSpec) -> Result<Value, Error> {
+        if !self.transport.unknown.was_read_in_part(name) {
+            return Ok(json!(spec));
+        }
+        match self.changed_spec(name, |present| present.clone_from(spec)).await {
+            Err(error) if error.status() == Some(404) => Ok(json!(spec)),
+            completed => completed,
+        }
     }
 
     pub async fn functions(&self) -> Result<Vec<Function>, Error> {
-        Ok(self.full_functions().await?.into_iter().map(FullFunction::into_base).collect())
+        let response = self.get_response(&["v1", "functions"], &[]).await?;
+        response.json::<Vec<Value>>()?.iter().for_each(|function| self.transport.unknown.note_read(function));
+        response.json()
     }
 
     /// As [`Client::functions`], with all settings.
@@ -83,7 +101,9 @@ impl Client {
     }
 
     pub async fn function(&self, name: &str) -> Result<Function, Error> {
-        self.full_function(name).await.map(FullFunction::into_base)
+        let response = self.get_response(&["v1", "functions", name], &[]).await?;
+        self.transport.unknown.note_read(&response.json()?);
+        response.json()
     }
 
     /// As [`Client::function`], with all settings and the URL.

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use muster_api::view;
+use muster_api::{FunctionSpec, view};
 use parking_lot::Mutex;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{Client, Error};
@@ -12,7 +12,7 @@ use crate::{Client, Error};
 /// The most entries that a client keeps, because a program may never take them.
 const UNKNOWN_MAX: usize = 64;
 
-/// A field or value of a response that this version of the client does not know.
+/// A field or value of a response that this version of the client does not know, or that the returned type cannot hold.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Unknown {
@@ -26,18 +26,34 @@ impl Client {
     /// What this client and its clones did not know in responses since the last call, at most 64 entries. New fields that
     /// only nodes write may be missing from the list.
     pub fn take_unknown(&self) -> Vec<Unknown> {
-        std::mem::take(&mut *self.transport.unknown.0.lock()).into_iter().collect()
+        std::mem::take(&mut *self.transport.unknown.entries.lock()).into_iter().collect()
     }
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct UnknownLog(Mutex<BTreeSet<Unknown>>);
+pub(crate) struct UnknownLog {
+    entries: Mutex<BTreeSet<Unknown>>,
+    /// The functions whose spec did not fit into the [`FunctionSpec`] that the program got.
+    read_in_part: Mutex<BTreeSet<String>>,
+}
 
 impl UnknownLog {
+    pub(crate) fn note_read(&self, function: &Value) {
+        let name = function["name"].as_str().unwrap_or_default();
+        match FunctionSpec::deserialize(&function["spec"]) {
+            Ok(_) => self.read_in_part.lock().remove(name),
+            Err(_) => self.read_in_part.lock().insert(name.to_owned()),
+        };
+    }
+
+    pub(crate) fn was_read_in_part(&self, function: &str) -> bool {
+        self.read_in_part.lock().contains(function)
+    }
+
     /// Records where the JSON that was `sent` differs from the value that was `read` from it.
     pub(crate) fn record(&self, sent: &Value, read: &impl Serialize) {
         if let Ok(read) = serde_json::to_value(read) {
-            compare("", sent, &read, &mut self.0.lock());
+            compare("", sent, &read, &mut self.entries.lock());
         }
     }
 }
@@ -125,6 +141,6 @@ mod tests {
         let log = UnknownLog::default();
         let sent: serde_json::Map<_, _> = (0..1000).map(|n| (n.to_string(), json!(n))).collect();
         log.record(&sent.into(), &json!({}));
-        assert_eq!(log.0.lock().len(), UNKNOWN_MAX);
+        assert_eq!(log.entries.lock().len(), UNKNOWN_MAX);
     }
 }

@@ -10,7 +10,7 @@ use crate::{Client, Error};
 impl Client {
     /// The kept versions of a function, the newest first.
     pub async fn versions(&self, function: &str) -> Result<Vec<Version>, Error> {
-        Ok(self.full_versions(function).await?.into_iter().map(FullVersion::into_base).collect())
+        self.get(&["v1", "functions", function, "versions"], &[]).await
     }
 
     /// As [`Client::versions`], with all settings.
@@ -21,7 +21,7 @@ impl Client {
     /// Goes back to an earlier version; `None`: the last other one that worked. The client never retries this after sending
     /// it, because a second rollback would go back further.
     pub async fn roll_back(&self, function: &str, to: Option<u64>) -> Result<Function, Error> {
-        self.roll_back_full(function, to).await.map(FullFunction::into_base)
+        self.post(&["v1", "functions", function, "rollback"], &Rollback { to }).await
     }
 
     /// As [`Client::roll_back`], and returns all settings.
@@ -43,12 +43,17 @@ impl Client {
     }
 
     /// Changes a function's spec, aliases and settings in one step. A retry after a lost response fails with 409.
+    /// It keeps settings as [`Client::put_function`] does.
     pub async fn edit_function(
         &self,
         function: &str,
         edit: &EditFunction,
     ) -> Result<FunctionSettings, Error> {
-        self.patch(&["v1", "functions", function, "settings"], edit).await
+        let mut body = serde_json::json!(edit);
+        if let Some(spec) = &edit.spec {
+            body["spec"] = self.completed(function, spec).await?;
+        }
+        self.patch(&["v1", "functions", function, "settings"], &body).await
     }
 
     /// As [`Client::edit_function`], with all settings of the spec.
