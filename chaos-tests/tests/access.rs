@@ -29,22 +29,23 @@ enum Way {
     LambdaStream,
 }
 
-/// What follows the function's name, and whether it needs no grant in each stage of the test.
-const VERSIONS: [(&str, [bool; 2]); 10] = [
-    ("", [true, false]),
+/// What follows the function's name, and whether it needs no grant while the function is public, then private, and then
+/// public with `close_old_versions`.
+const VERSIONS: [(&str, [bool; 3]); 10] = [
+    ("", [true, false, true]),
     // It was never public.
-    (":1", [false, false]),
-    (":to-private", [false, false]),
-    (":opened", [true, true]),
+    (":1", [false, false, false]),
+    (":to-private", [false, false, false]),
+    (":opened", [true, true, true]),
     // It was public.
-    (":2", [true, false]),
-    (":to-public", [true, false]),
-    (":closed", [false, false]),
+    (":2", [true, false, false]),
+    (":to-public", [true, false, true]),
+    (":closed", [false, false, false]),
     // Their settings override their specs.
-    (":3", [true, true]),
-    (":4", [false, false]),
+    (":3", [true, true, true]),
+    (":4", [false, false, false]),
     // The current one of the first stage.
-    (":5", [true, false]),
+    (":5", [true, false, false]),
 ];
 const ALIASES: [(&str, &str); 4] =
     [("to-private", "1"), ("opened", "1"), ("to-public", "2"), ("closed", "2")];
@@ -63,6 +64,16 @@ async fn a_version_needs_a_grant_unless_it_is_open() {
     scene.check(0).await;
     cluster.client().put_full_function(scene.function, &scene.routed(false)).await.unwrap();
     scene.check(1).await;
+    let mut closing = scene.routed(false);
+    closing.set_setting("close_old_versions", true).unwrap();
+    closing.public = true;
+    cluster.client().put_full_function(scene.function, &closing).await.unwrap();
+    scene.check(2).await;
+    assert_eq!(
+        scene.status(Caller::Anonymous, ":7", Way::Direct, 2).await,
+        Some(200),
+        "it is the current one"
+    );
 }
 
 fn spec(public: bool) -> FullSpec {

@@ -305,12 +305,9 @@ pub(super) fn forbidden(caller: &Caller, action: Action, name: &FunctionName) ->
     ApiError::caused_by(cause, caller.role.excludes(action, &caller.account).unwrap_or_else(no_grant))
 }
 
-/// Whether anyone could call the function before, but not any more.
+/// Whether anyone could call the function or one of its versions before, but not any more.
 pub(super) fn was_public(state: &ClusterState, name: &FunctionName) -> bool {
-    let known = state.functions.get(name.as_str());
-    known.is_some_and(|known| {
-        !known.current().spec.public && known.versions().iter().any(|version| version.spec.public)
-    })
+    state.functions.get(name.as_str()).is_some_and(|known| known.has_withdrawn_access())
 }
 
 pub(super) async fn must_manage(app: &App, caller: &Caller, name: &FunctionName) -> Result<(), ApiError> {

@@ -107,6 +107,22 @@ impl Function {
         self.current().spec.webhook.as_deref().or(version.spec.webhook.as_deref())
     }
 
+    /// Whether the current version keeps callers from something that a kept version would allow.
+    pub fn has_withdrawn_access(&self) -> bool {
+        !self.current().spec.public && self.versions().iter().any(|version| version.spec.public)
+            || self.has_closed_access()
+    }
+
+    pub(crate) fn has_closed_access(&self) -> bool {
+        self.versions()
+            .iter()
+            .any(|version| self.has_closed(version) && Invoker::Signed.passes(None, &version.spec))
+    }
+
+    fn has_closed(&self, version: &Version) -> bool {
+        self.current().spec.close_old_versions && version.number != self.current().number
+    }
+
     /// Without a grant, both the function and the version must be open. The setting of the version or alias that the request
     /// names overrides both.
     fn is_open_to(&self, invoker: Invoker<'_>, via: Via<'_>, version: &Version) -> bool {
@@ -114,6 +130,7 @@ impl Function {
         let own = via.version().and_then(|number| setting(Qualifier::Version(number)));
         let named = match via {
             Via::Function => None,
+            Via::Number(_) if own != Some(true) && self.has_closed(version) => return false,
             Via::Number(_) => own,
             Via::Alias(alias, _) => setting(Qualifier::Alias(alias.clone())),
             Via::Admitted(number) => self.has_public_qualifier(number).then_some(true),

@@ -61,7 +61,8 @@ pub struct Range {
 /// information of certificates, headers of the usage webhook, and the events of connectors. Version 8 adds what the
 /// cluster needs to repair itself, and the rotation of keys. Version 9 adds references to owners, tickets of deployments, shares
 /// for each time awake, and the rescheduling of plans. Version 10 adds secrets as variables, commands, releases and workers.
-pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(10) };
+/// Version 11 adds `close_old_versions`, the fields that mark connectors and workers, and the typed reasons of decisions.
+pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(11) };
 
 /// The versions that an imaginary next release supports, to test rolling upgrades.
 pub const NEXT_RELEASE: Range = Range { oldest: SUPPORTED.oldest, newest: Version(SUPPORTED.newest.0 + 1) };

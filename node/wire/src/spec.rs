@@ -84,6 +84,11 @@ pub struct FunctionSpec {
     /// Whether anyone may invoke the function without an API key. The owner pays for these requests.
     #[serde(default)]
     pub public: bool,
+    /// Whether invoking an earlier version by its number needs a grant, even if that version was `public` or had a `webhook`.
+    /// Aliases are not affected, nor are versions whose own settings make them public. A rollback keeps this on. `muster new`
+    /// and `muster up` write it for new projects. Needs cluster version 11.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub close_old_versions: bool,
     #[serde(default)]
     pub cors: Cors,
     /// How the function receives requests.
@@ -198,7 +203,8 @@ printed! {
         calls, retry, on_success, on_failure, schedules, events, rate, webhook, background, routes, container,
         labels, serve_without_quorum, services, egress, placement, disk_mb, body_max_bytes, startup_probe,
         reuse_connections, affinity, anonymous_in_flight, anonymous_requests_per_second, sends_events_to,
-        secret_env, release_timeout_ms;
+        secret_env, release_timeout_ms,
+        close_old_versions;
     hidden: command, env, annotations, release
 }
 

@@ -98,6 +98,7 @@ fn unchecked_from_api(spec: wire::FunctionSpec) -> Result<Spec, InvalidSpec> {
         },
         idempotent: spec.idempotent,
         public: spec.public,
+        close_old_versions: spec.close_old_versions,
         cors: Box::new(cors_from_api(spec.cors)),
         protocol: match spec.protocol {
             wire::Protocol::Http => functions::Protocol::Http1,
@@ -277,6 +278,7 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         usage_durability,
         idempotent,
         public,
+        close_old_versions,
         cors,
         protocol,
         secrets,
@@ -352,6 +354,7 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         },
         idempotent,
         public,
+        close_old_versions,
         cors: cors_to_api(&cors),
         protocol: match protocol {
             functions::Protocol::Http1 => wire::Protocol::Http,

@@ -32,7 +32,7 @@ fn without_a_clearance_a_spec_has_no_private_setting() {
 #[test]
 fn a_converted_spec_converts_back() {
     for json in [
-        r#"{"image":"a:b","idempotent":true,"serve_without_quorum":true,"protocol":"h2c"}"#,
+        r#"{"image":"a:b","idempotent":true,"close_old_versions":true,"serve_without_quorum":true,"protocol":"h2c"}"#,
         r#"{"image":"a:b","secrets":["DB_PASSWORD","db.pem"],"calls":["resize"]}"#,
         r#"{"image":"a:b","webhook":{"scheme":"github","secret":"hook"}}"#,
         r#"{"command":["sh","a.sh"],"protocol":"stdio"}"#,

@@ -50,6 +50,7 @@ impl Function {
         qualifiers
             .chain([&Qualifier::Function])
             .any(|qualifier| is_public(before, qualifier) && !is_public(self, qualifier))
+            || self.has_closed_access()
     }
 
     fn settings_weight(&self) -> u64 {

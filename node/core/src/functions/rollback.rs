@@ -58,10 +58,12 @@ impl Function {
     /// rollback went back do not count, so repeated rollbacks go further and further back.
     fn last_other(&self, keeps_routes: bool) -> Option<&Version> {
         let current = self.current();
-        // A copy may have other routes than the version that it restores.
-        let is_same = |old: &Spec| match keeps_routes && current.restores.is_some() {
-            true => Spec { routes: current.spec.routes.clone(), ..old.clone() } == *current.spec,
-            false => *old == *current.spec,
+        // A copy may have other routes than the version that it restores, and may close old versions.
+        let is_same = |old: &Spec| {
+            let routes =
+                if keeps_routes && current.restores.is_some() { &current.spec.routes } else { &old.routes };
+            let close_old_versions = old.close_old_versions || current.spec.close_old_versions;
+            Spec { routes: routes.clone(), close_old_versions, ..old.clone() } == *current.spec
         };
         // A new value of a secret makes a version that is equal to the one before it.
         let is_other = |old: &Version| !is_same(&old.spec) || old.image != current.image;

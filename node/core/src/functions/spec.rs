@@ -202,6 +202,9 @@ pub struct Spec {
     pub traffic: Box<Traffic>,
     #[serde(with = "Since::<10>")]
     pub app: Box<App>,
+    /// While this spec is the current one, the numbers of the other versions need a grant.
+    #[serde(with = "Since::<11>")]
+    pub close_old_versions: bool,
 }
 
 /// Replaces settings of the function's image. `None`: the image decides.
@@ -327,6 +330,7 @@ impl Spec {
             hosting: Box::default(),
             traffic: Box::default(),
             app: Box::default(),
+            close_old_versions: false,
         }
     }
 

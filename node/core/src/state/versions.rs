@@ -84,6 +84,10 @@ impl ClusterState {
             Arc::make_mut(&mut old.spec).routes = routes;
             old.spec.validate().map_err(Rejection::Invalid)?;
         }
+        // Going back to one version must not open all the others.
+        if function.current().spec.close_old_versions && !old.spec.close_old_versions {
+            Arc::make_mut(&mut old.spec).close_old_versions = true;
+        }
         self.check_uses(name, &old.spec, by)?;
         Ok(old)
     }

@@ -1,4 +1,4 @@
-//! What rollbacks do to routes.
+//! What rollbacks do to routes and to closed versions.
 
 use muster_core::accounts::{self, Role};
 use muster_core::functions::{self, ROUTES_MAX, Route, Spec};
@@ -124,4 +124,31 @@ fn cluster_version_7_restores_the_whole_spec() {
     roll_back(&mut world, "owner", None).unwrap();
     assert_eq!(hosts(&world), "");
     roll_back(&mut world, "owner", Some(2)).unwrap_err();
+}
+
+#[test]
+fn a_rollback_keeps_old_versions_closed() {
+    for close_old_versions in [false, true] {
+        let mut world = start();
+        deploy(&mut world, "root", "f", 200, "").unwrap();
+        let newest = Spec { memory_mb: 300, close_old_versions, ..spec(&world).clone() };
+        let (name, owner) = ("f".parse().unwrap(), account("root"));
+        run(&mut world, |change| functions::Command::Put {
+            name,
+            spec: newest,
+            owner,
+            change,
+            image: None,
+            restart: false,
+            if_version: None,
+        })
+        .unwrap();
+        for (to, memory_mb) in [(Some(2), 200), (None, 128)] {
+            roll_back(&mut world, "root", to).unwrap();
+            assert_eq!(
+                (spec(&world).memory_mb, spec(&world).close_old_versions),
+                (memory_mb, close_old_versions)
+            );
+        }
+    }
 }

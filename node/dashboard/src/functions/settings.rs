@@ -65,6 +65,7 @@ fn common_fields(function: &Function) -> Markup {
             label title=(key) { (label) input name=(key) value=(shown(key)) placeholder=(if_empty); }
         }
         label.wide.check { input type="checkbox" name="public" checked[spec.public]; "Public: anyone may invoke it without a key, and the owner pays" }
+        label.wide.check { input type="checkbox" name="close_old_versions" checked[spec.close_old_versions]; "Close old versions: invoking one by its number needs a grant" }
         label.wide {
             span { "Secrets of " (function.owner) " that it reads, separated by spaces" }
             input name="secrets" value=(spec.secrets.join(" "));
@@ -103,6 +104,7 @@ fn changed(spec: &FunctionSpec, fields: &Fields) -> Result<FunctionSpec, Failure
     let secrets = fields.text("secrets").split([' ', ',']).filter(|name| !name.is_empty());
     let mut changed: FunctionSpec = serde_json::from_value(values).map_err(Failure::bad_request)?;
     changed.public = fields.is_checked("public");
+    changed.close_old_versions = fields.is_checked("close_old_versions");
     changed.secrets = secrets.map(str::to_owned).collect();
     changed.env = environment(&spec.env, fields)?;
     Ok(changed)

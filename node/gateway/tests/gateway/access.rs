@@ -81,3 +81,18 @@ async fn a_stored_request_is_checked_against_its_own_version() {
         assert_eq!(result.response.status(), status);
     }
 }
+
+#[tokio::test]
+async fn closing_a_version_refuses_waiting_requests_unless_an_alias_chose_it() {
+    let (cluster, server) = (with_versions(&[("old", true)]).await, Function::start().await);
+    set_alias(&cluster, &[(1, 1)], false);
+    let waiting =
+        ["alpha:1", "alpha:live"].map(|called| spawn(request_by("stranger", &cluster.url(0, called), "")));
+    holds(|| cluster.waiting(0) == 2).await;
+    cluster.deploy("alpha", |spec| (spec.public, spec.close_old_versions) = (true, true));
+    set_alias(&cluster, &[(2, 1)], false);
+    cluster.run_version(0, "alpha", 1, server.addr);
+    for (request, status) in waiting.into_iter().zip([403, 200]) {
+        assert_eq!(read(done(request).await.unwrap()).await.0.status, status);
+    }
+}
