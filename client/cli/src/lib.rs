@@ -57,6 +57,7 @@ mod paging;
 mod plans;
 mod private;
 mod project;
+mod purpose;
 mod redact;
 mod requests;
 mod retarget;

@@ -14,7 +14,8 @@ use std::io::{Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use muster_client::Error;
+use muster_client::api::PlatformDetails;
+use muster_client::{Client, Error};
 use muster_core::ids::FunctionName;
 use muster_wire::{Function, FunctionSpec};
 use serde::Serialize;
@@ -27,6 +28,7 @@ use super::output::note;
 use super::ownership::Owners;
 use super::packages::PackageFile;
 use super::project::{self, Project};
+use super::purpose::Fields;
 use super::ticket::Ticket;
 use overrides::Overrides;
 use preview::Preview;
@@ -80,6 +82,7 @@ pub(super) struct Packed {
     pub(super) workers: BTreeMap<String, Vec<String>>,
     /// In the order of their upload.
     pub(super) packages: Vec<PackageFile>,
+    pub(super) fields: Fields,
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
@@ -121,7 +124,7 @@ async fn deploy_with(
     targets.find_workers(client, &file).await?;
     targets.check_owners(&ticket, owners, &file).await?;
 
-    let Packed { name, spec, workers, packages } = pack_file(context, &dir, file).await?;
+    let Packed { name, spec, workers, packages, fields } = pack_file(context, &dir, file).await?;
     for package in packages {
         package.upload(client).await?;
     }
@@ -133,7 +136,8 @@ async fn deploy_with(
     // Only now, because their code may need what `release` has migrated. All are replaced, even if one then fails to start.
     let mut started = Vec::new();
     for (key, command) in &workers {
-        let (worker, spec) = (workers::name_of(&name, key), workers::spec_of(&name, &spec, command));
+        let (worker, spec) =
+            (workers::name_of(&name, key), fields.fit(workers::spec_of(&name, &spec, command)));
         started.push((targets.put(&ticket, &worker, &spec).await?, worker, spec));
     }
     let workers: Vec<String> = started.iter().map(|(_, worker, _)| worker.clone()).collect();
@@ -181,14 +185,19 @@ pub(super) async fn pack(context: &Context, dir: &Path) -> Result<Packed, Failur
     pack_file(context, dir, function_file::read(&project::ensure_function_file(dir)?, false)?).await
 }
 
-async fn pack_file(context: &Context, dir: &Path, file: FunctionFile) -> Result<Packed, Failure> {
-    let nodes = match context.client.platform_details().await {
+pub(super) async fn platform(client: &Client) -> Result<PlatformDetails, Failure> {
+    match client.platform_details().await {
         // A node of an earlier release.
-        Err(error) if error.status() == Some(404) => Some(muster_client::api::PlatformDetails::default()),
-        found => Some(found.doing("ask for the nodes' platform")?),
-    };
-    let shares_dependencies = nodes.as_ref().is_some_and(|nodes| nodes.platform.shares_dependencies);
-    let project = Project::build_file(dir, file, nodes).await?;
+        Err(error) if error.status() == Some(404) => Ok(PlatformDetails::default()),
+        found => found.doing("ask for the nodes' platform"),
+    }
+}
+
+async fn pack_file(context: &Context, dir: &Path, mut file: FunctionFile) -> Result<Packed, Failure> {
+    let nodes = platform(&context.client).await?;
+    let (shares_dependencies, fields) = (nodes.platform.shares_dependencies, Fields::of(&nodes));
+    file.spec = fields.fit(file.spec);
+    let project = Project::build_file(dir, file, Some(nodes)).await?;
     project.warn();
     let Project { name, mut spec, mut files, workers, .. } = project;
     let mut packages = Vec::new();
@@ -200,7 +209,7 @@ async fn pack_file(context: &Context, dir: &Path, file: FunctionFile) -> Result<
         spec.package = Some(package.measure()?.0);
         packages.push(package);
     }
-    Ok(Packed { name, spec, workers, packages })
+    Ok(Packed { name, spec, workers, packages, fields })
 }
 
 /// The file to store in the cluster. `None` if the function needs none.

@@ -40,6 +40,7 @@ async fn get_platform(State(app): State<super::App>, _caller: Caller) -> Json<ap
     let mut details = of_host().await;
     details.platform.shares_dependencies = app.consensus.version() >= Version::FOURTH;
     details.creates_environments = app.consensus.version() >= ENVIRONMENTS_SINCE;
+    details.cluster_version = Some(app.consensus.version().0);
     Json(details)
 }
 

@@ -35,4 +35,7 @@ pub struct PlatformDetails {
     /// Whether the nodes create the virtual environment and the PATH that a package describes. It needs cluster version 10.
     #[serde(default)]
     pub creates_environments: bool,
+    /// The cluster version, which decides what a spec may set. Nodes of release 1.0 and earlier omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_version: Option<u16>,
 }

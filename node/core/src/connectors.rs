@@ -12,8 +12,6 @@ use crate::version::Version;
 
 /// The cluster version that allows [`CallKind::Message`].
 pub const MESSAGES_SINCE: Version = Version(10);
-/// Marks a function with `sends_events_to` as a connector. Its value is the broker's URL, without credentials and options.
-pub const SOURCE_LABEL: &str = "com.muster.connector.from";
 
 /// The unfinished messages of an idle target. More than a few, so that several ordering keys are among them.
 const WINDOW_MIN: u32 = 32;

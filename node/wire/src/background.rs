@@ -124,6 +124,21 @@ pub struct EventFilter {
 
 printed!(EventFilter; shown: source, kind as "type", subject);
 
+/// Marks a function with `sends_events_to` as a connector, whose backlog stays in its broker. `muster connect` sets it. Needs
+/// cluster version 11.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct Connector {
+    /// The broker's URL, without credentials and options.
+    pub from: String,
+    /// The alias of the target, as `muster connect` lists it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alias: Option<String>,
+}
+
+printed!(Connector; shown: from, alias);
+
 fn utc() -> String {
     "UTC".to_owned()
 }

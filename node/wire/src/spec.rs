@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::printed::{Printed, printed};
 use crate::{
-    Affinity, Background, Cors, EventFilter, Queue, Rate, Retry, ReuseConnections, Route, Scaling, Schedule,
-    Webhook,
+    Affinity, Background, Connector, Cors, EventFilter, Queue, Rate, Retry, ReuseConnections, Route, Scaling,
+    Schedule, Webhook,
 };
 
 /// The specification of a function. It must have either `image` or `command`. All of its strings together may take at
@@ -194,6 +194,11 @@ pub struct FunctionSpec {
     /// How long `release` may run, in milliseconds: 1 to 86,400,000. If absent, 10 minutes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release_timeout_ms: Option<u64>,
+    /// The app that has this function among its `workers`. `muster up` and `muster apply` set it. Needs cluster version 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worker_of: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connector: Option<Connector>,
 }
 
 printed! {
@@ -204,7 +209,7 @@ printed! {
         labels, serve_without_quorum, services, egress, placement, disk_mb, body_max_bytes, startup_probe,
         reuse_connections, affinity, anonymous_in_flight, anonymous_requests_per_second, sends_events_to,
         secret_env, release_timeout_ms,
-        close_old_versions;
+        close_old_versions, worker_of, connector;
     hidden: command, env, annotations, release
 }
 

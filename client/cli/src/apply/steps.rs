@@ -17,6 +17,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;
 use crate::packages::PackageFile;
+use crate::purpose::Fields;
 use crate::up::{self, Packed};
 use crate::{deploy, project};
 
@@ -66,6 +67,8 @@ pub(super) struct Builds {
     by_name: BTreeMap<String, Packed>,
     /// The generated projects of connectors, which have their packages.
     generated: Vec<tempfile::TempDir>,
+    /// For the workers of functions that are not built.
+    fields: Fields,
 }
 
 impl Builds {
@@ -79,6 +82,10 @@ impl Builds {
                     let dir = project::folder(generated.path())?;
                     builds.generated.push(generated);
                     dir
+                }
+                Content::Function(function) if !function.workers.is_empty() => {
+                    builds.fields = Fields::of(&up::platform(&context.client).await?);
+                    continue;
                 }
                 _ => continue,
             };
@@ -122,13 +129,13 @@ pub(super) fn of(
             }
             Content::Function(function) => {
                 step.put_function(function.spec.clone(), &mut [], present)?;
-                added.extend(super::workers::of(&step, &function.workers, present)?);
+                added.extend(super::workers::of(&step, &function.workers, builds.fields, present)?);
             }
             Content::Project(_) | Content::Connector(_) => {
-                let Packed { spec, packages, workers, .. } =
+                let Packed { spec, packages, workers, fields, .. } =
                     builds.by_name.get_mut(name).expect("all are built");
                 step.put_function(spec.clone(), packages, present)?;
-                added.extend(super::workers::of(&step, workers, present)?);
+                added.extend(super::workers::of(&step, workers, *fields, present)?);
             }
         }
         steps.push(step);

@@ -7,11 +7,13 @@ use super::steps::{Kind, Step};
 use crate::context::Context;
 use crate::deploy;
 use crate::failure::{ErrorContext, Failure};
+use crate::purpose::Fields;
 use crate::up::workers::{belongs_to, name_of, spec_of};
 
 pub(super) fn of(
     app: &Step,
     commands: &BTreeMap<String, Vec<String>>,
+    fields: Fields,
     present: &Present,
 ) -> Result<Vec<Step>, Failure> {
     let spec = app.spec().expect("only functions have workers");
@@ -23,7 +25,7 @@ pub(super) fn of(
             )));
         }
         (step.file, step.worker_of) = (app.file.clone(), Some(app.name.clone()));
-        step.put_function(spec_of(&app.name, spec, command), &mut [], present)?;
+        step.put_function(fields.fit(spec_of(&app.name, spec, command)), &mut [], present)?;
         Ok(step)
     });
     steps.collect()

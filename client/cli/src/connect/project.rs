@@ -1,9 +1,9 @@
 //! Makes an ordinary Python project of a connector. The same settings give the same files.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 
-use muster_core::connectors::SOURCE_LABEL;
+use muster_core::functions::Purpose;
 use muster_wire::FunctionSpec;
 use serde_json::json;
 use tempfile::TempDir;
@@ -11,10 +11,8 @@ use tempfile::TempDir;
 use super::connector::Connector;
 use super::source::Address;
 use crate::failure::Failure;
-use crate::function_file;
+use crate::{function_file, purpose};
 
-/// The alias of the target, for people.
-pub(super) const ALIAS_LABEL: &str = "com.muster.connector.alias";
 /// Enough for the messages that the code holds at most.
 const MEMORY_MB: u32 = 256;
 
@@ -45,7 +43,7 @@ const CODE: [(&str, &str); 16] = [
 ];
 
 pub(crate) fn is_connector(spec: &FunctionSpec) -> bool {
-    spec.sends_events_to.is_some() && spec.labels.contains_key(SOURCE_LABEL)
+    spec.sends_events_to.is_some() && matches!(purpose::of(spec), Some(Purpose::Connector { .. }))
 }
 
 impl Connector {
@@ -92,13 +90,11 @@ impl Connector {
             .map(String::as_str)
             .chain(source.addresses().filter_map(Address::service))
             .collect();
-        let mut labels = BTreeMap::from([(SOURCE_LABEL, source.shown())]);
-        labels.extend(self.alias.clone().map(|alias| (ALIAS_LABEL, alias)));
         let function = json!({
             "name": self.name(),
             "command": ["python3", "-m", "connector"],
             "env": { "CONNECTOR": for_code.to_string() },
-            "labels": labels,
+            "connector": muster_wire::Connector { from: source.shown(), alias: self.alias.clone() },
             "sends_events_to": self.target(),
             "secrets": self.secrets().collect::<BTreeSet<_>>(),
             "services": services,

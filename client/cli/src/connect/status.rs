@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use muster_client::{Error, Request};
-use muster_core::connectors::SOURCE_LABEL;
+use muster_core::functions::Purpose;
 use muster_wire::Function;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::project::{ALIAS_LABEL, is_connector};
+use super::project::is_connector;
 use crate::context::Context;
 use crate::failure::{ErrorContext, Failure};
 use crate::output::{Table, note};
@@ -58,7 +58,7 @@ pub(super) async fn list(context: &Context) -> Result<(), Failure> {
 
 pub(super) async fn ask(context: &Context, function: Function) -> Status {
     let without = |state: &str, problem| Report { state: state.to_owned(), problem, ..Report::default() };
-    let Function { name, mut spec, instances, last_failure, blocked, .. } = function;
+    let Function { name, spec, instances, last_failure, blocked, .. } = function;
     let fetch = async |name: &str| {
         let body = context.client.invoke(name, Request::get()).await?.body.bytes().await?;
         Ok::<_, Error>(serde_json::from_slice(&body))
@@ -72,8 +72,11 @@ pub(super) async fn ask(context: &Context, function: Function) -> Status {
             Ok(Ok(Err(_))) | Err(_) => without("unknown", Some("it does not report its state".to_owned())),
         },
     };
-    let from = spec.labels.remove(SOURCE_LABEL).unwrap_or_default();
-    let to: Vec<String> = spec.sends_events_to.into_iter().chain(spec.labels.remove(ALIAS_LABEL)).collect();
+    let (from, alias) = match crate::purpose::of(&spec) {
+        Some(Purpose::Connector { from, alias }) => (from, alias),
+        _ => (String::new(), None),
+    };
+    let to: Vec<String> = spec.sends_events_to.into_iter().chain(alias).collect();
     Status { name: name.clone(), from, to: to.join(":"), report }
 }
 

@@ -1,26 +1,26 @@
 //! Each entry of `workers` is a function of its own, with the app's package and settings.
 
 use muster_client::Client;
+use muster_core::functions::Purpose;
 use muster_core::ids::FunctionName;
 use muster_wire::{Container, Function, FunctionSpec, Protocol, Scaling};
 
 use super::{chosen_name, overrides};
 use crate::failure::{ErrorContext, Failure};
 use crate::output::note;
-
-/// Its value is the app's name.
-const LABEL: &str = "muster/worker-of";
+use crate::purpose;
 
 pub(crate) fn name_of(app: &str, key: &str) -> String {
     format!("{app}-{key}")
 }
 
-pub(super) fn app_of(spec: &FunctionSpec) -> Option<&str> {
-    spec.labels.get(LABEL).map(String::as_str)
+pub(super) fn app_of(spec: &FunctionSpec) -> Option<FunctionName> {
+    let Purpose::Worker(app) = purpose::of(spec)? else { return None };
+    Some(app)
 }
 
 pub(crate) fn belongs_to(spec: &FunctionSpec, app: &str) -> bool {
-    app_of(spec) == Some(app)
+    app_of(spec).is_some_and(|own| own.as_str() == app)
 }
 
 /// One instance with the app's code, environment and resources, and with nothing that concerns requests.
@@ -32,6 +32,7 @@ pub(crate) fn spec_of(app: &str, spec: &FunctionSpec, command: &[String]) -> Fun
     };
     let mut worker = FunctionSpec {
         protocol: Protocol::None,
+        worker_of: Some(app.to_owned()),
         image: of_app.image,
         command,
         container,
@@ -53,7 +54,6 @@ pub(crate) fn spec_of(app: &str, spec: &FunctionSpec, command: &[String]) -> Fun
         annotations: of_app.annotations,
         ..FunctionSpec::default()
     };
-    worker.labels.insert(LABEL.to_owned(), app.to_owned());
     worker.annotations.retain(|key, _| key != chosen_name::ANNOTATION && key != overrides::ANNOTATION);
     worker
 }

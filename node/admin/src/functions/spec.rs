@@ -4,7 +4,7 @@
 
 use muster_core::calls::{CatchUp, Overlap, Retry, Rule, Schedule};
 use muster_core::functions::{
-    self, Affinity, Destination, EventFilter, InvalidSpec, KeepAlive, Program, ReuseConnections,
+    self, Affinity, Destination, EventFilter, InvalidSpec, KeepAlive, Program, Purpose, ReuseConnections,
     ScalingPolicy, Source, Spec, Traffic,
 };
 use muster_core::ids::{InvalidId, PackageDigest};
@@ -34,7 +34,18 @@ fn app_from_api(spec: &wire::FunctionSpec) -> Result<functions::App, InvalidSpec
         };
         Ok((variable.clone(), secret.parse().map_err(invalid)?))
     });
+    let invalid = |problem: &str| InvalidSpec { field: "worker_of".into(), problem: problem.into() };
+    let purpose = match (&spec.worker_of, spec.connector.clone()) {
+        (Some(_), Some(_)) => return Err(invalid("give either `worker_of` or `connector`, not both")),
+        (Some(app), None) => {
+            Some(Purpose::Worker(app.parse().map_err(|error: InvalidId| invalid(error.rule))?))
+        }
+        (None, connector) => {
+            connector.map(|wire::Connector { from, alias }| Purpose::Connector { from, alias })
+        }
+    };
     Ok(functions::App {
+        purpose,
         secret_env: secret_env.collect::<Result<_, InvalidSpec>>()?,
         release: spec.release.clone(),
         release_timeout: spec.release_timeout_ms.map(Millis),
@@ -309,7 +320,12 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
     let functions::Hosting { services, egress, placement, disk_mb, body_max_bytes, skips_probe } = *hosting;
     let Traffic { reuse_connections, affinity, anonymous_in_flight, anonymous_requests_per_second } =
         *traffic;
-    let functions::App { secret_env, release, release_timeout } = *app;
+    let functions::App { secret_env, release, release_timeout, purpose } = *app;
+    let (worker_of, connector) = match purpose {
+        Some(Purpose::Worker(app)) => (Some(app.to_string()), None),
+        Some(Purpose::Connector { from, alias }) => (None, Some(wire::Connector { from, alias })),
+        None => (None, None),
+    };
     let (image, command) = match program {
         Program::Image(image) => (Some(image), None),
         Program::Command(words) if clearance.is_some() => (None, Some(words)),
@@ -387,6 +403,8 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
             Affinity::Header(name) => wire::Affinity { header: Some(name), cookie: None },
             Affinity::Cookie(name) => wire::Affinity { header: None, cookie: Some(name) },
         }),
+        worker_of,
+        connector,
         sends_events_to: events_to.map(|to| to.to_string()),
         anonymous_in_flight,
         anonymous_requests_per_second,

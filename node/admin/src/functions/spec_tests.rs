@@ -37,7 +37,8 @@ fn a_converted_spec_converts_back() {
         r#"{"image":"a:b","webhook":{"scheme":"github","secret":"hook"}}"#,
         r#"{"command":["sh","a.sh"],"protocol":"stdio"}"#,
         r#"{"command":["a"],"protocol":"lines"}"#,
-        r#"{"command":["a"],"protocol":"none","scaling":{"min":1}}"#,
+        r#"{"command":["a"],"protocol":"none","scaling":{"min":1},"worker_of":"b"}"#,
+        r#"{"image":"a","sends_events_to":"b","connector":{"from":"mqtt://c","alias":"d"}}"#,
         r#"{"image":"a","secret_env":{"A":"b"},"release":"c","release_timeout_ms":5}"#,
         r#"{"image":"a:b","services":["db"],"egress":[],"placement":{"disk":"ssd"}}"#,
         r#"{"image":"a:b","disk_mb":5,"body_max_bytes":7,"startup_probe":false}"#,
@@ -78,6 +79,8 @@ fn only_the_settings_for_apps_need_cluster_version_10() {
 fn errors_name_the_invalid_field() {
     for (json, field) in [
         (r"{}", "image"),
+        (r#"{"image":"a","worker_of":"b"}"#, "worker_of"),
+        (r#"{"image":"a","connector":{"from":"b"}}"#, "connector"),
         (r#"{"image":"a","secret_env":{"A":"pg://a"}}"#, "secret_env.A"),
         (r#"{"image":"a","secret_env":{"A":"a"},"env":{"A":""}}"#, "secret_env.A"),
         (r#"{"image":"a","secret_env":{"A=b":"a"}}"#, "secret_env"),

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Command, InvalidSpec, Payer, Protocol, Spec, SpecEdit, TIMEOUT_MAX, check, within};
+use super::{Command, InvalidSpec, Payer, Protocol, Purpose, Spec, SpecEdit, TIMEOUT_MAX, check, within};
+use crate::layout::Since;
 use crate::secrets::{SECRETS_PER_ACCOUNT_MAX, SecretName};
 use crate::units::Millis;
 use crate::version::Version;
@@ -24,6 +25,9 @@ pub struct App {
     /// A shell command that must succeed before a new version gets requests.
     pub release: Option<String>,
     pub release_timeout: Option<Millis>,
+    /// Read it with [`Spec::purpose`].
+    #[serde(with = "Since::<11>")]
+    pub purpose: Option<Purpose>,
 }
 
 impl App {
@@ -33,7 +37,7 @@ impl App {
     }
 
     pub(super) fn texts(&self) -> impl Iterator<Item = &String> {
-        self.secret_env.keys().chain(&self.release)
+        self.secret_env.keys().chain(&self.release).chain(self.purpose.iter().flat_map(Purpose::texts))
     }
 }
 
@@ -74,7 +78,14 @@ impl Spec {
     }
 
     pub(super) fn validate_app(&self) -> Result<(), InvalidSpec> {
-        let App { secret_env, release, release_timeout } = &*self.app;
+        let App { secret_env, release, release_timeout, purpose } = &*self.app;
+        match purpose {
+            Some(Purpose::Worker(_)) => check(self.is_worker(), "worker_of", "needs `protocol = \"none\"`")?,
+            Some(Purpose::Connector { .. }) => {
+                check(self.background.events_to.is_some(), "connector", "needs `sends_events_to`")?
+            }
+            None => {}
+        }
         within("secret_env", secret_env.len() as u64, 0, SECRET_ENV_MAX as u64)?;
         for name in secret_env.keys() {
             check_secret_variable(name)?;

@@ -13,6 +13,7 @@ mod event_filter;
 mod health;
 mod hosting;
 mod image;
+mod purpose;
 mod release;
 mod renewal;
 mod reuse_evidence;
@@ -43,6 +44,7 @@ pub use event_filter::EventFilter;
 pub use health::*;
 pub use hosting::*;
 pub use image::*;
+pub use purpose::{PURPOSES_SINCE, Purpose};
 pub use release::Release;
 pub use reuse_evidence::ReuseEvidence;
 pub use rollback::ROUTES_KEPT_SINCE;
@@ -508,7 +510,7 @@ impl Functions {
             return Ok((known.number, PutOutcome::Unchanged));
         }
         let current = existing.current();
-        if *current.spec == *spec && !deployment.restart && !deployment.has_moved(current) {
+        if current.spec.is_equivalent(spec) && !deployment.restart && !deployment.has_moved(current) {
             let (number, has_failed) = (current.number, current.release.has_failed());
             // A repeated deployment asks for another attempt, so the back-off ends.
             if existing.health != LaunchHealth::default() {

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use super::ClusterState;
 use crate::calls::{AttemptResult, Call, CallKind, NextStep, Phase, Retry};
-use crate::connectors::{Feed, Room, SOURCE_LABEL};
-use crate::functions::Qualifier;
+use crate::connectors::{Feed, Room};
+use crate::functions::{Purpose, Qualifier};
 use crate::ids::{AccountName, FunctionName, InstanceId};
 use crate::units::{Millis, Timestamp};
 
@@ -18,7 +18,7 @@ impl ClusterState {
     pub fn is_connector(&self, name: &FunctionName) -> bool {
         self.functions
             .get(name.as_str())
-            .is_some_and(|found| found.current().spec.labels.contains_key(SOURCE_LABEL))
+            .is_some_and(|found| matches!(found.current().spec.purpose(), Some(Purpose::Connector { .. })))
     }
 
     /// The URLs that the kept versions of a connector read.
@@ -27,7 +27,10 @@ impl ClusterState {
         function
             .versions()
             .iter()
-            .filter_map(|version| version.spec.labels.get(SOURCE_LABEL).cloned())
+            .filter_map(|version| match version.spec.purpose()? {
+                Purpose::Connector { from, .. } => Some(from),
+                Purpose::Worker(_) => None,
+            })
             .collect()
     }
 

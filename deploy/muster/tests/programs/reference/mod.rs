@@ -30,6 +30,7 @@ const FUNCTION_TABLES: &str = r#"
     schedules = [{ name = "", cron = "" }]
     events = [{}]
     affinity = {}
+    connector = { from = "" }
 "#;
 
 /// As [`FUNCTION_TABLES`].

@@ -169,7 +169,7 @@ fn a_paused_cluster_starts_no_worker_and_no_connector() {
     world.put("worker", |spec| spec.protocol = Protocol::None);
     world.put("connector", |spec| {
         spec.scaling.min = 1;
-        spec.labels.insert(crate::connectors::SOURCE_LABEL.into(), "mqtt://broker/a".into());
+        spec.labels.insert("com.muster.connector.from".into(), "mqtt://broker/a".into());
     });
     for (paused, live) in [(true, [1, 0, 0]), (false, [1, 1, 1])] {
         world.apply(vec![Command::SetPaused { paused }]);
