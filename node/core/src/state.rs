@@ -5,9 +5,7 @@
 //!
 //! 1. add it to the aggregate's `Command` and write the method that changes the aggregate;
 //! 2. apply it in `state/<aggregate>.rs`, together with the rules that involve other aggregates;
-//! 3. say in `state/command_versions.rs` which cluster version it needs;
-//! 4. if users may send it, say in `state/permissions.rs` who may;
-//! 5. say in `state/audit.rs` what the audit log says about it.
+//! 3. give its cluster version, permission, subjects and audit entry in the aggregate's match in `state/facts/`.
 //!
 //! A new aggregate also needs a variant of [`Command`] and a field of [`ClusterState`]. New fields of any stored type
 //! use [`Since`].
@@ -21,12 +19,12 @@ mod calls;
 mod capacity;
 mod charges;
 mod claims;
-mod command_versions;
 mod connectors;
 mod corrections;
 mod currency;
 mod dispatch;
 mod edits;
+mod facts;
 mod functions;
 mod grants;
 mod idle_histogram;

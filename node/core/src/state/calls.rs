@@ -1,10 +1,9 @@
 //! Applies the commands of [`calls`](crate::calls).
 
 use super::{ClusterState, CommandResult, Reply};
-use crate::accounts::Action;
 use crate::calls::{
     AbandonedAttempts, BrokenOff, CALLBACKS_RUNNING_MAX, Call, CallId, CallKind, Command, Ending, LIFETIME,
-    LaneKey, NewCall, Run, ScheduleCommand, ScheduleKey,
+    LaneKey, NewCall, Run, ScheduleKey,
 };
 use crate::functions::Functions;
 use crate::ids::{AccountName, FunctionName, NodeId};
@@ -172,19 +171,6 @@ impl ClusterState {
         let mut live = self.instances.of_function(function.as_str());
         let last = || self.instances.ended(&function.clone().into()).next().map(|last| last.ready_at);
         live.any(|(_, instance)| instance.phase == instances::Phase::Ready) || last().flatten().is_some()
-    }
-
-    pub(super) fn may_change_call(&self, account: &AccountName, command: &Command) -> bool {
-        let may_see = |id: CallId| self.calls.get(id).is_none_or(|call| self.may_see_call(account, &call));
-        match command {
-            Command::Cancel { call } | Command::Redrive { call } => may_see(*call),
-            Command::SetWebhookSecret { account: of, .. } => of == account || self.accounts.is_admin(account),
-            Command::Schedule(ScheduleCommand::Pause { key } | ScheduleCommand::Resume { key }) => {
-                self.allows(account, Action::Manage, &key.function)
-            }
-            // Nodes propose the others, for no account.
-            _ => false,
-        }
     }
 }
 

@@ -3,19 +3,14 @@
 
 use std::net::IpAddr;
 
+use super::facts::Permission;
 use super::{ClusterState, Command, CommandResult};
-use crate::accounts::{self, Action, Caller, Limits, NO_KEY, Right};
-use crate::functions;
+use crate::accounts::{self, Action, Caller, Limits, Right};
 use crate::ids::{AccountName, FunctionName};
-use crate::ledger::{self, export};
 use crate::members;
-use crate::packages;
 use crate::rejection::Rejection;
 use crate::tickets::Ticket;
-use crate::units::Millis;
 
-/// The longest lifetime of a key that an account gets by signing in. The clock of the issuing node may differ.
-const SIGNED_IN_MAX: Millis = Millis::from_secs(24 * 3600);
 /// An account that has used up its changes per minute can still open the dashboard.
 const EXTRA_SESSIONS_PER_MINUTE: u64 = 10;
 
@@ -56,7 +51,7 @@ impl ClusterState {
     }
 
     /// Whether the role of an account allows it to manage functions.
-    fn may_manage_any(&self, name: &AccountName) -> bool {
+    pub(super) fn may_manage_any(&self, name: &AccountName) -> bool {
         self.accounts.get(name.as_str()).is_some_and(|account| account.role.may_be_granted(Action::Manage))
     }
 
@@ -89,57 +84,12 @@ impl ClusterState {
         if !self.accounts.has_key(account, *key) {
             return Err(Rejection::KeyRevoked);
         }
-        let allowed = match command {
-            Command::Functions(functions::Command::Put { name, owner, .. }) => {
-                owner == account && self.may_put(account, name)
-            }
-            Command::Functions(
-                functions::Command::RollBack { name, by, .. }
-                | functions::Command::Edit { name, by, .. }
-                | functions::Command::TakeRoutes { name, by, .. },
-            ) => by == account && self.allows(account, Action::Manage, name),
-            Command::Functions(
-                functions::Command::Delete { name, .. }
-                | functions::Command::SetAlias { name, .. }
-                | functions::Command::DeleteAlias { name, .. }
-                | functions::Command::DeleteVersion { name, .. }
-                | functions::Command::Start { name },
-            ) => self.allows(account, Action::Manage, name),
-            Command::Instances(crate::instances::Command::Exec(exec)) => {
-                exec.by == *account && self.allows(account, Action::Manage, &exec.function)
-            }
-            Command::Packages(packages::Command::Store { owner, .. }) => {
-                owner == account && self.may_deploy(account)
-            }
-            // Only functions use secrets.
-            Command::Secrets(command) => command.owner() == account && self.may_manage_any(account),
-            // Every account may revoke its own keys.
-            Command::Accounts(accounts::Command::RevokeKey { account: owner, .. }) if owner == account => {
-                true
-            }
-            Command::Calls(command) => self.may_change_call(account, command),
-            Command::References(command) => self.may_choose_owner(account, command),
-            // A person who has signed in through an identity provider gets a key for some hours.
-            Command::Accounts(accounts::Command::CreateKey {
-                account: owner, expires_at: Some(end), ..
-            }) if owner == account && *key == NO_KEY && *end <= self.clock + SIGNED_IN_MAX => true,
-            Command::Accounts(accounts::Command::SetLimits { name, limits }) => {
-                self.may_set_limits(account, name, limits)
-            }
-            Command::Accounts(_) => self.accounts.has(account, Right::ManageAccounts),
-            Command::Plans(_)
-            | Command::Ledger(
-                ledger::Command::Export(export::Command::SetReceiver { .. })
-                | ledger::Command::CloseMonths { .. }
-                | ledger::Command::Correct { .. }
-                | ledger::Command::CorrectMonth { .. },
-            ) => self.accounts.has(account, Right::ManageBilling),
-            Command::Members(_) | Command::Nodes(_) | Command::Rotation(_) | Command::SetPaused { .. } => {
-                self.accounts.has(account, Right::ManageCluster)
-            }
-            Command::Tickets(_) => self.may_take_tickets(account),
-            Command::By { .. } => false,
-            _ => self.accounts.is_admin(account),
+        let allowed = match command.facts(true).permission {
+            Permission::Nobody => false,
+            Permission::Admins => self.accounts.is_admin(account),
+            Permission::Has(right) => self.accounts.has(account, right),
+            Permission::Manages(function) => self.allows(account, Action::Manage, function),
+            Permission::If(rule) => rule(self, caller),
         };
         match allowed {
             true => Ok(()),

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
-use crate::accounts::{Command as Accounts, KeyHash, Limits, Pattern, Role};
+use crate::accounts::{Command as Accounts, KeyHash, Limits, NO_KEY, Pattern, Role};
 use crate::calls::{self, CallId, CallKind, Content, NewCall};
 use crate::functions::{EngineKind, Program, ScalingPolicy, Source, Spec};
 use crate::ids::{ChangeId, ClusterId, Incarnation, InstanceId, KeyId, NodeId, PackageDigest, TokenId};
 use crate::instances::{self, LaunchCause, Trigger};
 use crate::nodes::{self, Profile, Resources};
 use crate::units::{Millis, Timestamp};
-use crate::{Applied, Entry, ProposalId, Reply};
+use crate::{Applied, Entry, ProposalId, Reply, functions, packages};
 
 struct World {
     state: ClusterState,

@@ -91,20 +91,6 @@ impl ClusterState {
         Ok(Reply::Done)
     }
 
-    /// Only the sender and admins choose. An account that manages the sender's function cannot add a target either.
-    pub(super) fn may_choose_owner(&self, account: &AccountName, command: &Command) -> bool {
-        self.accounts.is_admin(account)
-            || match command {
-                Command::Retarget { function, .. } => {
-                    self.may_put(account, function)
-                        && self.owner_of(function).is_none_or(|owner| owner.account == *account)
-                }
-                Command::Readdress { call, .. } => {
-                    self.calls.get(*call).is_none_or(|call| self.is_sender(account, &call))
-                }
-            }
-    }
-
     fn confirmed_owner(
         &self,
         sender: &AccountName,

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use super::{ClusterState, CommandResult, Reply};
-use crate::audit::Change;
 use crate::authority::AuthoritySeed;
 use crate::functions::Version;
 use crate::ids::{ChangeId, FunctionName, Generation, NodeId, SealingKeyId};
@@ -91,27 +90,6 @@ impl ClusterState {
             }
         }
         Ok(Reply::Done)
-    }
-
-    /// What the audit log says about a command.
-    pub(super) fn describe_rotation(&self, command: &Command) -> Option<Change> {
-        Some(match command {
-            Command::RotatePeerSecret { seed, .. } if !self.knows_authority(*seed) => {
-                Change::new("cluster.rotate", "peer-secret", "")
-            }
-            Command::RotateSecretsKey => Change::new("cluster.rotate", "secrets-key", ""),
-            Command::ReplacePeerSecret { seed, .. } if !self.knows_authority(*seed) => {
-                Change::new("cluster.authority", "certificates", "")
-            }
-            Command::Advance { epoch } if *epoch == self.rotation.epoch => match self.rotation.step {
-                Step::RefuseOld => Change::new("cluster.rotated", "peer-secret", ""),
-                Step::Reencrypt => {
-                    Change::new("cluster.rotated", "secrets-key", format_args!("to {}", self.rotation.key?))
-                }
-                _ => return None,
-            },
-            _ => return None,
-        })
     }
 
     /// Whether a seed is that of the present authority, of the next, or of a former one.

@@ -1,10 +1,10 @@
 //! Refuses the changes of a deployment that was overtaken, by its [ticket](crate::tickets).
 
+use super::facts::Subjects;
 use super::{ClusterState, Command, CommandResult, Reply};
 use crate::accounts::{self, Action, Caller, Right};
 use crate::functions::{self, PutOutcome};
 use crate::ids::AccountName;
-use crate::plans;
 use crate::rejection::Rejection;
 use crate::tickets::{self, Subject, Ticket};
 
@@ -64,40 +64,17 @@ impl ClusterState {
         }
     }
 
-    /// What a command changes, of that which files describe.
     fn subjects(&self, command: &Command) -> Vec<Subject> {
-        use accounts::Command as A;
-        use functions::Command as F;
-        match command {
-            Command::Tickets(tickets::Command::Claim { subjects }) => subjects.clone(),
-            Command::Functions(F::TakeRoutes { name, routes, .. }) => {
+        match command.facts(true).subjects {
+            Subjects::Nothing => Vec::new(),
+            Subjects::Listed(subjects) => subjects.to_vec(),
+            Subjects::Routes(name, routes) => {
                 let holders = routes.iter().filter_map(|route| self.functions.holder_of(route));
                 holders.chain([name]).cloned().map(Subject::Function).collect()
             }
-            Command::Functions(
-                F::Put { name, .. }
-                | F::Delete { name, .. }
-                | F::SetOwner { name, .. }
-                | F::RollBack { name, .. }
-                | F::Edit { name, .. },
-            ) => vec![Subject::Function(name.clone())],
-            Command::Plans(plans::Command::Put { name, .. } | plans::Command::Delete { name }) => {
-                vec![Subject::Plan(name.clone())]
+            Subjects::Function(_) | Subjects::Plan(_) | Subjects::Account(_) => {
+                Vec::from_iter(command.subject())
             }
-            Command::Plans(plans::Command::Move { of, .. } | plans::Command::Cancel { of, .. }) => match of {
-                plans::Schedule::Prices(name) => vec![Subject::Plan(name.clone())],
-                plans::Schedule::Account(name) => vec![Subject::Account(name.clone())],
-            },
-            Command::Plans(plans::Command::Assign { account: name, .. })
-            | Command::Accounts(
-                A::Create { name, .. }
-                | A::Delete { name }
-                | A::SetRole { name, .. }
-                | A::SetLimits { name, .. }
-                | A::Grant { account: name, .. }
-                | A::Revoke { account: name, .. },
-            ) => vec![Subject::Account(name.clone())],
-            _ => Vec::new(),
         }
     }
 

@@ -1,0 +1,122 @@
+//! The facts of the commands for accounts, their keys and their grants.
+
+use std::fmt;
+
+use super::Subjects::{Account, Nothing};
+use super::{FIRST, Facts, Permission, audited, unaudited, when};
+use crate::accounts::{Action, Command as C, Limits, NO_KEY, Right};
+use crate::audit::Change;
+use crate::units::Millis;
+
+const MANAGERS: Permission<'_> = Permission::Has(Right::ManageAccounts);
+/// The longest lifetime of a key that an account gets by signing in. The clock of the issuing node may differ.
+const SIGNED_IN_MAX: Millis = Millis::from_secs(24 * 3600);
+
+pub(super) fn account(command: &C) -> Facts<'_> {
+    match command {
+        C::Create { name, role } => {
+            audited(FIRST, MANAGERS, Account(name), move |_| Change::new("account.create", name, role))
+        }
+        C::Delete { name } => {
+            audited(FIRST, MANAGERS, Account(name), move |_| Change::new("account.delete", name, ""))
+        }
+        C::CreateKey { account, id, expires_at, name, hash: _, encrypted } => {
+            // A person who has signed in through an identity provider gets a key for some hours.
+            let permission = when(|state, caller| {
+                let signs_in = caller.account == *account && caller.key == NO_KEY;
+                signs_in && expires_at.is_some_and(|end| end <= state.clock + SIGNED_IN_MAX)
+                    || state.accounts.has(&caller.account, Right::ManageAccounts)
+            });
+            audited(FIRST, permission, Nothing, move |_| {
+                let signs = if encrypted.is_some() { ", for signatures" } else { "" };
+                let lasts = if expires_at.is_some() { "expires" } else { "does not expire" };
+                let name = name.as_ref().map(|name| format!(", named `{name}`")).unwrap_or_default();
+                Change::new("key.create", account, format_args!("key {id}, {lasts}{name}{signs}"))
+            })
+        }
+        C::RevokeKey { account, id } => {
+            let permission = when(|state, caller| {
+                caller.account == *account || state.accounts.has(&caller.account, Right::ManageAccounts)
+            });
+            audited(FIRST, permission, Nothing, move |_| {
+                Change::new("key.revoke", account, format_args!("key {id}"))
+            })
+        }
+        C::Grant { account, pattern, actions } => audited(FIRST, MANAGERS, Account(account), move |_| {
+            let actions: Vec<&str> = actions.iter().map(|action| action_name(*action)).collect();
+            Change::new("grant.put", account, format_args!("{} on `{pattern}`", actions.join(" and ")))
+        }),
+        C::Revoke { account, pattern } => audited(FIRST, MANAGERS, Account(account), move |_| {
+            Change::new("grant.delete", account, format_args!("on `{pattern}`"))
+        }),
+        C::SetRole { name, role } => audited(FIRST, MANAGERS, Account(name), move |state| {
+            let old = state.accounts.get(name.as_str())?.role;
+            (old != *role).then(|| Change::new("account.role", name, format_args!("{role}, before: {old}")))
+        }),
+        C::SetLimits { name, limits } => {
+            let permission = when(|state, caller| state.may_set_limits(&caller.account, name, limits));
+            audited(FIRST, permission, Account(name), move |_| {
+                Change::new("account.limits", name, limits_text(limits))
+            })
+        }
+        C::RotateKey { account, old, id, .. } => audited(FIRST, MANAGERS, Nothing, move |_| {
+            Change::new("key.rotate", account, format_args!("key {old} by key {id}"))
+        }),
+        C::SignIn { name, role, subject } => audited(FIRST, MANAGERS, Nothing, move |state| {
+            (!state.accounts.is_signed_in(name, subject.as_deref())).then(|| {
+                let role = role.map(|role| format!("as {role} ")).unwrap_or_default();
+                let subject = subject.as_deref().unwrap_or("a rule for services");
+                Change::new("account.sign_in", name, format_args!("{role}by {subject}"))
+            })
+        }),
+        C::MarkKeysUsed { .. } => unaudited(FIRST, MANAGERS, Nothing),
+    }
+}
+
+fn action_name(action: Action) -> &'static str {
+    match action {
+        Action::Invoke => "invoke",
+        Action::Manage => "manage",
+    }
+}
+
+/// The limits that are set, such as `functions 3, instances 10`.
+fn limits_text(limits: &Limits) -> impl fmt::Display {
+    let Limits {
+        functions,
+        spec_bytes,
+        instances,
+        memory_mb,
+        cpu_millis,
+        package_bytes,
+        changes_per_minute,
+        requests_per_second,
+        in_flight,
+        budget,
+    } = limits;
+    let all = [
+        ("functions", functions),
+        ("spec_bytes", spec_bytes),
+        ("instances", instances),
+        ("memory_mb", memory_mb),
+        ("cpu_millis", cpu_millis),
+        ("package_bytes", package_bytes),
+        ("changes_per_minute", changes_per_minute),
+        ("requests_per_second", requests_per_second),
+        ("in_flight", in_flight),
+    ];
+    fmt::from_fn(move |f| {
+        let mut separator = "";
+        for (name, limit) in all {
+            if let Some(limit) = limit {
+                write!(f, "{separator}{name} {limit}")?;
+                separator = ", ";
+            }
+        }
+        match budget {
+            Some(budget) => write!(f, "{separator}budget {}", budget.amount),
+            None if separator.is_empty() => f.write_str("defaults"),
+            None => Ok(()),
+        }
+    })
+}

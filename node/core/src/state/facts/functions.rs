@@ -1,0 +1,158 @@
+//! The facts of the commands for functions, and for their references, packages and secrets.
+
+use std::fmt::Write;
+
+use super::Permission::{Admins, Manages};
+use super::Subjects::{Function, Nothing, Routes};
+use super::{FIRST, Facts, audited, manager, unaudited, when};
+use crate::audit::Change;
+use crate::functions::{self, Alias, Edit, Program, Spec, SpecEdit, WORKERS_SINCE};
+use crate::ids::FunctionName;
+use crate::references::{self, REFERENCES_SINCE};
+use crate::tickets::TICKETS_SINCE;
+use crate::version::Version;
+use crate::{packages, secrets};
+
+pub(super) fn function(command: &functions::Command) -> Facts<'_> {
+    use functions::Command as C;
+    let with_spec = |since| if command.has_worker() { WORKERS_SINCE } else { since };
+    match command {
+        C::Put { name, spec, owner, .. } => {
+            let permission = when(|state, caller| caller.account == *owner && state.may_put(owner, name));
+            audited(with_spec(FIRST), permission, Function(name), move |_| {
+                Change::new("function.put", name, spec_text(spec))
+            })
+        }
+        C::Delete { name, force } => audited(FIRST, Manages(name), Function(name), move |_| {
+            Change::new("function.delete", name, if *force { "with its live instances" } else { "" })
+        }),
+        C::SetOwner { name, owner } => audited(FIRST, Admins, Function(name), move |_| {
+            Change::new("function.owner", name, format_args!("`{owner}`"))
+        }),
+        C::Pin { .. } => unaudited(FIRST, Admins, Nothing),
+        C::RollBack { name, to, by, .. } => audited(FIRST, manager(by, name), Function(name), move |_| {
+            let to = to.map_or("the last one that worked".to_owned(), |to| format!("version {to}"));
+            Change::new("function.rollback", name, format_args!("to {to}"))
+        }),
+        C::SetAlias { name, alias, setting } => audited(FIRST, Manages(name), Nothing, move |_| {
+            Change::new("alias.put", format_args!("{name}:{alias}"), weights_text(setting))
+        }),
+        C::DeleteAlias { name, alias } => audited(FIRST, Manages(name), Nothing, move |_| {
+            Change::new("alias.delete", format_args!("{name}:{alias}"), "")
+        }),
+        C::TakeBack { name, alias, calls, .. } => audited(FIRST, Admins, Nothing, move |_| {
+            Change::new("alias.take_back", format!("{name}:{alias}"), format!("version {}", calls.version))
+        }),
+        C::Start { name } => unaudited(FIRST, Manages(name), Nothing),
+        C::PassProbe { .. } => unaudited(Version(4), Admins, Nothing),
+        C::RecordReuse { .. } => unaudited(Version(5), Admins, Nothing),
+        C::Edit { name, edit, by, .. } => {
+            audited(with_spec(Version(7)), manager(by, name), Function(name), |_| edit_change(name, edit))
+        }
+        C::DeleteVersion { name, version, .. } => audited(Version(7), Manages(name), Nothing, move |_| {
+            Change::new("version.delete", format_args!("{name}:{version}"), "")
+        }),
+        C::TakeRoutes { name, routes, by } => {
+            audited(TICKETS_SINCE, manager(by, name), Routes(name, routes), move |_| {
+                let routes = Vec::from_iter(routes.iter().map(ToString::to_string));
+                Change::new("function.routes", name, routes.join(", "))
+            })
+        }
+    }
+}
+
+/// Only the sender and admins choose. An account that manages the sender's function cannot add a target either.
+pub(super) fn reference(command: &references::Command) -> Facts<'_> {
+    match command {
+        references::Command::Retarget { function, target, owner } => {
+            let sender = when(|state, caller| {
+                let owns = state.owner_of(function).is_none_or(|owner| owner.account == caller.account);
+                state.accounts.is_admin(&caller.account) || owns && state.may_put(&caller.account, function)
+            });
+            audited(REFERENCES_SINCE, sender, Nothing, move |_| {
+                Change::new("function.retarget", function, format_args!("`{target}` of `{owner}`"))
+            })
+        }
+        references::Command::Readdress { call, owner } => {
+            let sender = when(|state, caller| {
+                state.accounts.is_admin(&caller.account)
+                    || state.calls.get(*call).is_none_or(|call| state.is_sender(&caller.account, &call))
+            });
+            audited(REFERENCES_SINCE, sender, Nothing, move |_| {
+                Change::new("invocation.readdress", call, format_args!("to `{owner}`"))
+            })
+        }
+    }
+}
+
+pub(super) fn package(command: &packages::Command) -> Facts<'_> {
+    match command {
+        packages::Command::Store { package, sizes, owner, .. } => {
+            let permission = when(|state, caller| caller.account == *owner && state.may_deploy(owner));
+            audited(FIRST, permission, Nothing, move |_| {
+                Change::new("package.store", package, format_args!("{} bytes", sizes.bytes))
+            })
+        }
+        packages::Command::Forget { .. } => unaudited(FIRST, Admins, Nothing),
+    }
+}
+
+pub(super) fn secret(command: &secrets::Command) -> Facts<'_> {
+    let owner = command.owner();
+    // Only functions use secrets.
+    let permission = when(|state, caller| caller.account == *owner && state.may_manage_any(owner));
+    match command {
+        secrets::Command::Begin { .. } => unaudited(FIRST, permission, Nothing),
+        secrets::Command::Set { name, .. } => audited(FIRST, permission, Nothing, move |_| {
+            Change::new("secret.set", name, format_args!("of `{owner}`"))
+        }),
+        secrets::Command::Delete { name, .. } => audited(FIRST, permission, Nothing, move |_| {
+            Change::new("secret.delete", name, format_args!("of `{owner}`"))
+        }),
+    }
+}
+
+/// An edit that deploys, or that sets one alias, has the action of the command that does only that.
+fn edit_change(name: &FunctionName, edit: &Edit) -> Change {
+    let spec =
+        edit.spec.iter().map(|(SpecEdit::Deploy { spec, .. } | SpecEdit::Amend { spec })| spec_text(spec));
+    let settings = edit.settings.iter().map(|(of, settings)| {
+        format!("settings of `{of}`{}", if settings.public == Some(true) { ", public" } else { "" })
+    });
+    let detail = |first: Vec<String>| first.into_iter().chain(settings).collect::<Vec<_>>().join("; ");
+    match (&edit.spec, edit.aliases.first_key_value()) {
+        (None, Some((alias, setting))) if edit.aliases.len() == 1 => {
+            Change::new("alias.put", format_args!("{name}:{alias}"), detail(vec![weights_text(setting)]))
+        }
+        (changed, _) => {
+            let deploys = matches!(changed, Some(SpecEdit::Deploy { .. }));
+            let aliases =
+                edit.aliases.iter().map(|(alias, setting)| format!("`{alias}` {}", weights_text(setting)));
+            let action = if deploys { "function.put" } else { "function.edit" };
+            Change::new(action, name, detail(spec.chain(aliases).collect()))
+        }
+    }
+}
+
+fn weights_text(alias: &Alias) -> String {
+    let weights = alias.weights.iter().map(|(version, weight)| format!("{version}={weight}"));
+    weights.collect::<Vec<_>>().join(" ")
+}
+
+/// What a function runs, and whether anyone may call it. The environment and the arguments may contain secrets.
+fn spec_text(spec: &Spec) -> String {
+    let mut text = match &spec.source.program {
+        Program::Image(image) => format!("image {image}"),
+        Program::Command(command) => format!("command {}", command.first().map_or("", String::as_str)),
+    };
+    if let Some(package) = spec.source.package {
+        write!(text, ", package {package}").expect("writing to a String cannot fail");
+    }
+    if spec.public {
+        text.push_str(", public");
+    }
+    if spec.serve_without_quorum {
+        text.push_str(", serves without a quorum");
+    }
+    text
+}
