@@ -7,11 +7,10 @@ use muster_problem::ApiError;
 use muster_util::random;
 
 use super::request::Change;
-use super::views::Subject;
 use crate::app::App;
 use crate::extract::Caller;
 
-pub(super) fn of(app: &App, caller: &Caller, change: Change) -> Result<(Command, Subject), ApiError> {
+pub(super) fn of(app: &App, caller: &Caller, change: Change) -> Result<Command, ApiError> {
     let owner = caller.account.clone();
     Ok(match change {
         Change::PutPackage { digest, bytes } => {
@@ -19,12 +18,12 @@ pub(super) fn of(app: &App, caller: &Caller, change: Change) -> Result<(Command,
             let sizes = packages::Sizes { bytes: bytes.min(1 << 40), unpacked_bytes: 0 };
             let store =
                 packages::Command::Store { package: digest.parse()?, sizes, owner, dependencies: None };
-            (Command::Packages(store), Subject::Package)
+            Command::Packages(store)
         }
         Change::PutFunction { name, spec } => {
             let name = FunctionName::new(&name)?;
             let put = functions::Command::Put {
-                name: name.clone(),
+                name,
                 spec: crate::functions::checked(app, *spec)?,
                 owner,
                 change: ChangeId(random::id()),
@@ -33,45 +32,37 @@ pub(super) fn of(app: &App, caller: &Caller, change: Change) -> Result<(Command,
                 if_version: None,
             };
             crate::app_hosts::check_known_routes(app, &put)?;
-            (Command::Functions(put), Subject::Function(name))
+            Command::Functions(put)
         }
         Change::TakeRoutes { name, routes } => {
             let name = FunctionName::new(&name)?;
-            (crate::uses::routes_command(&name, routes, owner)?, Subject::Function(name))
+            crate::uses::routes_command(&name, routes, owner)?
         }
         Change::DeleteFunction { name } => {
             let name = FunctionName::new(&name)?;
-            let delete = functions::Command::Delete { name: name.clone(), force: true };
-            (Command::Functions(delete), Subject::Function(name))
+            Command::Functions(functions::Command::Delete { name, force: true })
         }
         Change::PutPlan { name, plan } => {
             let name = PlanName::new(&name)?;
             let (currency, prices, from) = crate::plans::from_api(&plan).map_err(ApiError::BadRequest)?;
-            let put = plans::Command::Put { name: name.clone(), currency, prices, from };
-            (Command::Plans(put), Subject::Plan(name))
+            Command::Plans(plans::Command::Put { name, currency, prices, from })
         }
         Change::DeletePlan { name } => {
             let name = PlanName::new(&name)?;
-            (Command::Plans(plans::Command::Delete { name: name.clone() }), Subject::Plan(name))
+            Command::Plans(plans::Command::Delete { name })
         }
         Change::AssignPlan { name, plan } => {
             let (account, plan) = (AccountName::new(&name)?, PlanName::new(&plan)?);
-            let assign = plans::Command::Assign { account: account.clone(), plan, from: None };
-            (Command::Plans(assign), Subject::Account(account))
+            Command::Plans(plans::Command::Assign { account, plan, from: None })
         }
         Change::SchedulePlan(muster_api::AssignedPlan { account, plan, from }) => {
             let (account, plan) = (AccountName::new(&account)?, PlanName::new(&plan)?);
             let from = crate::plans::parse_from(Some(&from)).map_err(ApiError::BadRequest)?;
-            let assign = plans::Command::Assign { account: account.clone(), plan, from };
-            (Command::Plans(assign), Subject::Account(account))
+            Command::Plans(plans::Command::Assign { account, plan, from })
         }
         Change::CancelPlanChanges(chosen) => {
             let (of, from) = crate::plan_changes::chosen(&chosen)?;
-            let subject = match of.clone() {
-                plans::Schedule::Prices(name) => Subject::Plan(name),
-                plans::Schedule::Account(name) => Subject::Account(name),
-            };
-            (Command::Plans(plans::Command::Cancel { of, from }), subject)
+            Command::Plans(plans::Command::Cancel { of, from })
         }
         Change::CreateAccount { name, role } => {
             of_account(&name, |name| accounts::Command::Create { name, role: crate::accounts::role(role) })?
@@ -102,7 +93,6 @@ pub(super) fn of(app: &App, caller: &Caller, change: Change) -> Result<(Command,
 fn of_account(
     name: &str,
     command: impl FnOnce(AccountName) -> accounts::Command,
-) -> Result<(Command, Subject), ApiError> {
-    let name = AccountName::new(name)?;
-    Ok((Command::Accounts(command(name.clone())), Subject::Account(name)))
+) -> Result<Command, ApiError> {
+    Ok(Command::Accounts(command(AccountName::new(name)?)))
 }

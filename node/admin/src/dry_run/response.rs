@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::response::IntoResponse;
 use muster_api as api;
+use muster_core::tickets::Subject;
 use muster_core::{ClusterState, Command, Rejection};
 use muster_problem::ApiError;
 use serde_json::json;
 
 use super::request::Change;
-use super::views::Subject;
+use super::views::Resource;
 use super::{attempt, commands};
 use crate::app::App;
 use crate::extract::Caller;
@@ -22,7 +23,7 @@ const UNABRIDGED_BYTES: usize = 128 << 10;
 /// A small change can be about a large resource that exists already.
 const RESPONSE_MAX: usize = 64 << 20;
 
-type Prepared = Result<(Command, Subject), ApiError>;
+type Prepared = Result<Command, ApiError>;
 
 /// An [`api::DryRunResult`] as JSON. Each effect is written at once, because a tree of values is many times larger.
 pub(super) fn of(app: &App, caller: &Caller, changes: Vec<Change>) -> Result<Vec<u8>, ApiError> {
@@ -34,12 +35,12 @@ pub(super) fn of(app: &App, caller: &Caller, changes: Vec<Change>) -> Result<Vec
     let mut body = format!(r#"{{"account":{},"effects":["#, json!(caller.account.as_str())).into_bytes();
     for (change, sequence) in changes.into_iter().zip(1..) {
         let is_whole = body.len() < UNABRIDGED_BYTES || ends.contains(&sequence);
-        let effect = change.and_then(|(command, subject)| {
-            let old = state.clone();
+        let effect = change.and_then(|command| {
+            let (old, resource) = (state.clone(), Resource(command.subject()));
             attempt(app, caller, &mut state, command.clone(), sequence)?;
-            let [before, after] = match subject.difference(&caller.account, &command, [&old, &state]) {
+            let [before, after] = match resource.difference(&caller.account, &command, [&old, &state]) {
                 None => [None, None],
-                Some(_) if is_whole => [&old, &state].map(|state| subject.view(&caller.account, state)),
+                Some(_) if is_whole => [&old, &state].map(|state| resource.view(&caller.account, state)),
                 Some(abridged) => abridged,
             };
             Ok(api::Effect { before, after, refused: None })
@@ -64,14 +65,14 @@ fn first_and_last_effects(
 ) -> BTreeSet<u64> {
     let mut ends = BTreeMap::new();
     for (change, sequence) in changes.iter().zip(1..) {
-        let Ok((command, subject)) = change else { continue };
-        let old = state.clone();
+        let Ok(command) = change else { continue };
+        let (old, resource) = (state.clone(), Resource(command.subject()));
         if attempt(app, caller, &mut state, command.clone(), sequence).is_ok()
             // Functions are never abridged.
-            && !matches!(subject, Subject::Function(_))
-            && subject.difference(&caller.account, command, [&old, &state]).is_some()
+            && !matches!(resource.0, Some(Subject::Function(_)))
+            && resource.difference(&caller.account, command, [&old, &state]).is_some()
         {
-            ends.entry(subject).or_insert([sequence; 2])[1] = sequence;
+            ends.entry(resource).or_insert([sequence; 2])[1] = sequence;
         }
     }
     ends.into_values().flatten().collect()

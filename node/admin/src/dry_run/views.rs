@@ -2,27 +2,22 @@
 
 use muster_core::accounts::Account;
 use muster_core::accounts::Command::{Grant, Revoke};
-use muster_core::ids::{AccountName, FunctionName, PlanName};
+use muster_core::ids::{AccountName, PlanName};
+use muster_core::tickets::Subject;
 use muster_core::units::{Millis, Timestamp};
 use muster_core::{ClusterState, Command};
 use serde_json::{Map, Value, json};
 
 use crate::{account_limits, accounts, functions, grants, plans};
 
-/// What a change is about.
+/// What a change is about. A package has no subject, and no settings.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Subject {
-    Package,
-    Function(FunctionName),
-    Plan(PlanName),
-    Account(AccountName),
-}
+pub(super) struct Resource(pub(super) Option<Subject>);
 
-impl Subject {
+impl Resource {
     /// `None` if it does not exist.
     pub(super) fn view(&self, reader: &AccountName, state: &ClusterState) -> Option<Value> {
-        match self {
-            Subject::Package => None,
+        match self.0.as_ref()? {
             Subject::Function(name) => {
                 let spec = &state.functions.get(name.as_str())?.current().spec;
                 Some(json!(functions::spec::to_api(spec, state.clearance(reader, name))))
@@ -40,7 +35,7 @@ impl Subject {
         command: &Command,
         states: [&ClusterState; 2],
     ) -> Option<[Option<Value>; 2]> {
-        let abridged = |state: &ClusterState, other: &ClusterState| match (self, command) {
+        let abridged = |state: &ClusterState, other: &ClusterState| match (self.0.as_ref()?, command) {
             (Subject::Account(name), Command::Accounts(Grant { pattern, .. } | Revoke { pattern, .. })) => {
                 let actions = state.accounts.get(name.as_str())?.grants.get(pattern);
                 Some(json!({ "grants": by_pattern(actions.map(|actions| grants::grant(pattern, *actions))) }))
