@@ -16,6 +16,8 @@ use crate::units::Timestamp;
 
 /// Labels per node. Every snapshot contains them.
 pub const LABELS_MAX: usize = 64;
+/// The [`Node::reason`] from the start of a node until its condition changes. It is stored, so it must stay as it is.
+pub const REGISTERED: &str = "registered";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
@@ -180,7 +182,7 @@ impl Nodes {
             profile: profile.clone(),
             condition: if drain_wanted { Condition::Draining } else { Condition::Ready },
             drain_wanted,
-            reason: "registered".into(),
+            reason: REGISTERED.into(),
             changed_at: now,
             reserved: current.map(|node| node.reserved).unwrap_or_default(),
             impairment: current.filter(|_| !restarted).and_then(|node| node.impairment),

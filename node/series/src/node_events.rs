@@ -3,16 +3,13 @@
 use std::collections::BTreeSet;
 
 use muster_core::ids::NodeId;
-use muster_core::nodes::{Condition, Nodes};
+use muster_core::nodes::{Condition, Nodes, REGISTERED};
 use muster_core::units::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// The newest ones are kept. This is two restarts of each of 250 nodes.
 const EVENTS_MAX: usize = 1_000;
-/// The reason that the state gives for the condition of a node that has just started.
-const REGISTERED: &str = "registered";
 
-/// Its time is that of the log entry, so the events that several nodes have seen are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct NodeEvent {
     pub(crate) at: Timestamp,
