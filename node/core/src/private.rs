@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 use crate::ClusterState;
 use crate::accounts::{Action, Right};
 use crate::ids::{AccountName, FunctionName};
-use crate::instances::{DecidedAction, Decision};
+use crate::instances::Decision;
 use crate::units::Timestamp;
 
-const HIDDEN: &str = "only accounts that may manage the function can see the reason";
+pub(crate) const HIDDEN: &str = "only accounts that may manage the function can see the reason";
 
 /// A reason that may quote a function's output. It has no `Display`, and is stored like a `String`.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,66 +92,15 @@ impl ClusterState {
 
     /// The reason of a decision, without the output and the names of functions that `reader` may not see.
     pub fn reason_for(&self, reader: Option<&AccountName>, at: Timestamp, decision: &Decision) -> String {
-        let text = decision.reason.text();
         let clearance = reader.and_then(|reader| self.clearance_at(reader, &decision.function, at));
-        match decision.action {
-            DecidedAction::Hold if clearance.is_none() => without_quote(text),
-            DecidedAction::Launch { .. } | DecidedAction::Drain { .. } => match other_function(text) {
-                Some(callee) if !reader.is_some_and(|reader| self.may_know(reader, callee)) => {
-                    text.replace(&format!("`{callee}`"), "another function")
-                }
-                _ => text.to_owned(),
-            },
-            _ => text.to_owned(),
-        }
+        let may_know = |other: &FunctionName| reader.is_some_and(|reader| self.may_know(reader, other));
+        decision.reason.shown(decision.action, clearance, may_know)
     }
 
-    fn may_know(&self, reader: &AccountName, callee: &str) -> bool {
-        let name = FunctionName::new(callee.split_once(':').map_or(callee, |(name, _)| name));
-        let is_granted =
-            |name| [Action::Invoke, Action::Manage].iter().any(|action| self.allows(reader, *action, &name));
-        self.accounts.has(reader, Right::ReadFunctions) || name.is_ok_and(is_granted)
-    }
-}
-
-/// In every release, a hold quotes a failure after the word "failed" and the next colon.
-fn without_quote(text: &str) -> String {
-    let colon = text.find("failed").and_then(|at| Some(at + text[at..].find(':')?));
-    colon.map_or_else(|| text.to_owned(), |colon| format!("{}: {HIDDEN}", &text[..colon]))
-}
-
-/// The function that took or gave the room of an instance.
-fn other_function(text: &str) -> Option<&str> {
-    let taker = text.split_once("room for `").and_then(|(_, rest)| rest.split('`').next());
-    taker.or_else(|| text.split_once("` gave the room")?.0.rsplit('`').next())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn holds_of_all_releases_lose_their_quote() {
-        for own in [
-            "3 launches in a row failed, waiting before the next",
-            "3 launches in a row failed; the next one is delayed",
-            "1 node lacks memory: need 128 MB; version 1 continues to serve, because version 2 failed to start",
-        ] {
-            let stored = format!("{own}: exited with code 1: hunter2 failed: hunter2");
-            assert_eq!(without_quote(&stored), format!("{own}: {HIDDEN}"));
-            assert_eq!(format!("{:?}", Private::from(stored)), "(hidden)");
-        }
-        assert_eq!(without_quote("1 node lacks memory: need 128 MB"), "1 node lacks memory: need 128 MB");
-    }
-
-    #[test]
-    fn the_other_side_of_an_exchange_is_found() {
-        for (text, other) in [
-            ("idle, stopped to make room for `b:2`", Some("b:2")),
-            ("below `min`; `b` gave the room, with a share of 3 against 1", Some("b")),
-            ("below `min`; another account gave the room", None),
-        ] {
-            assert_eq!(other_function(text), other);
-        }
+    fn may_know(&self, reader: &AccountName, function: &FunctionName) -> bool {
+        let is_granted = |action| self.allows(reader, action, function);
+        self.accounts.has(reader, Right::ReadFunctions)
+            || is_granted(Action::Invoke)
+            || is_granted(Action::Manage)
     }
 }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Callee, ResolvedCallee};
-use crate::instances::Instances;
+use crate::instances::{Instances, Reason, ReasonPart};
 use crate::private::Private;
 use crate::units::{Millis, Timestamp};
 
@@ -58,10 +58,9 @@ impl LaunchHealth {
         self.is_crash_loop() && self.pause(now) > Millis::ZERO
     }
 
-    /// The reason of a hold that quotes the last failure: "`what` failed`then`: …". Only this form is hidden by
-    /// [`reason_for`](crate::ClusterState::reason_for).
-    pub(crate) fn quoted(&self, what: &str, then: &str) -> String {
-        format!("{what} failed{then}: {}", self.last_reason.text())
+    /// The reason of a hold that quotes the last failure: "`what` failed`then`: …".
+    pub(crate) fn quoted(&self, what: &str, then: &str) -> Reason {
+        Reason::from(format!("{what} failed{then}: ")).and(ReasonPart::Quote(self.last_reason.clone()))
     }
 
     /// Keeps only what the node has observed, for a new owner.

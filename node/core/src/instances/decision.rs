@@ -3,10 +3,10 @@
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use super::StoredReason;
 use super::fair_eviction::FairEviction;
 use crate::functions::Callee;
 use crate::ids::{AccountName, ChangeId, FunctionName, InstanceId, NodeId};
-use crate::private::Private;
 use crate::units::Timestamp;
 
 /// Decisions that are kept, of all accounts together. Beyond that the account with the most of them loses its oldest.
@@ -19,8 +19,7 @@ pub struct Decision {
     pub function: FunctionName,
     pub action: DecidedAction,
     pub inputs: Inputs,
-    /// Read through [`reason_for`](crate::ClusterState::reason_for).
-    pub reason: Private,
+    pub reason: StoredReason,
     /// The version, if the decision is about requests that name it. See [`Callee::version`].
     pub version: Option<u64>,
 }

@@ -5,6 +5,7 @@ mod decision;
 mod fair_eviction;
 mod one_off;
 mod phase;
+mod reason;
 
 use std::sync::Arc;
 
@@ -15,6 +16,8 @@ pub use callers::{CallerActivity, Sharing};
 pub use decision::*;
 pub use one_off::*;
 pub use phase::*;
+pub(crate) use reason::ReasonPart;
+pub use reason::{Reason, StoredReason};
 
 use fair_eviction::FairEviction;
 

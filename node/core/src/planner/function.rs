@@ -25,7 +25,9 @@ use super::sickness::Sickness;
 use crate::autoscaler::{self, Demand, ScalingReason, Supply};
 use crate::functions::{Callee, KeepAlive, ResolvedCallee, ScalingPolicy};
 use crate::ids::{ChangeId, InstanceId, NodeId};
-use crate::instances::{Command as C, DecidedAction, Decision, DrainReason, Inputs, Instance, Trigger};
+use crate::instances::{
+    Command as C, DecidedAction, Decision, DrainReason, Inputs, Instance, Reason, Trigger,
+};
 use crate::state::Command;
 use crate::units::{Millis, Timestamp};
 use crate::window::Window;
@@ -240,16 +242,18 @@ impl FunctionPlanner<'_, '_> {
     }
 
     /// Records why a wanted instance is not launched, once for as long as the reason applies.
-    fn record_hold(&mut self, known: &mut FunctionMemory, reason: String) {
+    fn record_hold(&mut self, known: &mut FunctionMemory, reason: impl Into<Reason>) {
+        let reason = reason.into();
         if self.commands.len() < self.room && known.should_record(&reason, self.context.elapsed) {
             self.record(DecidedAction::Hold, reason);
         }
     }
 
-    fn record(&mut self, action: DecidedAction, reason: String) {
+    fn record(&mut self, action: DecidedAction, reason: impl Into<Reason>) {
         let id = ChangeId((self.context.ids)());
         let Callee { function, version } = self.callee.clone();
-        let decision = Decision { id, function, action, inputs: self.inputs, reason: reason.into(), version };
+        let reason = reason.into().stored(self.context.state.version);
+        let decision = Decision { id, function, action, inputs: self.inputs, reason, version };
         self.commands.push(Command::Instances(C::Record { decision }));
     }
 }

@@ -11,6 +11,7 @@ use crate::autoscaler::peaks::Peaks;
 use crate::autoscaler::{self, Demand};
 use crate::functions::{Callee, KeepAlive, ResolvedCallee, ScalingPolicy};
 use crate::idle_histogram::IdleHistory;
+use crate::instances::Reason;
 use crate::sleep::times::Times;
 use crate::units::{Millis, Timestamp};
 use crate::window::Window;
@@ -55,7 +56,7 @@ type TimesInput = (KeepAlive, KeepAlive, Option<Timestamp>, Millis);
 /// The last recorded reason for not launching a wanted instance.
 #[derive(Clone, Debug)]
 struct HoldRecord {
-    reason: String,
+    reason: Reason,
     recorded_at: Millis,
     seen_at: Millis,
 }
@@ -218,11 +219,11 @@ impl FunctionMemory {
     }
 
     /// Whether this reason should be recorded now.
-    pub(super) fn should_record(&mut self, reason: &str, elapsed: Millis) -> bool {
+    pub(super) fn should_record(&mut self, reason: &Reason, elapsed: Millis) -> bool {
         let since = |moment: Millis| elapsed.0 - moment.0;
         let is_new = match &mut self.held {
             None => true,
-            Some(held) if held.reason == reason => {
+            Some(held) if held.reason == *reason => {
                 let again = since(held.seen_at) > HELD_FOR.0;
                 held.seen_at = elapsed;
                 again
@@ -230,8 +231,7 @@ impl FunctionMemory {
             Some(held) => since(held.recorded_at) >= HOLD_EVERY.0,
         };
         if is_new {
-            self.held =
-                Some(HoldRecord { reason: reason.to_owned(), recorded_at: elapsed, seen_at: elapsed });
+            self.held = Some(HoldRecord { reason: reason.clone(), recorded_at: elapsed, seen_at: elapsed });
         }
         is_new
     }

@@ -16,7 +16,7 @@ use self::turnover::Turnover;
 use super::hosts::Hosts;
 use crate::functions::Callee;
 use crate::ids::{AccountName, InstanceId, NodeId};
-use crate::instances::{Instance, InstanceTotals, Phase};
+use crate::instances::{Instance, InstanceTotals, Phase, Reason};
 use crate::nodes::Resources;
 use crate::state::ClusterState;
 use crate::units::Millis;
@@ -35,7 +35,7 @@ pub(super) struct Preemption {
     pub victims: Vec<InstanceId>,
     pub purpose: Purpose,
     /// Who gave the room, for the reason of the launch.
-    pub origin: Option<String>,
+    pub origin: Option<Reason>,
     pub began: Millis,
     /// How long the requests of the victims should take at most.
     pub patience: Millis,

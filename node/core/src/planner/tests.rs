@@ -6,6 +6,7 @@ mod health;
 mod known_defects;
 mod one_offs;
 mod placement;
+mod reasons;
 mod sleep;
 mod spread;
 mod versions;

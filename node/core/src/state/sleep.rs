@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::{ClusterState, CommandResult, Reply};
 use crate::billing::TIMES_AWAKE_SINCE;
 use crate::ids::{ChangeId, InstanceId, NodeId};
-use crate::instances::{DecidedAction, Decision, Inputs, Instance, Phase};
+use crate::instances::{DecidedAction, Decision, Inputs, Instance, Phase, Reason};
 use crate::mutant;
 use crate::nodes::Resources;
 use crate::rejection::Rejection;
@@ -134,7 +134,7 @@ impl ClusterState {
             function: callee.function,
             action: DecidedAction::Wake { instance: id },
             inputs: Inputs { ready, desired: ready, ..Inputs::default() },
-            reason: reason.into(),
+            reason: Reason::from(reason).stored(self.version),
             version: callee.version,
         };
         self.instances.record(&decision, &function.owner, self.clock);

@@ -8,7 +8,7 @@ use crate::functions::{
     Callee, CanaryCalls, Command, Function, PutOutcome, Qualifier, ROUTES_KEPT_SINCE, Version,
 };
 use crate::ids::{AccountName, AliasName, ChangeId, FunctionName, InstanceId, PackageDigest};
-use crate::instances::{DecidedAction, Decision, DrainReason, Inputs, Instance};
+use crate::instances::{DecidedAction, Decision, DrainReason, Inputs, Instance, Reason};
 use crate::rejection::{Rejection, ResourceKind};
 
 impl ClusterState {
@@ -117,7 +117,7 @@ impl ClusterState {
             function: name.clone(),
             action: DecidedAction::TakeBack,
             inputs: Inputs::default(),
-            reason: reason.into(),
+            reason: Reason::from(reason).stored(self.version),
             version: Some(calls.version),
         };
         self.instances.record(&decision, &owner, self.clock);

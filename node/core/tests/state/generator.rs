@@ -16,7 +16,7 @@ use muster_core::ids::{
     NodeId, PlanName, SealingKeyId, StoreId, TokenId,
 };
 use muster_core::instances::{
-    Command as Instances, DecidedAction, Decision, DrainReason, Inputs, LaunchCause, Trigger,
+    Command as Instances, DecidedAction, Decision, DrainReason, Inputs, LaunchCause, Reason, Trigger,
 };
 use muster_core::ledger::{CHARGED_MAX, Command as Ledger, Usage, UsageRow};
 use muster_core::members::{Addresses, Command as Members};
@@ -488,7 +488,7 @@ pub(crate) fn command(state: &ClusterState, step: &Step) -> Command {
                 function: function(f),
                 action: DecidedAction::Hold,
                 inputs: Inputs::default(),
-                reason: "by the test".into(),
+                reason: Reason::from("by the test").stored(state.version),
                 version: None,
             },
         }),

@@ -9,6 +9,7 @@ use muster_core::functions;
 use muster_core::ids::{AccountName, ChangeId};
 use muster_core::instances::{self, DecidedAction, Decision, Inputs};
 use muster_core::units::Millis;
+use muster_core::version::Version;
 use muster_gateway::{Config, ControlPlane};
 
 use crate::cluster::*;
@@ -139,7 +140,7 @@ async fn a_deadline_in_the_queue() {
         function: function("alpha"),
         action: DecidedAction::Hold,
         inputs: Inputs::default(),
-        reason: "no node has 128 MB free".into(),
+        reason: instances::Reason::from("no node has 128 MB free").stored(Version::FIRST),
         version: None,
     };
     cluster.apply(vec![Command::Instances(instances::Command::Record { decision })]);
@@ -264,7 +265,7 @@ async fn the_error_explains_why_no_instance_is_available() {
         function: function("full"),
         action: DecidedAction::Hold,
         inputs: Inputs::default(),
-        reason: "1 node lacks memory: need 128 MB".into(),
+        reason: instances::Reason::from("1 node lacks memory: need 128 MB").stored(Version::FIRST),
         version: None,
     };
     cluster.apply(vec![Command::Instances(instances::Command::Record { decision })]);

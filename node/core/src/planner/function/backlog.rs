@@ -1,7 +1,7 @@
 //! Explains why an instance that was placed is not started yet: its host has a [backlog](crate::load::launches).
 
 use super::FunctionPlanner;
-use crate::instances::DecidedAction;
+use crate::instances::{DecidedAction, ReasonPart};
 use crate::units::Millis;
 
 const REASON: &str = "a launch waits for the engine";
@@ -16,7 +16,7 @@ impl FunctionPlanner<'_, '_> {
             && self.commands.len() < self.room
             && !self.has_recorded_backlog()
         {
-            self.record(DecidedAction::Hold, reason);
+            self.record(DecidedAction::Hold, ReasonPart::Backlog(reason));
         }
     }
 
@@ -35,8 +35,8 @@ impl FunctionPlanner<'_, '_> {
 
     fn has_recorded_backlog(&self) -> bool {
         let decisions = self.context.state.instances.decisions().numbered().rev();
-        decisions.take_while(|(_, at, _)| self.context.now.since(*at) < RECORD_EVERY).any(|(.., decision)| {
-            decision.is_about(self.callee) && decision.reason.text().starts_with(REASON)
-        })
+        decisions
+            .take_while(|(_, at, _)| self.context.now.since(*at) < RECORD_EVERY)
+            .any(|(.., decision)| decision.is_about(self.callee) && decision.reason.is_backlog())
     }
 }

@@ -3,7 +3,7 @@
 use super::FunctionPlanner;
 use crate::autoscaler::{self, ScalingReason};
 use crate::ids::{InstanceId, NodeId};
-use crate::instances::{Command as C, DecidedAction, InstanceTotals, LaunchCause, Trigger};
+use crate::instances::{Command as C, DecidedAction, InstanceTotals, LaunchCause, Reason, Trigger};
 use crate::planner::function_memory::FunctionMemory;
 use crate::planner::inventory::{WantedInstance, count};
 use crate::planner::preemption::{Preemption, Purpose};
@@ -156,8 +156,8 @@ impl FunctionPlanner<'_, '_> {
             why => (Trigger::Utilization, explain(why)),
         };
         let reason = match preemption.filter(Preemption::is_free).and_then(|preemption| preemption.origin) {
-            Some(origin) => format!("{reason}; {origin}"),
-            None => reason,
+            Some(origin) => Reason::from(reason).and("; ").and(origin),
+            None => reason.into(),
         };
         let cause = LaunchCause { trigger, accounts: self.queue.accounts() };
         self.push_placement(instance, self.called.version.number, node, cause);

@@ -12,7 +12,7 @@ use super::{FunctionMemory, FunctionPlanner, WantedInstance};
 use crate::autoscaler::{self, Demand, ScalingReason};
 use crate::functions::ScalingPolicy;
 use crate::ids::{InstanceId, NodeId};
-use crate::instances::{DrainReason, InstanceTotals, Phase};
+use crate::instances::{DrainReason, InstanceTotals, Phase, Reason};
 use crate::nodes::Resources;
 use crate::planner::inventory::count;
 use crate::planner::preemption::holders::Holders;
@@ -85,16 +85,13 @@ impl<'a> FunctionPlanner<'_, 'a> {
         let shortfall =
             Shortfall { nodes, account: self.owner_excess(), from: Source::Callers, old: Vec::new() };
         if !self.take_room(&shortfall, need.resources, Purpose::Launch) {
-            self.record_hold(
-                known,
-                "the room that is left is kept for the functions in its `calls`".to_owned(),
-            );
+            self.record_hold(known, "the room that is left is kept for the functions in its `calls`");
         }
     }
 
     /// Stops instances that may make room, unless enough are stopping for it already. `Err`: there are none; if old
     /// versions may not be stopped, it says why.
-    fn stop_others(&mut self) -> Result<(), Option<String>> {
+    fn stop_others(&mut self) -> Result<(), Option<Reason>> {
         let draining = self.preemptions.of(self.callee).filter(|p| p.stage == Stage::Draining);
         let pending: Vec<_> = draining.map(|p| (p.node, p.purpose)).collect();
         // A callee grows by one instance per node at a time, and replaces one at a time.
@@ -125,7 +122,7 @@ impl<'a> FunctionPlanner<'_, 'a> {
         let waits = busy.map(|m| {
             format!("version {} continues to serve while it has long requests or streams", m.instance.version)
         });
-        Err(old.err().or(waits))
+        Err(old.err().or(waits.map(Reason::from)))
     }
 
     /// Makes room on a sleeper's node, so that its host can wake it. Returns whether that is possible.
@@ -259,7 +256,7 @@ impl<'a> FunctionPlanner<'_, 'a> {
     /// The instances of old versions that may be stopped now. They are stopped one after the other, and only if the
     /// new version is expected to start immediately. Otherwise the old version continues to serve, and the error says
     /// why.
-    fn old_versions(&self, nodes: &[Candidate]) -> Result<Vec<InstanceId>, String> {
+    fn old_versions(&self, nodes: &[Candidate]) -> Result<Vec<InstanceId>, Reason> {
         let leaving = self.inventory.leaving_ready.iter().chain(&self.inventory.leaving_launching);
         let mut old: Vec<WantedInstance<'a>> = leaving.filter(|m| !self.is_current(m)).copied().collect();
         let Some(serving) = old.first().map(|m| m.instance.version) else { return Ok(Vec::new()) };
@@ -275,7 +272,7 @@ impl<'a> FunctionPlanner<'_, 'a> {
         if old.is_empty() && on_candidates {
             return Err(format!(
                 "version {serving} continues to serve until its node has the image or package of version {current}"
-            ));
+            ).into());
         }
         let (state, now) = (self.context.state, self.context.now);
         let frees_room_soon = state.instances.serving(self.callee).any(|(id, instance)| {
@@ -299,14 +296,15 @@ impl<'a> FunctionPlanner<'_, 'a> {
         Ok(old.iter().map(|m| m.id).collect())
     }
 
-    fn reason_to_hold(&self, no_node: &NoSuitableNode, why_not: Option<String>) -> String {
-        let mut reason = self.owner_limit().map_or_else(|| no_node.to_string(), |limit| limit.to_string());
+    fn reason_to_hold(&self, no_node: &NoSuitableNode, why_not: Option<Reason>) -> Reason {
+        let obstacle = self.owner_limit().map_or_else(|| no_node.to_string(), |limit| limit.to_string());
+        let mut reason = Reason::from(obstacle);
         if let Some(why_not) = why_not {
-            reason = format!("{reason}; {why_not}");
+            reason = reason.and("; ").and(why_not);
         }
         let leaving = self.inventory.leaving_ready.iter().filter(|m| self.is_current(m));
         if let Some(first) = leaving.map(|m| m.instance.node).min() {
-            reason = format!("{reason}; the instances on node {first} stay there until then");
+            reason = reason.and(format!("; the instances on node {first} stay there until then"));
         }
         reason
     }

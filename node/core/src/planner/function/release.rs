@@ -16,7 +16,7 @@ impl FunctionPlanner<'_, '_> {
             Some(ReleaseObstacle::Running(version)) if version == function.current().number => {}
             Some(obstacle) => self.record_hold(known, obstacle.to_string()),
             None if self.context.state.is_out_of_budget(&function.owner, self.context.now) => {
-                self.record_hold(known, "the release command waits because the budget is used up".to_owned());
+                self.record_hold(known, "the release command waits because the budget is used up");
             }
             None => {
                 let current = function.called(None).expect("a function has a current version");

@@ -166,7 +166,7 @@ impl<'a> FunctionPlanner<'_, 'a> {
         host.free = host.free.minus(instance.needed_to_wake());
         self.context.placed_callers += u32::from(!self.called.version.spec.calls.is_empty());
         self.commands.push(Command::Instances(C::Wake { instance: id, round: instance.sleep.round }));
-        self.record(DecidedAction::Wake { instance: id }, reason.to_owned());
+        self.record(DecidedAction::Wake { instance: id }, reason);
         true
     }
 

@@ -28,7 +28,7 @@ fn of_version(world: &World, version: u64) -> usize {
 /// The recorded reasons of the decisions about a function.
 fn reasons(world: &World, name: &str) -> Vec<String> {
     let all = world.state.instances.decisions().iter().filter(|(_, d)| d.function.as_str() == name);
-    all.map(|(_, decision)| decision.reason.text().to_owned()).collect()
+    all.map(|(_, decision)| decision.reason.text()).collect()
 }
 
 #[test]

@@ -118,7 +118,11 @@ impl World {
 
     /// Raises the cluster version to [`SIGNALS_SINCE`].
     pub(super) fn upgrade(&mut self) {
-        while self.state.version < SIGNALS_SINCE {
+        self.raise_to(SIGNALS_SINCE);
+    }
+
+    pub(super) fn raise_to(&mut self, version: version::Version) {
+        while self.state.version < version {
             self.apply(vec![Command::Version(version::Command::Raise { to: self.state.version.next() })]);
         }
     }
@@ -389,7 +393,7 @@ pub(super) fn drains(commands: &[Command]) -> Vec<(InstanceId, instances::DrainR
 pub(super) fn holds(commands: &[Command]) -> Vec<String> {
     let hold = |command: &Command| match command {
         Command::Instances(instances::Command::Record { decision }) => {
-            (decision.action == DecidedAction::Hold).then(|| decision.reason.text().to_owned())
+            (decision.action == DecidedAction::Hold).then(|| decision.reason.text())
         }
         _ => None,
     };

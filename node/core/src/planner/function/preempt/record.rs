@@ -4,7 +4,9 @@ use super::super::FunctionPlanner;
 use super::victims::Victim;
 use crate::functions::Callee;
 use crate::ids::ChangeId;
-use crate::instances::{Command as C, DecidedAction, Decision, DrainReason, Inputs, Instance, Phase};
+use crate::instances::{
+    Command as C, DecidedAction, Decision, DrainReason, Inputs, Instance, Phase, Reason, ReasonPart,
+};
 use crate::planner::preemption::shares::{Grounds, Shares};
 use crate::state::Command;
 
@@ -28,20 +30,21 @@ impl FunctionPlanner<'_, '_> {
             Grounds::First => "one of several",
             Grounds::Turn => "at the end of its turn",
         };
-        let mut reason = format!("{why}, stopped to make room for {}", self.name_across(giver, self.callee));
+        let mut reason = Reason::from(format!("{why}, stopped to make room for "))
+            .and(self.name_across(giver, self.callee));
         if victim.grounds != Grounds::Idle {
             let Shares { giver, taker } = victim.shares;
-            reason = format!("{reason}: a share of {giver} against {taker}");
+            reason = reason.and(format!(": a share of {giver} against {taker}"));
         }
         self.record_for(giver.callee(), action, reason);
     }
 
     /// What the taker's launch says about its room, if that was in use.
-    pub(super) fn origin(&self, victims: &[Victim<'_>]) -> Option<String> {
+    pub(super) fn origin(&self, victims: &[Victim<'_>]) -> Option<Reason> {
         let victim = victims.iter().find(|v| !matches!(v.grounds, Grounds::Idle | Grounds::Replaced))?;
         let (instance, Shares { giver, taker }) = (victim.holder.instance, victim.shares);
         let name = self.name_across(instance, &instance.callee());
-        Some(format!("{name} gave the room, with a share of {giver} against {taker}"))
+        Some(name.and(format!(" gave the room, with a share of {giver} against {taker}")))
     }
 
     /// Puts a victim to sleep, unless it is falling asleep already.
@@ -50,20 +53,20 @@ impl FunctionPlanner<'_, '_> {
         if giver.sleep.is_awake() && self.context.switched.insert(instance) {
             let (round, if_completed) = (giver.sleep.round + 1, self.completed(instance, giver));
             self.commands.push(Command::Instances(C::Sleep { instance, round, if_completed }));
-            let reason = "idle, and another instance needs its room".to_owned();
+            let reason = "idle, and another instance needs its room";
             self.record_for(giver.callee(), DecidedAction::Sleep { instance }, reason);
         }
     }
 
     /// Names one side of an exchange to the other. An owner does not learn the names of another's functions.
-    fn name_across(&self, giver: &Instance, side: &Callee) -> String {
+    fn name_across(&self, giver: &Instance, side: &Callee) -> Reason {
         match giver.owner == self.called.function.owner {
-            true => format!("`{side}`"),
-            false => "another account".to_owned(),
+            true => ReasonPart::Function(side.clone()).into(),
+            false => "another account".into(),
         }
     }
 
-    fn record_for(&mut self, callee: Callee, action: DecidedAction, reason: String) {
+    fn record_for(&mut self, callee: Callee, action: DecidedAction, reason: impl Into<Reason>) {
         let utilization_permille = self.preemptions.needs.of(&callee).utilization_permille;
         let mut inputs = Inputs { utilization_permille, ..Inputs::default() };
         for (id, instance) in self.context.state.instances.serving(&callee) {
@@ -75,7 +78,8 @@ impl FunctionPlanner<'_, '_> {
         inputs.desired = (inputs.ready + inputs.launching).saturating_sub(1);
         inputs.waiting = self.context.queues.get(&callee).map_or(0, |queue| queue.waiting);
         let (id, Callee { function, version }) = (ChangeId((self.context.ids)()), callee);
-        let decision = Decision { id, function, action, inputs, reason: reason.into(), version };
+        let reason = reason.into().stored(self.context.state.version);
+        let decision = Decision { id, function, action, inputs, reason, version };
         self.commands.push(Command::Instances(C::Record { decision }));
     }
 }
