@@ -1,17 +1,16 @@
 #!/usr/bin/env python3
 """Measures accepted calls in the background per second, and how long a client waits for the acceptance.
 
-For comparison: puts of the same size into etcd, and `XADD` to a stream of a single Redis server that syncs each write. Muster and
-etcd have three nodes, and the clients are distributed over them. Each client sends its next request after the response to the last
-one. The rounds alternate, and the other systems are idle meanwhile. The results are medians.
+For comparison: puts of the same size into etcd, over gRPC in its best layout of connections, and `XADD` to a stream of a single
+Redis server that syncs each write. Muster and etcd have three nodes. Each client sends its next request after the response to the
+last one. The rounds alternate, and the other systems are idle meanwhile. The results are medians.
 
 The functions never answer, so nearly all calls stay in their queues: what is measured is the acceptance alone.
 """
 
 import argparse
-import os
 
-from support import report
+from support import layouts, report
 from support.etcd import Etcd
 from support.load import closed_loop
 from support.muster import Muster, bench_binary, binary
@@ -43,18 +42,13 @@ def measure(program, clients, arguments):
     with Scope() as scope:
         muster, etcd, redis = Muster(scope).start(), Etcd(scope).start(), Redis(scope).start()
         deploy(muster)
+        report.say(f"clients: {clients}")
         systems = {
-            "muster": lambda: closed_loop(program, "calls", muster, clients, seconds, muster.dir / "root.key", size),
-            "etcd": lambda: closed_loop(program, "etcd", etcd, clients, seconds, size=size),
-            "redis": lambda: redis.add_to_stream(clients, seconds, size),
+            "muster": {"all nodes": lambda: closed_loop(program, "calls", muster, clients, seconds, muster.dir / "root.key", size)},
+            f"etcd {etcd.version()}": layouts.of_etcd(etcd, clients, seconds, size),
+            "redis": {"one server": lambda: redis.add_to_stream(clients, seconds, size)},
         }
-        rounds = {name: [] for name in systems}
-        for number in range(arguments.rounds):
-            for name, system in systems.items():
-                measured = {**system(), "load_average": os.getloadavg()[0]}
-                rounds[name].append(measured)
-                report.say(f"{clients} clients, round {number + 1}, {name}: {measured['per_second']}/s")
-    return rounds
+        return layouts.best_rounds(systems, arguments.rounds)
 
 
 def summary(rounds):

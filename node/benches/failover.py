@@ -182,14 +182,14 @@ def main():
             # etcd's defaults are for networks with some delay; the second configuration has similar timeouts to Muster's.
             for name, timing in [("etcd", (100, 1000)), ("etcd-50-250", (50, 250))]:
                 etcd = Etcd(scope, heartbeat_ms=timing[0], election_ms=timing[1], name=name).start()
-                results[name] = series(name, etcd, to_etcd, arguments.etcd_trials)
+                results[name] = {"version": etcd.version()} | series(name, etcd, to_etcd, arguments.etcd_trials)
                 for n in etcd.ids:
                     etcd.kill_node(n)
         report.table(
             "Write gap after SIGKILL of the leader, three nodes",
             ["system", "trials", "median", "min", "max", "longest pause before the kill (median)"],
             [
-                [name, r["trials"], *(f"{r[k]:.0f} ms" for k in ("median_ms", "min_ms", "max_ms")),
+                [f"{name} {r.get('version', '')}", r["trials"], *(f"{r[k]:.0f} ms" for k in ("median_ms", "min_ms", "max_ms")),
                  f"{r['longest_pause_before_kill_median_ms']:.0f} ms"]
                 for name, r in results.items()
             ],

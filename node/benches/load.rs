@@ -1,9 +1,12 @@
-//! Load generator: sends writes or calls to Muster, or writes to etcd, over keep-alive connections.
+//! Load generator: sends writes or calls to Muster over HTTP/1.1, or writes to etcd over gRPC.
 //!
-//! Each connection sends its next write after the response to the last one. The connections are distributed over the targets. Prints
+//! Each client sends its next write after the response to the last one. The connections are distributed over the targets. Prints
 //! one line of JSON. It has a single thread, so that a small machine has enough capacity for the measured system.
 
+mod etcd;
+
 use std::net::SocketAddr;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -22,8 +25,8 @@ use tokio::task::JoinSet;
 const LATENCY_MAX_US: u64 = 60_000_000;
 /// The writes are distributed over the accounts or functions `bench-0` …, which the calling script creates.
 const ACCOUNTS: u64 = 16;
-/// The number of keys per account. It is fixed, so that the state does not grow during the measurement.
-const KEYS: u64 = 50;
+/// The number of different values that an account's limit is set to.
+const LIMITS: u64 = 50;
 const VALUE: &str = r#"{"functions":100}"#;
 /// The pause before a broken connection is replaced.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(10);
@@ -35,8 +38,12 @@ struct Arguments {
     /// `host:port`, comma-separated.
     #[arg(long, value_delimiter = ',', required = true)]
     targets: Vec<SocketAddr>,
+    /// The number of clients. Those of Muster each have a connection.
     #[arg(long)]
     connections: u32,
+    /// The number of connections that etcd's clients share [default: one for each target]
+    #[arg(long)]
+    channels: Option<NonZeroUsize>,
     #[arg(long, default_value_t = 5)]
     seconds: u64,
     /// The size of each value or request body. Limits have a fixed size.
@@ -56,7 +63,7 @@ enum System {
     Muster,
     /// `POST /async-function/{name}`.
     Calls,
-    /// `put` over etcd's JSON gateway.
+    /// `KV.Put` over gRPC.
     Etcd,
 }
 
@@ -95,6 +102,14 @@ async fn main() -> anyhow::Result<()> {
         None if arguments.system != System::Etcd => bail!("`--key-file` is needed"),
         None => None,
     };
+    let mut channels = Vec::new();
+    if arguments.system == System::Etcd {
+        let count = arguments.channels.map_or(arguments.targets.len(), NonZeroUsize::get);
+        for target in arguments.targets.iter().cycle().take(count) {
+            channels.push(etcd::Channel::connect(*target).await?);
+        }
+    }
+    let mut channels = channels.into_iter().cycle();
     let from = Instant::now() + Duration::from_secs(arguments.warmup_seconds);
     let span = Span { from, to: from + Duration::from_secs(arguments.seconds) };
     let mut writers = JoinSet::new();
@@ -102,6 +117,7 @@ async fn main() -> anyhow::Result<()> {
         let writer = Writer {
             system: arguments.system,
             target: *target,
+            etcd: channels.next(),
             authorization: key.as_ref().map(|key| format!("Bearer {}", key.trim())),
             number: u64::from(number),
             value: arguments.bytes.map_or_else(|| VALUE.to_owned(), |bytes| "x".repeat(bytes)),
@@ -129,13 +145,15 @@ async fn main() -> anyhow::Result<()> {
 struct Writer {
     system: System,
     target: SocketAddr,
+    /// Takes the place of a connection to `target`.
+    etcd: Option<etcd::Channel>,
     authorization: Option<String>,
     number: u64,
     value: String,
 }
 
 impl Writer {
-    async fn run(self, span: Span) -> anyhow::Result<Totals> {
+    async fn run(mut self, span: Span) -> anyhow::Result<Totals> {
         let mut totals = Totals::new()?;
         let mut connection = None;
         let mut sequence = 0;
@@ -163,16 +181,20 @@ impl Writer {
 
     /// Sends one write on the open connection, or on a new one. A broken connection is dropped.
     async fn write(
-        &self,
+        &mut self,
         connection: &mut Option<SendRequest<Full<Bytes>>>,
         sequence: u64,
     ) -> anyhow::Result<()> {
+        let (account, limit) = (self.number % ACCOUNTS, (sequence + self.number) % LIMITS + 1);
+        if let Some(etcd) = &mut self.etcd {
+            return etcd.put(&format!("/v1/accounts/bench-{account}/limits"), &self.value).await;
+        }
         let mut open = match connection.take() {
             Some(open) => open,
             None => self.connect().await?,
         };
         open.ready().await?;
-        let answer = open.send_request(self.request(sequence)?).await?;
+        let answer = open.send_request(self.request(account, limit)?).await?;
         let status = answer.status();
         let body = answer.into_body().collect().await?.to_bytes();
         *connection = Some(open);
@@ -191,16 +213,15 @@ impl Writer {
         Ok(open)
     }
 
-    fn request(&self, sequence: u64) -> anyhow::Result<Request<Full<Bytes>>> {
-        let (account, key) = (self.number % ACCOUNTS, (sequence + self.number) % KEYS);
-        let (method, path, body) = match self.system {
-            System::Muster => (
+    fn request(&self, account: u64, limit: u64) -> anyhow::Result<Request<Full<Bytes>>> {
+        let (method, path, body) = if self.system == System::Calls {
+            (Method::POST, format!("/async-function/bench-{account}"), self.value.clone())
+        } else {
+            (
                 Method::PUT,
                 format!("/v1/accounts/bench-{account}/limits"),
-                format!(r#"{{"functions":{}}}"#, key + 1),
-            ),
-            System::Calls => (Method::POST, format!("/async-function/bench-{account}"), self.value.clone()),
-            System::Etcd => (Method::POST, "/v3/kv/put".to_owned(), etcd_put(account, key, &self.value)),
+                format!(r#"{{"functions":{limit}}}"#),
+            )
         };
         let mut request = Request::builder()
             .method(method)
@@ -212,12 +233,4 @@ impl Writer {
         }
         Ok(request.body(Full::new(body.into()))?)
     }
-}
-
-/// The same key and value, encoded in base64 for the JSON gateway.
-fn etcd_put(account: u64, key: u64, value: &str) -> String {
-    let encode = |text: &str| data_encoding::BASE64.encode(text.as_bytes());
-    let key = encode(&format!("/v1/accounts/bench-{account}/grants/function-{key}"));
-    let value = encode(value);
-    serde_json::json!({ "key": key, "value": value }).to_string()
 }

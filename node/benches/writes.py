@@ -1,18 +1,16 @@
 #!/usr/bin/env python3
 """Measures committed writes per second and their latency with 1, 64 and 256 clients: Muster and etcd.
 
-Both have three nodes, and the clients are distributed over them. Each client sends its next write after the response to the last
-one, with the same load generator, over HTTP with JSON. The rounds alternate, and the other system is idle meanwhile. The results
-are medians.
+Both have three nodes. Each client sends its next write after the response to the last one, with the same load generator: to Muster
+over HTTP/1.1 with JSON, and to etcd over gRPC on shared connections. Each system is measured through its leader and through all
+nodes, and its best layout counts. The rounds alternate, and the other system is idle meanwhile. The results are medians.
 """
 
 import argparse
-import os
 
-from support import report
+from support import layouts, report
 from support.etcd import Etcd
-from support.load import closed_loop
-from support.muster import Muster, bench_binary
+from support.muster import Muster
 from support.scope import Scope
 
 ACCOUNTS = 16
@@ -31,22 +29,19 @@ def main():
     parser.add_argument("--seconds", type=int, default=8, help="duration of each measurement, after one second of warm-up")
     parser.add_argument("--config", default="", help="additional settings of Muster's nodes, as TOML")
     arguments = parser.parse_args()
-    program = bench_binary("load")
     run = report.Run("writes", arguments)
     with Scope() as scope:
         muster = Muster(scope, extra=arguments.config).start()
         create_accounts(muster)
         etcd = Etcd(scope).start()
-        systems = {"muster": (muster, muster.dir / "root.key"), "etcd": (etcd, None)}
-        results, rows = {}, []
+        results, rows, version = {}, [], etcd.version()
         for clients in map(int, arguments.clients.split(",")):
-            rounds = {name: [] for name in systems}
-            for number in range(arguments.rounds):
-                for name, (cluster, key) in systems.items():
-                    measured = closed_loop(program, name, cluster, clients, arguments.seconds, key)
-                    measured["load_average"] = os.getloadavg()[0]
-                    rounds[name].append(measured)
-                    report.say(f"{clients} clients, round {number + 1}, {name}: {measured['per_second']}/s")
+            report.say(f"clients: {clients}")
+            systems = {
+                "muster": layouts.of_muster(muster, clients, arguments.seconds),
+                "etcd": layouts.of_etcd(etcd, clients, arguments.seconds),
+            }
+            rounds = layouts.best_rounds(systems, arguments.rounds)
             middle = {
                 name: {
                     field: report.median([measured[field] for measured in measurements])
@@ -56,16 +51,16 @@ def main():
             }
             ratios = [a["per_second"] / b["per_second"] for a, b in zip(rounds["muster"], rounds["etcd"])]
             middle["ratio"] = round(report.median(ratios), 2)
-            results[clients] = {**middle, "rounds": rounds}
+            results[clients] = {**middle, "rounds": rounds, "etcd_version": version}
             for name in systems:
                 m = middle[name]
                 rows.append(
-                    [clients, name, round(m["per_second"]), f"{m['p50_us'] / 1000:.2f} ms",
+                    [clients, name, rounds[name][0]["layout"], round(m["per_second"]), f"{m['p50_us'] / 1000:.2f} ms",
                      f"{m['p99_us'] / 1000:.2f} ms", middle["ratio"] if name == "muster" else ""]
                 )
         report.table(
-            "Committed writes, three nodes, closed loop (medians)",
-            ["clients", "system", "writes/s", "p50", "p99", "muster / etcd"],
+            f"Committed writes, three nodes, closed loop (medians); etcd {version} over gRPC",
+            ["clients", "system", "through", "writes/s", "p50", "p99", "muster / etcd"],
             rows,
         )
         run.finish(scope, results)

@@ -35,7 +35,8 @@ QUESTIONS = (
         "How fast is a warm request?",
         """The function is a stock nginx with 32 connections, and the nodes have their default settings. The download comes from a
         Rust function. The comparison is the better of nginx and HAProxy as a plain proxy that adds the same headers in front of the
-        same instance. Muster also authenticates, authorizes, limits concurrency and records usage.""",
+        same instance, with a worker for each core, persistent connections to the instance and no access log.
+        Muster also authenticates, authorizes, limits concurrency and records usage.""",
         [
             Benchmark(
                 "warm_path.py --rounds 5 --seconds 1 --large-mib 256 --only get post public latency large",
@@ -66,13 +67,15 @@ QUESTIONS = (
     Question(
         "How fast are Python and Node handlers?",
         """One instance of a template of `muster new` runs in a sandbox. Rates are measured with 32 connections, first with the
-        template's `concurrency` of 1. The comparison is the same handler file in an ordinary server behind nginx.""",
+        template's `concurrency` of 1. The comparison is the same handler file in an ordinary server behind nginx: one process
+        outside of a sandbox, without an access log. uvicorn has uvloop and httptools.""",
         [Benchmark("handlers.py --rounds 3 --trials 0 --only python node", "--only node --rounds 1", HANDLERS, rows.handlers)],
     ),
     Question(
         "How long does a cold start take?",
         """The function is a small Rust server, and the time runs from the request to the complete response. For the rate of launches,
-        500 functions are invoked once each and scale to zero, which saturates the machine.""",
+        500 functions are invoked once each and scale to zero, which saturates the machine. The bare process and Docker alone are polled
+        every millisecond. Docker alone is used through its API and, as in Muster, joins a prepared network namespace.""",
         [
             Benchmark("cold_start.py --engine process --trials 15", "--trials 1", (), rows.cold_start),
             Benchmark("cold_start.py --engine sandbox --trials 15", "--trials 1", ("sandbox",), rows.cold_start),
@@ -108,7 +111,8 @@ QUESTIONS = (
         "How fast do jobs run?",
         """The jobs have 200 bytes and do nothing. They run with the Python template's settings, a longer timeout and the `process`
         engine. Running workers drain a backlog of 3,000, or of 1,000 with an ordering key. Dramatiq 1.18 and Celery 5.5 have their
-        default concurrency, acknowledge after the job and keep no results, each on one Redis server with `appendfsync always`. The
+        default concurrency, acknowledge after the job and keep no results, each on one Redis server with `appendfsync always`. That
+        makes a job survive a power failure, as in Muster. By default Redis does not sync each write, and is faster. The
         time to the start is measured at up to 50 jobs a second, where Dramatiq's workers poll. The writes are the mean over the three
         nodes.""",
         [
@@ -119,7 +123,8 @@ QUESTIONS = (
     Question(
         "How fast are connectors?",
         """A broker has a backlog of messages of 200 bytes, and the time runs until a function with the Python template's settings has
-        finished them. The time to the start is measured with one message at a time. Kafka is librdkafka's mock cluster.""",
+        finished them. The time to the start is measured with one message at a time. Kafka is librdkafka's mock cluster, so its rows
+        do not show the speed of a real broker.""",
         [
             Benchmark(f"connectors.py --only {kind}", "--messages 200 --samples 5", needs, rows.connectors)
             for kind, needs in BROKERS.items()
@@ -127,13 +132,18 @@ QUESTIONS = (
     ),
     Question(
         "How fast are writes?",
-        "Each client sets an account's limits in a closed loop. Revocations are slower, because they wait for every node.",
+        """Each client sets an account's limits in a closed loop, over its own HTTP/1.1 connection and with a key. etcd has three members
+        with default settings, without authentication or TLS. Its clients put values of about the same size over gRPC, and share one or
+        four connections per member, as one or four programs with etcd's own client would. A single client writes to the leader. More
+        clients write to the leader or to all nodes, and each system's fastest layout counts. Revocations are slower, because they wait
+        for every node.""",
         [Benchmark("writes.py --rounds 3 --seconds 2 --clients 1,256", "--rounds 1 --seconds 1", ("etcd",), rows.writes)],
     ),
     Question(
         "How long does it take to recover from a failure?",
         """Failover is the longest gap between acknowledged writes when the leader stops. Tuned etcd has timers like Muster's, and does
-        not wait for a leader lease first. A replacement lasts from killing a node until the function has all its instances again.""",
+        not wait for a leader lease first. A write starts every 5 ms at a surviving node, so no client's timeout or reconnection counts.
+        etcd gets these writes through its JSON gateway. A replacement lasts from killing a node until the function has all its instances again.""",
         [
             Benchmark(
                 "failover.py --trials 9 --planned-trials 3 --etcd-trials 3",

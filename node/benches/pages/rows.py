@@ -63,7 +63,10 @@ def forwarding(results: Json) -> Iterator[Row]:
 def writes(results: Json) -> Iterator[Row]:
     for clients, result in results.items():
         ours, etcd = ([each["per_second"] for each in result["rounds"][name]] for name in ("muster", "etcd"))
-        yield beside("Writes, 1 client" if clients == "1" else f"Writes, {clients} clients", "/s", ours, "etcd", etcd)
+        title = "Writes, 1 client" if clients == "1" else f"Writes, {clients} clients"
+        yield beside(title, "/s", ours, f"etcd {result['etcd_version']}", etcd)
+        if clients != "1":
+            yield Row("… fastest through", result["rounds"]["muster"][0]["layout"], "etcd", result["rounds"]["etcd"][0]["layout"])
 
 
 def jobs(results: Json) -> Iterator[Row]:
@@ -130,7 +133,7 @@ def sleep(storage: str) -> Rows:
 def failover(results: Json) -> Iterator[Row]:
     gap = {name: result["median_ms"] for name, result in results.items()}
     for other, name in (("etcd", "etcd"), ("tuned etcd", "etcd-50-250")):
-        yield beside("Failover after SIGKILL", " ms", [gap["muster"]], other, [gap[name]])
+        yield beside("Failover after SIGKILL", " ms", [gap["muster"]], f"{other} {results[name]['version']}", [gap[name]])
     yield Row("Failover after SIGTERM", f"{number(gap['muster-planned'])} ms")
 
 

@@ -1,4 +1,4 @@
-"""An etcd cluster on this machine, spoken to over its JSON gateway."""
+"""An etcd cluster on this machine. Its client ports serve both gRPC and the JSON gateway."""
 
 import base64
 import shutil
@@ -48,6 +48,9 @@ class Etcd:
     def wait_ready(self, n):
         # etcd's /health proves a quorum, as Muster's /readyz does.
         wait_for(f"etcd {n} is healthy", lambda: answers(self.http[n], "/health"))
+
+    def version(self):
+        return Http(self.http[1]).json("GET", "/version")["etcdserver"]
 
     def kill_node(self, n):
         kill(self.process[n])

@@ -11,16 +11,20 @@ from . import report
 UNITS = {"us": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0}
 
 
-def closed_loop(program, system, cluster, clients, seconds, key_file=None, size=None):
+def closed_loop(program, system, cluster, clients, seconds, key_file=None, size=None, only_leader=False, channels=None):
     """Runs `load`, whose clients each send the next write after the response to the last one."""
     command = [program, "--system", system, "--connections", clients, "--seconds", seconds]
-    command += ["--targets", ",".join(cluster.http.values())]
+    command += ["--targets", cluster.http[cluster.leader()] if only_leader else ",".join(cluster.http.values())]
+    if channels:
+        command += ["--channels", channels]
     if key_file:
         command += ["--key-file", key_file]
     if size is not None:
         command += ["--bytes", size]
     done = subprocess.run([str(word) for word in command], check=True, capture_output=True, text=True)
     measured = json.loads(done.stdout)
+    if measured["errors"] and system == "etcd":
+        raise RuntimeError(f"etcd's rate would be too low, because writes failed: {measured['error']}")
     if measured["errors"]:
         report.say(f"{system}: {measured['errors']} writes failed, such as: {measured['error']}")
     return measured

@@ -1,5 +1,6 @@
 """The ways to one warm instance: through its own node, through another node, and through plain reverse proxies."""
 
+import os
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -13,8 +14,8 @@ from .scope import Scope, wait_for
 from .web import Http
 
 NGINX, HAPROXY, LOCAL, REMOTE = "nginx", "HAProxy", "Muster", "another node"
-# Threads or processes of each proxy.
-WORKERS = 2
+# Threads or processes of each proxy: one for each core, as with `worker_processes auto`.
+WORKERS = len(os.sched_getaffinity(0))
 WARM = {"concurrency": 512, "timeout_ms": 600_000, "scaling": {"min": 1, "max": 1}}
 # These concern one hop, and nginx always names itself.
 UNCOMPARED = {"connection", "muster-keep-alive", "server"}
