@@ -5,8 +5,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener};
 
 use muster_chaos::{Engine, Settings};
-use muster_testing::DOCKER;
 use muster_testing::wait::holds_blocking;
+use muster_testing::{DOCKER, ROOT};
 
 use super::projects::{Desk, PYTHON, PYTHON_HANDLER};
 use crate::needs::SANDBOX;
@@ -136,7 +136,7 @@ fn serve(text: &'static str) -> SocketAddr {
     address
 }
 
-#[test(slow, needs(SANDBOX, PYTHON))]
+#[test(slow, needs(ROOT, SANDBOX, PYTHON))]
 async fn a_function_reaches_its_service_across_a_restart_and_a_move() {
     let desk = Desk::new(Engine::Sandbox).await;
     let [first, second] = ["first", "second"].map(serve);
