@@ -22,6 +22,7 @@ def run_variant(variant: str, selected: list[Callable[[Node], None]], work: Path
         for check in selected:
             if check in checks.OF_NODE and not node.key:
                 print(f"{variant}: {check.__name__} needs a running node")
+                passed = False
                 continue
             passed &= run_check(check, node)
         (reports / f"{variant}-journal.txt").write_text(guest.run("journalctl --no-pager | grep -v qemu-ga | tail -n 5000"))

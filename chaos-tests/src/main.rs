@@ -10,7 +10,7 @@ use clap::{Args, Parser, Subcommand};
 use muster_chaos::chaos::evidence::{Bounds, Evidence};
 use muster_chaos::chaos::plan::Plan;
 use muster_chaos::chaos::report::Report;
-use muster_chaos::chaos::summary::Summary;
+use muster_chaos::chaos::summary::{Summary, Verdict};
 use muster_chaos::chaos::{faults, page, recorder, run, soak};
 use muster_chaos::{Engine, turnover};
 
@@ -116,24 +116,6 @@ struct BoundArguments {
 /// The exit status of a run without a violation that tested too little.
 const INCONCLUSIVE: u8 = 3;
 
-/// The result of a command.
-#[derive(Clone, Copy, Debug)]
-enum Verdict {
-    Passed,
-    Violated,
-    Inconclusive,
-}
-
-impl Verdict {
-    fn of(report: &Report) -> Self {
-        match (report.passed(), report.violated()) {
-            (true, _) => Verdict::Passed,
-            (_, true) => Verdict::Violated,
-            _ => Verdict::Inconclusive,
-        }
-    }
-}
-
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
@@ -199,7 +181,7 @@ async fn run_soak(soaking: SoakArguments) -> Result<Verdict> {
     })
     .await?;
     say(&format!("{}\nall runs: {}", total.text(), soaking.report.join("index.html").display()));
-    Ok(if total.is_good() { Verdict::Passed } else { Verdict::Violated })
+    Ok(total.verdict())
 }
 
 async fn run_turnover(TurnoverArguments { seed, seconds, report }: TurnoverArguments) -> Result<Verdict> {

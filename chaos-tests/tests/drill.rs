@@ -18,9 +18,9 @@ use guide::Guide;
 use site::{OPERATOR, Site};
 use tenant::Tenant;
 
-use crate::needs::NETWORK;
+use crate::needs::{NETWORK, SANDBOX};
 
-#[test(slow, needs(NETWORK))]
+#[test(slow, needs(NETWORK, SANDBOX))]
 #[ignore = "left to .ci/full: restarts the whole cluster several times"]
 async fn a_cluster_comes_back_from_every_disaster() {
     let _turn = ClusterPermit::take().await.unwrap();

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::evidence::Evidence;
 use super::figures::{self, FaultStats};
-use super::op::Verdict;
+use super::op;
 use super::report::Report;
 
 /// How many violations of a run are kept.
@@ -42,7 +42,7 @@ impl Summary {
             checked.finding.violations.iter().map(|violation| format!("{}: {violation}", checked.name))
         });
         let problems = violated.chain(report.too_little.iter().cloned()).take(KEPT_MAX).collect();
-        let done = |verdicts: BTreeMap<Verdict, u64>| verdicts.get(&Verdict::Done).copied();
+        let done = |verdicts: BTreeMap<op::Verdict, u64>| verdicts.get(&op::Verdict::Done).copied();
         let failovers = figures::failovers(run);
         Summary {
             seed: run.plan.seed,
@@ -106,9 +106,13 @@ impl Total {
         self.runs.values().sum()
     }
 
-    /// Whether no invariant was violated and no run failed.
-    pub fn is_good(&self) -> bool {
-        self.count("VIOLATED") == 0 && self.count(FAILED) == 0
+    /// A run that failed counts as a violation. Without a run that passed, nothing was shown.
+    pub fn verdict(&self) -> Verdict {
+        match (self.count("VIOLATED") + self.count(FAILED), self.count("PASSED")) {
+            (0, 0) => Verdict::Inconclusive,
+            (0, _) => Verdict::Passed,
+            _ => Verdict::Violated,
+        }
     }
 
     /// The summary as Markdown tables.
@@ -155,10 +159,43 @@ impl Total {
     }
 }
 
+/// The result of one run or of many.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Passed,
+    Violated,
+    Inconclusive,
+}
+
+impl Verdict {
+    pub fn of(report: &Report) -> Self {
+        match (report.passed(), report.violated()) {
+            (true, _) => Verdict::Passed,
+            (_, true) => Verdict::Violated,
+            _ => Verdict::Inconclusive,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::evidence::tests::*;
     use super::*;
+
+    #[test]
+    fn many_runs_pass_only_if_one_has_passed() {
+        for (verdicts, expected) in [
+            (&["PASSED", "INCONCLUSIVE"][..], Verdict::Passed),
+            (&[], Verdict::Inconclusive),
+            (&["INCONCLUSIVE"], Verdict::Inconclusive),
+            (&["PASSED", "VIOLATED"], Verdict::Violated),
+            (&["PASSED", FAILED], Verdict::Violated),
+        ] {
+            let run = |verdict: &&str| Summary { verdict: (*verdict).into(), ..Summary::default() };
+            let runs: Vec<Summary> = verdicts.iter().map(run).collect();
+            assert_eq!(Total::of(&runs).verdict(), expected, "{verdicts:?}");
+        }
+    }
 
     #[test]
     fn runs_add_up() {
@@ -178,7 +215,6 @@ mod tests {
             total.runs
         );
         assert_eq!(total.faults["kill"].1.affected, 4);
-        assert!(!total.is_good());
         let text = total.text();
         assert!(text.contains("| kill | process | 2 | 2 | 4 | 4 | 4.0 |"), "{text}");
         assert!(text.contains("| under load and faults | 0 h 3 min |"), "{text}");

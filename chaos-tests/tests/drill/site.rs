@@ -57,8 +57,6 @@ const CRASH: &str = "stop_with KILL || true; muster-node remove-sandboxes --conf
 /// The hosts, by the last byte of their address. All scripts run in one shared directory, which stands in for `scp`.
 pub(super) struct Site {
     hosts: BTreeMap<u8, Child>,
-    /// Set if this machine cannot run the default engine.
-    engine: Option<&'static str>,
     dir: TempDir,
 }
 
@@ -67,7 +65,7 @@ impl Site {
         tokio::task::spawn_blocking(programs::built).await.unwrap();
         let dir = tempfile::Builder::new().prefix("muster-drill-").tempdir().unwrap();
         fs::create_dir(dir.path().join("shared")).unwrap();
-        let mut site = Site { hosts: BTreeMap::new(), engine: None, dir };
+        let mut site = Site { hosts: BTreeMap::new(), dir };
         site.boot(OPERATOR);
         let bridge = format!(
             "ip link add lan address 02:00:00:00:01:00 type bridge
@@ -75,10 +73,6 @@ impl Site {
              ip link set lan up"
         );
         site.must(OPERATOR, &bridge).await;
-        if let Err(error) = site.run(OPERATOR, "muster-node check-sandbox").await {
-            eprintln!("the drill uses the process engine: {error}");
-            site.engine = Some("process");
-        }
         site
     }
 
@@ -140,12 +134,6 @@ impl Site {
     }
 
     fn command(&self, host: u8, script: &str) -> Command {
-        let script = match self.engine {
-            Some(engine) => {
-                script.replace("muster-node install", &format!("muster-node install --engine {engine}"))
-            }
-            None => script.to_owned(),
-        };
         let namespaces = format!("/proc/{}/ns", self.hosts[&host].id());
         let mut command = Command::new("nsenter");
         for (option, name) in [("net", "net"), ("mount", "mnt"), ("pid", "pid_for_children")] {

@@ -3,7 +3,7 @@
 use std::fmt::{Result, Write};
 
 use super::super::soak::folder_name;
-use super::super::summary::{FAILED, Summary, Total};
+use super::super::summary::{FAILED, Summary, Total, Verdict};
 use super::svg::layer_class;
 use super::{EscapedHtml, count, document, span};
 
@@ -18,10 +18,10 @@ pub(super) fn render(runs: &[Summary]) -> String {
 
 fn write_all(to: &mut String, runs: &[Summary]) -> Result {
     let total = Total::of(runs);
-    let (class, verdict) = match (total.is_good(), total.count("PASSED") > 0) {
-        (false, _) => ("bad", "PROBLEMS FOUND"),
-        (true, true) => ("good", "NOTHING FOUND"),
-        (true, false) => ("doubt", "NOTHING SHOWN YET"),
+    let (class, verdict) = match total.verdict() {
+        Verdict::Violated => ("bad", "PROBLEMS FOUND"),
+        Verdict::Passed => ("good", "NOTHING FOUND"),
+        Verdict::Inconclusive => ("doubt", "NOTHING SHOWN YET"),
     };
     writeln!(
         to,
