@@ -1,35 +1,30 @@
-# What .ci/run and .ci/full share: the packages, the needs that this machine meets, and chaos runs.
+# What .ci/run, .ci/full and the nightly script share: what checks need from the machine, and chaos runs.
 
 source .ci/tools.bash
+source .ci/verdict.bash
 export CI=${CI:-true} CARGO_TERM_COLOR=never
 
-step "packages"
-install_packages strace:strace curl:curl gcc:gcc ip:iproute2 iptables:iptables nft:nftables
-install_cargo_tool cargo-nextest
-
-# A test that lacks one of these fails, instead of being reported as ignored.
-required=()
-require() { # the name of a need, then a command that succeeds if this machine meets it
-    if "${@:2}" >/dev/null 2>&1; then required+=("$1"); else skip "tests that need $1"; fi
+# Installs a tool, or probes the machine. No probe asks Muster, whose defects would then look like those of the machine.
+provide() { # a name
+    case $1 in
+        actionlint | mdbook) install_pinned "$1" ;;
+        advisories) timeout 120 cargo-deny fetch db >/dev/null 2>&1 ;;
+        browser) install_browser ;;
+        cargo-deny) install_cargo_tool "$1" ;;
+        docker) timeout 20 docker version >/dev/null 2>&1 ;;
+        fuse) provide root && [ -c /dev/fuse ] && (: <>/dev/fuse) ;;
+        netns) unshare --net ip link >/dev/null ;;
+        python-checks) install_python "$1" .ci/requirements.txt ;;
+        qemu) install_packages qemu-system-x86_64:qemu-system-x86 mmdebstrap:mmdebstrap ;;
+        root) [ "$(id -u)" -eq 0 ] ;;
+        rust-targets) deploy/check-platforms.sh --install ;;
+        sandbox) unshare --mount --net --pid --fork sh -c 'iptables -S || nft list tables' >/dev/null ;;
+        shellcheck) install_pinned "$1" || install_packages "$1:$1" ;;
+        tun) provide netns && [ -c /dev/net/tun ] && (: <>/dev/net/tun) ;;
+        valgrind) install_packages "$1:$1" ;;
+        *) echo "nothing provides '$1'" >&2 && exit 2 ;;
+    esac
 }
-has() { [[ " ${required[*]} " == *" $1 "* ]]; }
-require root test "$(id -u)" -eq 0
-require docker timeout 20 docker version
-require fuse bash -c '((EUID == 0)) && : <>/dev/fuse'
-require tun bash -c ': <>/dev/net/tun && unshare --net ip link'
-require netns unshare --net ip link
-require sandbox unshare --mount --net --pid --fork iptables -S
-require iptables unshare --net iptables -S
-require nft unshare --net nft list tables
-require open-files test "$(ulimit -Hn)" -ge 16384
-require zram bash -c '((EUID == 0)) && stat -c %A /sys/class/zram-control/hot_add | grep -q ^-r'
-require huge-pages test -d /sys/kernel/mm/transparent_hugepage
-for program in aws cargo curl dpkg-deb go node perl python3 ruby sh strace systemd-analyze; do
-    require "$program" command -v "$program"
-done
-MUSTER_TEST_REQUIRE=${MUSTER_TEST_REQUIRE:-$(IFS=, && echo "${required[*]}")}
-export MUSTER_TEST_REQUIRE
-echo "required: $MUSTER_TEST_REQUIRE"
 
 # Debug builds on two cores recover more slowly than the documented limit of 5 s. An inconclusive run (status 3) is repeated
 # with another seed. A violation is not.

@@ -8,9 +8,6 @@ readonly cache=$HOME/.cache/muster-ci
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 export PATH="$cache/bin:$PATH"
 
-step() { printf '\n== %s (%ss)\n' "$1" "$SECONDS"; }
-skip() { printf '\n== skipped: %s\n' "$1"; }
-
 # Muster's own programs for long runs. They share the compiled dependencies with the ordinary build.
 build_optimized() {
     CARGO_BUILD_BUILD_DIR=$target cargo --config .cargo/optimized.toml build --quiet --workspace --target-dir "$target/optimized"
@@ -21,7 +18,7 @@ build_optimized() {
 install_pinned() { # a program
     local root=$cache/$1-${pinned[$1]}
     if [ -x "$root/bin/$1" ] || { command -v micromamba >/dev/null \
-        && timeout 120 micromamba create -y -q -p "$root" -c conda-forge "$1=${pinned[$1]}" >/dev/null; }; then
+        && timeout 300 micromamba create -y -q -p "$root" -c conda-forge "$1=${pinned[$1]}" >/dev/null; }; then
         mkdir -p "$cache/bin" && ln -sf "$root/bin/$1" "$cache/bin/$1" && hash -r
     else
         command -v "$1" >/dev/null && echo "using the installed $1, which may not be version ${pinned[$1]}" >&2
@@ -45,15 +42,16 @@ install_packages() { # pairs of PROGRAM:PACKAGE
     done
     [ ${#missing[@]} -eq 0 ] && return
     if [ "$(id -u)" -ne 0 ] || ! command -v apt-get >/dev/null; then
-        skip "installing ${missing[*]}: not root on a Debian system"
-        return
+        echo "cannot install ${missing[*]}: not root on a Debian system" >&2
+        return 1
     fi
-    apt-get update -qq && DEBIAN_FRONTEND=noninteractive timeout 600 apt-get install -y -qq "${missing[@]}" >/dev/null
+    # If one source is unreachable, the others may have the packages.
+    timeout 120 apt-get update -qq || true
+    DEBIAN_FRONTEND=noninteractive timeout 600 apt-get install -y -qq -o Acquire::Retries=3 "${missing[@]}" >/dev/null
 }
 
 install_browser() {
-    install_packages chromium:chromium && command -v chromium >/dev/null \
-        && install_python playwright node/dashboard/tests/requirements.txt
+    install_packages chromium:chromium && install_python playwright node/dashboard/tests/requirements.txt
 }
 
 # Packages are only unpacked, because installing them would start their services. The libraries that this machine lacks are
@@ -75,17 +73,37 @@ unpack_server() ( # a package, then its programs
     done
 )
 
-# A server that cannot be fetched costs only its own tests.
-unpack_servers() {
+# The functions below never fail: each test reports what it lacks as a skip.
+
+unpack_servers() { # for each server, the arguments of `unpack_server` in one word
     local server words updated=
-    for server in "pebble pebble pebble-challtestsrv" "prometheus prometheus promtool" "nginx nginx" "haproxy haproxy" "caddy caddy" \
-        "mosquitto mosquitto mosquitto_passwd" "nats-server nats-server" "redis-server redis-server redis-cli" \
-        "keepalived keepalived"; do
+    for server; do
         read -ra words <<<"$server"
         hash "${words[@]:1}" 2>/dev/null && continue
         # Without root, the lists that the machine has must do.
         [ -n "$updated" ] || timeout 120 apt-get update -qq || true
         updated=yes
-        unpack_server "${words[@]}" || skip "installing ${words[0]}"
+        unpack_server "${words[@]}" || echo "cannot unpack ${words[0]}" >&2
     done
+}
+
+install_for_clusters() {
+    install_packages strace:strace curl:curl gcc:gcc ip:iproute2 iptables:iptables nft:nftables || true
+}
+
+install_for_tests() {
+    install_cargo_tool cargo-nextest || true
+    install_packages node:nodejs php:php-cli ruby:ruby mkfs.ext4:e2fsprogs || true
+    unpack_servers "nginx nginx"
+}
+
+install_for_long_tests() {
+    install_packages aws:awscli bundle:bundler composer:composer go:golang-go javac:default-jdk-headless npm:npm || true
+    # Installing it would register it with the kernel for all foreign binaries.
+    unpack_servers "qemu-user-static qemu-aarch64-static"
+}
+
+install_for_interop() {
+    unpack_servers "pebble pebble pebble-challtestsrv" "prometheus prometheus promtool" "nginx nginx" "haproxy haproxy" "caddy caddy" \
+        "mosquitto mosquitto mosquitto_passwd" "nats-server nats-server" "redis-server redis-server redis-cli" "keepalived keepalived"
 }

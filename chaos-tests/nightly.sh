@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The nightly tests. Exit status 1: a check failed, and its evidence is in target/chaos/nightly.
+# The nightly tests. Exit status 1: a check failed or was skipped. The evidence is in target/chaos/nightly.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -8,7 +8,7 @@ usage() {
 usage: nightly.sh [OPTION...] [PART...]
 
 The parts, of which all run unless some are named:
-  chaos        every fault with every engine, alone and combined; inconclusive runs are listed, but are no failures
+  chaos        every fault with every engine, alone and combined; each needs one conclusive run alone
   turnover     five nodes whose stores are destroyed in turn
   simulation   simulated clusters
   interop      the slow tests with clients and servers of other projects
@@ -52,12 +52,12 @@ done
 wanted() { [[ " ${parts[*]:-${all[*]}} " == *" $1 "* ]]; }
 
 deadline=$(($(date +%s) + hours * 3600))
-source .ci/tools.bash
+source .ci/common.bash
 reports=$target/chaos/nightly
 for part in "${all[@]}"; do
     if wanted "$part"; then rm -rf "${reports:?}/$part" && mkdir -p "$reports/$part"; fi
 done
-install_packages ip:iproute2 iptables:iptables nft:nftables strace:strace
+install_for_clusters
 given=${MUSTER_BIN_DIR:-}
 if [ -z "$given" ]; then
     cargo build --workspace
@@ -65,13 +65,15 @@ if [ -z "$given" ]; then
 fi
 chaos=$MUSTER_BIN_DIR/muster-chaos
 
-# A failure does not keep the later checks from running.
-passed=0 failures=() inconclusive=() skipped=()
-check() { # a part, then the command
-    step "${*:2}"
-    if "${@:2}" 2>&1 | tee -a "$reports/$1/output.txt"; then passed=$((passed + 1)); else failures+=("${*:2}"); fi
+logged() { # a part, then the command
+    "${@:2}" 2>&1 | tee -a "$reports/$1/output.txt"
 }
 
+has_time() { [ "$(date +%s)" -lt "$deadline" ]; }
+
+# Has the key `FAULTS with ENGINE` once such a run has passed or failed.
+declare -A conclusive=()
+inconclusive=()
 run() { # engine, comma-separated faults
     local dir="$reports/chaos/$seed-$1-${2:0:200}" # the list of all faults is too long for a file name
     local command=("$chaos" --seed "$seed" --seconds "$seconds" --faults "$2" --engine "$1") status=0
@@ -82,10 +84,12 @@ run() { # engine, comma-separated faults
     printf '%s with %s (%ss): ' "$2" "$1" "$SECONDS"
     "${command[@]}" >"$dir/output.txt" 2>&1 || status=$?
     case $status in
-        0) echo passed && passed=$((passed + 1)) && rm -rf "$dir" ;;
-        3) echo inconclusive && inconclusive+=("${command[*]}") && find "$dir" -mindepth 1 ! -name report.txt -delete ;;
-        *) echo FAILED && failures+=("${command[*]}") ;;
+        0) echo passed && rm -rf "$dir" ;;
+        3) echo inconclusive && inconclusive+=("${command[*]}") && find "$dir" -mindepth 1 ! -name report.txt -delete && return ;;
+        *) echo FAILED ;;
     esac
+    conclusive["$2 with $1"]=yes
+    record "${command[*]}" "$status"
 }
 
 # Selects faults at random. The choice depends only on the seed.
@@ -93,76 +97,90 @@ some() { # the number, then the faults
     printf '%s\n' "${@:2}" | shuf -n "$1" --random-source=<(yes "$(sha256sum <<<"$seed")") | paste -sd,
 }
 
+run_round() { # an engine
+    local faults fault count
+    mapfile -t faults <<<"${faults_of[$1]}"
+    for fault in "${faults[@]}"; do
+        for _ in 1 2 3; do
+            has_time || return 0
+            run "$1" "$fault"
+            [ -z "${conclusive["$fault with $1"]:-}" ] || break
+        done
+    done
+    for count in 2 3 2 3 "${#faults[@]}"; do
+        has_time || return 0
+        run "$1" "$(some "$count" "${faults[@]}")"
+    done
+}
+
+# Each fault suits processes or containers. If it works with neither, the machine lacks something.
+skip_impossible_faults() {
+    local fault reason with_docker
+    with_docker=$("$chaos" --list-faults --engine docker 2>/dev/null)
+    while read -r fault reason; do
+        grep -qxF "$fault" <<<"$with_docker" || skip "$fault" "this fault $reason"
+    done < <("$chaos" --list-faults --engine process 2>&1 >/dev/null)
+}
+
 if wanted chaos; then
-    engines=(process)
-    if [ "$(id -u)" -eq 0 ] && "$MUSTER_BIN_DIR/muster-node" check-sandbox; then
-        engines+=(sandbox)
-    else
-        skipped+=("faults of sandboxes: they need root and namespaces")
-    fi
-    if docker info >/dev/null 2>&1; then engines+=(docker); else skipped+=("faults of containers: Docker is not available"); fi
-    if [ -n "$only" ]; then
-        [[ " ${engines[*]} " == *" $only "* ]] || { echo "nightly.sh: the engine $only does not work here" >&2 && exit 1; }
-        engines=("$only") skipped=()
-    fi
-    for ((round = 0; round < rounds && $(date +%s) < deadline; round++)); do
-        for engine in "${engines[@]}"; do
-            mapfile -t faults < <("$chaos" --list-faults --engine "$engine")
-            for fault in "${faults[@]}"; do
-                [ "$(date +%s)" -lt "$deadline" ] || break 2
-                run "$engine" "$fault"
-            done
-            for count in 2 3 2 3 "${#faults[@]}"; do
-                [ "$(date +%s)" -lt "$deadline" ] || break 2
-                run "$engine" "$(some "$count" "${faults[@]}")"
-            done
+    engines=()
+    declare -A faults_of
+    for engine in ${only:-process sandbox docker}; do
+        if [ "$engine" != process ] && ! provide "$engine"; then
+            skip "$engine" "the chaos runs with this engine"
+        elif faults_of[$engine]=$("$chaos" --list-faults --engine "$engine" 2>/dev/null | grep .); then
+            engines+=("$engine")
+        else
+            failed+=("$chaos --list-faults --engine $engine")
+        fi
+    done
+    [ ${#engines[@]} -eq 0 ] || skip_impossible_faults
+    for ((round = 0; round < rounds && ${#engines[@]} > 0; round++)); do
+        has_time || break
+        for engine in "${engines[@]}"; do run_round "$engine"; done
+    done
+    for engine in "${engines[@]}"; do
+        for fault in ${faults_of[$engine]}; do
+            [ -n "${conclusive["$fault with $engine"]:-}" ] || failed+=("no conclusive run of $fault with $engine")
         done
     done
 fi
 
 if wanted turnover; then
-    check turnover "$chaos" turnover --seed "$seed" --seconds "$turnover" --report "$reports/turnover/run"
+    check "the turnover with seed $seed" \
+        logged turnover "$chaos" turnover --seed "$seed" --seconds "$turnover" --report "$reports/turnover/run"
 fi
 
 if wanted simulation && [ "$simulate" -gt 0 ]; then
     [ -n "$given" ] || cargo build --quiet --release -p muster-simulation
-    check simulation "${given:-$target/release}/muster-simulation" --seed "$seed" --seeds "$simulate" --seconds 10
+    check "$simulate simulated clusters from seed $seed" \
+        logged simulation "${given:-$target/release}/muster-simulation" --seed "$seed" --seeds "$simulate" --seconds 10
 fi
 
 if wanted interop; then
-    install_packages debootstrap:debootstrap # for base images
-    unpack_servers
-    check interop chaos-tests/interop/run.sh -m slow
+    install_for_interop
+    # Each test reports what it lacks.
+    install_packages chromium:chromium debootstrap:debootstrap go:golang-go javac:default-jdk-headless npm:npm || true
+    check "the slow tests with other projects" logged interop chaos-tests/interop/run.sh -m slow
 fi
 
 if wanted browser; then
-    if install_browser; then
-        check browser node/dashboard/tests/run.sh -m slow
-    else
-        skipped+=("the slow browser tests: Chromium or Playwright could not be installed")
-    fi
+    check_with browser,netns "the slow tests of the dashboard" logged browser node/dashboard/tests/run.sh -m slow
 fi
 
 if wanted upgrades; then
-    check upgrades chaos-tests/releases/rolling_upgrade.py --new "$MUSTER_BIN_DIR"
-    check upgrades chaos-tests/releases/rolling_upgrade.py --new "$MUSTER_BIN_DIR" --release d51ae4f
+    upgrade=(logged upgrades chaos-tests/releases/rolling_upgrade.py --new "$MUSTER_BIN_DIR")
+    check "an upgrade from the last release" "${upgrade[@]}"
+    check "an upgrade from d51ae4f" "${upgrade[@]}" --release d51ae4f
 fi
 
 if wanted hosts; then
-    if [ "$(id -u)" -eq 0 ] && command -v qemu-system-x86_64 >/dev/null && command -v mmdebstrap >/dev/null; then
-        check hosts chaos-tests/hosts/run.sh
-    else
-        skipped+=("the hosts in QEMU: they need root, qemu-system-x86 and mmdebstrap")
-    fi
+    check_with root,qemu "the hosts in QEMU" logged hosts chaos-tests/hosts/run.sh
 fi
 
 if wanted mutants && [ "$mutants" = yes ]; then
-    check mutants "${given:-$target/debug}/muster-mutants"
+    check "the mutants" logged mutants "${given:-$target/debug}/muster-mutants"
 fi
 
-echo
-echo "$passed checks passed, ${#inconclusive[@]} were inconclusive, ${#failures[@]} failed"
-for reason in "${skipped[@]}"; do echo "  skipped:      $reason"; done
-for command in "${inconclusive[@]}"; do echo "  inconclusive: $command"; done
-for command in "${failures[@]}"; do echo "  failed:       $command"; done
-[ ${#failures[@]} -eq 0 ]
+for command in "${inconclusive[@]}"; do echo "inconclusive: $command"; done
+finish

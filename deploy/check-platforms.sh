@@ -3,6 +3,7 @@
 # of dependencies is not compiled: that takes the SDKs of Apple and Microsoft.
 #
 # Uses the installed Rust if it has both targets, else one from conda-forge. Exits with 3 if it has neither.
+# With --install, it only provides that Rust.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -29,11 +30,12 @@ install_conda_rust() {
 
 if ! has_targets "$(rustc --print sysroot)"; then
     if ! has_targets "$conda_rust" && ! install_conda_rust; then
-        say "skipped macOS and Windows: run \`rustup target add ${targets[*]}\`, or install micromamba"
+        say "cannot check for macOS and Windows: run \`rustup target add ${targets[*]}\`, or install micromamba"
         exit 3
     fi
     export PATH=$conda_rust/bin:$PATH
 fi
+[ "$*" != --install ] || exit 0
 
 options=()
 for target in "${targets[@]}"; do

@@ -166,7 +166,7 @@ def conformance(node: Node) -> None:
     report = node.guest.run(f"{tests} {skips}", deadline_s=3600)
     print(report)
     # By name, because `--include-ignored` alone would also force the tests that need Docker.
-    left = " ".join(re.findall(r"^test (\S+) +\.\.\. ignored.*left to \.ci/full", report, re.MULTILINE))
+    left = " ".join(re.findall(r"^test (\S+) +\.\.\. ignored\W+left to \.ci/full", report, re.MULTILINE))
     check(left, "the report names no test that is left to .ci/full")
     print(node.guest.run(f"{tests} --include-ignored --exact {left}", deadline_s=3600))
 

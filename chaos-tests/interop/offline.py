@@ -17,7 +17,7 @@ def offline() -> Iterator[None]:
     libc = ctypes.CDLL(None)
     with open("/proc/thread-self/ns/net", "rb") as original:
         if not shutil.which("ip") or libc.unshare(CLONE_NEWNET) != 0:
-            pytest.skip("this needs a network namespace and `ip`")
+            pytest.skip("needs netns: no network namespace can be made")
         try:
             subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
             yield

@@ -1,7 +1,9 @@
 #!/usr/bin/env bash
 # Installs the clients and runs these tests. Arguments go to pytest: `run.sh -k lambda`, or `run.sh -m slow` for the slow ones.
 set -euo pipefail
-cd "$(dirname "$0")"
+cd "$(dirname "$0")/../.."
+source .ci/verdict.bash
+cd chaos-tests/interop
 venv=${MUSTER_INTEROP_VENV:-$HOME/.cache/muster-ci/interop}
 [ -x "$venv/bin/pip" ] || python3 -m venv "$venv"
 "$venv/bin/pip" install --quiet --disable-pip-version-check -r requirements.txt
@@ -24,4 +26,5 @@ fi
 ./focus-validators.sh "$venv" "$([[ $* == *slow* ]] && echo all)"
 (cd rust && cargo fetch --quiet --locked)
 [ -n "${MUSTER_BIN_DIR:-}" ] || (cd ../.. && cargo build --workspace)
-PYTHONDONTWRITEBYTECODE=1 exec "$venv/bin/pytest" -p no:cacheprovider -q -rfEs -m 'not slow' "$@"
+check pytest env PYTHONDONTWRITEBYTECODE=1 "$venv/bin/pytest" -p no:cacheprovider -p kit.skips -q -rfEs -m 'not slow' "$@"
+finish

@@ -187,7 +187,7 @@ def test_a_member_of_an_npm_workspace_gets_the_members_that_it_needs(desk):
 @pytest.mark.slow
 def test_markers_are_those_of_the_nodes(desk, installer):
     if run("python3", "-c", "import sys; print(sys.version_info >= (3, 14))").strip() == "True":
-        pytest.skip("the nodes have the same Python")
+        pytest.skip("needs python-before-3.14: the nodes have the same Python")
     for name in ["python3", "python" + desk.cluster.api("GET", "/v1/platform")["python"]]:
         desk.install(name, interpreter("python") / "bin/python3")
     assert desk.up("ls packages/bin; cat built", {"requirements.txt": "marked"}, 'build = "own >built"') == ["common", "marked", "2 public"]

@@ -10,7 +10,7 @@ import subprocess
 import pytest
 import yaml
 
-from support import BIN, ROOT, free_port, need_docker, run, tool, until
+from support import BIN, ROOT, free_port, lacks, need_docker, run, tool, until
 
 DEPLOY = ROOT / "deploy"
 # Docker pulls an image that it lacks. Nothing can listen at port 0, whereas a name without a host means a public registry.
@@ -50,7 +50,8 @@ def programs(tmp_path_factory):
     need_docker()
     folder = tmp_path_factory.mktemp("programs")
     if not run("docker", "images", "-q", DEBIAN):
-        mirror = run("apt-get", "indextargets", "--format", "$(REPO_URI)", "Origin: Debian", "Label: Debian").split()[0]
+        mirrors = run("apt-get", "indextargets", "--format", "$(REPO_URI)", "Origin: Debian", "Label: Debian").split()
+        mirror = mirrors[0] if mirrors else lacks("debian", "apt has no package lists of Debian")
         run(tool("debootstrap"), "--variant=minbase", "--include=systemd,iptables,nftables,python3,tini,ca-certificates", "bookworm",
             folder / "root", mirror)
         run("sh", "-ec", f"tar -C root -c . | docker import - {DEBIAN}; rm -r --one-file-system root", cwd=folder)

@@ -51,7 +51,7 @@ def test_a_sandbox_outlives_its_node_but_not_its_cluster(tmp_path):
 
 def test_sandboxes_without_root_say_what_they_lack():
     if os.geteuid() != 0 or os.system("setpriv --reuid 65534 unshare --user --map-root-user --mount true"):
-        pytest.skip("this needs root, and user namespaces for others")
+        lacks("userns", "this takes root, and user namespaces for others")
     with tempfile.TemporaryDirectory() as name:
         folder, base = Path(name), free_port([1, 1001])
         for program in ("muster", "muster-node", "muster-adapter"):

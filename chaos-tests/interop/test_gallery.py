@@ -127,7 +127,7 @@ def test_pandas(example):
 @slow
 def test_onnx(example, monkeypatch):
     if not Path(sys.prefix, "model/model.onnx").exists():
-        pytest.skip("the model was not downloaded")
+        lacks("onnx-model", "it was not downloaded")
     monkeypatch.setenv("HF_HUB_OFFLINE", "1")
     example.up()
     cat, kitten, invoice = (example.http(f"/embedding?text={text}").json() for text in ["a cat", "a kitten", "an invoice"])
@@ -169,7 +169,7 @@ def test_nginx(example, cluster):
     if cluster.engine != "sandbox":
         lacks("sandbox", "this host allows none")
     if not run("docker", "images", "--quiet", "example-debian-nginx"):
-        pytest.skip("the base image was not made")
+        lacks("nginx-image", "it was not made")
     # Entry points of many images do this.
     as_another_user = "useradd app && su app -c id && exec nginx -g 'daemon off;'"
     try:

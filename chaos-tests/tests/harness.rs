@@ -117,7 +117,7 @@ fn start_victim(role: &str, stderr: Stdio) -> (Child, PathBuf) {
 }
 
 #[test]
-#[ignore = "only for the tests above, which kill it or make it fail"]
+#[ignore = "started by another test, which kills it or makes it fail"]
 async fn a_test_that_is_killed() {
     let Ok(role) = std::env::var(VICTIM) else { return };
     if role == "own" {

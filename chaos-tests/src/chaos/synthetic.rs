@@ -154,7 +154,7 @@ fn a_long_correct_history_has_no_violations() {
 }
 
 #[test]
-#[ignore = "takes ten seconds and a gigabyte of memory; run it after changes of an invariant: `--run-ignored only --no-capture`"]
+#[ignore = "left to .ci/full: computes for a long time"]
 fn each_invariant_checks_a_million_operations_within_a_minute() {
     for (name, took) in judge(1_000_000) {
         eprintln!("{name}: {took:.1?}");

@@ -71,7 +71,11 @@ impl Test {
         let trial = Trial::ignorable_test(self.name(), move || {
             match (self.unmet()?, self.ignore) {
                 (Some(reason), _) if forced => return Err(reason.into()),
-                (Some(reason), _) => return Ok(Completion::ignored_with(reason)),
+                // With both reasons, a script can tell whether the test would have been due.
+                (Some(unmet), Some(reason)) => {
+                    return Ok(Completion::ignored_with(format!("{unmet}; {reason}")));
+                }
+                (Some(reason), None) => return Ok(Completion::ignored_with(reason)),
                 (None, Some(reason)) if !forced => return Ok(Completion::ignored_with(reason)),
                 _ if captured => self.run_as_child()?,
                 _ => (self.function)(),

@@ -18,8 +18,9 @@ fn main() -> ExitCode {
 mod samples {
     use muster_testing::Need;
 
-    const INNER: Need =
-        Need::new("samples", || std::env::var_os(super::SAMPLES).is_none().then(|| "not a test".to_owned()));
+    const INNER: Need = Need::new("samples", || {
+        std::env::var_os(super::SAMPLES).is_none().then(|| "started by another test".to_owned())
+    });
 
     #[test(needs(INNER, Need::program("sh")))]
     fn passes() {
@@ -38,6 +39,10 @@ mod samples {
     #[test(needs(INNER))]
     #[ignore = "on request"]
     fn manual() {}
+
+    #[test(needs(INNER, Need::program("absent")))]
+    #[ignore = "on request"]
+    fn with_two_reasons() {}
 }
 
 fn command(arguments: &str) -> Command {
@@ -60,6 +65,7 @@ fn each_outcome_is_reported() {
         ("all_required_needs_exist", "sh, docker", true, "... ok", "FAILED"),
         ("all_required_needs_exist", "sh,dokcer", false, "lists `dokcer`", "... ok"),
         ("samples::manual", "", true, "on request", "... ok"),
+        ("samples::with_two", "", true, "ignored (needs absent: it is not installed; on request)", "... ok"),
         ("samples::manual --exact --ignored", "", true, "samples::manual ... ok", "on request"),
         ("samples:: --list", "", true, "samples::unmet: test\nsamples::fails: test", "..."),
         ("samples:: --list --ignored", "", true, "samples::unmet: test\nsamples::manual: test", "passes"),

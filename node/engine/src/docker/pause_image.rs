@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "needs qemu-aarch64-static; .ci/full runs it where that is installed"]
+    #[ignore = "left to .ci/full: runs qemu-aarch64-static"]
     fn the_program_for_arm64_sleeps_until_it_is_killed() {
         check("arm64", Some("qemu-aarch64-static"), "271 ");
     }

@@ -229,7 +229,7 @@ async fn instances_die_with_a_killed_node() {
 
 #[test]
 #[tokio::main(flavor = "current_thread")]
-#[ignore = "the owner in `instances_die_with_a_killed_node`, which kills it"]
+#[ignore = "started by another test, which kills it"]
 async fn owns_instances_until_killed() {
     let folder = std::path::PathBuf::from(std::env::var_os("OWNER_FOLDER").expect("started by its test"));
     let mut bench = Bench::process_of(std::env::var("OWNER_PROGRAM").unwrap());
