@@ -18,8 +18,16 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/setup
-      # Without root, the faults of networks, disks and sandboxes are skipped.
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/full
+      - name: Provide faas-cli, zram, and user namespaces without root
+        run: |
+          sudo curl -fsSL --retry 3 -o /usr/local/bin/faas-cli https://github.com/openfaas/faas-cli/releases/download/0.18.12/faas-cli
+          sudo chmod +x /usr/local/bin/faas-cli
+          sudo apt-get update
+          sudo apt-get install -y "linux-modules-extra-$(uname -r)"
+          sudo modprobe zram
+          sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      # The faults of networks, disks and sandboxes need root.
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" MUSTER_ALLOW_SKIPS=docker-before-28 .ci/full
       - name: Pack the reports of chaos runs
         if: failure()
         run: sudo tar --ignore-failed-read -czf reports.tar.gz target/chaos

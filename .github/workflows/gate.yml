@@ -22,8 +22,8 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/setup
-      # Without root, the tests of sandboxes, firewalls and disks are skipped.
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run
+      # The tests of sandboxes, firewalls and disks need root.
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" MUSTER_ALLOW_SKIPS= .ci/run
       - name: Pack the reports of chaos runs
         if: failure()
         run: sudo tar --ignore-failed-read -czf reports.tar.gz target/chaos

@@ -39,6 +39,8 @@ jobs:
         env:
           DEBFULLNAME: ${{ vars.DEBFULLNAME }}
           DEBEMAIL: ${{ vars.DEBEMAIL }}
+      - name: Check that no architecture or package was skipped
+        run: ls dist/muster-*-linux-{x86-64,arm64}.tar.gz dist/muster_*_{amd64,arm64}.deb
       - uses: actions/upload-artifact@v6
         with:
           name: dist

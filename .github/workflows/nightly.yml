@@ -1,0 +1,64 @@
+# chaos-tests/nightly.sh, in parts, because a job may take only six hours.
+name: Nightly
+
+on:
+  schedule:
+    - cron: "47 0 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  nightly:
+    name: ${{ matrix.arguments }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - arguments: chaos --engine process --rounds 1 --hours 5
+          - arguments: chaos --engine sandbox --rounds 1 --hours 5
+          - arguments: chaos --engine docker --rounds 1 --hours 5
+          - arguments: turnover upgrades browser
+          - arguments: simulation
+          - arguments: mutants
+          # The tests of deployments make an image from the host's mirror of Debian, and the runner has Ubuntu.
+          - arguments: interop
+            allowed: debian
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The upgrades build earlier releases.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" "MUSTER_ALLOW_SKIPS=${{ matrix.allowed }}" chaos-tests/nightly.sh ${{ matrix.arguments }}
+      - name: Pack the reports
+        if: failure()
+        run: sudo tar --ignore-failed-read -czf reports.tar.gz target/chaos
+      - uses: actions/upload-artifact@v6
+        if: failure()
+        with:
+          name: reports-nightly-${{ strategy.job-index }}
+          path: reports.tar.gz
+
+  # The guests get the host's release of Debian.
+  hosts:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    container:
+      image: rust:1-bookworm
+      options: --privileged
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: apt-get update && apt-get install -y python3-venv python3-pip
+      - run: MUSTER_ALLOW_SKIPS='' chaos-tests/nightly.sh hosts
+      - uses: actions/upload-artifact@v6
+        if: failure()
+        with:
+          name: reports-hosts
+          path: target/hosts
