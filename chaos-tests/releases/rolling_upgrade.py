@@ -36,6 +36,7 @@ GATED = [
     (7, "PATCH", "/v1/functions/echo/settings", PUBLISH),
     (8, "POST", "/v1/cluster/rotation/peer-secret", None),
     (10, "PUT", "/v1/functions/released", RELEASE_SPEC),
+    (11, "PUT", "/v1/functions/closed", {**NEW_SPEC, "close_old_versions": True}),
 ]
 
 
