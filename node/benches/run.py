@@ -60,7 +60,7 @@ def measure(benchmark: Benchmark, smoke: bool) -> Json | None:
 
 
 def renew(selected: list[Benchmark], output: Path, smoke: bool) -> bool:
-    """Returns whether no benchmark has failed."""
+    """Returns whether every benchmark has run and passed."""
     figures, failed, skipped = benchmarks.read(output), [], []
     benchmarks.write(output, figures)
     for benchmark in selected:
@@ -76,7 +76,7 @@ def renew(selected: list[Benchmark], output: Path, smoke: bool) -> bool:
             failed.append(f"{benchmark.command} failed")
     for reason in skipped + failed:
         report.say(f"== not renewed: {reason}")
-    return not failed
+    return not failed and not skipped
 
 
 def main() -> int:
