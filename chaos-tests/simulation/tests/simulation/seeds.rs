@@ -24,8 +24,9 @@ fn setting(name: &str, default: &str) -> String {
 
 #[test]
 fn seeds_pass() {
-    let first = setting("MUSTER_SIMULATION_FIRST", "1");
-    let seeds = setting("MUSTER_SIMULATION_SEEDS", "2");
+    // `a_seed_is_repeated_exactly` has seed 1, and `.ci/full` runs a hundred.
+    let first = setting("MUSTER_SIMULATION_FIRST", "2");
+    let seeds = setting("MUSTER_SIMULATION_SEEDS", "1");
     let output = simulate(&["--seed", &first, "--seeds", &seeds, "--seconds", SECONDS]);
     println!("{}", text(&output));
     assert!(output.status.success(), "see the seeds above");
@@ -42,7 +43,10 @@ fn lying_disks_are_detected() {
 
 /// Runs a seed twice, and returns its fingerprint. It must pass, and use slots of other nodes.
 fn repeat(seed: &str) -> String {
-    let [one, other] = [(); 2].map(|()| simulate(&["--seed", seed, "--seconds", "5"]));
+    let run = || simulate(&["--seed", seed, "--seconds", "5"]);
+    let [one, other] = std::thread::scope(|scope| {
+        [scope.spawn(run), scope.spawn(run)].map(|run| run.join().expect("it ends"))
+    });
     let report = text(&one);
     assert!(one.status.success(), "{report}");
     assert_eq!(report, text(&other));
