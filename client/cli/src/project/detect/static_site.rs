@@ -10,11 +10,12 @@ use super::{Found, helpers, node, shell};
 const ROOTS: [&str; 12] =
     ["", "public", "dist", "build", "_site", "site", "out", "www", "html", "docs", "static", "src"];
 /// Build tools, where they write, and whether their apps route in the browser.
-const BUILDERS: [(&str, &str, bool); 7] = [
+const BUILDERS: [(&str, &str, bool); 8] = [
     ("astro", "dist", false),
     ("@11ty/eleventy", "_site", false),
     ("@docusaurus/core", "build", false),
     ("gatsby hexo", "public", false),
+    ("@sveltejs/adapter-static", "build", false),
     ("react-scripts", "build", true),
     ("sirv-cli", "public", true),
     ("vite parcel @vue/cli-service @angular/cli", "dist", true),
@@ -58,11 +59,11 @@ fn output_of_npm(tree: &Tree, existing: Option<&str>) -> Option<(String, bool)> 
     let script = node::script(tree, "build")?;
     if let Some((_, usual, is_spa)) = BUILDERS.iter().find(|(tools, ..)| tree.needs(tools).is_some()) {
         let settings: String = tree
-            .paths(r"^((vite|astro)\.config\.\w+|angular\.json)$")
+            .paths(r"^((vite|astro|svelte)\.config\.\w+|angular\.json)$")
             .iter()
             .map(|path| tree.text(path))
             .collect();
-        let root = capture(r#"(?:outDir|outputPath"): *["']([\w./-]+)"#, &settings).unwrap_or(usual);
+        let root = capture(r#"(?:outDir|pages|outputPath"): *["']([\w./-]+)"#, &settings).unwrap_or(usual);
         return Some((
             format!("{root}{}", if settings.contains(":application\"") { "/browser" } else { "" }),
             *is_spa,

@@ -384,3 +384,13 @@ fn what_the_php_router_does_not_follow_is_named() {
     contains(&said, &["`Header`", "admits nobody", "%{TIME}", "`>`", "`P`", ": .htaccess: its rules"]);
     contains(&said, &["!Options", "!`L`", "!Rewrite", "!web/a/"]);
 }
+
+#[test]
+fn the_static_adapter_of_sveltekit_names_the_directory() {
+    let package = r#"{"scripts": {"build": "vite build"}, "devDependencies": {"vite": "5", "@sveltejs/adapter-static": "3"}}"#;
+    for (config, served) in
+        [("adapter()", "static.py build"), ("adapter({ pages: 'docs' })", "static.py docs")]
+    {
+        check(&[("package.json", package), ("svelte.config.js", config)], &[served]);
+    }
+}

@@ -87,7 +87,12 @@ impl<'a> Site<'a> {
         };
         let (mut pages, no_page) = (with_extension(&[".html", ".htm", ".xhtml"]), regex(NO_PAGE));
         pages.retain(|path| !no_page.is_match(path));
-        Site { dir: project.join(prefix), prefix, scripts: with_extension(&[".js", ".mjs", ".cjs"]), pages }
+        Site {
+            dir: project.join(prefix),
+            prefix,
+            scripts: with_extension(&[".js", ".mjs", ".cjs", ".ts"]),
+            pages,
+        }
     }
 
     /// What is beside such a directory is not for visitors, whatever its name.

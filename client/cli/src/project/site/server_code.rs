@@ -32,12 +32,15 @@ const DIRECTORY: &str = r"^((?:[^/]+/){0,2}?)(?:_?server|ssr|(?:dist|build)-(?:s
 const ENTRY: &str = r"^((api|backend|build|dist|functions)/)?(app|entry|index|main|server)\.[cm]?js$";
 const IMPORTS_SERVER: &str =
     r#"(from|require\()\s*["']((node:)?http[s2]?|express|fastify|koa|polka|@hono/node-server)["']"#;
+/// How a script in `api/` or `functions/` exports a function for Vercel, Cloudflare Pages or Netlify.
+const EXPORTS_HANDLER: &str = r"(export\s+default|module\.exports\s*=)[\w\s]*\(\s*_?req|(export\s+(async\s+)?(function|const)\s+|exports\.)(onRequest\w*|handler|GET|POST)\b";
 
 /// The file or directory of the site that has server code.
 pub(super) fn within<'a>(site: &Site<'a>) -> Option<&'a str> {
     directory(site)
         .or_else(|| BUNDLES.iter().find_map(|pattern| first_group(pattern, site.scripts.iter().copied())))
         .or_else(|| listening_script(site))
+        .or_else(|| handlers(site))
 }
 
 /// The directory of the package that has the server for the site's other pages.
@@ -79,6 +82,14 @@ fn listening_script<'a>(site: &Site<'a>) -> Option<&'a str> {
         [".listen(", "createServer(", "node-server"].iter().any(|part| text.contains(part))
             && matches(IMPORTS_SERVER, &text)
     })
+}
+
+fn handlers<'a>(site: &Site<'a>) -> Option<&'a str> {
+    let exports = regex(EXPORTS_HANDLER);
+    let has_handler = |directory: &&str| {
+        site.scripts.iter().any(|path| path.starts_with(directory) && exports.is_match(&site.text(path)))
+    };
+    ["api/", "functions/"].into_iter().find(has_handler)
 }
 
 fn first_group<'a>(pattern: &str, mut paths: impl Iterator<Item = &'a str>) -> Option<&'a str> {

@@ -67,6 +67,9 @@ fn static_sites_are_accepted() {
 fn contents_decide_where_names_do_not() {
     for (paths, file, is_refused) in [
         ("index.html", ("server.cjs", SERVER), true),
+        ("index.html", ("api/a.js", "export default async function handler(req, res) {}"), true),
+        ("index.html", ("functions/b/a.ts", "export const onRequestGet = () => {}"), true),
+        ("index.html", ("api/a.js", "export default function load(id) { return fetch(id) }"), false),
         ("index.html", ("index.js", "history.listen(show)"), false),
         ("index.html", ("examples/server.js", SERVER), false),
         ("server/a.js", ("index.html", "<script src='/server/a.js'>"), false),
