@@ -86,7 +86,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             "warning: the file's `workers` are left as they are: `muster up` and `muster apply` deploy them",
         );
     }
-    super::unknown::warn_of_reset(&context.client);
+    super::unknown::warn_of_reset(&context.client, before.as_ref(), &file.spec);
     let query = arguments.restart.then_some(("restart", "true"));
     let put = detailed(context.client.wire().put_function(name, &file.spec, query.as_slice())).await;
     if let Err(error) = &put

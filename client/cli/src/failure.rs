@@ -51,6 +51,10 @@ impl Failure {
                 )
             }
             Some(command) => format!("an administrator can allow it with `muster {command}`"),
+            // Nodes of earlier releases have no separate code for this.
+            None if problem.code == ErrorCode::InvalidBody && problem.detail.contains("unknown field") => {
+                "the nodes are older than this `muster`: upgrade them, or remove that setting".to_owned()
+            }
             None => match similar::of_missing(client, &problem).await {
                 Some(meant) => format!("did you mean `{meant}`?"),
                 None => return failed.error,

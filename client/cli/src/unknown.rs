@@ -1,6 +1,7 @@
 //! Warnings about what a newer cluster has sent and this version does not know.
 
 use muster_client::{Client, Unknown};
+use muster_wire::{Function, FunctionSpec};
 
 use super::output::note;
 
@@ -17,8 +18,14 @@ pub(super) fn warn(client: &Client) {
     }
 }
 
-/// Call this between reading a function and replacing its spec by a function file, which cannot have these settings.
-pub(super) fn warn_of_reset(client: &Client) {
+/// Call this between reading a function and replacing its spec by a function file, which cannot have these settings. It also
+/// names the one known setting whose loss opens something.
+pub(super) fn warn_of_reset(client: &Client, before: Option<&Function>, spec: &FunctionSpec) {
+    if before.is_some_and(|before| before.spec.close_old_versions) && !spec.close_old_versions {
+        note(
+            "warning: this deployment resets `close_old_versions`, so the earlier public versions are not closed any more",
+        );
+    }
     for unknown in client.take_unknown() {
         if let Unknown::Field { path } | Unknown::Value { path, .. } = unknown
             && let Some(setting) = path.strip_prefix("spec.")

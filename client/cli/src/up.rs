@@ -129,7 +129,7 @@ async fn deploy_with(
         package.upload(client).await?;
     }
     random_secrets::create_missing(&ticket, &spec, targets.app.as_ref()).await?;
-    super::unknown::warn_of_reset(client);
+    super::unknown::warn_of_reset(client, targets.app.as_ref(), &spec);
     let version = targets.put(&ticket, &name, &spec).await?;
     let app = wait(context, &name, &spec, &version).await?;
 

@@ -141,6 +141,7 @@ impl Run<'_> {
         }
         check::all(self.context, &mut steps).await?;
         drift::find(client, &present, &mut steps).await?;
+        workers::note_dropped(&mut steps, &present);
         Ok((present, steps))
     }
 }

@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::deploy;
 use crate::failure::{ErrorContext, Failure};
 use crate::purpose::Fields;
-use crate::up::workers::{belongs_to, name_of, spec_of};
+use crate::up::workers::{app_of, belongs_to, name_of, spec_of};
 
 pub(super) fn of(
     app: &Step,
@@ -48,6 +48,20 @@ pub(super) fn append(steps: &mut Vec<Step>, workers: Vec<Step>) -> Result<(), Fa
         steps.push(worker);
     }
     Ok(())
+}
+
+/// Reports the workers that an app's file has dropped, unless they are pruned. They keep running their old code.
+pub(super) fn note_dropped(steps: &mut [Step], present: &Present) {
+    for (name, app) in present.functions.iter().filter_map(|found| Some((&found.name, app_of(&found.spec)?)))
+    {
+        let find =
+            |name: &str| steps.iter().position(|step| step.kind == Kind::Function && step.name == name);
+        if let (None, Some(at)) = (find(name), find(app.as_str())) {
+            steps[at].unmanaged.push(format!(
+                "function {app}: its worker {name} is in no file, and stays until you delete it"
+            ));
+        }
+    }
 }
 
 /// A new function belongs to the caller, and would get the caller's secrets of the same names.

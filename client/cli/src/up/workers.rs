@@ -14,7 +14,7 @@ pub(crate) fn name_of(app: &str, key: &str) -> String {
     format!("{app}-{key}")
 }
 
-pub(super) fn app_of(spec: &FunctionSpec) -> Option<FunctionName> {
+pub(crate) fn app_of(spec: &FunctionSpec) -> Option<FunctionName> {
     let Purpose::Worker(app) = purpose::of(spec)? else { return None };
     Some(app)
 }

@@ -169,3 +169,20 @@ fn settings_that_override_the_file_are_shown_and_reset() {
     runtime.block_on(live.client().pause_schedule("a", "rare", true)).unwrap();
     assert!(live.ok("apply c").contains("! function a: schedules.rare.paused = true"));
 }
+
+#[test]
+fn a_file_that_drops_a_worker_or_opens_old_versions_says_so() {
+    let (live, plain) = (Live::start(), "name = 'a'\ncommand = ['sleep', '600']\n");
+    live.write("d/a.toml", &format!("{plain}close_old_versions = true\nworkers.w = ['sleep', '600']\n"));
+    let deploys = || {
+        anyhow::ensure!(live.run("deploy d/a.toml").status == 0);
+        Ok(())
+    };
+    muster_testing::wait::until_blocking("the new cluster has its newest version", deploys).unwrap();
+    live.ok("apply d");
+    assert_eq!(live.json("functions a-w")["spec"]["worker_of"], "a");
+    assert!(!live.ok("apply d").contains('!') && !live.run("deploy d/a.toml").stderr.contains("resets"));
+    live.write("d/a.toml", plain);
+    assert!(live.run("deploy d/a.toml").stderr.contains("resets `close_old_versions`"));
+    assert!(live.ok("apply d").contains("! function a: its worker a-w is in no file"));
+}
