@@ -108,15 +108,15 @@ fn a_short_timeout_through_a_node_without_an_instance() {
 }
 
 #[test]
-#[ignore = "left to .ci/full: over 20 s of load on three nodes"]
-fn a_server_with_one_thread_and_32_slots() {
-    scenario(3, |cluster| {
-        cluster.deploy("f", like_up(fixed(3, 8000)));
-        let began_ms = cluster.now_ms();
-        let responses = overload(cluster, &ALL, request("f?serial_ms=500"), (2, 6), 30);
-        // The hosts see the queues inside after 8 s. What they have sent by then cannot be taken back.
-        let late = responses.iter().filter(|response| response.status == 504);
-        assert_within(late.map(|response| response.sent_ms - began_ms).max().unwrap_or(0), 0..=10_000);
+fn a_route_with_a_lock_does_not_delay_the_others() {
+    scenario(1, |cluster| {
+        cluster.deploy("f", like_up(fixed(1, 30_000)));
+        let writes = cluster.load(&[1; 16], 1, request("f?serial_ms=400"));
+        cluster.pass(14_000);
+        for read in cluster.burst(&[1; 8], request("f?work_ms=10")) {
+            assert_within(read.took_ms(), 10..=100);
+        }
+        cluster.stop_served(writes);
     });
 }
 

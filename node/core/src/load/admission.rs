@@ -2,7 +2,6 @@
 //!
 //! * A request must start early enough to finish, judged by recent [`Durations`].
 //! * A [`Backlog`] that keeps growing although no instance is launched is cut to a short one.
-//! * A server that hides the queue inside itself gets a lower [`ConcurrencyLimit`], so that these rules see the queue.
 //!
 //! All points in time are by the node's monotonic clock.
 
@@ -11,7 +10,7 @@ mod concurrency;
 mod durations;
 
 pub use self::backlog::{Backlog, Departure, Refusal, Situation};
-pub use self::concurrency::{Completion, ConcurrencyLimit};
+pub use self::concurrency::Paces;
 pub use self::durations::{Durations, ServiceTime};
 
 fn admits_all() -> bool {

@@ -74,7 +74,7 @@ pub(crate) async fn forward(
         job = Some(Box::pin(begin_job(gateway, &instance, timed)).await?);
         attempt.deadline = Instant::now() + timed.limit;
     } else {
-        slot.set_deadline(attempt.queued_at, attempt.deadline);
+        slot.is_awaited = true;
     }
     instance.note_deadline(attempt.deadline);
     let mut limits = Limits::new(attempt.deadline, Arc::clone(&instance.removal));

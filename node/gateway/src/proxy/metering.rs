@@ -167,7 +167,6 @@ impl AttemptMeter {
             }
         }
         slot.mark_served();
-        slot.has_response = self.has_response;
         let row = self.row(&slot, outcome, slot.ran.unwrap_or(now - self.began));
         let recording = match self.billing.is_result_kept && self.billing.is_forwarded {
             true => self.meter.record_before_result(row, self.billing.durability),

@@ -40,10 +40,6 @@ impl Durations {
         self.valid_until = self.valid_until.max(now + FORGET_AFTER + duration + duration);
     }
 
-    pub fn clear(&mut self) {
-        self.samples_ms.clear();
-    }
-
     pub fn summary(&self, now: Millis) -> Option<ServiceTime> {
         let count = self.samples_ms.len();
         if count < SAMPLES_MIN || now > self.valid_until {

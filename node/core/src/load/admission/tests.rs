@@ -114,52 +114,6 @@ proptest! {
     }
 }
 
-fn complete(limit: &mut ConcurrencyLimit, position: u32, duration_ms: u32) {
-    let (duration, timeout) = (Millis(duration_ms.into()), Millis(8000));
-    limit.record(Millis(0), Completion { position, duration, timeout, is_late: duration > timeout });
-}
-
-/// The limit after 32 requests, given the duration at each position.
-fn filled(duration_ms: fn(u32) -> u32) -> ConcurrencyLimit {
-    let mut limit = ConcurrencyLimit::default();
-    (1..=32).for_each(|position| complete(&mut limit, position, duration_ms(position)));
-    limit
-}
-
-fn slots(limit: &ConcurrencyLimit) -> Option<u32> {
-    (0..32).find(|in_flight| !limit.admits(*in_flight))
-}
-
-#[test]
-fn only_a_server_with_a_long_queue_inside_is_limited() {
-    assert_eq!(slots(&filled(|n| n * 500)), Some(2), "one thread");
-    assert_eq!(slots(&filled(|n| n * 100)), Some(10), "a faster thread");
-    assert_eq!(slots(&filled(|n| n * 20)), None, "a short queue");
-    assert_eq!(slots(&filled(|n| n.div_ceil(4) * 1000)), Some(6), "four workers");
-    assert_eq!(slots(&filled(|_| 5000)), None, "slow, but parallel");
-    assert_eq!(slots(&filled(|n| n * 7 % 5 * 1500)), None, "variable, but parallel");
-    assert_eq!(slots(&filled(|_| 16_000)), Some(2), "all too late");
-}
-
-#[test]
-fn a_limit_is_lifted_if_the_pace_changes() {
-    for (duration_ms, remains) in [(1000, Some(2)), (4000, None), (10, None)] {
-        let mut limit = filled(|n| n * 500);
-        (0..32).for_each(|_| complete(&mut limit, 2, duration_ms));
-        assert_eq!(slots(&limit), remains, "{duration_ms}");
-    }
-}
-
-#[test]
-fn a_limit_is_lifted_if_it_stalls_or_is_not_reached() {
-    for (in_flight, kept_ms) in [(2, 4000), (1, 60_000)] {
-        let mut limit = filled(|n| n * 500);
-        assert!(!limit.review(Millis(kept_ms), in_flight));
-        assert!(limit.review(Millis(kept_ms + 1), in_flight));
-        assert_eq!(slots(&limit), None);
-    }
-}
-
 #[test]
 fn a_short_queue_is_noticed_only_behind_a_single_worker() {
     for (case, durations_ms, in_flight, oldest_ms, expected) in [
@@ -171,8 +125,8 @@ fn a_short_queue_is_noticed_only_behind_a_single_worker() {
         ("parallel", [1000; 5], 5, 900, false),
         ("parallel, and slower than before", [200, 200, 200, 200, 1000], 5, 900, false),
     ] {
-        let mut limit = ConcurrencyLimit::default();
-        (1..).zip(durations_ms).for_each(|(position, ms)| complete(&mut limit, position, ms));
-        assert_eq!(limit.has_inner_queue(in_flight, Millis(oldest_ms)), expected, "{case}");
+        let mut paces = Paces::default();
+        (1..).zip(durations_ms).for_each(|(position, ms)| paces.record(position, Millis(ms)));
+        assert_eq!(paces.has_inner_queue(in_flight, Millis(oldest_ms)), expected, "{case}");
     }
 }

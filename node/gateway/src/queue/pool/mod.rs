@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use muster_core::functions::Callee;
 use muster_core::ids::{AccountName, InstanceId, NodeId};
-use muster_core::load::admission::ConcurrencyLimit;
+use muster_core::load::admission::Paces;
 use muster_core::mutant;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
@@ -274,7 +274,7 @@ impl Pool {
             counted_at: Instant::now(),
             taken_at: VecDeque::new(),
             completed: 0,
-            limit: ConcurrencyLimit::default(),
+            paces: Paces::default(),
             gauge: Default::default(),
             queue: Queue::default(),
         });

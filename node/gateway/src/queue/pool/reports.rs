@@ -50,19 +50,17 @@ impl Pool {
         Some(QueueLoad { callee: self.callee.clone(), waiting, oldest_ms, accounts })
     }
 
-    /// Called for each report, so it also ends the limits and measurements that expire.
+    /// Called for each report, so it also ends the measurements that expire.
     pub(crate) fn loads(self: &Arc<Self>) -> Vec<InstanceLoad> {
         self.admission.forget_outdated(self.clock(Instant::now()));
         let (mut state, now) = (self.state.lock(), Instant::now());
-        let mut is_lifted = false;
         let load = |member: &mut Member| {
             member.count(now);
-            is_lifted |= member.limit.review(self.clock(now), member.running());
             let running = Running { oldest_ms: member.taken_at.front().map_or(0, |at| whole_ms(now - *at)) };
-            let is_saturated = member.limit.has_inner_queue(member.running(), Millis(running.oldest_ms));
+            let is_saturated = member.paces.has_inner_queue(member.running(), Millis(running.oldest_ms));
             InstanceLoad {
                 instance: member.instance.id,
-                in_flight: member.occupied(),
+                in_flight: member.running(),
                 busy_ms: whole_ms(member.busy),
                 ready_ms: whole_ms(now.duration_since(member.instance.ready_at)),
                 completed: member.completed,
@@ -76,7 +74,7 @@ impl Pool {
         let loads =
             state.members.iter_mut().filter(|member| member.rest() != Rest::Asleep).map(load).collect();
         // An ejection may have expired as well.
-        if is_lifted || !state.queue.is_empty() || !state.ahead.is_empty() {
+        if !state.queue.is_empty() || !state.ahead.is_empty() {
             self.grant_slots(state);
         }
         loads

@@ -1,11 +1,9 @@
 //! A slot of an instance on this node, and what its pool measures when it is freed.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use muster_core::load::admission::Completion;
 use muster_core::units::Millis;
 use tokio::time::{Instant, sleep_until};
 
@@ -22,20 +20,14 @@ pub(crate) struct SlotGuard {
     pub(crate) used_at: Instant,
     /// The instance's requests in flight at that time, including this one.
     position: u32,
-    /// From the request's arrival until its deadline.
-    allowed: Option<Range<Instant>>,
+    /// Only requests whose callers wait are measured.
+    pub(crate) is_awaited: bool,
     served: bool,
-    pub(crate) has_response: bool,
     /// How long the request ran, if that differs from how long it held the slot.
     pub(crate) ran: Option<Duration>,
 }
 
 impl SlotGuard {
-    /// For a request whose caller waits. Only those change the instance's concurrency limit.
-    pub(crate) fn set_deadline(&mut self, queued_at: Option<Instant>, deadline: Instant) {
-        self.allowed = Some(queued_at.unwrap_or(self.taken_at)..deadline);
-    }
-
     /// Counts a served request when the slot is freed.
     pub(crate) fn mark_served(&mut self) {
         self.served = true;
@@ -73,9 +65,8 @@ impl Pool {
             taken_at,
             used_at: taken_at,
             position,
-            allowed: None,
+            is_awaited: false,
             served: false,
-            has_response: false,
             ran: None,
         }
     }
@@ -92,15 +83,9 @@ impl Pool {
             member.taken_at.remove(member.taken_at.partition_point(|at| *at < slot.taken_at));
             member.completed += u64::from(slot.served);
             is_idle = member.in_flight == 0;
-            if let Some(allowed) = slot.allowed.as_ref().filter(|_| slot.served) {
-                let timeout = Millis(whole_ms(allowed.end - allowed.start));
-                let is_late = now >= allowed.end && !slot.has_response;
-                member.limit.record(at, Completion { position: slot.position, duration, timeout, is_late });
-                // A request that began above the limit took longer than the next ones will.
-                match member.limit.admits(slot.position - 1) {
-                    true => state.durations.record(at, duration),
-                    false => state.durations.clear(),
-                }
+            if slot.is_awaited && slot.served {
+                member.paces.record(slot.position, duration);
+                state.durations.record(at, duration);
             }
         }
         self.grant_slots(state);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use muster_api::ahead::PATIENCE;
 use muster_core::ids::{AccountName, NodeId};
-use muster_core::load::admission::{ConcurrencyLimit, Durations};
+use muster_core::load::admission::{Durations, Paces};
 use muster_core::load::balance::Gauge;
 use tokio::time::Instant;
 
@@ -45,7 +45,7 @@ pub(super) struct Member {
     /// When each slot in use was taken, in ascending order.
     pub(super) taken_at: VecDeque<Instant>,
     pub(super) completed: u64,
-    pub(super) limit: ConcurrencyLimit,
+    pub(super) paces: Paces,
     /// Polls for the requests of its sessions, which no other instance can serve.
     pub(super) queue: Queue,
 }
@@ -101,7 +101,7 @@ impl Member {
 
     pub(super) fn has_free_slot(&self, now: Instant) -> bool {
         !self.draining
-            && (self.occupied() < self.instance.concurrency || self.takes_one_ahead(now))
+            && (self.running() < self.instance.concurrency || self.takes_one_ahead(now))
             && self.avoided_until.is_none_or(|until| until <= now)
             && (self.in_flight > 0 || self.instance.may_wake())
     }
@@ -116,11 +116,6 @@ impl Member {
     /// The requests that wait in the instance's [pipeline](crate::instance::ahead).
     pub(super) fn sent_ahead(&self) -> u32 {
         self.in_flight.saturating_sub(self.instance.concurrency)
-    }
-
-    /// The slots that are not free. At the limit that is all of them, so that the leader adds instances.
-    pub(super) fn occupied(&self) -> u32 {
-        if self.limit.admits(self.in_flight) { self.running() } else { self.instance.concurrency }
     }
 
     pub(super) fn running(&self) -> u32 {
@@ -139,7 +134,7 @@ impl Member {
     /// A job that runs alone counts for all slots, so that other jobs get another instance.
     pub(super) fn count(&mut self, now: Instant) {
         let slots =
-            if self.instance.company.is_claimed() { self.instance.concurrency } else { self.occupied() };
+            if self.instance.company.is_claimed() { self.instance.concurrency } else { self.running() };
         self.busy += now.duration_since(self.counted_at) * slots;
         self.counted_at = now;
     }
