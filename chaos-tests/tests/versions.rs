@@ -91,6 +91,7 @@ async fn a_program_keeps_the_settings_that_it_could_not_read() {
     let mut whole = FullSpec::from(spec(1));
     whole.secret_env.insert("DB".into(), secret.into());
     whole.set_setting("close_old_versions", true).unwrap();
+    whole.set_setting("queue.max_wait_ms", 5).unwrap();
     whole.release = Some("true".into());
     new_client().put_full_function(shop, &whole).await.unwrap();
     for way in ["put", "restart", "edit"] {
@@ -103,8 +104,8 @@ async fn a_program_keeps_the_settings_that_it_could_not_read() {
                 .all(|path| told.contains(&Unknown::Field { path: (*path).into() })),
             "{told:?}"
         );
-        read.memory_mb += 1;
-        whole.memory_mb += 1;
+        read.queue.max_waiting += 1;
+        whole.queue.max_waiting += 1;
         match way {
             "put" => drop(client.put_function(shop, &read).await.unwrap()),
             "restart" => drop(client.restart_function(shop, &read).await.unwrap()),

@@ -166,6 +166,10 @@ fn details(function: &Function) -> String {
         ReuseConnections::Always => "always reused",
         ReuseConnections::Never => "not reused after a body or an anonymous request",
     });
+    let wait = match spec.queue.max_wait_ms {
+        Some(ms) => format!("each for {}", duration(ms)),
+        None => "under overload each for a third of the timeout".to_owned(),
+    };
     let schedules = spec.schedules.iter().map(|schedule| schedule.name.as_str());
     Table::of_fields(&[
         ("Name", function.name.clone()),
@@ -195,7 +199,7 @@ fn details(function: &Function) -> String {
                 duration(spec.startup_timeout_ms)
             ),
         ),
-        ("Queue", format!("up to {} requests per node", spec.queue.max_waiting)),
+        ("Queue", format!("up to {} requests per node, {wait}", spec.queue.max_waiting)),
         ("Payer", payer.to_owned()),
         ("Callers", callers.to_owned()),
         ("Anonymous", Vec::from_iter(anonymous.into_iter().flatten()).join(", ")),

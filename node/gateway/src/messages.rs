@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use muster_core::functions::{Callee, UsageDurability};
 use muster_core::ids::{AccountName, FunctionName, KeyId};
-use muster_core::load::admission::ServiceTime;
 use muster_net::rpc::{Codec, Endpoint};
 use serde::{Deserialize, Serialize};
 
@@ -65,9 +64,8 @@ pub(crate) struct SlotResponse {
 /// What a host knows about the queue of the whole cluster.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct HostQueue {
-    /// The account's requests that wait on other nodes than the one that polled.
+    /// Always zero. Release 1.0 needs the field.
     pub(crate) waiting: u32,
-    pub(crate) service: Option<ServiceTime>,
     /// Whether the host, or a node that polls it, cuts the account's queue.
     pub(crate) is_cut: bool,
     /// The host's instances that wait for a slot of their own function.

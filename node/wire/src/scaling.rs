@@ -125,12 +125,16 @@ pub struct Queue {
     /// accounts with fewer waiting requests still get places. 0 also refuses the request that would start the first
     /// instance.
     pub max_waiting: u32,
+    /// How long a request may wait for a slot before it returns 429, in milliseconds: 1 to 86,400,000. The start of an instance
+    /// extends it. If absent, a third of `timeout_ms`, which applies only if the queue keeps growing. Needs cluster version 11.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_wait_ms: Option<u64>,
 }
 
-printed!(Queue; shown: max_waiting);
+printed!(Queue; shown: max_waiting, max_wait_ms);
 
 impl Default for Queue {
     fn default() -> Self {
-        Queue { max_waiting: 1000 }
+        Queue { max_waiting: 1000, max_wait_ms: None }
     }
 }

@@ -15,13 +15,14 @@ fn fixed(instances: u32, timeout_ms: u64) -> Value {
     json!({ "scaling": { "min": instances, "max": instances }, "timeout_ms": timeout_ms })
 }
 
-/// Offers `factor` times the `capacity` per second, and judges the last 10 of the `seconds` and the recovery.
+/// Offers `factor` times the `capacity` per second, and judges the last 10 of the `seconds`, and that the queue is gone `max_wait_ms` later.
 fn overload(
     cluster: &mut Cluster,
     nodes: &[u64],
     invocation: Invocation,
     (factor, capacity): (u64, u64),
     seconds: u64,
+    max_wait_ms: u64,
 ) -> Vec<Response> {
     let load = cluster.offer(nodes, factor * capacity, invocation);
     cluster.pass(seconds * 1000);
@@ -34,7 +35,7 @@ fn overload(
     };
     let served = last(200).count() as u64;
     assert!(served * 10 >= capacity * 85, "{served} in 10 s; {:?}", statuses(&responses));
-    assert_within(percentile(last(429).map(Response::took_ms), 50), 0..=50);
+    assert_within(percentile(last(429).map(Response::took_ms), 50), max_wait_ms - 10..=max_wait_ms + 50);
     for refused in last(429) {
         assert!(refused.headers.contains_key("retry-after"));
         assert_eq!(
@@ -42,10 +43,8 @@ fn overload(
             Some(InvocationState::NotStarted)
         );
     }
-    assert_within(
-        responses.iter().map(|r| r.ended_ms.saturating_sub(end_ms)).max().expect("a response"),
-        0..=5000,
-    );
+    let last_start_ms = cluster.executions().iter().map(|run| run.began_ms).max().expect("a request ran");
+    assert_within(last_start_ms, end_ms..=end_ms + max_wait_ms + 100);
     responses
 }
 
@@ -58,7 +57,7 @@ fn assert_nothing_wasted(cluster: &Cluster, responses: &[Response]) {
 fn twice_the_capacity_through_all_nodes() {
     scenario(3, |cluster| {
         cluster.deploy("f", fixed(3, 8000));
-        let responses = overload(cluster, &ALL, request("f?work_ms=500"), (2, 6), 18);
+        let responses = overload(cluster, &ALL, request("f?work_ms=500"), (2, 6), 18, 2666);
         assert_nothing_wasted(cluster, &responses);
     });
 }
@@ -67,8 +66,11 @@ fn twice_the_capacity_through_all_nodes() {
 #[ignore = "left to .ci/full: over 20 s of load on three nodes"]
 fn ten_times_the_capacity_of_a_full_cluster_with_a_timeout_of_an_hour() {
     scenario_with(Setup::founders(3).memory_mb(128), |cluster| {
-        cluster.deploy("f", json!({ "memory_mb": 128, "timeout_ms": 3_600_000 }));
-        let responses = overload(cluster, &ALL, request("f?work_ms=1000"), (10, 3), 18);
+        cluster.deploy(
+            "f",
+            json!({ "memory_mb": 128, "timeout_ms": 3_600_000, "queue": { "max_wait_ms": 2000 } }),
+        );
+        let responses = overload(cluster, &ALL, request("f?work_ms=1000"), (10, 3), 18, 2000);
         assert_nothing_wasted(cluster, &responses);
     });
 }
@@ -77,7 +79,7 @@ fn ten_times_the_capacity_of_a_full_cluster_with_a_timeout_of_an_hour() {
 #[ignore = "left to .ci/full: over 20 s of load on three nodes"]
 fn a_standing_queue_on_one_node_does_not_starve_another_whose_queue_is_cut() {
     scenario(3, |cluster| {
-        cluster.deploy("f", fixed(1, 30_000));
+        cluster.deploy("f", fixed(1, 12_000));
         let host = cluster.ready("f")[0];
         let entries = cluster.others(host);
         // The first queue stops growing as soon as it gets all slots.
@@ -102,7 +104,7 @@ fn a_short_timeout_through_a_node_without_an_instance() {
         cluster.deploy("f", fixed(1, 1500));
         let host = cluster.ready("f")[0];
         let entry = cluster.others(host)[0];
-        let responses = overload(cluster, &[entry], request("f?work_ms=250"), (10, 4), 11);
+        let responses = overload(cluster, &[entry], request("f?work_ms=250"), (10, 4), 11, 500);
         assert_nothing_wasted(cluster, &responses);
     });
 }
@@ -124,7 +126,7 @@ fn a_route_with_a_lock_does_not_delay_the_others() {
 fn ten_times_the_capacity_of_a_server_with_one_thread() {
     scenario(1, |cluster| {
         cluster.deploy("f", like_up(fixed(1, 30_000)));
-        let responses = overload(cluster, &[1], request("f?serial_ms=250"), (10, 4), 20);
+        let responses = overload(cluster, &[1], request("f?serial_ms=250"), (10, 4), 25, 10_000);
         assert_nothing_wasted(cluster, &responses);
     });
 }
@@ -137,7 +139,7 @@ fn one_session_that_overloads_its_instance() {
         spec["affinity"] = json!({ "header": "x-session" });
         cluster.deploy("f", spec);
         let invocation = request("f?work_ms=250").header("x-session", "a");
-        let responses = overload(cluster, &ALL, invocation, (3, 4), 18);
+        let responses = overload(cluster, &ALL, invocation, (3, 4), 18, 2666);
         assert_nothing_wasted(cluster, &responses);
     });
 }
@@ -146,7 +148,7 @@ fn one_session_that_overloads_its_instance() {
 fn the_overload_of_one_account_refuses_nothing_of_another() {
     scenario(1, |cluster| {
         let key = cluster.tenant("alice", json!({}));
-        cluster.deploy_as(&key, "f", fixed(1, 30_000));
+        cluster.deploy_as(&key, "f", fixed(1, 12_000));
         let flood = cluster.offer(&[1], 12, request("f?work_ms=250"));
         cluster.pass(8000);
         let burst = cluster.burst(&[1; 12], request("f?work_ms=250").key(&key));
@@ -156,24 +158,24 @@ fn the_overload_of_one_account_refuses_nothing_of_another() {
 }
 
 #[test]
-fn the_queues_of_other_nodes_count_against_the_deadline() {
+fn a_burst_that_can_finish_in_time_is_served_unless_the_owner_limits_the_wait() {
     scenario(3, |cluster| {
-        cluster.deploy("f", fixed(1, 8000));
-        let host = cluster.ready("f")[0];
-        let others = cluster.others(host);
-        cluster.burst(&[host; 4], request("f?work_ms=500"));
-        // A node reports its queue anew only when its poll returns, so each must have its turn among the first requests.
-        let mut fitting = Vec::new();
-        for node in others.repeat(7) {
-            fitting.push(cluster.send(node, request("f?work_ms=500")));
-            if fitting.len() <= 3 {
-                cluster.pass(100);
-            }
+        for (name, queue, served) in [("f", json!({}), 14), ("g", json!({ "max_wait_ms": 1800 }), 4)] {
+            let mut spec = fixed(1, 8000);
+            spec["queue"] = queue;
+            cluster.deploy(name, spec);
+            let counts = statuses(&cluster.burst(&[1, 2].repeat(7), request(&format!("{name}?work_ms=500"))));
+            assert_eq!((counts[&200], counts.get(&429).copied().unwrap_or(0)), (served, 14 - served));
         }
-        cluster.pass(900);
-        let excess = cluster.burst(&[host; 12], request("f?work_ms=500"));
-        assert_within(excess.iter().filter(|r| r.status == 429 && r.took_ms() < 50).count() as u64, 7..=10);
-        assert!(fitting.into_iter().all(|pending| cluster.wait(pending).status == 200));
+    });
+}
+
+#[test]
+fn a_cold_start_does_not_count_as_waiting() {
+    scenario(1, |cluster| {
+        cluster.set_startup(5000);
+        cluster.deploy("f", json!({ "scaling": { "max": 1 }, "queue": { "max_wait_ms": 1000 } }));
+        assert_eq!(statuses(&cluster.burst(&[1; 4], request("f?work_ms=100"))), BTreeMap::from([(200, 4)]));
     });
 }
 

@@ -98,6 +98,7 @@ fn unchecked_from_api(spec: wire::FunctionSpec) -> Result<Spec, InvalidSpec> {
             sleep_after: spec.scaling.sleep_after_ms.map(keep_alive_from_api),
         },
         max_waiting: spec.queue.max_waiting,
+        max_wait: spec.queue.max_wait_ms.map(Millis),
         payer: match spec.payer {
             wire::Payer::Owner => functions::Payer::Owner,
             wire::Payer::Callers => functions::Payer::Callers,
@@ -285,6 +286,7 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         startup_timeout,
         scaling,
         max_waiting,
+        max_wait,
         payer,
         usage_durability,
         idempotent,
@@ -358,7 +360,7 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         timeout_ms: timeout.0,
         startup_timeout_ms: startup_timeout.0,
         scaling: scaling_to_api(scaling),
-        queue: wire::Queue { max_waiting },
+        queue: wire::Queue { max_waiting, max_wait_ms: max_wait.map(|wait| wait.0) },
         payer: match payer {
             functions::Payer::Owner => wire::Payer::Owner,
             functions::Payer::Callers => wire::Payer::Callers,

@@ -46,7 +46,7 @@ fn a_converted_spec_converts_back() {
         r#"{"image":"a:b","reuse_connections":"always","affinity":{"cookie":"io"}}"#,
         r#"{"image":"a:b","reuse_connections":"never","anonymous_in_flight":1}"#,
         r#"{"image":"a:b","anonymous_requests_per_second":1000000}"#,
-        r#"{"image":"a:b","rate":{"requests_per_second":5}}"#,
+        r#"{"image":"a:b","rate":{"requests_per_second":5},"queue":{"max_wait_ms":7}}"#,
         r#"{"image":"a:b","scaling":{"keep_alive_ms":"adaptive","step":3}}"#,
         r#"{"image":"a:b","scaling":{"sleep_after_ms":"adaptive"}}"#,
         r#"{"image":"a:b","scaling":{"sleep_after_ms":0}}"#,
@@ -79,6 +79,7 @@ fn only_the_settings_for_apps_need_cluster_version_10() {
 fn errors_name_the_invalid_field() {
     for (json, field) in [
         (r"{}", "image"),
+        (r#"{"image":"a","queue":{"max_wait_ms":0}}"#, "queue.max_wait_ms"),
         (r#"{"image":"a","worker_of":"b"}"#, "worker_of"),
         (r#"{"image":"a","connector":{"from":"b"}}"#, "connector"),
         (r#"{"image":"a","secret_env":{"A":"pg://a"}}"#, "secret_env.A"),

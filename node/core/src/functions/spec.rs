@@ -205,6 +205,9 @@ pub struct Spec {
     /// While this spec is the current one, the numbers of the other versions need a grant.
     #[serde(with = "Since::<11>")]
     pub close_old_versions: bool,
+    /// How long a request may wait for a slot. See [`Wait`](crate::load::admission::Wait).
+    #[serde(with = "Since::<11>")]
+    pub max_wait: Option<Millis>,
 }
 
 /// Replaces settings of the function's image. `None`: the image decides.
@@ -331,6 +334,7 @@ impl Spec {
             traffic: Box::default(),
             app: Box::default(),
             close_old_versions: false,
+            max_wait: None,
         }
     }
 
@@ -349,6 +353,7 @@ impl Spec {
         within("timeout_ms", self.timeout.0, 1, TIMEOUT_MAX.0)?;
         within("startup_timeout_ms", self.startup_timeout.0, 1, STARTUP_TIMEOUT_MAX.0)?;
         within("queue.max_waiting", u64::from(self.max_waiting), 0, u64::from(WAITING_MAX))?;
+        within("queue.max_wait_ms", self.max_wait.map_or(1, |wait| wait.0), 1, TIMEOUT_MAX.0)?;
         self.scaling.validate()?;
         self.cors.validate()?;
         within("secrets", self.secrets.len() as u64, 0, SECRETS_MAX as u64)?;

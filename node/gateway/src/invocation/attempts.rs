@@ -43,7 +43,6 @@ impl Invocation<'_> {
         held: &mut RequestPermits,
         wait: &mut Option<Duration>,
     ) -> Result<Response<ResponseBody>, InvocationError> {
-        let _outstanding = self.pool.count_outstanding();
         let mut earlier = None;
         self.attempt_until_served(slot, held, wait, &mut earlier).await.map_err(|error| error.after(earlier))
     }

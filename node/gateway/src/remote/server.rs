@@ -27,7 +27,6 @@ use crate::proxy::forward::forward;
 use crate::proxy::metering::Billing;
 use crate::proxy::request_body::{RequestBody, StreamedBody};
 use crate::proxy::tunnel::Upgrade;
-use crate::queue::pool::admission::HeardFrom;
 use crate::queue::pool::choice::{Choice, Scope};
 use crate::queue::pool::flight::Flight;
 use crate::queue::pool::{Pool, SlotGuard, Ticket};
@@ -77,7 +76,7 @@ async fn promise_slots(
         let wait = Duration::from_millis(request.wait_ms).min(POLL_MAX);
         let pool = gateway.instances.pool(&request.callee);
         if request.is_cut {
-            pool.note_cut(&request.account, HeardFrom::Poll);
+            pool.note_cut(&request.account);
         }
         if let Some(ticket) = pool.queue_poll(&request.account, request.slots.max(1), since)
             && let Ok(Some(granted)) = timeout(wait, granted(&gateway, ticket)).await

@@ -1,229 +1,167 @@
-//! The requests of one account that wait for one function on one node.
+//! The requests of one account that wait for one function on one node, and how long each may wait.
 //!
-//! As in CoDel (RFC 8289), a queue that absorbs a burst is good, and one that does not go away is bad. But a fixed number
-//! of callers also keeps a queue standing, and all of them can be served. So the sign of overload is growth.
-//!
-//! Hosts serve the requests of all nodes by age. The rate at which a backlog drains is therefore its share of what the
-//! whole cluster completes, whatever limits that.
+//! A `queue.max_wait_ms` that the owner has set always applies. The default applies only once the backlog grows while a request
+//! is overdue, because a burst, or a fixed number of callers, can all be served in the end. Nothing here estimates how long a request takes.
 
-use super::{ServiceTime, admits_all};
+use crate::mutant;
 use crate::units::Millis;
 
-/// A step of growth takes at least this long, so that a burst is only one.
-const STEP_TIME: Millis = Millis::from_secs(1);
-/// A step adds an eighth, and at least this many requests. Callers that alternate between nodes cause less.
-const STEP_MIN: u64 = 2;
-/// Until a request is lost, a step also adds one for every so many starts. Callers that join one by one cause less.
-const STARTS_PER_ADDED: u64 = 4;
-/// So many steps mean overload.
-const STEPS: u32 = 4;
-/// So many of them must follow a start. A function that only stalls may catch up at once.
-const SERVING_STEPS: u32 = 2;
-/// Under overload, the backlog holds the work of this time.
-const WINDOW: Millis = Millis::from_secs(2);
-/// Impatient callers shorten the window to no less.
-const WINDOW_MIN: Millis = Millis(250);
-/// They do so only if at least this many have disconnected, and one more for every [`STARTS_PER_ABANDONED`] starts.
-const ABANDONED_MIN: u64 = 4;
-const STARTS_PER_ABANDONED: u64 = 32;
-/// With fewer, slots would idle between random arrivals.
-const WAITING_MIN: u64 = 2;
-/// Steps are forgotten after so many windows without growth or loss.
-const CALM_WINDOWS: u64 = 10;
-
-/// What a node knows when it decides about a request.
+/// One waiting request. Points in time are by the node's monotonic clock.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Situation {
-    pub now: Millis,
-    /// The time from the start of the request's wait until its deadline.
-    pub budget: Millis,
-    pub service: ServiceTime,
-    /// The slots of the instances that are ready and awake.
-    pub slots: u32,
-    /// The slots at `scaling.max`.
-    pub slots_max: u32,
-    pub is_launching: bool,
-    /// Whether another node cuts its backlog of this account. Older requests here would take all its slots.
-    pub is_cut_elsewhere: bool,
-    /// The requests on all nodes that get a slot first.
-    pub ahead: u32,
-    /// The function's requests that entered at this node, and wait or run.
-    pub outstanding: u32,
+pub struct Wait {
+    pub since: Millis,
+    pub timeout: Millis,
+    /// `queue.max_wait_ms`.
+    pub max: Option<Millis>,
+    /// When the oldest instance that is awake became ready.
+    pub served_since: Option<Millis>,
+    /// When the newest instance became ready. The present, while one starts.
+    pub started_at: Millis,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
-    #[error("{ahead} requests wait ahead of this one, so it would not be served before its deadline")]
-    TooManyAhead { ahead: u32, excess: Millis },
-    #[error("requests arrive faster than its instances complete them, and no further instance is starting")]
-    Overloaded { window: Millis },
-    #[error("no slot was free within {waited}")]
-    WaitedTooLong { waited: Millis },
-    #[error(
-        "all its instances wait for requests to the function itself; raise `concurrency` or `scaling.max`"
-    )]
-    Deadlocked,
-}
-
-/// How a request leaves the backlog.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Departure {
-    Started,
-    Refused,
-    /// Its caller disconnected after this time.
-    Abandoned(Millis),
-}
-
+/// Forgotten when its last request leaves.
 #[derive(Clone, Debug, Default)]
 pub struct Backlog {
-    waiting: u64,
-    growth: Growth,
-    window: Millis,
-    window_ends: Millis,
-    /// In the previous window and in this one.
-    started: [u64; 2],
-    /// A window after the last loss.
-    losing_until: Millis,
+    waiting: u32,
+    peak: u32,
+    grew_at: Millis,
+    is_overloaded: bool,
 }
 
-/// How the backlog has grown since the function last gained capacity.
-#[derive(Clone, Debug, Default)]
-struct Growth {
-    slots: u32,
-    /// Requests that left without a slot. They count as if they still waited.
-    lost: u64,
-    /// The longest time that a caller waited before it disconnected.
-    abandoned_after: Millis,
-    abandoned: u64,
-    started: u64,
-    steps: u32,
-    serving_steps: u32,
-    last_step: Level,
-    started_at_last_step: u64,
-}
+impl Wait {
+    pub fn limit(&self) -> Millis {
+        self.max.unwrap_or(Millis(self.timeout.0 / 3))
+    }
 
-#[derive(Clone, Copy, Debug, Default)]
-struct Level {
-    at: Millis,
-    waiting: u64,
-    outstanding: u64,
-}
-
-impl Refusal {
-    /// When a retry has a chance, from 1 to 60 seconds.
-    pub fn retry_after_s(self) -> u64 {
-        let span = match self {
-            Refusal::TooManyAhead { excess, .. } => excess,
-            Refusal::Overloaded { window } => window,
-            Refusal::WaitedTooLong { .. } | Refusal::Deadlocked => WINDOW,
-        };
-        span.0.div_ceil(1000).clamp(1, 60)
+    /// When the request is overdue. `None` while no instance is awake.
+    pub fn due(&self) -> Option<Millis> {
+        // A start may never end, so the last third of the timeout is left for the instances that already serve.
+        let after_start = (self.started_at + self.limit()).min(self.since + Millis(self.timeout.0 * 2 / 3));
+        Some(after_start.max(self.since.max(self.served_since?) + self.limit()))
     }
 }
 
 impl Backlog {
-    /// Counts a request, which must [`leave`](Self::leave) even if it is refused.
-    ///
-    /// # Errors
-    /// If it should not wait.
-    pub fn enter(&mut self, situation: &Situation) -> Result<(), Refusal> {
-        let Situation { now, service, ahead, .. } = *situation;
-        self.observe(situation);
+    pub fn enter(&mut self, now: Millis) {
         self.waiting += 1;
-        if admits_all() {
-            return Ok(());
+        if self.waiting > self.peak {
+            (self.peak, self.grew_at) = (self.waiting, now);
         }
-        let least_wait = service.typical_ms.saturating_mul(u64::from(ahead / situation.slots_max.max(1)));
-        let excess = Millis(least_wait.saturating_sub(service.patience(situation.budget).0));
-        if excess > Millis::ZERO {
-            return Err(Refusal::TooManyAhead { ahead, excess });
-        }
-        self.advance(now);
-        if self.is_overloaded() && self.waiting > self.started[0].max(self.started[1]).max(WAITING_MIN) {
-            return Err(Refusal::Overloaded { window: self.window });
-        }
-        Ok(())
     }
 
-    /// How long a request may wait in all. Without an instance that is until its deadline.
-    pub fn wait_max(&self, situation: &Situation) -> Millis {
-        if situation.slots == 0 || admits_all() {
-            return situation.budget;
-        }
-        let patience = situation.service.patience(situation.budget);
-        let is_cut = self.is_overloaded() || situation.is_cut_elsewhere;
-        if is_cut { patience.min(Millis(self.window.0 * 3 / 2)) } else { patience }
-    }
-
-    pub fn leave(&mut self, now: Millis, departure: Departure) {
+    /// Returns whether it is empty.
+    pub fn leave(&mut self) -> bool {
         self.waiting -= 1;
-        if let Departure::Abandoned(after) = departure {
-            self.growth.abandoned_after = self.growth.abandoned_after.max(after);
-            self.growth.abandoned += 1;
-        }
-        if departure == Departure::Started {
-            self.advance(now);
-            self.started[1] += 1;
-            self.growth.started += 1;
-        } else {
-            self.growth.lost += 1;
-            self.losing_until = now + self.window.max(WINDOW);
-        }
+        self.waiting == 0
     }
 
-    pub fn waiting(&self) -> u64 {
-        self.waiting
+    /// A request got no slot, here or on another node. A backlog that is full grows in this way.
+    pub fn overflow(&mut self, now: Millis) {
+        self.grew_at = now;
     }
 
-    /// Whether it can be forgotten.
-    pub fn is_over(&self, now: Millis) -> bool {
-        self.waiting == 0 && now >= self.losing_until
+    pub fn refuses(&mut self, wait: &Wait, now: Millis) -> bool {
+        let Some(due) = wait.due().filter(|due| *due <= now && !mutant!("overload-admitted")) else {
+            return false;
+        };
+        self.is_overloaded |= wait.max.is_some() || self.grew_at >= due;
+        self.is_overloaded
     }
 
     pub fn is_overloaded(&self) -> bool {
-        self.growth.steps >= STEPS && self.growth.serving_steps >= SERVING_STEPS
-    }
-
-    fn observe(&mut self, situation: &Situation) {
-        let Situation { now, slots, service, budget, .. } = *situation;
-        let window = WINDOW.0.max(service.typical_ms.min(budget.0) * WAITING_MIN / u64::from(slots.max(1)));
-        let level = Level { at: now, waiting: self.waiting, outstanding: u64::from(situation.outstanding) };
-        let is_calm = now > self.growth.last_step.at.max(self.losing_until) + Millis(window * CALM_WINDOWS);
-        let gains_capacity = slots == 0 || situation.is_launching || slots > self.growth.slots;
-        if gains_capacity || is_calm || self.is_over(now) {
-            self.growth = Growth { slots, last_step: level, ..Growth::default() };
-        }
-        self.growth.observe(level);
-        let Growth { abandoned, abandoned_after, started, .. } = self.growth;
-        let are_impatient = abandoned >= ABANDONED_MIN + started / STARTS_PER_ABANDONED;
-        let for_callers = if are_impatient { WINDOW_MIN.0.max(abandoned_after.0 / 3) } else { window };
-        self.window = Millis(window.min(for_callers).min(service.patience(budget).0 * 2 / 3));
-    }
-
-    fn advance(&mut self, now: Millis) {
-        if now >= self.window_ends {
-            self.started = [if now < self.window_ends + self.window { self.started[1] } else { 0 }, 0];
-            self.window_ends = now + self.window;
-        }
+        self.is_overloaded
     }
 }
 
-impl Growth {
-    fn observe(&mut self, Level { at, waiting, outstanding }: Level) {
-        let (waiting, outstanding, last) = (waiting + self.lost, outstanding + self.lost, self.last_step);
-        let step = STEP_MIN.max(last.waiting / 8);
-        if at < last.at + STEP_TIME || waiting < last.waiting + step {
-            return;
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Runs ticks of 100 ms with the arrivals and free slots of each, and a timeout of 30 s. Returns how many requests started, how
+    /// many were refused, and the longest wait of either in seconds.
+    fn run(max_s: Option<u64>, ticks: impl Fn(u64) -> (u64, usize)) -> (usize, usize, u64) {
+        let (mut backlog, mut queue) = (Backlog::default(), VecDeque::new());
+        let (mut started, mut refused, mut longest) = (0, 0, 0);
+        let (timeout, max) = (Millis(30_000), max_s.map(Millis::from_secs));
+        for tick in 0..600 {
+            let (now, (arrivals, mut free)) = (Millis(tick * 100), ticks(tick));
+            for _ in 0..arrivals {
+                backlog.enter(now);
+                queue.push_back(Wait {
+                    since: now,
+                    timeout,
+                    max,
+                    served_since: Some(Millis(0)),
+                    ..Wait::default()
+                });
+            }
+            while let Some(wait) = queue.front() {
+                longest = longest.max((now.0 - wait.since.0) / 1000);
+                match backlog.refuses(wait, now) {
+                    true => refused += 1,
+                    false if free > 0 => (started, free) = (started + 1, free - 1),
+                    false => break,
+                }
+                queue.pop_front();
+                if backlog.leave() {
+                    backlog = Backlog::default();
+                }
+            }
         }
-        self.last_step = Level { at, waiting, outstanding };
-        let started = self.started - std::mem::replace(&mut self.started_at_last_step, self.started);
-        if self.lost == 0 && (waiting - last.waiting) * STARTS_PER_ADDED < started {
-            return;
+        (started, refused, longest)
+    }
+
+    #[test]
+    fn by_default_what_can_be_served_is_not_refused() {
+        let burst = |tick| if tick < 25 { 10 } else { 0 };
+        assert_eq!(run(None, |tick| (burst(tick), 1)), (250, 0, 22), "a burst");
+        assert_eq!(
+            run(None, |tick| (burst(tick) + u64::from(tick % 10 == 0), 1)),
+            (310, 0, 22),
+            "beside other requests"
+        );
+        assert_eq!(run(None, |tick| (if tick < 70 { 2 } else { 0 }, 1)), (140, 0, 7), "a gentle peak");
+        assert_eq!(run(None, |tick| (if tick == 0 { 201 } else { 1 }, 1)), (600, 0, 20), "fixed callers");
+        assert_eq!(run(None, |tick| (1, if tick < 80 { 0 } else { 3 })), (600, 0, 8), "a stall");
+    }
+
+    #[test]
+    fn a_limit_that_is_set_applies_to_a_burst_too() {
+        assert_eq!(run(Some(2), |tick| (if tick == 0 { 50 } else { 0 }, 1)), (20, 30, 2));
+    }
+
+    #[test]
+    fn a_start_is_allowed_for() {
+        for (case, served_since, started_at, due) in [
+            ("no start", Some(0), 0, Some(102)),
+            ("no instance", None, 105, None),
+            ("after a cold start", Some(125), 125, Some(127)),
+            ("a further instance", Some(0), 105, Some(107)),
+            ("a start that does not end", Some(0), 125, Some(120)),
+        ] {
+            let s = Millis::from_secs;
+            let wait = Wait {
+                since: s(100),
+                timeout: s(30),
+                max: Some(s(2)),
+                served_since: served_since.map(s),
+                started_at: s(started_at),
+            };
+            assert_eq!(wait.due(), due.map(s), "{case}");
         }
-        // Otherwise the same callers now wait here instead of inside an instance.
-        if outstanding > last.outstanding + step / 2 {
-            self.steps += 1;
-            self.serving_steps += u32::from(self.started > 0);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::with_cases(32) })]
+
+        #[test]
+        fn overload_keeps_the_slot_busy_and_ends_within_the_limit(factor in 2..20_u64, max_s in prop::option::of(1..10_u64)) {
+            let (started, _, longest) = run(max_s, |tick| (if tick < 400 { factor } else { 0 }, 1));
+            prop_assert!(started >= 400 && longest == max_s.unwrap_or(10), "{started} started, within {longest} s");
         }
     }
 }

@@ -2,8 +2,6 @@
 
 use std::collections::VecDeque;
 
-use serde::{Deserialize, Serialize};
-
 use crate::units::Millis;
 
 /// Enough for a 90th percentile, and few enough to follow a change soon.
@@ -12,8 +10,6 @@ const SAMPLES_MAX: usize = 32;
 const SAMPLES_MIN: usize = 4;
 /// Samples are forgotten after a pause of this length plus twice the longest of them.
 const FORGET_AFTER: Millis = Millis::from_secs(10);
-/// For the way to the instance and back.
-const TRANSIT_MS: u64 = 10;
 
 #[derive(Clone, Debug, Default)]
 pub struct Durations {
@@ -21,8 +17,8 @@ pub struct Durations {
     valid_until: Millis,
 }
 
-/// A summary of [`Durations`]. Zero if they are unknown. Also sent between nodes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+/// A summary of [`Durations`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServiceTime {
     /// The median or the mean, whichever is lower.
     pub typical_ms: u64,
@@ -56,18 +52,5 @@ impl Durations {
             typical_ms: mean.min(sorted[(count - 1) / 2]),
             slow_ms: sorted[(count - 1) * 9 / 10],
         })
-    }
-}
-
-impl ServiceTime {
-    /// How long a request with `budget` until its deadline can wait and still finish. At least a tenth of the budget,
-    /// so that a wrong estimate is corrected.
-    pub fn patience(self, budget: Millis) -> Millis {
-        // Requests that last until their deadline, such as streams, do not tell how much time they need.
-        if self.slow_ms == 0 || self.typical_ms > budget.0 * 15 / 16 {
-            return budget;
-        }
-        let needed = self.slow_ms.min(budget.0 / 2).max(self.typical_ms) * 9 / 8 + TRANSIT_MS;
-        Millis(budget.0.saturating_sub(needed).max(budget.0 / 10))
     }
 }

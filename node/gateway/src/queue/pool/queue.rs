@@ -110,32 +110,11 @@ impl Queue {
         oldest.map(|((since, _), _)| *since).min().map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// The number of requests that get slots before a new one of this account, at most.
-    pub(super) fn ahead_of(&self, account: &AccountName) -> u32 {
-        let own = self.accounts.get(account).map_or(0, Waiters::request_count);
-        let accounts = u32::try_from(self.by_requests.len()).unwrap_or(u32::MAX);
-        self.requests.min(own.saturating_add(1).saturating_mul(accounts))
-    }
-
     /// How many slots are granted until an account's requests on this node, forwarded or not, have theirs. At most.
     pub(super) fn turns_before(&self, account: &AccountName) -> u32 {
         let own = self.accounts.get(account).map_or(0, |own| own.request_count() + own.forwarded_count());
         let accounts = u32::try_from(self.accounts.len()).unwrap_or(u32::MAX);
         (self.requests + self.forwarded).min(own.saturating_mul(accounts))
-    }
-
-    /// The waiting requests of an account that entered here, and those that entered at other nodes.
-    pub(super) fn waiting_of(&self, account: &AccountName) -> (u32, u32) {
-        self.accounts.get(account).map_or((0, 0), |waiters| {
-            (
-                waiters.request_count(),
-                waiters
-                    .polls
-                    .values()
-                    .map(|(slots, _)| *slots)
-                    .fold(waiters.forwarded_count(), u32::saturating_add),
-            )
-        })
     }
 
     pub(super) fn push(&mut self, account: &AccountName, since: Instant, waiter: Waiter) -> Position {

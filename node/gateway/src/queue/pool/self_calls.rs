@@ -8,9 +8,7 @@ use muster_core::units::Millis;
 use parking_lot::Mutex;
 
 use super::Pool;
-
-/// A little longer than a poll, which renews the count of its host.
-const HEARD_FOR: Millis = Millis::from_secs(3);
+use super::admission::HEARD_FOR;
 
 #[derive(Default)]
 pub(super) struct SelfCalls {

@@ -2,15 +2,13 @@ use futures_util::FutureExt;
 use muster_core::functions::UsageDurability;
 use muster_core::ids::{FunctionName, Generation, InstanceId};
 use muster_core::ledger::UsageRow;
-use muster_core::load::admission::{ServiceTime, Situation};
-use muster_core::units::{Hour, Millis};
+use muster_core::units::Hour;
 
-use super::admission::Awaited;
 use super::*;
 use crate::config::Config;
 use crate::deps::{BoxFuture, Meter, MeterError};
 use crate::error::ErrorKind;
-use crate::messages::{HostQueue, SlotResponse, SlotTokens};
+use crate::messages::{SlotResponse, SlotTokens};
 use crate::queue::instances::{Instances, ReadyInstance};
 
 struct NoMeter;
@@ -220,24 +218,6 @@ async fn one_account_cannot_fill_the_queue() {
     assert_eq!((pool.queued(), pool.metrics.waiting.load(Relaxed)), (4, 4));
     drop((busy, first, second));
     assert_eq!((pool.queued(), pool.metrics.waiting.load(Relaxed)), (0, 0));
-}
-
-#[tokio::test]
-async fn a_request_that_would_wait_too_long_is_refused() {
-    let (_instances, pool) = instances();
-    let service = ServiceTime { typical_ms: 1000, slow_ms: 1000 };
-    let situation = Situation { budget: Millis(10_000), service, slots_max: 2, ..Situation::default() };
-    let enter = |name: &str| pool.enter_backlog(&account(name), Awaited::AnySlot, situation);
-    let wait = |name: &str| (enter(name), pool.queue(&account(name), Instant::now(), None));
-    let _waiting = (["busy"; 10].map(wait), wait("quiet"));
-    assert!(enter("busy").1.is_ok());
-    let poll = pool.queue_poll(&account("busy"), 9, Instant::now());
-    assert!(enter("busy").1.is_err(), "20 requests wait, and two instances would serve two a second");
-    assert!(enter("quiet").1.is_ok(), "it is next in turn");
-    drop(poll);
-    assert!(enter("busy").1.is_ok());
-    pool.note_host_queue(NodeId(2), &account("busy"), HostQueue { waiting: 9, ..HostQueue::default() });
-    assert!(enter("busy").1.is_err());
 }
 
 #[test]
