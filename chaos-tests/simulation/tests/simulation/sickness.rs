@@ -96,14 +96,16 @@ fn a_long_computation_on_a_single_thread_is_no_hang() {
 }
 
 #[test]
-fn a_slow_instance_is_replaced() {
+fn a_slow_instance_gets_few_requests_and_stays() {
     scenario(3, |cluster| {
         let (node, sick) = serving(cluster, fixed(2, 32));
         cluster.set_condition(sick, Condition::Slow { factor: 10 });
         let load = cluster.load(&[node], 50, request(WORK));
-        await_replacement(cluster, sick, "it is slow");
+        cluster.pass(15_000);
+        assert!(cluster.instances("f").contains(&(node, sick)));
         let responses = cluster.stop_served(load);
-        assert_within(responses.iter().filter(|response| response.instance == Some(sick)).count(), 4..=10);
+        let slowed = responses.iter().filter(|response| response.instance == Some(sick)).count();
+        assert_within(slowed, 1..=responses.len() / 10);
     });
 }
 

@@ -47,7 +47,7 @@ pub struct Outcomes {
     pub recent_failures: u32,
     /// A moving average of the latency.
     pub usual_ms: u64,
-    /// The lowest of the last four latencies, each divided by the requests that shared the instance.
+    /// Always zero. The format of reports has the field.
     pub fastest_ms: u64,
     /// The highest latency in the last 10 to 20 seconds with responses.
     pub slowest_ms: u64,

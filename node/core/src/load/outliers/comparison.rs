@@ -53,7 +53,6 @@ pub struct Comparison {
 enum Symptom {
     Hangs,
     Fails,
-    Slow,
 }
 
 #[derive(Clone, Debug)]
@@ -90,20 +89,17 @@ impl Comparison {
     ) -> Vec<(InstanceId, String)> {
         self.observed.retain(|id, _| ready.contains_key(id));
         self.observed.extend(ready.iter().filter_map(|(id, observed)| Some((*id, (*observed)?))));
-        let measured = self.observed.values().filter(|one| one.outcomes.succeeded > 0);
-        let best_ms = measured.map(|one| one.outcomes.usual_ms).min().unwrap_or(u64::MAX);
         let (mut earlier, mut sick) = (std::mem::take(&mut self.suspicions), Vec::new());
         for (id, own) in &self.observed {
             if ready.len() == 1 {
                 sick.extend(own.hangs_alone().then(|| (*id, silence(&own.outcomes))));
                 continue;
             }
-            let earlier =
-                earlier.remove(id).filter(|suspicion| suspicion.lasts(own, &self.observed, best_ms));
-            let new = || Some(Suspicion::new(own.symptom(best_ms)?, own.outcomes, now));
+            let earlier = earlier.remove(id).filter(|suspicion| suspicion.lasts(own, &self.observed));
+            let new = || Some(Suspicion::new(own.symptom()?, own.outcomes, now));
             let Some(mut suspicion) = earlier.or_else(new) else { continue };
             for (sibling, observed) in &self.observed {
-                if sibling != id && observed.is_free_of(suspicion.symptom, best_ms) {
+                if sibling != id && observed.symptom().is_none() {
                     suspicion.siblings.entry(*sibling).or_insert(observed.outcomes);
                 }
             }
@@ -116,18 +112,9 @@ impl Comparison {
 }
 
 impl Observed {
-    /// `best_ms`: the lowest usual latency of any instance.
-    fn symptom(&self, best_ms: u64) -> Option<Symptom> {
-        match () {
-            () if self.hangs() => Some(Symptom::Hangs),
-            () if self.outcomes.is_failing() => Some(Symptom::Fails),
-            () => (self.outcomes.fastest_ms > slow_above_ms(best_ms)).then_some(Symptom::Slow),
-        }
-    }
-
-    /// Whether it is a standard for a sibling with this symptom. A slow instance is one for those that do not serve.
-    fn is_free_of(&self, symptom: Symptom, best_ms: u64) -> bool {
-        self.symptom(best_ms).is_none_or(|own| own == Symptom::Slow && symptom != Symptom::Slow)
+    /// Slowness is none: a new instance may be warming up, and its replacement would be just as cold.
+    fn symptom(&self) -> Option<Symptom> {
+        if self.hangs() { Some(Symptom::Hangs) } else { self.outcomes.is_failing().then_some(Symptom::Fails) }
     }
 
     fn hangs(&self) -> bool {
@@ -160,7 +147,6 @@ impl Symptom {
         match self {
             Symptom::Hangs => outcomes.silent_ms,
             Symptom::Fails => outcomes.failed,
-            Symptom::Slow => outcomes.succeeded,
         }
     }
 }
@@ -171,14 +157,14 @@ impl Suspicion {
     }
 
     /// Whether the instance has not recovered, and no sibling has begun to do badly.
-    fn lasts(&self, own: &Observed, all: &BTreeMap<InstanceId, Observed>, best_ms: u64) -> bool {
+    fn lasts(&self, own: &Observed, all: &BTreeMap<InstanceId, Observed>) -> bool {
         let fails_at_times = self.symptom == Symptom::Fails && own.outcomes.recent_failures > 0;
         // The counters begin anew when the host restarts.
         let added = requests(&own.outcomes).checked_sub(requests(&self.own));
         let mut siblings = self.siblings.keys().filter_map(|id| all.get(id));
-        own.symptom(best_ms).map_or(fails_at_times, |symptom| symptom == self.symptom)
-            && added.is_some_and(|added| added <= REQUESTS_MAX || own.symptom(best_ms).is_some())
-            && siblings.all(|sibling| sibling.is_free_of(self.symptom, best_ms))
+        own.symptom().map_or(fails_at_times, |symptom| symptom == self.symptom)
+            && added.is_some_and(|added| added <= REQUESTS_MAX || own.symptom().is_some())
+            && siblings.all(|sibling| sibling.symptom().is_none())
     }
 
     /// The requests of the siblings since the suspicion began, and their worst latencies.
@@ -228,9 +214,6 @@ impl Suspicion {
         let others = format!("while other instances served {served} in about {usual_ms} ms each");
         match self.symptom {
             Symptom::Hangs => (own.silent_ms > limit_ms).then(|| format!("{}, {others}", silence(own))),
-            Symptom::Slow => (own.fastest_ms > limit_ms).then(|| {
-                format!("it is slow: its last requests took {} ms or more, {others}", own.fastest_ms)
-            }),
             Symptom::Fails => {
                 let (failed, all) =
                     (own.failed.saturating_sub(self.own.failed), requests(own) - requests(&self.own));

@@ -66,7 +66,6 @@ struct Blockage {
 #[derive(Clone, Debug, Default)]
 struct Latency {
     usual_ms: Option<u64>,
-    recent_ms: [u64; SLOW_MIN],
     slow_in_a_row: usize,
     peaks_ms: [u64; 2],
     peak_period: u64,
@@ -185,7 +184,7 @@ impl Record {
             failed: self.failed,
             recent_failures: self.failures.count_ones(),
             usual_ms: self.latency.usual_ms.unwrap_or(0),
-            fastest_ms: self.latency.recent_ms.into_iter().min().unwrap_or(0),
+            fastest_ms: 0,
             slowest_ms: self.latency.peaks_ms.into_iter().max().unwrap_or(0),
             silent_ms: self.silence.map_or(0, |silence| between(silence.since, now).0),
             unanswered,
@@ -241,8 +240,6 @@ impl Latency {
     fn add(&mut self, took_ms: u64, sharing: u32, now: Millis) {
         // A server that handles one request at a time is not slow because it has many.
         let own_ms = took_ms / u64::from(sharing);
-        self.recent_ms.rotate_left(1);
-        self.recent_ms[SLOW_MIN - 1] = own_ms;
         let period = now.0 / PEAK_PERIOD.0;
         if period > self.peak_period {
             (self.peak_period, self.peaks_ms) = (period, [0, self.peaks_ms[0]]);

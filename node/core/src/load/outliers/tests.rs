@@ -137,7 +137,6 @@ fn an_instance_that_differs_is_found_within_ten_bad_requests() {
         ((Broken, 1), 1, "it fails"),
         ((Abandoned, 500), 1, "it fails"),
         ((Succeeded, 600_000), 1, "it hangs"),
-        ((Succeeded, 500), 1, "it is slow"),
     ] {
         let mut requests = 0_u64;
         let found = first_sick(|id, at_ms| {
