@@ -5,13 +5,15 @@
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-use crate::calls::{Call, CallId, CallKind, KEEP_ENDED, Phase};
+use crate::calls::{Call, CallId, CallKind, KEEP_ENDED, Phase, Verdict, function_verdict};
 use crate::ids::{AccountName, FunctionName};
 use crate::units::{Millis, Timestamp};
 use crate::version::Version;
 
 /// The cluster version that allows [`CallKind::Message`].
 pub const MESSAGES_SINCE: Version = Version(10);
+/// From this cluster version on, a rejected message shows that its target works.
+pub(crate) const REJECTIONS_SINCE: Version = Version(11);
 
 /// The unfinished messages of an idle target. More than a few, so that several ordering keys are among them.
 const WINDOW_MIN: u32 = 32;
@@ -56,7 +58,7 @@ pub(crate) struct Feed {
     /// In the period of `succeeded_at`, and in the one before.
     successes: (u32, u32),
     succeeded_at: Timestamp,
-    /// The messages whose first attempt has failed since the last success.
+    /// The messages whose first attempt has failed since the last success or rejection.
     failures: u32,
     failing_since: Timestamp,
     accepted_at: Timestamp,
@@ -89,6 +91,15 @@ impl Feeds {
                 feed.fail(after.ended_at)
             }
             _ => {}
+        }
+    }
+
+    /// After an attempt. A status that is never retried is about the message, so it is no sign of an outage.
+    pub(crate) fn excuse_rejection(&mut self, call: &Call, status: Option<u16>) {
+        if matches!((&call.kind, status.map(function_verdict)), (CallKind::Message(_), Some(Verdict::GiveUp)))
+            && let Some(feed) = self.all.get_mut(&(call.function.clone(), call.account.clone()))
+        {
+            feed.failures = 0;
         }
     }
 

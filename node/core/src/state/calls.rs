@@ -3,8 +3,9 @@
 use super::{ClusterState, CommandResult, Reply};
 use crate::calls::{
     AbandonedAttempts, BrokenOff, CALLBACKS_RUNNING_MAX, Call, CallId, CallKind, Command, Ending, LIFETIME,
-    LaneKey, NewCall, Run, ScheduleKey,
+    LaneKey, NewCall, NextStep, Run, ScheduleKey,
 };
+use crate::connectors::REJECTIONS_SINCE;
 use crate::functions::Functions;
 use crate::ids::{AccountName, FunctionName, NodeId};
 use crate::instances;
@@ -62,6 +63,12 @@ impl ClusterState {
                 }
                 let ending = Ending { outcome, next: *next, follow_ups, ran: *ran };
                 self.calls.end(*call, *attempt, ending, self.clock)?;
+                if *next == NextStep::Dead
+                    && self.version >= REJECTIONS_SINCE
+                    && let Some(ended) = self.calls.get(*call).as_deref().cloned()
+                {
+                    self.calls.feeds.excuse_rejection(&ended, outcome.status);
+                }
             }
             Command::Cancel { call } => {
                 self.abandon(*call, BrokenOff::default());

@@ -19,6 +19,8 @@ struct Fed {
     world: World,
     sent: u128,
     alias: Option<Qualifier>,
+    /// Of each attempt.
+    status: Option<u16>,
 }
 
 fn name(text: &str) -> FunctionName {
@@ -27,7 +29,7 @@ fn name(text: &str) -> FunctionName {
 
 impl Fed {
     fn new() -> Self {
-        let mut fed = Fed { world: example().upgraded(), sent: 0, alias: None };
+        let mut fed = Fed { world: example().upgraded(), sent: 0, alias: None, status: None };
         fed.deploy("orders", None);
         fed.deploy("feed", Some(name("orders")));
         fed
@@ -101,7 +103,7 @@ impl Fed {
         let running: Vec<_> =
             self.world.state.calls.running().map(|(id, call)| (id, call.attempts)).collect();
         for &(call, attempt) in &running {
-            let outcome = Outcome { at: self.now(), status: None, problem: None, answer: None };
+            let outcome = Outcome { at: self.now(), status: self.status, problem: None, answer: None };
             let end = Calls::End {
                 call,
                 attempt,
@@ -134,6 +136,18 @@ fn the_window_follows_what_the_target_runs_and_finishes() {
         assert_eq!(fed.room().free, 32 + window);
         fed.wait(Millis::from_secs(2));
         assert_eq!(fed.room().free, 32);
+    }
+}
+
+#[test]
+fn only_failures_that_are_retried_count_as_an_outage() {
+    for (status, version, is_broken) in [(422, 11, false), (500, 11, true), (429, 11, true), (422, 10, true)]
+    {
+        let mut fed = Fed { status: Some(status), ..Fed::new() };
+        fed.world.state.version.0 = version;
+        fed.fill(None);
+        while fed.end_running(NextStep::Dead) > 0 {}
+        assert_eq!(fed.room().is_broken, is_broken, "{status} at version {version}");
     }
 }
 
