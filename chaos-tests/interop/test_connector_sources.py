@@ -324,6 +324,19 @@ def test_what_cannot_be_read_is_named(kind, events, tmp_path):
             assert report()["state"] == "unsupported" and name in report()["problem"], report()
 
 
+@pytest.mark.parametrize("before, after, is_read", [("orders.a", "orders.>", False), ("orders.>", "orders.a", True)])
+def test_a_changed_nats_filter_is_read_unless_it_would_skip_messages(before, after, is_read, events, tmp_path):
+    with broker("nats", tmp_path) as source:
+        source.run(lambda jetstream: jetstream.add_consumer("ORDERS", durable_name="muster-feed", filter_subject=before))
+        source.publish([("a", b"wanted")])
+        source.path = after
+        with connector(source, events) as report:
+            if is_read:
+                until(lambda: events.data() == [b"wanted"])
+            else:
+                assert report()["state"] == "unsupported" and "has the filter orders.a" in report()["problem"], report()
+
+
 def test_a_full_redis_is_read_beginning_with_what_another_consumer_has_left(events, tmp_path):
     with broker("redis", tmp_path) as source:
         source.publish(numbered(range(700)))

@@ -172,14 +172,21 @@ class Stream:
 
     async def open(self, config: dict[str, Any], subject: str, window: int) -> None:
         own = {"durable_name": self._group, "ack_policy": "explicit", "ack_wait": ACK_WAIT_SECONDS * 10**9, "max_ack_pending": window}
+        if (before := config.get("filter_subject", subject)) != subject:
+            # A consumer has passed what its filter left out. Servers such as 2.9.10 even skip everything once it gains a wildcard.
+            if any(intersection(before, wanted) != wanted for wanted in await self._matching(subject)):
+                raise Unsupported(
+                    f"the consumer {self._group} of the stream {self._name} has the filter {before}, and would skip messages of "
+                    f"{subject}: choose another `group`, or delete the consumer"
+                )
+            subject = intersection(before, subject) or subject
         try:
             await self._create({**config, **own, "filter_subject": subject})
         except ApiError as error:
             if error.code != FILTER_IS_NO_SUBSET:
                 raise
             # Older servers refuse `*.new` for a stream with `orders.*`, but take `orders.new`.
-            subjects = (await self._client.api(f"STREAM.INFO.{self._name}"))["config"]["subjects"]
-            common = [both for other in subjects if (both := intersection(subject, other))]
+            common = await self._matching(subject)
             if len(common) != 1:
                 raise Unsupported(f"this version of NATS cannot filter the stream {self._name} by {subject}") from error
             await self._create({**config, **own, "filter_subject": common[0]})
@@ -200,6 +207,11 @@ class Stream:
             return []
         held, self._held = self._held, {}
         return [convert(held[number]) for number in sorted(held)]
+
+    async def _matching(self, subject: str) -> list[str]:
+        """The parts of the stream's subjects that a filter selects."""
+        subjects = (await self._client.api(f"STREAM.INFO.{self._name}"))["config"]["subjects"]
+        return [both for other in subjects if (both := intersection(subject, other))]
 
     async def _create(self, config: dict[str, Any]) -> None:
         await self._client.api(f"CONSUMER.DURABLE.CREATE.{self._name}.{self._group}", stream_name=self._name, config=config)
