@@ -19,7 +19,7 @@ use crate::queue::pool::admission::{Awaited, Waiting};
 use crate::queue::unserved::queue_timeout;
 use crate::remote::polling::start_polling;
 
-/// How often a waiting request is judged again.
+/// How often a waiting request is judged again, unless its timeout is short.
 const REVIEW_EVERY: Millis = Millis::from_secs(1);
 
 impl Invocation<'_> {
@@ -83,16 +83,12 @@ impl Invocation<'_> {
             Origin::Background { .. } => None,
         };
         let self_call = caller.and_then(|caller| self.pool.self_call(caller, since));
-        let mut granted = None;
         loop {
             let now = self.pool.clock(Instant::now());
             let wait = self.wait(since, now);
             if waiting.is_refused(&wait, now) {
                 let why = format!("no slot was free within {} (`queue.max_wait_ms`)", wait.limit());
                 return Err(self.refused(&why, wait.limit()));
-            }
-            if let Some(slot) = granted {
-                return Ok(slot);
             }
             if let Some(call) = &self_call
                 && chains::is_deadlocked(&self.gateway.control.state(), &self.callee, call.blocked(now))
@@ -101,8 +97,11 @@ impl Invocation<'_> {
                 return Err(self.refused(why, chains::BLOCKED_AFTER));
             }
             let left = wait.due().filter(|due| *due > now).map(|due| Millis(due.0 - now.0));
-            let pause = left.unwrap_or(REVIEW_EVERY).min(REVIEW_EVERY);
-            granted = timeout(pause.to_duration(), &mut slot).await.ok().transpose()?;
+            let pause = left.unwrap_or(Millis(wait.timeout.0.div_ceil(16))).min(REVIEW_EVERY);
+            // A request that has a slot runs. Under overload, the next one is about to be overdue too.
+            if let Ok(grant) = timeout(pause.to_duration(), &mut slot).await {
+                return grant;
+            }
         }
     }
 

@@ -55,11 +55,13 @@ impl RemoteGateways {
     ) -> Result<RemoteSlot, NoSlot> {
         let peer = self.peer(node).ok_or(NoSlot::Unavailable)?;
         let request = ClaimRequest { callee: callee.clone(), claim, waited_us: as_us(since.elapsed()) };
-        let token = CLAIM
-            .call(&peer, &request, POLL + self.call_limit())
-            .await
-            .map_err(|_| NoSlot::Unavailable)??;
-        Ok(RemoteSlot::new(node, peer, token.parse().map_err(|_| NoSlot::Unavailable)?))
+        let limit = POLL + self.call_limit();
+        // If the request is refused or abandoned meanwhile, the task gives the slot back. It would idle until its token expires.
+        let claiming = tokio::spawn(async move {
+            let token = CLAIM.call(&peer, &request, limit).await.map_err(|_| NoSlot::Unavailable)??;
+            Ok(RemoteSlot::new(node, peer, token.parse().map_err(|_| NoSlot::Unavailable)?))
+        });
+        claiming.await.unwrap_or(Err(NoSlot::Unavailable))
     }
 }
 
