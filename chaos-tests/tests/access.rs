@@ -1,5 +1,6 @@
 //! Who may invoke which version: each kind of caller, with each kind of version, in each way to invoke.
 
+use futures_util::future::join_all;
 use http::Method;
 use muster_api::{Action, EditFunction, FullSpec, Route};
 use muster_chaos::cluster::send;
@@ -134,7 +135,8 @@ impl<'a> Scene<'a> {
         use {Caller::*, Way::*};
         self.cluster.await_applied().await.unwrap();
         for (version, is_open) in VERSIONS {
-            for way in [Direct, OpenFaas, Idempotent, Domain, Async, Lambda, LambdaEvent, LambdaStream] {
+            let ways = [Direct, OpenFaas, Idempotent, Domain, Async, Lambda, LambdaEvent, LambdaStream];
+            let checks = ways.map(|way| async move {
                 for caller in [Anonymous, Stranger, Instance, Grantee, Owner] {
                     let Some(status) = self.status(caller, version, way, stage).await else { continue };
                     let wanted = match (caller, way) {
@@ -147,7 +149,8 @@ impl<'a> Scene<'a> {
                     };
                     assert_eq!(status, wanted, "stage {stage}: {caller:?} invokes `{version}`, {way:?}");
                 }
-            }
+            });
+            join_all(checks).await;
         }
     }
 
