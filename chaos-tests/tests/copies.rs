@@ -157,19 +157,22 @@ async fn a_launch_repairs_its_package(engine: Engine) {
     let price = || async { cluster.invoke(1, cluster.root_key(), "price", "").await.unwrap().body };
     assert_eq!(price().await, "price=100\n");
     let script = file(&cluster, 1, "", "price.sh").await;
-    flip(&script);
+    let is_intact = || fs::read_to_string(&script).unwrap() == SCRIPT;
     let mut version = 1;
     let launch = || {
+        // The background check may repair it after an instance has read it.
+        if is_intact() {
+            flip(&script);
+        }
         version += 1;
         deploy(&cluster, &format!("env = {{ VERSION = '{version}' }}"));
         async {
-            ensure!(fs::read_to_string(&script)? == SCRIPT);
+            ensure!(is_intact() && price().await == "price=100\n");
             Ok(())
         }
     };
     // Launches check it every 10 s, and the background check every 30 s.
     until_within("a launch has repaired it", Duration::from_secs(20), launch).await.unwrap();
-    assert_eq!(price().await, "price=100\n");
 }
 
 #[test]
