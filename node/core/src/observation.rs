@@ -24,8 +24,7 @@ pub struct NodeReport {
     pub queues: Vec<QueueLoad>,
     /// Container images and packages that the node has already.
     pub images: BTreeSet<String>,
-    /// The calls that entered at the node: always for the versions of an alias with automatic rollback, and for other callees
-    /// while they are among its busiest.
+    /// The calls that entered at the node for the versions of an alias with automatic rollback. Release 1.0 sends further rows.
     pub calls: Vec<VersionCalls>,
     #[serde(with = "Since::<8>")]
     pub launches: LaunchLoad,
@@ -78,10 +77,6 @@ pub struct VersionCalls {
 impl VersionCalls {
     pub fn new(callee: &Callee, calls: Calls) -> Self {
         VersionCalls { function: callee.function.clone(), version: callee.version.unwrap_or(0), calls }
-    }
-
-    pub fn callee(&self) -> Callee {
-        Callee { function: self.function.clone(), version: (self.version > 0).then_some(self.version) }
     }
 }
 

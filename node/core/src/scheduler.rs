@@ -33,8 +33,6 @@ pub struct Candidate {
     pub backlog: Millis,
     /// Whether requests for this function wait on this node.
     pub has_demand: bool,
-    /// Whether many short requests for this function keep entering at this node, and it has room to spare.
-    pub attracts: bool,
     /// The instances of this function that it has or should have.
     pub instances: u32,
     /// The same for its zone. 0 in a cluster without zones.
@@ -125,7 +123,7 @@ impl fmt::Display for NoSuitableNode {
 /// 3. the fewest instances of the function in its zone;
 /// 4. it has the image or [may fetch](Candidate::may_fetch) it;
 /// 5. the fewest instances of the function, so that the loss of one node does not end the function;
-/// 6. it [attracts](Candidate::attracts) the function; then it has the image; then requests wait there;
+/// 6. it has the image; then requests wait there;
 /// 7. the most free memory; then the lowest id.
 pub fn choose(candidates: &[Candidate], need: Requirements) -> Result<NodeId, NoSuitableNode> {
     let mut nodes = BTreeMap::new();
@@ -144,7 +142,6 @@ pub fn choose(candidates: &[Candidate], need: Requirements) -> Result<NodeId, No
             c.zone_instances,
             !(c.has_image || c.may_fetch),
             c.instances,
-            !c.attracts,
             !c.has_image,
             !c.has_demand,
             u64::MAX - c.free.memory_mb,
@@ -210,7 +207,6 @@ mod tests {
             may_fetch: false,
             backlog: Millis::ZERO,
             has_demand: false,
-            attracts: false,
             instances: 0,
             zone_instances: 0,
             failures: 0,
@@ -221,7 +217,7 @@ mod tests {
 
     #[test]
     fn choice_between_two_nodes() {
-        let rows: [(&str, Edit, Edit, u64); 25] = [
+        let rows: [(&str, Edit, Edit, u64); 22] = [
             ("a tie goes to the lowest id", |_| {}, |_| {}, 1),
             ("no failed launch", |c| c.failures = 1, |c| (c.has_image, c.instances) = (false, 5), 2),
             ("fewer failed launches", |c| c.failures = 2, |c| c.failures = 1, 2),
@@ -233,9 +229,6 @@ mod tests {
             ("spreading beats demand", |_| {}, |c| (c.has_demand, c.instances) = (true, 1), 1),
             ("and a package", |c| c.instances = 1, |c| (c.has_image, c.may_fetch) = (false, true), 2),
             ("a package breaks a tie", |c| (c.has_image, c.may_fetch) = (false, true), |_| {}, 2),
-            ("an entry", |_| {}, |c| (c.attracts, c.has_image, c.may_fetch) = (true, false, true), 2),
-            ("spreading beats an entry", |c| (c.attracts, c.instances) = (true, 1), |_| {}, 2),
-            ("and so do zones", |c| (c.attracts, c.zone_instances) = (true, 1), |_| {}, 2),
             ("a backlog", |c| c.backlog = Millis(1000), |c| c.instances = 5, 2),
             ("a short backlog", |c| c.backlog = Millis(999), |c| c.instances = 1, 1),
             ("demand beats memory", |c| c.has_demand = true, |c| c.free.memory_mb = 9999, 1),

@@ -1,6 +1,5 @@
 //! The gateway of one node: its parts, and what the rest of the node sees of them.
 
-use std::cmp::Reverse;
 use std::net::IpAddr;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -32,8 +31,6 @@ use crate::metrics::{MetricWriter, Metrics, functions};
 use crate::queue::instances::Instances;
 use crate::remote::client::RemoteGateways;
 
-/// A report names this many of the busiest callees, so that its size does not grow with the number of functions.
-const BUSY_CALLEES_MAX: usize = 64;
 /// Hexadecimal digits of an invocation id: 128 bits, so that no two are ever equal.
 const ID_DIGITS: usize = 32;
 /// How many ids one system call provides.
@@ -106,8 +103,7 @@ impl Gateway {
         self.instances.pools().iter().filter_map(|pool| pool.queue_load()).collect()
     }
 
-    /// The calls of the versions for which an alias has `rollback_above`, and of the callees with the most calls since this
-    /// method was last called.
+    /// The calls of the versions for which an alias has `rollback_above`.
     pub fn version_calls(&self) -> Vec<VersionCalls> {
         let state = self.control.state();
         let is_watched = |callee: &Callee| {
@@ -116,16 +112,8 @@ impl Gateway {
             let version = callee.version.unwrap_or_default();
             aliases.any(|alias| alias.rollback_above_ppm.is_some() && alias.weights.contains_key(&version))
         };
-        let (mut watched, mut busy) = (Vec::new(), Vec::new());
-        for pool in self.instances.pools() {
-            match is_watched(&pool.callee) {
-                true => watched.extend(pool.report_calls(true)),
-                false => busy.extend(pool.report_calls(false)),
-            }
-        }
-        busy.sort_by_key(|(_, new)| Reverse(*new));
-        busy.truncate(BUSY_CALLEES_MAX);
-        watched.into_iter().chain(busy).map(|(row, _)| row).collect()
+        let pools = self.instances.pools();
+        pools.iter().filter(|pool| is_watched(&pool.callee)).map(|pool| pool.calls()).collect()
     }
 
     /// Notified when a request is queued, so that the node can report it to the leader at once.

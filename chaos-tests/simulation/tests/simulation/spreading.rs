@@ -32,15 +32,14 @@ fn instances_return_to_drained_nodes_one_at_a_time() {
 }
 
 #[test]
-fn an_instance_moves_to_the_node_at_which_its_requests_enter() {
+fn an_instance_stays_wherever_its_requests_enter() {
     scenario(3, |cluster| {
         cluster.deploy("f", like_up(json!({ "scaling": { "min": 1 } })));
-        let entry = cluster.others(cluster.ready("f")[0])[1];
-        let load = cluster.offer(&[entry], 20, request("f?work_ms=1"));
-        cluster.until("it has moved", |cluster| cluster.ready("f") == [entry]);
+        let instances = cluster.instances("f");
+        let load = cluster.offer(&[cluster.others(instances[0].0)[1]], 12, request("f?work_ms=1"));
+        cluster.pass(35_000);
         cluster.stop_served(load);
-        let reasons = cluster.reasons("f", "launch");
-        assert!(matches!(&reasons[..], [_, moved] if moved.ends_with("a second enter there")), "{reasons:?}");
+        assert_eq!(cluster.instances("f"), instances);
     });
 }
 

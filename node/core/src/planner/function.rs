@@ -16,7 +16,6 @@ use std::sync::Arc;
 use super::concurrency_histogram;
 use super::context::{Context, InstanceActivity};
 use super::demand::Queue;
-use super::entries::Inflow;
 use super::function_memory::FunctionMemory;
 use super::inventory::{Inventory, WantedInstance};
 use super::memory::Memory;
@@ -116,7 +115,6 @@ pub(super) fn plan(
         placed,
         preemptions: &mut memory.preemptions,
         counters: &memory.counters,
-        inflow: memory.entries.of(callee, demand.duration),
         room,
         commands,
     };
@@ -210,7 +208,6 @@ struct FunctionPlanner<'t, 'a> {
     placed: BTreeMap<NodeId, u32>,
     preemptions: &'t mut Preemptions,
     counters: &'t BTreeMap<InstanceId, InstanceActivity>,
-    inflow: Option<&'t Inflow>,
     room: usize,
     commands: Vec<Command>,
 }

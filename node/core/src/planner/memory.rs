@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::canaries::Canaries;
 use super::context::{Context, InstanceActivity};
 use super::dormant::Dormant;
-use super::entries::Entries;
 use super::function_memory::FunctionMemory;
 use super::hosts::{Limits, NodeMemory};
 use super::idle_recorder::{CHECK_EVERY, PredictionCache};
@@ -49,7 +48,6 @@ pub struct Memory {
     /// When the last move of an instance began.
     pub(super) moved_at: Millis,
     pub(super) canaries: Canaries,
-    pub(super) entries: Entries,
     pub(super) sickness: BTreeMap<Callee, Sickness>,
     pub(super) dormant: Dormant,
 }

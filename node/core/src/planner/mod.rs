@@ -14,7 +14,6 @@
 //!   adaptive keep-alive this includes its idle times ([`idle_recorder`]) and how many instances were in use at the
 //!   same time ([`concurrency_histogram`]).
 //! * [`dormant`] lets most plans skip the callees whose instances all sleep.
-//! * [`entries`] measures at which nodes the requests of each callee enter.
 //! * [`sickness`] finds instances that serve far worse than their siblings.
 //! * [`canaries`] takes versions out of aliases that fail too often.
 //! * [`context`] is the data that the plans of all callees of one run share.
@@ -24,7 +23,6 @@ mod concurrency_histogram;
 mod context;
 mod demand;
 mod dormant;
-mod entries;
 mod function;
 mod function_memory;
 mod hosts;
@@ -84,7 +82,6 @@ pub fn plan(
         ids,
     };
     memory.measure(&context);
-    memory.entries.measure(&context.hosts, elapsed);
     let not_dormant = memory.dormant.others(state, elapsed);
     let plans_all = not_dormant.is_none();
     if plans_all {

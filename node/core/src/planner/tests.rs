@@ -1,6 +1,5 @@
 //! Tests of whole plans in a simulated cluster.
 
-mod entries;
 mod full;
 mod health;
 mod known_defects;

@@ -27,20 +27,7 @@ pub struct Occupancy {
 pub enum Imbalance {
     Zones(usize, usize),
     Nodes(usize, usize),
-    /// The requests a second that enter at the nodes.
-    Requests(u64, u64),
     Totals(usize, usize),
-}
-
-impl Imbalance {
-    /// The lowest is corrected first.
-    pub fn rank(self) -> u8 {
-        match self {
-            Imbalance::Zones(..) | Imbalance::Nodes(..) => 0,
-            Imbalance::Requests(..) => 1,
-            Imbalance::Totals(..) => 2,
-        }
-    }
 }
 
 impl fmt::Display for Imbalance {
@@ -48,9 +35,6 @@ impl fmt::Display for Imbalance {
         match self {
             Imbalance::Zones(from, to) => write!(f, "their zones have {from} and {to} of its instances"),
             Imbalance::Nodes(from, to) => write!(f, "they have {from} and {to} of its instances"),
-            Imbalance::Requests(from, to) => {
-                write!(f, "{from} and {to} of its requests a second enter there")
-            }
             Imbalance::Totals(from, to) => write!(f, "they have {from} and {to} instances of all functions"),
         }
     }
@@ -66,11 +50,6 @@ pub fn imbalance(from: Occupancy, to: Occupancy, crosses_zones: bool) -> Option<
     }
     // Instances differ in size, so a small difference means nothing.
     (2 * from.total >= 3 * (to.total + 1)).then_some(Imbalance::Totals(from.total, to.total))
-}
-
-/// Whether a move gives the target its first instance, and leaves the function spread as evenly as it was.
-pub fn may_follow_requests(from: Occupancy, to: Occupancy, crosses_zones: bool) -> bool {
-    to.node == 0 && (!crosses_zones || from.zone > to.zone)
 }
 
 /// How a node has treated the instances of a function within [`REMEMBERED_FOR`].
@@ -115,21 +94,6 @@ mod tests {
             ((2, 2, 2), (2, 0, 0), false, Some(Nodes(2, 0))),
         ] {
             assert_eq!(imbalance(at(from), at(to), crosses_zones), want, "{from:?} to {to:?}");
-        }
-    }
-
-    #[test]
-    fn following_requests_costs_no_redundancy() {
-        let at = |(zone, node)| Occupancy { zone, node, total: 0 };
-        for (from, to, crosses_zones, want) in [
-            ((0, 1), (0, 0), false, true),
-            ((0, 1), (0, 1), false, false),
-            ((1, 1), (1, 0), false, true),
-            ((1, 1), (0, 0), true, true),
-            ((1, 1), (1, 0), true, false),
-            ((2, 1), (1, 0), true, true),
-        ] {
-            assert_eq!(may_follow_requests(at(from), at(to), crosses_zones), want, "{from:?} to {to:?}");
         }
     }
 

@@ -49,7 +49,6 @@ impl ClusterState {
             has_image: self.instances.of_function(name.as_str()).any(|(_, instance)| instance.node == id),
             may_fetch: false,
             backlog: Millis::ZERO,
-            attracts: false,
             has_demand: false,
             instances: 0,
             zone_instances: 0,

@@ -61,7 +61,7 @@ impl FunctionPlanner<'_, '_> {
     }
 
     /// Sorts instances by how little it costs to stop them: instances that are not ready first; then those in the fullest zone;
-    /// then all but the last one on a main entry; then idle ones; then those on the node that has the most of them; then those with the
+    /// then idle ones; then those on the node that has the most of them; then those with the
     /// fewest requests in flight; then those on nodes where the fewest requests wait, since these would have to be
     /// forwarded; then the youngest, whose caches are the coldest; then by id.
     pub(super) fn cheapest_first(&self, members: &mut [WantedInstance<'_>]) {
@@ -71,10 +71,7 @@ impl FunctionPlanner<'_, '_> {
             (m.instance.phase, m.in_flight, here, Reverse(since), m.id)
         });
         let on_node = remaining(members, |node| node);
-        members.sort_by_key(|m| {
-            let is_spared = on_node[&m.id] == 1 && self.is_main_entry(m.instance.node);
-            (m.instance.phase, is_spared, m.in_flight > 0, Reverse(on_node[&m.id]))
-        });
+        members.sort_by_key(|m| (m.instance.phase, m.in_flight > 0, Reverse(on_node[&m.id])));
         if self.context.has_zones {
             let in_zone = remaining(members, |node| zones::domain(self.context.state, node));
             members.sort_by_key(|m| (m.instance.phase, Reverse(in_zone[&m.id])));

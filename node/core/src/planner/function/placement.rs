@@ -56,35 +56,11 @@ impl<'a> FunctionPlanner<'_, 'a> {
                 .zip(host.node.engine_for(&spec.source))
                 .map_or(Millis::ZERO, |(latest, engine)| latest.report.launches.expected_wait(engine)),
             has_demand: self.queue.by_node.contains_key(id),
-            attracts: self.attracts(*id),
             instances: self.instances_on(*id),
             zone_instances: by_zone.get(&zones::domain(self.context.state, *id)).copied().unwrap_or(0),
             failures: failures.get(id).copied().unwrap_or(0),
         };
         self.context.hosts.by_id.iter().map(candidate).collect()
-    }
-
-    /// Requests with a session go to its instance, wherever they enter.
-    pub(super) fn is_main_entry(&self, node: NodeId) -> bool {
-        self.called.version.spec.traffic.affinity.is_none()
-            && self.inflow.is_some_and(|inflow| inflow.is_main_entry(node))
-    }
-
-    /// Whether it is a main entry with half of its memory free, where other functions use at most half of the cores. Without
-    /// these limits, a cluster with one entry would run everything there.
-    pub(super) fn attracts(&self, node: NodeId) -> bool {
-        if !self.is_main_entry(node) {
-            return false;
-        }
-        let (hosts, instances) = (&self.context.hosts, &self.context.state.instances);
-        let others = instances.on_node(node).filter(|(_, i)| i.function != self.callee.function);
-        // Utilization is relative to what an instance can use, so this is an upper bound.
-        let used = others.filter_map(|(id, i)| {
-            let permille = u64::from(hosts.load(id, i)?.signals.cpu.permille);
-            Some(permille * i.reserved().cpu_millis / 1000)
-        });
-        let capacity = hosts.by_id[&node].node.profile.capacity;
-        hosts.free(node).memory_mb >= capacity.memory_mb / 2 && used.sum::<u64>() <= capacity.cpu_millis / 2
     }
 
     /// A replacement on an impaired node would have to be replaced again, so it waits for room on another one.

@@ -1,5 +1,4 @@
-//! Moves the instances of one callee, one at a time, when they are [unevenly spread](moves) or its requests
-//! [enter elsewhere](crate::planner::entries).
+//! Moves the instances of one callee, one at a time, when they are [unevenly spread](moves).
 //!
 //! A move is a launch that names the instance it replaces. The [inventory](crate::planner::inventory) counts that one as
 //! leaving for as long as its successor lives. So a new leader completes a move, and a failed launch cancels it.
@@ -23,8 +22,6 @@ const SETTLED_AFTER: Millis = Millis::from_secs(15);
 const MOVE_EVERY: Millis = Millis::from_secs(2);
 /// The same for a move that adds no redundancy. It is longer, so that the others come first.
 const LEVEL_EVERY: Millis = Millis::from_secs(5);
-/// An instance that was moved follows requests only after this time, so that it does not chase traffic that alternates.
-const STAYS_FOR: Millis = Millis::from_secs(600);
 /// After this time without requests, only a callee's minimum is worth a launch.
 const UNUSED_AFTER: Millis = Millis::from_secs(10);
 /// The leader does not know the sessions of an instance. They count as ended after this time without requests.
@@ -119,9 +116,7 @@ impl<'a> FunctionPlanner<'_, 'a> {
                 let uneven = moves::imbalance(here, there, own_zone != zone).filter(|imbalance| {
                     !matches!(imbalance, Imbalance::Totals(..)) || may_optimize && self.may_level(&member, to)
                 });
-                let may_follow = may_optimize && moves::may_follow_requests(here, there, own_zone != zone);
-                let pull = if may_follow { self.pull(&member, to) } else { None };
-                if let Some(imbalance) = uneven.into_iter().chain(pull).min_by_key(|it| it.rank())
+                if let Some(imbalance) = uneven
                     && self.context.hosts.by_id[&to].node.takes_work()
                 {
                     found.push(Move { member, to, imbalance });
@@ -129,28 +124,17 @@ impl<'a> FunctionPlanner<'_, 'a> {
             }
         }
         found.sort_by_cached_key(|m| {
-            let from = m.member.instance.node;
-            let (here, there) = (places[&from].1, places[&m.to].1);
-            let source = (here.zone, here.node, !self.is_main_entry(from), here.total);
-            (m.imbalance.rank(), Reverse(source), there.zone, there.node, !self.attracts(m.to), there.total)
+            let (here, there) = (places[&m.member.instance.node].1, places[&m.to].1);
+            (matches!(m.imbalance, Imbalance::Totals(..)), Reverse(here), there)
         });
         found
     }
 
     /// Totals change all the time. They count only if the node was away when the instance was placed.
     fn may_level(&self, member: &WantedInstance<'_>, to: NodeId) -> bool {
-        let (from, host) = (member.instance.node, &self.context.hosts.by_id[&to]);
+        let host = &self.context.hosts.by_id[&to];
         member.instance.placed_at < host.node.changed_at
             && host.free.memory_mb >= host.node.profile.capacity.memory_mb / 2
-            && (!self.attracts(from) || self.is_main_entry(to) || self.instances_on(from) > 1)
-    }
-
-    /// `Some` if far more requests enter at `to` than at the instance's node.
-    fn pull(&self, member: &WantedInstance<'_>, to: NodeId) -> Option<Imbalance> {
-        let (here, there) = self.inflow?.pull(member.instance.node, to)?;
-        let has_just_moved =
-            member.predecessor().is_some() && self.context.now.since(member.instance.placed_at) < STAYS_FOR;
-        (!has_just_moved && self.attracts(to)).then_some(Imbalance::Requests(here, there))
     }
 
     /// Instances in use are. Idle ones are only as far as the minimum asks for redundancy.

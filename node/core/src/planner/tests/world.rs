@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::{Memory, plan};
 use crate::accounts::{self, Role};
-use crate::functions::{self, Callee, Calls, EngineKind, KeepAlive, Program, ScalingPolicy, Spec};
+use crate::functions::{self, Callee, EngineKind, KeepAlive, Program, ScalingPolicy, Spec};
 use crate::ids::{AccountName, ChangeId, FunctionName, Incarnation, InstanceId, NodeId};
 use crate::instances::{self, DecidedAction, Instance, Phase};
 use crate::load::SIGNALS_SINCE;
@@ -35,8 +35,6 @@ pub(super) struct Load {
     pub milli_slots: u64,
     /// Waiting requests: node, number, and how long the oldest has waited.
     pub waiting: Vec<(u64, u32, u64)>,
-    /// The requests a second that enter at each node.
-    pub entering: BTreeMap<u64, u64>,
 }
 
 pub(super) struct World {
@@ -51,7 +49,6 @@ pub(super) struct World {
     pub signals: BTreeMap<InstanceId, Signals>,
     pub launches: BTreeMap<u64, LaunchLoad>,
     counters: BTreeMap<InstanceId, Counters>,
-    entered: BTreeMap<(NodeId, &'static str), Calls>,
     pub silent: BTreeSet<u64>,
     heard: BTreeMap<NodeId, (Millis, NodeReport)>,
     pub images: BTreeMap<u64, &'static str>,
@@ -93,7 +90,6 @@ impl World {
             signals: BTreeMap::new(),
             launches: BTreeMap::new(),
             counters: BTreeMap::new(),
-            entered: BTreeMap::new(),
             silent: BTreeSet::new(),
             heard: BTreeMap::new(),
             images: BTreeMap::new(),
@@ -199,10 +195,6 @@ impl World {
         self.loads.entry(name).or_default().waiting = waiting.to_vec();
     }
 
-    pub(super) fn entering(&mut self, name: &'static str, rates: &[(u64, u64)]) {
-        self.loads.entry(name).or_default().entering = rates.iter().copied().collect();
-    }
-
     /// Elects a new leader, which has no reports yet.
     pub(super) fn elect(&mut self) {
         self.memory = Memory::default();
@@ -300,8 +292,7 @@ impl World {
                 let counters = self.counters.entry(id).or_default();
                 counters.ready_ms += TICK.0;
                 counters.busy_ms += busy * self.exaggerated;
-                let requests = load.entering.values().sum::<u64>() * TICK.0 / 1000 / ready;
-                counters.completed += requests.max(u64::from(busy > 0 && !self.endless));
+                counters.completed += u64::from(busy > 0 && !self.endless);
                 let Counters { busy_ms, ready_ms, completed } = *counters;
                 let in_flight = self.in_flight.get(&id).copied().unwrap_or(0);
                 let signals = self.signals.get(&id).copied().unwrap_or_default();
@@ -324,22 +315,11 @@ impl World {
             };
             let queues = self.loads.iter().filter_map(|(name, load)| queue(name, load)).collect();
             let images = self.images.get(&node.0).map(|image| (*image).to_owned()).into_iter().collect();
-            let calls = self.calls_at(node);
+            let calls = if node.0 == 1 { self.calls.clone() } else { Vec::new() };
             let launches = self.launches.get(&node.0).cloned().unwrap_or_default();
             let report = NodeReport { node, incarnation, instances, queues, images, calls, launches };
             self.heard.insert(node, (self.elapsed, report));
         }
-    }
-
-    fn calls_at(&mut self, node: NodeId) -> Vec<VersionCalls> {
-        let mut rows = if node.0 == 1 { self.calls.clone() } else { Vec::new() };
-        for (name, load) in &self.loads {
-            let Some(rate) = load.entering.get(&node.0) else { continue };
-            let calls = self.entered.entry((node, *name)).or_default();
-            calls.ended += rate * TICK.0 / 1000;
-            rows.push(VersionCalls::new(&callee(name), *calls));
-        }
-        rows
     }
 
     /// Lets the agents of nodes that are not silent carry out the commands.

@@ -69,8 +69,6 @@ pub(crate) struct Pool {
     /// Calls that entered at this node.
     ended_calls: AtomicU64,
     failed_calls: AtomicU64,
-    /// `ended_calls` at the last report.
-    reported_calls: AtomicU64,
     /// Queued requests for which no client waits.
     pub(crate) background_waiting: AtomicU32,
     /// Queued requests that cannot use a [`Slot::AtHost`].
@@ -116,7 +114,6 @@ impl Pool {
             function_metrics,
             ended_calls: AtomicU64::new(0),
             failed_calls: AtomicU64::new(0),
-            reported_calls: AtomicU64::new(0),
             background_waiting: AtomicU32::new(0),
             needing_slots: AtomicU32::new(0),
             sessions: Sessions::default(),

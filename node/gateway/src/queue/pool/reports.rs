@@ -17,12 +17,10 @@ use super::{Pool, whole_ms};
 use crate::instance::pause::Rest;
 
 impl Pool {
-    /// The calls that entered at this node, and how many of them since the last report. `None` if there are no new ones,
-    /// unless the pool `is_watched`.
-    pub(crate) fn report_calls(&self, is_watched: bool) -> Option<(VersionCalls, u64)> {
+    /// The calls that entered at this node.
+    pub(crate) fn calls(&self) -> VersionCalls {
         let calls = Calls { ended: self.ended_calls.load(Relaxed), failed: self.failed_calls.load(Relaxed) };
-        let new = calls.ended.saturating_sub(self.reported_calls.swap(calls.ended, Relaxed));
-        (is_watched || new > 0).then(|| (VersionCalls::new(&self.callee, calls), new))
+        VersionCalls::new(&self.callee, calls)
     }
 
     /// `None` if no request is queued.
