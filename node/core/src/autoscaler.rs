@@ -53,6 +53,8 @@ pub struct Demand {
     pub oldest_wait: Millis,
     /// Whether it has waited since before any serving instance was ready.
     pub is_cold: bool,
+    /// See [`queue::Growth`].
+    pub growing_for: Millis,
     /// Whether requests ran within the window, and none had to wait for another.
     pub is_uncontended: bool,
     /// The expected time for which a request occupies a slot, if known.

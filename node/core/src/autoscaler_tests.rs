@@ -95,8 +95,6 @@ fn launches_for_waiting_requests_by_duration() {
         (20, 0, Some(1), 1, 0, 1, 0),
         (31, 0, Some(1), 1, 0, 1, 1),
         (500, 0, Some(1), 1, 0, 32, 0),
-        (20, 2249, Some(1), 1, 0, 1, 0),
-        (20, 2250, Some(1), 1, 0, 1, 1),
         (1, 0, Some(300), 2, 0, 1, 1),
         (1, 0, Some(300), 2, 0, 8, 0),
         (20, 0, Some(300), 2, 0, 1, 19),
@@ -116,6 +114,41 @@ fn launches_for_waiting_requests_by_duration() {
         let supply = Supply { ready, serving: ready, launching: 0, idle_slots: idle, concurrency };
         assert_eq!(queue::launches(&demand, supply), want, "{demand:?} {supply:?}");
         assert_eq!(queue::launches(&Demand { dequeued: waiting, ..demand }, supply), 0);
+    }
+}
+
+#[test]
+fn a_queue_that_is_gone_within_a_long_startup_launches_at_most_two() {
+    for (startup_ms, duration_ms) in [(6_000, 10), (10_000, 100), (10_000, 900), (60_000, 5_000)] {
+        for waiting in 1..startup_ms / duration_ms {
+            let (duration, startup) = (Some(Millis(duration_ms.into())), Millis(startup_ms.into()));
+            let demand = Demand { waiting, duration, startup, ..Demand::default() };
+            assert!(queue::launches(&demand, steady(0, 1, 1).1) <= 2, "{demand:?}");
+        }
+    }
+}
+
+#[test]
+fn only_a_queue_that_grows_or_returns_counts_as_growing() {
+    // The waiting requests in each second.
+    for (case, queue, is_cold, growing_s) in [
+        ("one burst", &[9, 7, 8, 4, 0][..], false, 0),
+        ("it grows", &[3, 6, 9, 4], false, 2),
+        ("it returns", &[9, 0, 0, 5], false, 3),
+        ("after a whole window", &[9, 0, 0, 0, 0, 5], false, 0),
+        ("after a single waiting request", &[1, 0, 9], false, 0),
+        ("during a cold start", &[3, 6, 9], true, 0),
+    ] {
+        let (mut growth, supply) = (queue::Growth::default(), steady(0, 1, 1).1);
+        let observe = |(second, waiting): (u64, &u32)| {
+            let demand = Demand { waiting: *waiting, is_cold, ..Demand::default() };
+            growth.observe(&demand, supply, Millis::from_secs(5), Millis::from_secs(second))
+        };
+        assert_eq!(
+            (0..).zip(queue).map(observe).fold(Millis::ZERO, |_, last| last).0,
+            growing_s * 1000,
+            "{case}"
+        );
     }
 }
 

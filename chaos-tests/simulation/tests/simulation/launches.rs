@@ -73,6 +73,23 @@ fn a_burst_of_short_requests_launches_few_instances() {
 }
 
 #[test]
+fn a_slow_start_is_repeated_only_for_a_queue_that_outlasts_it() {
+    scenario(1, |cluster| {
+        cluster.set_startup(10_000);
+        let rows = [("first", 0, 10, 1..=1), ("later", 3, 10, 1..=1), ("long", 3, 250, 5..=9)];
+        rows.iter().for_each(|(name, ..)| cluster.deploy(name, json!({ "scaling": { "min": 1 } })));
+        for (name, earlier, burst, launches) in rows {
+            let work = request(&format!("{name}?work_ms=100"));
+            for _ in 0..earlier {
+                cluster.invoke(1, work.clone());
+            }
+            assert_eq!(statuses(&cluster.burst(&vec![1; burst], work)), [(200, burst as u64)].into());
+            assert_within(cluster.reasons(name, "launch").len() - 1, launches);
+        }
+    });
+}
+
+#[test]
 #[ignore = "left to .ci/full: computes for a long time"]
 fn a_burst_every_85_seconds_finds_its_instances() {
     scenario(1, |cluster| {

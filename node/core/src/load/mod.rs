@@ -16,7 +16,11 @@ pub mod launches;
 pub mod outliers;
 pub mod running;
 
+use crate::units::Millis;
 use crate::version::Version;
+
+/// A wait or a request of up to this length is not worth a launch, a wake or a look at other nodes, which take about as long.
+pub const SHORT: Millis = Millis(20);
 
 /// From this cluster version on, reports carry signals, and instances are drained for being sick or unevenly spread.
 pub const SIGNALS_SINCE: Version = Version(8);

@@ -81,6 +81,8 @@ pub(super) fn plan(
     let supply = inventory.supply(context, called);
     let predictions = &mut memory.predictions;
     let demand = known.demand(context, callee, called, queue, &inventory, request_pending, used, predictions);
+    let growing_for = known.growth.observe(&demand, supply, policy.window, context.elapsed);
+    let demand = Demand { growing_for, ..demand };
     let calm_for = known.calm_for(autoscaler::is_calm(policy, &demand, supply), context.elapsed);
     let decision = autoscaler::desired(policy, &demand, supply, calm_for);
     let inputs = Inputs {

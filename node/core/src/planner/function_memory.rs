@@ -8,6 +8,7 @@ use super::demand::Queue;
 use super::idle_recorder::{IdleRecorder, PredictionCache};
 use super::inventory::{Inventory, WantedInstance};
 use crate::autoscaler::peaks::Peaks;
+use crate::autoscaler::queue::Growth;
 use crate::autoscaler::{self, Demand};
 use crate::functions::{Callee, KeepAlive, ResolvedCallee, ScalingPolicy};
 use crate::idle_histogram::IdleHistory;
@@ -44,6 +45,7 @@ pub(super) struct FunctionMemory {
     running_at: Option<Millis>,
     contended_at: Option<Millis>,
     peaks: Peaks,
+    pub growth: Growth,
     held: Option<HoldRecord>,
     pub idle_recorder: IdleRecorder,
     pub recent_work: RecentWork,
@@ -81,6 +83,7 @@ impl FunctionMemory {
             running_at: None,
             contended_at: None,
             peaks: Peaks::default(),
+            growth: Growth::default(),
             held: None,
             idle_recorder: IdleRecorder::default(),
             recent_work: RecentWork::default(),
