@@ -46,6 +46,33 @@ fn a_busy_function_gives_another_an_instance_and_then_half_of_the_room() {
 }
 
 #[test]
+fn two_steady_functions_do_not_take_room_from_each_other_in_turn() {
+    check_steady_neighbors(json!({}));
+}
+
+#[test]
+fn nor_does_sleep_make_them_take_room_in_turn() {
+    check_steady_neighbors(json!({ "scaling": { "sleep_after_ms": 2000 } }));
+}
+
+/// `f` could use all room. `g` needs two places every 5 s.
+fn check_steady_neighbors(spec: Value) {
+    scenario_with(places(1, 5), move |cluster| {
+        cluster.set_startup(200);
+        cluster.deploy("f", json!({}));
+        cluster.deploy("g", spec);
+        let busy = cluster.load(&[1; 8], 1, request("f?work_ms=500"));
+        cluster.until("f holds all room", |cluster| cluster.ready("f").len() == 5);
+        let periodic = cluster.load(&[1; 2], 5_000, request("g?work_ms=2000"));
+        cluster.pass(30_000);
+        let drains = ["f", "g"].map(|name| cluster.reasons(name, "drain"));
+        assert_eq!(drains.each_ref().map(Vec::len), [2, 0], "{drains:?}");
+        cluster.stop_served(periodic);
+        cluster.stop_served(busy);
+    });
+}
+
+#[test]
 fn an_instance_limit_is_shared_among_the_functions_of_an_account() {
     check_limit(json!({ "instances": 3 }));
 }

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::concurrency_histogram;
-use super::context::{Context, InstanceActivity};
+use super::context::{Context, IDLE_AFTER, InstanceActivity};
 use super::demand::Queue;
 use super::function_memory::FunctionMemory;
 use super::inventory::{Inventory, WantedInstance};
@@ -33,9 +33,6 @@ use crate::window::Window;
 
 /// The minimum number of commands for a change: the change itself and the record of its reason.
 pub(super) const COMMANDS_MIN: usize = 2;
-/// A new instance does not count as idle before this time, because the request for which it was launched may still
-/// arrive.
-const UNUSED_GRACE: Millis = Millis::from_secs(2);
 
 /// Computes the commands for one callee, at most `room`, which must be at least [`COMMANDS_MIN`].
 pub(super) fn plan(
@@ -65,7 +62,8 @@ pub(super) fn plan(
     }
     let policy = &policy;
     let unused = |m: &WantedInstance<'_>| {
-        let young = m.instance.ready_at.is_some_and(|at| context.now.since(at) < UNUSED_GRACE);
+        // The request for which it was launched may still arrive.
+        let young = m.instance.ready_at.is_some_and(|at| context.now.since(at) < IDLE_AFTER);
         // An instance that was launched in advance was not launched for a request.
         let for_request = !matches!(m.instance.cause.trigger, Trigger::Prewarm | Trigger::Move { .. });
         young && for_request && memory.counters.get(&m.id).is_none_or(|known| known.counters.completed == 0)
@@ -124,7 +122,7 @@ pub(super) fn plan(
         // The inventory still counts it.
         return planner.commands;
     }
-    planner.note_need(policy, &demand);
+    planner.note_need();
     planner.launch_release(known);
     let launched = if planner.make_room_to_wake(known) { 0 } else { planner.launch(known) };
     planner.drain(launched);

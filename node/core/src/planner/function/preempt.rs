@@ -9,8 +9,7 @@ use std::rc::Rc;
 
 use self::victims::{PATIENCE_MIN, Shortfall, Source, Victim};
 use super::{FunctionMemory, FunctionPlanner, WantedInstance};
-use crate::autoscaler::{self, Demand, ScalingReason};
-use crate::functions::ScalingPolicy;
+use crate::autoscaler::{self, ScalingReason};
 use crate::ids::{InstanceId, NodeId};
 use crate::instances::{DrainReason, InstanceTotals, Phase, Reason};
 use crate::nodes::Resources;
@@ -27,17 +26,12 @@ const DRAINS_WITHIN: Millis = Millis::from_secs(10);
 
 impl<'a> FunctionPlanner<'_, 'a> {
     /// Notes what the callee needs, for the plans of those that want its room.
-    pub(super) fn note_need(&mut self, policy: &ScalingPolicy, demand: &Demand) {
+    pub(super) fn note_need(&mut self) {
         let is_short =
             self.target > self.inventory.staying() || self.decision.reason == ScalingReason::AtMaximum;
-        // A peak that is still in the window is no reason to keep room that another callee lacks.
-        let current = Demand { load: demand.current_load, ..*demand };
-        let (needed, duration) =
-            (autoscaler::needed(policy, &current, self.supply), demand.duration.unwrap_or_default());
         self.preemptions.needs.note(
             self.callee,
-            needed,
-            duration,
+            self.demand.duration.unwrap_or_default(),
             self.inputs.utilization_permille,
             is_short,
             self.context.elapsed,
@@ -162,7 +156,7 @@ impl<'a> FunctionPlanner<'_, 'a> {
                 self.preemption(node, need, purpose, chosen.iter().map(|v| v.holder.id).collect());
             let origin = self.origin(&chosen);
             if origin.is_some() && self.queue.waiting > 0 {
-                self.preemptions.needs.note_preemption(self.callee);
+                self.preemptions.needs.note_preemption(self.callee, self.context.elapsed);
             }
             self.preemptions.begin(Preemption { origin, patience, ..preemption });
         }

@@ -3,12 +3,13 @@
 use std::cmp::Reverse;
 
 use super::super::inventory::count;
-use super::{FunctionMemory, FunctionPlanner, UNUSED_GRACE, WantedInstance};
+use super::{FunctionMemory, FunctionPlanner, WantedInstance};
 use crate::autoscaler::{self, Demand, ScalingReason, Supply};
 use crate::functions::ScalingPolicy;
 use crate::ids::InstanceId;
 use crate::instances::{Command as C, DecidedAction, DrainReason, Instance};
 use crate::nodes::Resources;
+use crate::planner::context::IDLE_AFTER;
 use crate::sleep::steps::{self, Awake, Step};
 use crate::sleep::times::Times;
 use crate::state::Command;
@@ -30,7 +31,10 @@ impl<'a> FunctionPlanner<'_, 'a> {
         self.cheapest_first(&mut awake);
         let has_spares = awake.len() > 1 && times.spare_sleep_after < times.sleep_after;
         let sleep_after = if has_spares { times.spare_sleep_after } else { times.sleep_after };
-        let may_sleep = !request_pending || sleep_after >= UNUSED_GRACE;
+        // Otherwise the function that gave the room would fill it again, and lose it at the next request.
+        let preempted_at = self.preemptions.needs.of(self.callee).preempted_at;
+        let is_contested = preempted_at.is_some_and(|at| self.context.elapsed < at + policy.window);
+        let may_sleep = !is_contested && (!request_pending || sleep_after >= IDLE_AFTER);
         let is_idle = |m: &&WantedInstance<'a>| may_sleep && self.is_idle_for(m, sleep_after);
         let most = awake.len() - usize::from(has_spares);
         let idle: Vec<_> = awake.iter().filter(is_idle).take(most).copied().collect();

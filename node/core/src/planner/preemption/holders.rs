@@ -24,7 +24,8 @@ pub(crate) struct Holder<'a> {
     pub need: Need,
     /// `None` if it is in use.
     pub idle: Option<IdleRank>,
-    pub idle_for: Millis,
+    /// When it last had a request, as far as this leader knows.
+    pub used_at: Option<Millis>,
     pub is_awake: bool,
     /// The age of its oldest request in flight.
     pub oldest: Millis,
@@ -92,7 +93,7 @@ impl<'a> Holders<'a> {
                 min: called.scaling().min.into(),
                 need: preemptions.needs.of(&callee),
                 idle,
-                idle_for: known.map_or(context.elapsed, |known| known.idle_for(context.elapsed)),
+                used_at: known.and_then(|known| known.used_at),
                 is_awake: !instance.sleep.is_asleep() || idle.is_none(),
                 oldest,
                 ends_soon,

@@ -2,13 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::shares::CLAIM_AFTER;
 use crate::functions::Callee;
 use crate::units::Millis;
 
-/// A shortage continues across a pause this long, because a queue is empty now and then.
-const PAUSE_MAX: Millis = Millis::from_secs(1);
-/// A callee has no spare instances for this long after a shortage.
-const SPARE_AFTER: Millis = Millis::from_secs(10);
 /// Longer than the time for which a dormant callee is not planned.
 const DROP_AFTER: Millis = Millis::from_secs(30);
 /// The callees for which one plan searches all instances. The others follow in the next plans.
@@ -16,27 +13,19 @@ const SEARCHES_MAX: usize = 32;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Need {
-    /// The instances that keep its utilization at the target.
-    instances: u32,
     /// The expected duration of a request.
     pub duration: Millis,
     pub utilization_permille: u32,
     /// The first and the last time of the latest shortage of instances.
     shortage: Option<(Millis, Millis)>,
-    /// Whether an instance in use has had to stop for its requests.
-    pub has_preempted: bool,
+    /// When an instance in use last had to stop for its requests.
+    pub preempted_at: Option<Millis>,
     noted_at: Millis,
 }
 
 impl Need {
     pub(crate) fn short_for(self) -> Millis {
         self.shortage.map_or(Millis::ZERO, |(first, last)| Millis(last.0 - first.0))
-    }
-
-    /// The instances beyond this number are spare.
-    pub(crate) fn enough(self) -> Option<u64> {
-        let is_calm = self.shortage.map_or(Millis::ZERO, |(_, last)| last) + SPARE_AFTER <= self.noted_at;
-        is_calm.then_some(self.instances.into())
     }
 }
 
@@ -66,23 +55,23 @@ impl Needs {
     pub(crate) fn note(
         &mut self,
         callee: &Callee,
-        instances: u32,
         duration: Millis,
         utilization_permille: u32,
         is_short: bool,
         at: Millis,
     ) {
         let need = self.by_callee.entry(callee.clone()).or_default();
-        (need.instances, need.duration, need.noted_at) = (instances, duration, at);
+        (need.duration, need.noted_at) = (duration, at);
         need.utilization_permille = utilization_permille;
         if is_short {
-            let continued = need.shortage.filter(|(_, last)| at <= *last + PAUSE_MAX);
+            // A queue is empty now and then.
+            let continued = need.shortage.filter(|(_, last)| at <= *last + CLAIM_AFTER);
             need.shortage = Some((continued.map_or(at, |(first, _)| first), at));
         }
     }
 
-    pub(crate) fn note_preemption(&mut self, callee: &Callee) {
-        self.by_callee.entry(callee.clone()).or_default().has_preempted = true;
+    pub(crate) fn note_preemption(&mut self, callee: &Callee, at: Millis) {
+        self.by_callee.entry(callee.clone()).or_default().preempted_at = Some(at);
     }
 
     /// Returns whether this plan searches for room for the callee.

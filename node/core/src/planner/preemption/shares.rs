@@ -7,12 +7,11 @@ use std::fmt;
 
 use crate::instances::InstanceTotals;
 use crate::mutant;
+use crate::planner::context::IDLE_AFTER;
 use crate::units::Millis;
 
 /// A callee that has an instance claims its share only after it has lacked room for this long.
-const CLAIM_AFTER: Millis = Millis::from_secs(1);
-/// A callee keeps an only or spare instance for at least this long, so that the requests for which it started are served.
-const KEPT_FOR: Millis = Millis::from_secs(2);
+pub(super) const CLAIM_AFTER: Millis = Millis::from_secs(1);
 /// A turn lasts this long, or [`TURN_STARTUPS`] start-ups if that is longer.
 const TURN: Millis = Millis::from_secs(5);
 /// So at most a fifth of the time goes to start-ups.
@@ -63,8 +62,6 @@ pub(crate) struct Giver {
     pub is_same_account: bool,
     /// Whether no other instance of its callee could serve.
     pub is_last: bool,
-    /// Whether the others would be enough for the load.
-    pub is_spare: bool,
     pub awake_for: Millis,
     pub startup: Millis,
 }
@@ -73,7 +70,6 @@ pub(crate) struct Giver {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Grounds {
     Idle,
-    Spare,
     /// It runs an old version of the taker.
     Replaced,
     /// The giver's share is at least the taker's even afterwards. So the room is never claimed back.
@@ -96,7 +92,10 @@ pub(crate) fn grounds(taker: Taker, giver: Giver, before: Shares, after: Shares)
     if giver.is_last {
         let had_turn = giver.awake_for >= TURN.max(Millis(giver.startup.0 * TURN_STARTUPS));
         return match () {
-            () if is_fairer && (had_turn || has_none && giver.awake_for >= KEPT_FOR) => Some(Grounds::Share),
+            // The requests for which it has started are served first.
+            () if is_fairer && (had_turn || has_none && giver.awake_for >= IDLE_AFTER) => {
+                Some(Grounds::Share)
+            }
             () if had_turn && has_none && is_entitled && taker.oldest_wait >= CLAIM_AFTER => {
                 Some(Grounds::Turn)
             }
@@ -104,8 +103,6 @@ pub(crate) fn grounds(taker: Taker, giver: Giver, before: Shares, after: Shares)
         };
     }
     match () {
-        // The load for which it has just woken is not measured yet.
-        () if giver.is_spare && giver.awake_for >= KEPT_FOR => Some(Grounds::Spare),
         () if is_fairer => Some(Grounds::Share),
         () if has_none && (is_entitled || !taker.has_own_source) => Some(Grounds::First),
         () if giver.is_same_account && taker.instances < taker.min => Some(Grounds::First),
@@ -142,8 +139,6 @@ mod tests {
             ("far apart", growing, other, (2, 4), Some(Grounds::Share)),
             ("they would only swap", growing, other, (2, 3), None),
             ("a short peak", Taker { short_for: s(0), ..growing }, other, (2, 4), None),
-            ("little load", growing, Giver { is_spare: true, ..other }, (4, 2), Some(Grounds::Spare)),
-            ("just woken", growing, Giver { is_spare: true, awake_for: s(1), ..other }, (4, 2), None),
             ("a poorer account", cold, other, (2, 3), Some(Grounds::First)),
             ("an account with its share", cold, other, (3, 3), None),
             (

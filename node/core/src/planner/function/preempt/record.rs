@@ -25,7 +25,6 @@ impl FunctionPlanner<'_, '_> {
             }
             Grounds::Idle if giver.sleep.is_asleep() => "asleep and cheapest to lose",
             Grounds::Idle => "idle",
-            Grounds::Spare => "not needed for the load",
             Grounds::Share => "above its fair share",
             Grounds::First => "one of several",
             Grounds::Turn => "at the end of its turn",

@@ -17,9 +17,9 @@ use crate::units::Millis;
 /// Victims get one and a half request durations to end before others are chosen, within these bounds.
 pub(super) const PATIENCE_MIN: Millis = Millis::from_secs(2);
 const PATIENCE_MAX: Millis = Millis::from_secs(30);
-/// If a callee had to preempt for its only instance, that counts as in use for this long after a request. Otherwise a
-/// busy neighbor would take it back between any two requests.
-const CONTESTED_FOR: Millis = Millis::from_secs(30);
+/// An instance counts as in use for this long after a request, if its function could claim the room back. Otherwise a busy
+/// neighbor would take it between any two requests.
+const IN_USE_FOR: Millis = Millis::from_secs(30);
 
 /// The room that is lacking.
 pub(super) struct Shortfall {
@@ -255,14 +255,16 @@ impl<'s, 't, 'a> Search<'s, 't, 'a> {
     fn judge(&self, holder: &Holder<'a>) -> Option<Victim<'a>> {
         let (planner, instance) = (self.planner, holder.instance);
         let is_last = self.tally.is_last(holder);
-        let is_contested = is_last
-            && self.taker.instances > 0
-            && holder.need.has_preempted
-            && holder.idle_for < CONTESTED_FOR;
-        let idle = holder.idle.filter(|_| !is_contested);
+        let (shares, after) = self.shares(holder);
+        // A deployment, a drained node and a minimum take room only once.
+        let is_contested = self.taker.instances >= self.taker.min.max(1)
+            && planner.inventory.leaving() == 0
+            && !planner.called.version.release.is_due()
+            && after.taker > after.giver
+            && holder.used_at.is_some_and(|at| planner.context.elapsed < at + IN_USE_FOR);
+        let idle = holder.idle.filter(|rank| !is_contested || *rank == IdleRank::Stuck);
         let may_sleep = idle.is_some_and(IdleRank::may_sleep) && !self.relieves_account(holder);
         let place_among_old = self.shortfall.old.iter().position(|id| *id == holder.id);
-        let (shares, after) = self.shares(holder);
         let awake_for = instance
             .ready_at
             .map_or(Millis::ZERO, |at| planner.context.now.since(at.max(instance.sleep.since)));
@@ -283,12 +285,10 @@ impl<'s, 't, 'a> Search<'s, 't, 'a> {
             }
             None if self.shortfall.from == Source::Idle || instance.sleep.is_asleep() => return None,
             None => {
-                let is_spare =
-                    holder.need.enough().is_some_and(|enough| self.tally.callee(holder).serving > enough);
                 let startup = instance.startup().unwrap_or_default();
                 shares::grounds(
                     self.taker,
-                    Giver { is_same_account, is_last, is_spare, awake_for, startup },
+                    Giver { is_same_account, is_last, awake_for, startup },
                     shares,
                     after,
                 )?

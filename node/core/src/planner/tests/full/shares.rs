@@ -82,19 +82,20 @@ fn a_large_instance_gets_the_room_of_as_few_small_ones_as_it_needs() {
 }
 
 #[test]
-fn instances_with_little_load_hold_no_room() {
+fn instances_with_little_load_hold_their_share_until_they_are_scaled_down() {
     let mut world = cluster(&[3, 3]);
     join(&mut world, "a1", |_| {});
     world.waiting("a1", &[]);
     world.load("a1", 300);
     world.ticks(Millis::from_secs(25));
-    assert_eq!(world.ready("a1"), 6);
     join(&mut world, "b1", |_| {});
+    assert_eq!((world.ready("a1"), world.ready("b1")), (3, 3));
+    world.ticks(Millis::from_secs(90));
     assert_eq!((world.ready("a1"), world.ready("b1")), (1, 5));
 }
 
 #[test]
-fn a_function_with_rare_requests_keeps_the_room_that_it_had_to_take() {
+fn a_function_with_rare_requests_keeps_its_room_between_them() {
     let mut world = cluster(&[3]);
     join(&mut world, "a1", |_| {});
     join(&mut world, "a2", |_| {});
