@@ -16,7 +16,7 @@ use muster_core::ids::{ClusterId, Generation, InstanceId};
 use muster_core::load::cpu::CpuTimes;
 use muster_core::units::Millis;
 use muster_engine::paging::{Pages, SwapRule};
-use muster_engine::readiness::{NotReady, ReadinessError};
+use muster_engine::readiness::{ATTEMPT_MAX, NotReady, ReadinessError};
 use muster_engine::{CpuSource, Engine, EngineError, Exit, Launch, LocalInstance, RunState};
 use muster_node::engines::EngineConnector;
 use parking_lot::{Mutex, MutexGuard};
@@ -343,16 +343,24 @@ impl Engine for Containers {
         Ok(())
     }
 
-    async fn first_response(&self, _: SocketAddr, _: Instant) -> Result<u16, NotReady> {
-        Ok(404)
+    async fn first_response(&self, addr: SocketAddr, deadline: Instant) -> Result<u16, NotReady> {
+        let Ok((id, _)) = self.lock().listener(addr) else { return Ok(404) };
+        let hung = |_| NotReady { addr, waited: ATTEMPT_MAX, source: ReadinessError::Hung };
+        tokio::time::timeout_at(deadline, self.programs().probe(id)).await.map(|_| 404).map_err(hung)
     }
 
     async fn skips_bodies(&self, _: SocketAddr) -> bool {
         true
     }
 
-    async fn probe(&self, address: SocketAddr, _: Option<&str>) -> Result<(), ReadinessError> {
-        self.lock().listener(address).map(drop).map_err(ReadinessError::Connect)
+    async fn probe(&self, address: SocketAddr, path: Option<&str>) -> Result<(), ReadinessError> {
+        let (id, _) = self.lock().listener(address).map_err(ReadinessError::Connect)?;
+        let Some(path) = path else { return Ok(()) };
+        match tokio::time::timeout(ATTEMPT_MAX, self.programs().probe(id)).await {
+            Ok(status) if status.is_success() => Ok(()),
+            Ok(status) => Err(ReadinessError::Status { path: path.into(), status }),
+            Err(_elapsed) => Err(ReadinessError::Hung),
+        }
     }
 
     async fn list(&self) -> Result<Vec<LocalInstance>, EngineError> {

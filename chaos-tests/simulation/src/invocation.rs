@@ -1,6 +1,7 @@
 //! An invocation as its client sees it.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use bytes::Bytes;
@@ -14,9 +15,9 @@ use crate::admin::root_key;
 use crate::function::BEGAN_MS;
 use crate::host::wall_ms;
 
-/// A request that can be sent any number of times.
+/// A request that can be sent any number of times, and how long its caller waits for the response head.
 #[derive(Clone, Debug)]
-pub struct Invocation(Request<Bytes>);
+pub struct Invocation(Request<Bytes>, Duration);
 
 #[derive(Clone, Debug)]
 pub struct Response {
@@ -49,7 +50,8 @@ pub fn job(target: &str) -> Invocation {
 
 impl Invocation {
     fn new(path: String) -> Invocation {
-        Invocation(Request::post(path).body(Bytes::new()).expect("a valid target")).key(&root_key().1)
+        Invocation(Request::post(path).body(Bytes::new()).expect("a valid target"), Duration::MAX)
+            .key(&root_key().1)
     }
 
     pub fn key(self, key: &str) -> Invocation {
@@ -61,10 +63,21 @@ impl Invocation {
         self
     }
 
+    /// Its caller leaves after this time, which gives the status 499.
+    pub fn patience_ms(self, patience_ms: u64) -> Invocation {
+        Invocation(self.0, Duration::from_millis(patience_ms))
+    }
+
     pub(crate) async fn send(&self, services: &Services) -> Response {
         let (sent_ms, client) = (wall_ms(), SocketAddr::from(([192, 0, 2, 2], 1)));
-        let (head, body) = services.invoke(self.0.clone(), client).await.into_parts();
-        let body = to_bytes(Body::new(body), usize::MAX).await.ok();
+        let response = match tokio::time::timeout(self.1, services.invoke(self.0.clone(), client)).await {
+            Ok(response) => response.map(Body::new),
+            Err(_elapsed) => {
+                http::Response::builder().status(499).body(Body::empty()).expect("a valid status")
+            }
+        };
+        let (head, body) = response.into_parts();
+        let body = to_bytes(body, usize::MAX).await.ok();
         let header = |name: &str| head.headers.get(name)?.to_str().ok();
         let number = |name| header(name)?.parse().ok();
         Response {

@@ -125,9 +125,9 @@ pub struct Agent {
     pub drain_grace_ms: u64,
     /// The time between SIGTERM and SIGKILL when an instance is stopped.
     pub stop_grace_ms: u64,
-    /// The interval of liveness probes, for instances that are idle or have not responded to three requests in a row.
-    /// Within 5 s an instance must respond to a GET of its `readiness_path` with any status, or accept a connection if
-    /// it has none. After three failures it is replaced. 0 turns the probes off.
+    /// The interval of the probes that find sick instances. Within 5 s an instance must respond to a GET of its
+    /// `readiness_path`, or accept a connection if it has none. An idle one is replaced after three misses. 0 turns the
+    /// probes off.
     pub probe_every_ms: u64,
     /// Pauses an instance that has been idle for this long, until the next request. It keeps its memory and gets no
     /// CPU. From 100 ms on, the node first waits for background work, as it does before sleep. Functions with `sends_events_to`, such as connectors,

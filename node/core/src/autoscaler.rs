@@ -57,6 +57,8 @@ pub struct Demand {
     pub growing_for: Millis,
     /// Whether requests ran within the window, and none had to wait for another.
     pub is_uncontended: bool,
+    /// Whether requests have waited inside a server within the window.
+    pub has_inner_queue: bool,
     /// The expected time for which a request occupies a slot, if known.
     pub duration: Option<Millis>,
     /// The last known time from a placement until the instance was ready; zero if there is none.
@@ -160,11 +162,11 @@ impl fmt::Display for ScalingReason {
 }
 
 impl ScalingReason {
-    /// The reason for a launch or a wake, with the figures that led to it.
+    /// The reason for a launch, a wake or a hold, with the figures that led to it, and advice.
     pub fn explain(self, policy: &ScalingPolicy, demand: &Demand, supply: Supply) -> String {
         let decimal = |milli: u64| format!("{}.{:02}", milli / 1000, milli % 1000 / 10);
         let (Load { milli_slots, milli_cpu }, slots) = (demand.load, supply.concurrency);
-        match self {
+        let reason = match self {
             ScalingReason::Queued => {
                 let known = |span: Option<Millis>| span.map_or("unknown".to_owned(), |span| span.to_string());
                 format!(
@@ -179,12 +181,19 @@ impl ScalingReason {
             }
             ScalingReason::Utilization => {
                 let used = match milli_cpu * u64::from(slots) > milli_slots {
-                    true => format!("the CPU or the only worker of {} instances is busy", decimal(milli_cpu)),
+                    true => format!("the CPU or the workers of {} instances are busy", decimal(milli_cpu)),
                     false => format!("{} slots are busy, an instance has {slots}", decimal(milli_slots)),
                 };
                 format!("{self}: {used}, and the target is {}", decimal(policy.target_permille.into()))
             }
             _ => self.to_string(),
+        };
+        match demand.has_inner_queue && matches!(self, ScalingReason::Utilization | ScalingReason::AtMaximum)
+        {
+            true => format!(
+                "{reason}; requests queue inside the server: give it more workers or CPU, or lower `concurrency` from {slots}"
+            ),
+            false => reason,
         }
     }
 }

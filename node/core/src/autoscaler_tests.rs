@@ -203,11 +203,7 @@ fn reasons_have_the_figures() {
             "3 for up to 7 ms, with 0 of 4 slots free; estimated slot time per request unknown, start-up 90 ms",
         ),
         (Utilization, demand, "3.00 slots are busy, an instance has 4, and the target is 0.70"),
-        (
-            Utilization,
-            saturated,
-            "the CPU or the only worker of 0.98 instances is busy, and the target is 0.70",
-        ),
+        (Utilization, saturated, "the CPU or the workers of 0.98 instances are busy, and the target is 0.70"),
     ] {
         assert_eq!(reason.explain(&policy(), &demand, supply), format!("{reason}: {figures}"));
     }

@@ -9,9 +9,11 @@ use crate::ids::{AccountName, FunctionName, Incarnation, InstanceId, NodeId};
 use crate::layout::Since;
 use crate::load::cpu::CpuUse;
 use crate::load::launches::LaunchLoad;
-use crate::load::outliers::Outcomes;
+use crate::load::probes::Verdict;
 use crate::load::running::Running;
+use crate::load::{HEALTH_SINCE, SIGNALS_SINCE};
 use crate::units::Millis;
+use crate::version::Version;
 
 /// The report of one node. It is sent every 250 ms, and at once when requests begin to wait.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,11 +33,14 @@ pub struct NodeReport {
 }
 
 impl NodeReport {
-    /// Removes what a leader cannot read before [`SIGNALS_SINCE`](crate::load::SIGNALS_SINCE).
-    pub fn drop_signals(&mut self) {
-        self.launches = LaunchLoad::default();
-        for load in &mut self.instances {
-            load.signals = Signals::default();
+    /// Removes what a leader at this cluster version cannot read.
+    pub fn limit_to(&mut self, version: Version) {
+        if version < HEALTH_SINCE {
+            self.instances.iter_mut().for_each(|load| load.signals.health = Health::default());
+        }
+        if version < SIGNALS_SINCE {
+            self.launches = LaunchLoad::default();
+            self.instances.iter_mut().for_each(|load| load.signals = Signals::default());
         }
     }
 }
@@ -63,6 +68,32 @@ pub struct Signals {
     pub cpu: CpuUse,
     pub running: Running,
     pub outcomes: Outcomes,
+    #[serde(with = "Since::<12>")]
+    pub health: Health,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Health {
+    /// Its host steers requests away from it.
+    pub is_avoided: bool,
+    /// Requests wait inside its server.
+    pub has_inner_queue: bool,
+    pub verdict: Verdict,
+}
+
+/// Counters of requests that only release 1.0 fills and reads. With zeros, such a leader finds no instance sick.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outcomes {
+    succeeded: u64,
+    failed: u64,
+    recent_failures: u32,
+    usual_ms: u64,
+    fastest_ms: u64,
+    slowest_ms: u64,
+    silent_ms: u64,
+    unanswered: u32,
+    ignored: u32,
+    abandoned: u32,
 }
 
 /// Calls of one callee. Cumulative, from zero when its node starts.

@@ -62,7 +62,8 @@ pub struct Range {
 /// cluster needs to repair itself, and the rotation of keys. Version 9 adds references to owners, tickets of deployments, shares
 /// for each time awake, and the rescheduling of plans. Version 10 adds secrets as variables, commands, releases and workers.
 /// Version 11 adds `close_old_versions`, the fields that mark connectors and workers, and the typed reasons of decisions.
-pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(11) };
+/// Version 12 adds the health of instances to reports, and decisions about refusals and about drains that no plan has made.
+pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(12) };
 
 /// The versions that an imaginary next release supports, to test rolling upgrades.
 pub const NEXT_RELEASE: Range = Range { oldest: SUPPORTED.oldest, newest: Version(SUPPORTED.newest.0 + 1) };

@@ -78,7 +78,7 @@ pub trait Engine: Send + Sync + Debug {
         None
     }
 
-    /// Checks whether an instance still answers; see [`readiness::probe`].
+    /// Checks once whether an instance is ready; see [`readiness::probe`].
     async fn probe(&self, addr: SocketAddr, path: Option<&str>) -> Result<(), readiness::ReadinessError> {
         readiness::probe(addr, path).await
     }

@@ -43,7 +43,7 @@ const PAUSE_SHARE: u32 = 128;
 /// The longest pause, for instances that start slowly.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// The time limit of a single attempt, so that a lost packet does not use up the deadline.
-const ATTEMPT_MAX: Duration = Duration::from_secs(5);
+pub const ATTEMPT_MAX: Duration = Duration::from_secs(5);
 /// The most bytes of an answer to read, since only its status counts. Without a limit, an instance that sends
 /// informational responses (1xx) forever would block a thread of the node: hyper skips them in a loop.
 const ANSWER_MAX_BYTES: u64 = 64 * 1024;
@@ -90,13 +90,9 @@ pub async fn wait_ready(addr: SocketAddr, path: Option<&str>, deadline: Instant)
     }
 }
 
-/// Checks once whether an instance still answers. If there is a `path`, any status will do.
+/// Checks once whether an instance is ready.
 pub async fn probe(addr: SocketAddr, path: Option<&str>) -> Result<(), ReadinessError> {
-    match timeout(ATTEMPT_MAX, attempt(addr, path)).await {
-        Ok(Ok(()) | Err(ReadinessError::Status { .. })) => Ok(()),
-        Ok(Err(failed)) => Err(failed),
-        Err(_) => Err(ReadinessError::Hung),
-    }
+    timeout(ATTEMPT_MAX, attempt(addr, path)).await.unwrap_or(Err(ReadinessError::Hung))
 }
 
 async fn attempt(addr: SocketAddr, path: Option<&str>) -> Result<(), ReadinessError> {

@@ -56,6 +56,7 @@ pub use headers::api_key::{BadCredentials, api_key, bearer_token, no_api_key};
 pub use headers::buffering::forbid_buffering;
 pub use headers::cookies::confine_cookies;
 pub use headers::forwarded::Network;
+pub use instance::health::{Findings, Vitals};
 pub use instance::jobs::Job;
 pub use instance::reuse::Reuse;
 pub use instance::runs::Runs;

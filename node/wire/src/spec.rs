@@ -39,8 +39,8 @@ pub struct FunctionSpec {
     #[serde(default = "defaults::port")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::port))]
     pub port: u16,
-    /// The path of the readiness probe, starting with `/`. An instance is ready once a GET returns 2xx; after that, any
-    /// response shows that it is alive. If absent, an instance is ready once it accepts a TCP connection and, in a new version,
+    /// The path of the readiness probe, starting with `/`. An instance is ready once a GET returns 2xx. Later, one that
+    /// returns 5xx is avoided, and replaced if it keeps doing so while another does not. If absent, an instance is ready once it accepts a TCP connection and, in a new version,
     /// has responded to the `startup_probe`. Only for the protocol `http`.
     #[serde(default)]
     pub readiness_path: Option<String>,

@@ -4,15 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::StatusCode;
 use muster_core::ids::InstanceId;
 use muster_node::services::Services;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::sleep;
 
 use crate::host::wall_ms;
 use crate::invocation::request;
 
-/// How an instance treats new requests. It passes its probes in each condition.
+/// How an instance treats new requests, and probes. It accepts connections in each condition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Condition {
     #[default]
@@ -83,6 +85,19 @@ impl Programs {
         self.0.lock().node = Some(node);
         while let Some(call) = calls.recv().await {
             tokio::spawn(call.forward(services.clone()));
+        }
+    }
+
+    /// The status of a probe. It waits for the lock and the core, as in a server with one thread.
+    pub(crate) async fn probe(&self, id: InstanceId) -> StatusCode {
+        let free_at_ms = self.with(id, |program| program.lock.free_at_ms.max(program.core.free_at_ms));
+        if free_at_ms > wall_ms() {
+            sleep(Duration::from_millis(free_at_ms - wall_ms())).await;
+        }
+        match self.condition(id) {
+            Condition::Healthy | Condition::Slow { .. } => StatusCode::OK,
+            Condition::Failing => StatusCode::INTERNAL_SERVER_ERROR,
+            Condition::Hanging => std::future::pending().await,
         }
     }
 

@@ -45,6 +45,19 @@ fn a_single_worker_with_a_short_queue_gets_a_second_instance_although_it_uses_no
             .stays("no more than needed", 15_000, |cluster| cluster.live("f") <= 3 && cluster.live("g") <= 1);
         assert_within(percentile(cluster.stop_served(serial).iter().map(|r| r.took_ms()), 70), 200..=650);
         cluster.stop_served(parallel);
+        assert!(cluster.reasons("f", "launch")[1].contains("lower `concurrency` from 8"));
+    });
+}
+
+#[test]
+fn the_owner_of_a_server_with_a_queue_inside_gets_advice_at_the_maximum() {
+    scenario(1, |cluster| {
+        cluster.deploy("f", like_up(json!({ "scaling": { "max": 1 } })));
+        let load = cluster.load(&[1; 8], 1, request("f?serial_ms=200"));
+        cluster.pass(10_000);
+        cluster.stop_served(load);
+        let blocked = cluster.get("/v1/functions/f")["blocked"].to_string();
+        assert!(blocked.contains("requests queue inside the server"), "{blocked}");
     });
 }
 

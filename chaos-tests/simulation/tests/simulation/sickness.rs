@@ -1,8 +1,10 @@
-//! Sick instances are avoided and replaced. Bad requests and common outages replace none.
+//! Instances that fail or hang are avoided. Only their probes have them replaced.
 
 use muster_core::ids::InstanceId;
 use muster_engine::Exit;
-use muster_simulation::scenario::{Cluster, Condition, assert_within, like_up, request, scenario, statuses};
+use muster_simulation::scenario::{
+    Cluster, Condition, Setup, assert_within, like_up, request, scenario, scenario_with, statuses,
+};
 use serde_json::{Value, json};
 
 const WORK: &str = "f?work_ms=40";
@@ -18,26 +20,63 @@ fn serving(cluster: &mut Cluster, spec: Value) -> (u64, InstanceId) {
     response.host.zip(response.instance).expect("an instance has responded")
 }
 
+/// Returns the fewest instances that were ready meanwhile.
 #[track_caller]
-fn await_replacement(cluster: &mut Cluster, sick: InstanceId, reason: &str) {
+fn await_replacement(cluster: &mut Cluster, sick: InstanceId, reason: &str, within_ms: u64) -> usize {
     let count = cluster.instances("f").len();
+    let mut fewest = count;
     let took_ms = cluster.until("it is replaced", |cluster| {
         let instances = cluster.instances("f");
+        fewest = fewest.min(instances.len());
         instances.len() == count && instances.iter().all(|(_, id)| *id != sick)
     });
-    assert_within(took_ms, 0..=20_000);
+    assert_within(took_ms, 0..=within_ms);
     let reasons = cluster.reasons("f", "drain");
     assert!(matches!(&reasons[..], [only] if only.starts_with(reason)), "{reasons:?}");
+    fewest
 }
 
 #[test]
-fn a_failing_instance_is_replaced_although_its_siblings_have_never_served() {
-    scenario(3, |cluster| {
-        let (node, sick) = serving(cluster, like_up(fixed(3, 32)));
+fn an_instance_that_fails_its_probes_goes_when_its_replacement_is_ready() {
+    check_failing(Setup::founders(1), 10, 2);
+}
+
+#[test]
+fn at_the_maximum_it_goes_first() {
+    check_failing(Setup::founders(1), 2, 1);
+}
+
+#[test]
+fn on_a_full_cluster_it_goes_first() {
+    check_failing(Setup::founders(1).memory_mb(256), 10, 1);
+}
+
+fn check_failing(setup: Setup, max: u32, fewest_ready: usize) {
+    scenario_with(setup, move |cluster| {
+        cluster.set_startup(3_000);
+        let spec =
+            json!({ "concurrency": 32, "readiness_path": "/ready", "scaling": { "min": 2, "max": max } });
+        let (node, sick) = serving(cluster, spec);
         cluster.set_condition(sick, Condition::Failing);
-        let load = cluster.load(&[node], 50, request(WORK));
-        await_replacement(cluster, sick, "it fails");
+        let load = cluster.load(&[node], 100, request(WORK));
+        assert_eq!(await_replacement(cluster, sick, "it fails", 36_000), fewest_ready);
         assert_within(statuses(&cluster.stop(load))[&500], 5..=10);
+    });
+}
+
+#[test]
+fn an_outage_that_fails_all_probes_replaces_nothing() {
+    scenario(1, |cluster| {
+        cluster.deploy("f", json!({ "readiness_path": "/ready", "scaling": { "min": 2, "max": 2 } }));
+        let instances = cluster.instances("f");
+        for (condition, span_ms) in
+            [(Condition::Healthy, 33_000), (Condition::Failing, 45_000), (Condition::Healthy, 35_000)]
+        {
+            instances.iter().for_each(|(_, id)| cluster.set_condition(*id, condition));
+            cluster.pass(span_ms);
+            assert_within(cluster.invoke(1, request(WORK)).took_ms(), 0..=100);
+        }
+        assert_eq!(cluster.instances("f"), instances);
     });
 }
 
@@ -48,8 +87,22 @@ fn a_failing_instance_does_not_take_the_queue_of_a_busy_sibling() {
         let load = cluster.load(&[1, 2, 3, 1, 2, 3], 1, request(WORK));
         cluster.pass(500);
         cluster.set_condition(sick, Condition::Failing);
-        await_replacement(cluster, sick, "it fails");
-        assert_within(statuses(&cluster.stop(load))[&500], 5..=10);
+        cluster.pass(20_000);
+        // Five failures, and five trials through each node.
+        assert_within(statuses(&cluster.stop(load))[&500], 5..=20);
+    });
+}
+
+#[test]
+fn a_caller_who_always_fails_keeps_no_slot_from_the_others() {
+    scenario(1, |cluster| {
+        cluster.deploy("f", fixed(2, 1));
+        let long = cluster.send(1, request("f?work_ms=25000"));
+        for _ in 0..8 {
+            assert_eq!(cluster.invoke(1, request("f?status=500")).status, 500);
+        }
+        assert_within(cluster.invoke(1, request(WORK)).took_ms(), 40..=1_400);
+        assert_eq!(cluster.wait(long).status, 200);
     });
 }
 
@@ -63,23 +116,49 @@ fn a_sleeper_takes_over_from_a_failing_instance() {
         let (node, sick) = woken.host.zip(woken.instance).unwrap();
         cluster.set_condition(sick, Condition::Failing);
         let load = cluster.load(&[node], 100, request(WORK));
-        cluster.until("it is stopped", |cluster| cluster.instances("f").iter().all(|(_, id)| *id != sick));
-        assert!(cluster.reasons("f", "drain")[0].starts_with("it fails"));
+        cluster.pass(10_000);
         assert_within(statuses(&cluster.stop(load))[&500], 5..=10);
     });
 }
 
 #[test]
-fn a_hanging_instance_is_replaced_before_its_requests_time_out() {
+fn a_hanging_instance_is_avoided_and_then_replaced() {
     scenario(3, |cluster| {
         let (node, sick) = serving(cluster, fixed(3, 32));
         cluster.set_condition(sick, Condition::Hanging);
-        let load = cluster.offer(&[node], 20, request(WORK));
-        await_replacement(cluster, sick, "it hangs");
-        load.end();
-        cluster.pass(200);
-        let stuck = cluster.executions().iter().filter(|execution| execution.ended_ms.is_none()).count();
-        assert_within(stuck, 3..=10);
+        let load = cluster.offer(&[node], 10, request(WORK));
+        await_replacement(cluster, sick, "it still worked on a request", 43_000);
+        assert_within(statuses(&cluster.stop(load))[&504], 1..=10);
+    });
+}
+
+#[test]
+fn an_only_instance_that_hangs_is_replaced_long_before_its_timeout() {
+    scenario(1, |cluster| {
+        let spec = json!({ "concurrency": 100, "timeout_ms": 3_600_000, "scaling": { "min": 1, "max": 1 } });
+        let (_, sick) = serving(cluster, spec);
+        cluster.set_condition(sick, Condition::Hanging);
+        let _load = cluster.offer(&[1], 1, request(WORK).patience_ms(6_000));
+        await_replacement(cluster, sick, "it hangs", 52_000);
+        assert_eq!(cluster.invoke(1, request(WORK)).status, 200);
+        assert_within(cluster.until("it has ended", |cluster| cluster.live("f") == 1), 0..=16_000);
+    });
+}
+
+#[test]
+fn closed_long_polls_and_a_request_that_blocks_the_only_thread_are_no_hang() {
+    scenario(1, |cluster| {
+        let spec = json!({ "concurrency": 100, "timeout_ms": 3_600_000, "scaling": { "min": 1, "max": 1 } });
+        let instances = ["f", "g"].map(|name| {
+            cluster.deploy(name, spec.clone());
+            cluster.instances(name)
+        });
+        let _polls = cluster.load(&[1], 1, request("f?work_ms=200000").patience_ms(6_000));
+        let long = cluster.send(1, request("g?serial_ms=80000"));
+        let _behind = cluster.load(&[1], 1, request("g?serial_ms=10").patience_ms(6_000));
+        assert_eq!(cluster.wait(long).status, 200);
+        cluster.pass(2_000);
+        assert_eq!(["f", "g"].map(|name| cluster.instances(name)), instances);
     });
 }
 
@@ -142,19 +221,6 @@ fn bad_requests_long_polls_and_streams_through_one_node_replace_nothing() {
         cluster.pass(15_000);
         assert_eq!(cluster.instances("f"), instances);
         cluster.stop_served(good);
-    });
-}
-
-#[test]
-fn the_second_replacement_waits() {
-    scenario(1, |cluster| {
-        cluster.deploy("f", fixed(3, 1));
-        let sick = cluster.instances("f")[..2].to_vec();
-        sick.iter().for_each(|(_, id)| cluster.set_condition(*id, Condition::Failing));
-        let _load = cluster.load(&[1; 3], 100, request(WORK));
-        let left = |cluster: &Cluster| cluster.instances("f").iter().filter(|one| sick.contains(one)).count();
-        cluster.until("the first is stopped", |cluster| left(cluster) < 2);
-        assert_within(cluster.until("the second is stopped", |cluster| left(cluster) == 0), 9_900..=30_000);
     });
 }
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use muster_core::functions::Source;
 use muster_core::ids::FunctionName;
-use muster_core::load::SIGNALS_SINCE;
 use muster_core::observation::NodeReport;
 use muster_net::tasks::{repeat, tick_within};
 use tokio::sync::watch;
@@ -71,10 +70,8 @@ fn report(context: &Context, images: &BTreeSet<String>, cpu: &mut CpuSampler) ->
         calls: context.gateway.version_calls(),
         launches: context.launches.load(&context.consensus.cluster_state()),
     };
-    match context.consensus.version() >= SIGNALS_SINCE {
-        true => cpu.fill(context, &mut report.instances),
-        false => report.drop_signals(),
-    }
+    cpu.fill(context, &mut report.instances);
+    report.limit_to(context.consensus.version());
     report
 }
 

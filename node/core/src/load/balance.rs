@@ -4,20 +4,19 @@
 //! instances busy, so the requests of a function that sleeps are packed instead, while that does not slow them down.
 
 mod crowding;
+mod failures;
 mod gauge;
 
 pub use self::crowding::Crowding;
+pub use self::failures::{Failures, TRIAL_PAUSE_MIN_US};
 pub use self::gauge::{Gauge, Moment, Reading, Speed};
+use super::SHORT;
 use crate::ids::Generation;
 
 /// About what forwarding to another node adds. Smaller differences are ignored.
 const HOP_US: u64 = 1_000;
-/// About what a wake adds.
-const WAKE_US: u64 = 30_000;
-/// With a higher latency it is worth a request to learn whether another target is faster.
+/// With a higher latency it is worth a request to try another target, or a launch.
 const SLOW_US: u64 = 100_000;
-/// The pace of all targets before the first response. Long, so that only their pending requests tell them apart.
-const UNKNOWN_PACE_US: u64 = 1_000_000;
 /// Paces within this factor count as equal, because requests differ too.
 const ALIKE: u64 = 2;
 /// Latencies that differ by more than this factor are attributed to the targets.
@@ -32,7 +31,9 @@ pub enum Tier {
     /// It is about to sleep.
     Tired,
     Asleep,
+    /// It gets a request only if no better target has a free slot.
     Suspect,
+    /// Requests rather wait a moment for a better target.
     Ejected,
 }
 
@@ -67,7 +68,6 @@ pub fn choose<T: Copy>(
     candidates: impl Iterator<Item = Candidate<T>> + Clone,
     policy: Policy,
     crowding: &Crowding,
-    now_us: u64,
 ) -> Option<Candidate<T>> {
     let mut rest = candidates.clone();
     let first = rest.next()?;
@@ -76,23 +76,21 @@ pub fn choose<T: Copy>(
     if matches!(tier, Tier::Tired | Tier::Asleep) {
         return rivals.min_by_key(|candidate| candidate.order);
     }
-    let best = rivals.clone().filter_map(|candidate| candidate.reading.fresh()).reduce(Speed::best);
-    if let Some(due) = rivals.clone().find(|candidate| best.is_some_and(|best| candidate.needs_probe(best))) {
-        return Some(due);
+    let best = rivals.clone().filter_map(|candidate| candidate.reading.speed).reduce(Speed::best);
+    if best.is_some_and(|best| best.latency_us > SLOW_US)
+        && let Some(untried) = rivals.clone().find(|candidate| candidate.reading.is_untried)
+    {
+        return Some(untried);
     }
     let fast = rivals.clone().filter(|candidate| best.is_none_or(|best| !candidate.lags(best)));
     let preferred = match policy {
         Policy::Spread => None,
-        Policy::Pack => {
-            fast.filter(|candidate| crowding.is_harmless(candidate.pending)).min_by_key(|candidate| {
-                (candidate.pending > 0 && crowding.needs_baseline(now_us), candidate.order)
-            })
-        }
+        Policy::Pack => fast.filter(|one| crowding.is_harmless(one.pending)).min_by_key(|one| one.order),
         Policy::Rotate { turn } => in_turn(fast, turn),
     };
     let chosen = preferred.or_else(|| rivals.min_by_key(|one| (one.cost(best), !one.is_local, one.order)))?;
     let wait_us = chosen.pace_us(best).saturating_mul(chosen.pending.into());
-    if tier == Tier::Awake && crowding.is_harmful(chosen.pending) && wait_us > WAKE_US {
+    if tier == Tier::Awake && crowding.is_harmful(chosen.pending) && wait_us > SHORT.0 * 1000 {
         let resting = candidates.filter(|candidate| matches!(candidate.tier, Tier::Tired | Tier::Asleep));
         return resting.min_by_key(|candidate| (candidate.tier, candidate.order)).or(Some(chosen));
     }
@@ -113,31 +111,14 @@ impl<T> Candidate<T> {
 
     /// A target of unknown speed is taken to be as fast as the best.
     fn pace_us(&self, best: Option<Speed>) -> u64 {
-        let best = best.map_or(UNKNOWN_PACE_US, |best| best.pace_us.max(1));
-        let own = self.reading.fresh().map_or(0, |speed| speed.pace_us).max(self.reading.silent_us);
+        let best = best.map_or(SLOW_US, |best| best.pace_us.max(1));
+        let own = self.reading.current().pace_us;
         if own > best * ALIKE + HOP_US { own } else { best }
     }
 
     fn lags(&self, best: Speed) -> bool {
-        let own = self.reading.fresh().map_or(0, |speed| speed.latency_us);
-        is_far_above(own.max(self.reading.silent_us), best.latency_us)
+        self.reading.current().latency_us > (best.latency_us + HOP_US) * FAR
     }
-
-    /// Whether it may be much faster than the best, or may have recovered from being much slower.
-    fn needs_probe(&self, best: Speed) -> bool {
-        let Reading { speed, is_stale, is_untried, .. } = self.reading;
-        let differs = |own: Speed| {
-            is_far_above(own.latency_us, best.latency_us) || is_far_above(best.latency_us, own.latency_us)
-        };
-        match is_untried {
-            true => best.latency_us > SLOW_US,
-            false => is_stale && (self.lags(best) || speed.is_some_and(differs)),
-        }
-    }
-}
-
-fn is_far_above(latency_us: u64, other_us: u64) -> bool {
-    latency_us > (other_us + HOP_US) * FAR
 }
 
 fn in_turn<T: Copy>(

@@ -23,7 +23,7 @@ const REQUESTS_PER_CORE: u64 = 2;
 /// The CPU utilization of an instance between its last two readings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CpuUse {
-    /// 1000: saturated, as is a server whose only worker has a queue. Zero also if it is unknown.
+    /// 1000: saturated, as is a server with a queue inside. Zero also if it is unknown.
     pub permille: u32,
 }
 

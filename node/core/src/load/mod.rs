@@ -4,7 +4,7 @@
 //! * [`admission`]: whether a request may wait, and whether it may still start;
 //! * [`balance`]: which instance gets it;
 //! * [`chains`]: what functions that invoke others must leave free;
-//! * [`outliers`]: which instances are sick;
+//! * [`probes`]: what proves that an instance is sick;
 //! * [`cpu`] and [`running`]: how busy an instance is, apart from its slots;
 //! * [`launches`]: how many instances a host starts at once.
 
@@ -13,7 +13,7 @@ pub mod balance;
 pub mod chains;
 pub mod cpu;
 pub mod launches;
-pub mod outliers;
+pub mod probes;
 pub mod running;
 
 use crate::units::Millis;
@@ -24,3 +24,5 @@ pub const SHORT: Millis = Millis(20);
 
 /// From this cluster version on, reports carry signals, and instances are drained for being sick or unevenly spread.
 pub const SIGNALS_SINCE: Version = Version(8);
+/// From this cluster version on, reports carry what hosts know about the [health](crate::observation::Health) of instances.
+pub const HEALTH_SINCE: Version = Version(12);

@@ -7,6 +7,7 @@ mod launch;
 mod placement;
 mod preempt;
 mod release;
+mod sickness;
 mod sleep;
 mod spread;
 
@@ -20,7 +21,6 @@ use super::function_memory::FunctionMemory;
 use super::inventory::{Inventory, WantedInstance};
 use super::memory::Memory;
 use super::preemption::Preemptions;
-use super::sickness::Sickness;
 use crate::autoscaler::{self, Demand, ScalingReason, Supply};
 use crate::functions::{Callee, KeepAlive, ResolvedCallee, ScalingPolicy};
 use crate::ids::{ChangeId, InstanceId, NodeId};
@@ -118,10 +118,6 @@ pub(super) fn plan(
         room,
         commands,
     };
-    if planner.drain_sick(memory.sickness.entry(callee.clone()).or_default()) {
-        // The inventory still counts it.
-        return planner.commands;
-    }
     planner.note_need();
     planner.launch_release(known);
     let launched = if planner.make_room_to_wake(known) { 0 } else { planner.launch(known) };
@@ -129,6 +125,7 @@ pub(super) fn plan(
     if let Some(times) = times {
         planner.sleep_or_wake(known, policy, times, &demand, request_pending);
     }
+    planner.replace_sick();
     planner.spread(&mut memory.moved_at);
     planner.record_backlog();
     planner.commands
@@ -221,20 +218,14 @@ impl FunctionPlanner<'_, '_> {
         self.commands.len() + COMMANDS_MIN <= self.room
     }
 
-    /// Returns whether an instance was drained.
-    fn drain_sick(&mut self, sickness: &mut Sickness) -> bool {
-        let sick = sickness.judge(self.context, self.callee).filter(|_| self.has_room());
-        let Some((instance, reason)) = sick else { return false };
-        self.context.draining.insert(instance);
-        self.commands.push(Command::Instances(C::Drain { instance, reason: DrainReason::Sick }));
-        self.record(DecidedAction::Drain { instance }, reason);
-        true
+    fn drain_one(&mut self, instance: InstanceId, reason: DrainReason) {
+        self.drain_because(instance, reason, reason.to_string());
     }
 
-    fn drain_one(&mut self, instance: InstanceId, reason: DrainReason) {
+    fn drain_because(&mut self, instance: InstanceId, reason: DrainReason, why: String) {
         if self.has_room() && self.context.draining.insert(instance) {
             self.commands.push(Command::Instances(C::Drain { instance, reason }));
-            self.record(DecidedAction::Drain { instance }, reason.to_string());
+            self.record(DecidedAction::Drain { instance }, why);
         }
     }
 

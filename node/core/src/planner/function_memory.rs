@@ -44,6 +44,8 @@ pub(super) struct FunctionMemory {
     /// When a request was last in flight, and when another one last waited meanwhile.
     running_at: Option<Millis>,
     contended_at: Option<Millis>,
+    /// When requests last waited inside a server.
+    inner_queue_at: Option<Millis>,
     peaks: Peaks,
     pub growth: Growth,
     held: Option<HoldRecord>,
@@ -82,6 +84,7 @@ impl FunctionMemory {
             startup: Millis::ZERO,
             running_at: None,
             contended_at: None,
+            inner_queue_at: None,
             peaks: Peaks::default(),
             growth: Growth::default(),
             held: None,
@@ -159,6 +162,9 @@ impl FunctionMemory {
             self.running_at = Some(at);
             self.contended_at = (queue.waiting > dequeued).then_some(at).or(self.contended_at);
         }
+        if ready().any(|m| m.health.has_inner_queue) {
+            self.inner_queue_at = Some(at);
+        }
         if ready().next().is_some() {
             self.startup = inventory.startup();
         }
@@ -174,6 +180,7 @@ impl FunctionMemory {
             oldest_wait,
             is_cold: inventory.serving == 0 || ready().all(|m| is_newer(m, oldest_wait)),
             is_uncontended: is_in_window(self.running_at) && !is_in_window(self.contended_at),
+            has_inner_queue: is_in_window(self.inner_queue_at),
             duration: autoscaler::expected_duration(self.mean_duration, self.window.running_for(in_flight)),
             startup: self.startup,
             informed: context.hosts.informed(at, self.window.span()),

@@ -8,6 +8,7 @@ use crate::functions::{Callee, ResolvedCallee};
 use crate::ids::{InstanceId, NodeId};
 use crate::instances::{Command, DrainReason, Instance, Phase, Trigger};
 use crate::nodes::{Condition, Resources};
+use crate::observation::Health;
 use crate::units::Millis;
 
 /// If an agent does not report a start-up timeout within this time, the leader does.
@@ -19,6 +20,7 @@ pub(super) struct WantedInstance<'a> {
     pub id: InstanceId,
     pub instance: &'a Instance,
     pub in_flight: u32,
+    pub health: Health,
     /// Why it is drained once it has been replaced. `None` if it stays.
     pub leaving: Option<DrainReason>,
 }
@@ -79,16 +81,14 @@ impl<'a> Inventory<'a> {
                 inventory.overdue.push(command);
                 continue;
             }
-            let in_flight = context.hosts.load(id, instance).map_or(0, |load| load.in_flight);
+            let load = context.hosts.load(id, instance);
+            let (in_flight, health) =
+                load.map(|load| (load.in_flight, load.signals.health)).unwrap_or_default();
             let leaving = reason_to_leave(context, instance, called);
-            members.push(WantedInstance { id, instance, in_flight, leaving });
+            members.push(WantedInstance { id, instance, in_flight, health, leaving });
         }
         inventory.pair_moves(&mut members);
-        let mut outcomes = members
-            .iter()
-            .filter_map(|m| context.hosts.load(m.id, m.instance))
-            .map(|load| load.signals.outcomes);
-        let any_succeeds = outcomes.any(|outcomes| outcomes.succeeded > 0 && !outcomes.is_failing());
+        let any_succeeds = members.iter().any(|m| m.instance.phase == Phase::Ready && !m.health.is_avoided);
         for member in members {
             inventory.add(context, member, any_succeeds);
         }
@@ -109,7 +109,7 @@ impl<'a> Inventory<'a> {
     }
 
     fn add(&mut self, context: &Context<'a>, member: WantedInstance<'a>, any_succeeds: bool) {
-        let WantedInstance { id, instance, in_flight, leaving } = member;
+        let WantedInstance { id, instance, in_flight, health, leaving } = member;
         let load = context.hosts.load(id, instance);
         let ready = instance.phase == Phase::Ready;
         // If a sleeper is in its host's report, the host has woken it.
@@ -120,7 +120,7 @@ impl<'a> Inventory<'a> {
             if context.hosts.is_reporting(instance.node) && !is_stuck {
                 self.serving += 1;
                 // Requests wait for a busy sibling rather than go to an instance that fails.
-                if !any_succeeds || load.is_none_or(|load| !load.signals.outcomes.is_failing()) {
+                if !any_succeeds || !health.is_avoided {
                     self.idle_slots += instance.concurrency.saturating_sub(in_flight);
                 }
             }

@@ -9,7 +9,6 @@ use super::function_memory::FunctionMemory;
 use super::hosts::{Limits, NodeMemory};
 use super::idle_recorder::{CHECK_EVERY, PredictionCache};
 use super::preemption::Preemptions;
-use super::sickness::Sickness;
 use crate::functions::{Callee, KeepAlive};
 use crate::idle_histogram::{self, IDLE_MAX, ROWS_MAX};
 use crate::ids::{FunctionName, InstanceId, NodeId};
@@ -48,7 +47,6 @@ pub struct Memory {
     /// When the last move of an instance began.
     pub(super) moved_at: Millis,
     pub(super) canaries: Canaries,
-    pub(super) sickness: BTreeMap<Callee, Sickness>,
     pub(super) dormant: Dormant,
 }
 
@@ -163,7 +161,6 @@ impl Memory {
     pub(super) fn drop_unused(&mut self, state: &ClusterState, active: &[Callee], elapsed: Millis) {
         self.counters.retain(|id, _| state.instances.get(*id).is_some_and(|i| !i.phase.is_ended()));
         let active: BTreeSet<&Callee> = active.iter().collect();
-        self.sickness.retain(|callee, _| active.contains(callee));
         self.callees.retain(|callee, f| {
             let limit = if f.concurrency_histogram.is_empty() { DROP_AFTER } else { DROP_HISTOGRAM_AFTER };
             active.contains(callee) || elapsed.0 - f.last_active.0 <= limit.0

@@ -14,7 +14,6 @@
 //!   adaptive keep-alive this includes its idle times ([`idle_recorder`]) and how many instances were in use at the
 //!   same time ([`concurrency_histogram`]).
 //! * [`dormant`] lets most plans skip the callees whose instances all sleep.
-//! * [`sickness`] finds instances that serve far worse than their siblings.
 //! * [`canaries`] takes versions out of aliases that fail too often.
 //! * [`context`] is the data that the plans of all callees of one run share.
 
@@ -30,7 +29,6 @@ mod idle_recorder;
 mod inventory;
 mod memory;
 mod preemption;
-mod sickness;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,90 +1,89 @@
-//! Keeps the [`Record`] of an instance's requests.
+//! The signs of life of an instance, and what the agent has found out with its probes.
 
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 
 use muster_core::ids::InstanceId;
-use muster_core::load::outliers::{Begun, Ending, Outcomes, Record, Standing};
-use muster_core::units::Millis;
+use muster_core::load::probes::Verdict;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// The least time between two log lines about one instance.
-const LOG_EVERY: Duration = Duration::from_secs(60);
-
-pub(crate) struct Health {
-    instance: InstanceId,
-    /// The origin of the record's times.
-    since: Instant,
-    record: Mutex<Record>,
-    logged_at: Mutex<Option<Instant>>,
+/// What the agent needs to probe an instance that is awake.
+#[derive(Clone, Copy, Debug)]
+pub struct Vitals {
+    pub instance: InstanceId,
+    pub in_flight: u32,
+    /// Grows whenever a response begins or ends, even if its caller has left.
+    pub signs_of_life: u64,
+    /// Whether several requests were sent since a response last began.
+    pub is_piling_up: bool,
+    /// When the oldest request began whose caller has not left.
+    pub awaited_since: Option<Instant>,
 }
 
-/// A request that waits for its response head. If it is dropped, its caller has given up.
-pub(crate) struct PendingResponse<'a> {
-    health: &'a Health,
-    begun: Begun,
-    ending: Ending,
+/// What the probes of an instance have shown.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Findings {
+    /// The last probe has no response. A response to any request revokes this.
+    pub is_blocked: bool,
+    /// The last probe has returned an error.
+    pub is_failing: bool,
+    pub verdict: Verdict,
+}
+
+#[derive(Default)]
+pub(crate) struct Health {
+    responses: AtomicU64,
+    /// The requests since a response last began.
+    unanswered: AtomicU32,
+    is_blocked: AtomicBool,
+    is_failing: AtomicBool,
+    verdict: Mutex<Verdict>,
+    /// Whether the connection of the last request that reached it broke.
+    has_dropped: AtomicBool,
 }
 
 impl Health {
-    pub(crate) fn new(instance: InstanceId) -> Self {
-        Health { instance, since: Instant::now(), record: Mutex::default(), logged_at: Mutex::default() }
+    pub(crate) fn sent(&self) {
+        self.unanswered.fetch_add(1, Relaxed);
     }
 
-    pub(crate) fn begin(&self, now: Instant) -> PendingResponse<'_> {
-        let begun = self.record.lock().begin(self.time(now));
-        PendingResponse { health: self, begun, ending: Ending::Abandoned }
+    pub(crate) fn responded(&self) {
+        self.responses.fetch_add(1, Relaxed);
+        self.unanswered.store(0, Relaxed);
+        self.is_blocked.store(false, Relaxed);
     }
 
-    pub(crate) fn broke_off(&self) {
-        self.record.lock().broke_off(self.time(Instant::now()));
-    }
-
-    pub(crate) fn finished_late(&self) {
-        self.record.lock().finished_late();
-    }
-
-    pub(crate) fn standing(&self, now: Instant) -> Standing {
-        self.record.lock().standing(self.time(now))
-    }
-
-    pub(crate) fn avoided_for(&self, now: Instant) -> Duration {
-        self.record.lock().avoided_for(self.time(now)).to_duration()
-    }
-
-    pub(crate) fn outcomes(&self, now: Instant) -> Outcomes {
-        self.record.lock().outcomes(self.time(now))
+    pub(crate) fn set_dropped(&self, has_dropped: bool) {
+        self.has_dropped.store(has_dropped, Relaxed);
     }
 
     pub(crate) fn dropped_last_request(&self) -> bool {
-        self.record.lock().dropped_last_request()
+        self.has_dropped.load(Relaxed)
     }
 
-    fn time(&self, now: Instant) -> Millis {
-        Millis(u64::try_from(now.duration_since(self.since).as_millis()).unwrap_or(u64::MAX))
+    pub(crate) fn note(&self, findings: Findings) {
+        self.is_blocked.store(findings.is_blocked, Relaxed);
+        self.is_failing.store(findings.is_failing, Relaxed);
+        *self.verdict.lock() = findings.verdict;
     }
 
-    fn log_ejection(&self, now: Instant) {
-        let mut logged_at = self.logged_at.lock();
-        if logged_at.is_none_or(|at| now >= at + LOG_EVERY) {
-            *logged_at = Some(now);
-            tracing::info!(instance = %self.instance, "an instance keeps failing requests; others are preferred");
-        }
+    pub(crate) fn responses(&self) -> u64 {
+        self.responses.load(Relaxed)
     }
-}
 
-impl PendingResponse<'_> {
-    pub(crate) fn end(mut self, ending: Ending) {
-        self.ending = ending;
+    pub(crate) fn is_piling_up(&self) -> bool {
+        self.unanswered.load(Relaxed) > 1
     }
-}
 
-impl Drop for PendingResponse<'_> {
-    fn drop(&mut self) {
-        let (health, now) = (self.health, Instant::now());
-        health.record.lock().end(self.begun, self.ending, health.time(now));
-        if self.ending != Ending::Succeeded && health.standing(now) == Standing::Ejected {
-            health.log_ejection(now);
-        }
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.is_blocked.load(Relaxed)
+    }
+
+    pub(crate) fn fails_probe(&self) -> bool {
+        self.is_blocked() || self.is_failing.load(Relaxed)
+    }
+
+    pub(crate) fn verdict(&self) -> Verdict {
+        *self.verdict.lock()
     }
 }

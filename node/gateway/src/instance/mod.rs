@@ -12,7 +12,7 @@ pub(crate) mod sessions;
 pub(crate) mod socket;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use muster_core::authority::ConnectionToken;
@@ -51,8 +51,6 @@ pub(crate) struct Instance {
     pub(crate) removal: Arc<Removal>,
     /// Notified when its last slot becomes free.
     pub(crate) idle: Notify,
-    /// Requests in a row that reached their deadline before the instance had sent a response head.
-    pub(crate) unanswered: AtomicU32,
     pub(crate) health: Health,
     /// How long a request may run after its deadline.
     pub(crate) overrun_max: Duration,

@@ -13,7 +13,6 @@ use std::time::Duration;
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TE, UPGRADE};
 use http::{HeaderValue, Request, Response, StatusCode, Version};
 use muster_core::ids::AccountName;
-use muster_core::load::outliers::Ending;
 use muster_core::with_causes;
 use muster_http1::Upload;
 use muster_net::{BoxError, ClientConnection};
@@ -48,7 +47,7 @@ const AVOID_FOR: Duration = Duration::from_millis(100);
 /// Sends the request to the slot's instance. The slot is free when the function has finished.
 pub(crate) async fn forward(
     gateway: &Gateway,
-    mut slot: SlotGuard,
+    slot: SlotGuard,
     mut attempt: Attempt<'_>,
     mut message: Message<'_>,
 ) -> Result<Response<ResponseBody>, InvocationError> {
@@ -73,8 +72,6 @@ pub(crate) async fn forward(
     if let Some(timed) = attempt.job {
         job = Some(Box::pin(begin_job(gateway, &instance, timed)).await?);
         attempt.deadline = Instant::now() + timed.limit;
-    } else {
-        slot.is_awaited = true;
     }
     instance.note_deadline(attempt.deadline);
     let mut limits = Limits::new(attempt.deadline, Arc::clone(&instance.removal));
@@ -117,7 +114,7 @@ pub(crate) async fn forward(
     if is_behind {
         instances.metrics.sent_ahead.fetch_add(1, Relaxed);
     }
-    let pending = instance.health.begin(meter.began);
+    instance.health.sent();
     let sent = match &instance.h2c {
         None => {
             let is_reusable = !is_last && reuse.allows_method(&message.method);
@@ -136,16 +133,14 @@ pub(crate) async fn forward(
             .as_ref()
             .is_ok_and(|response| Report::of(response.status(), response.headers()) == Some(Report::Returned))
     {
-        pending.end(Ending::Returned);
         instances.metrics.returned.fetch_add(1, Relaxed);
         return Err(turn::busy());
     }
-    pending.end(match &sent {
-        Ok(response) if response.status().is_server_error() => Ending::ServerError,
-        Ok(_) => Ending::Succeeded,
-        Err(_) if streamed.as_deref().and_then(StreamedBody::error).is_some() => Ending::Abandoned,
-        Err(failure) => failure.ending(),
-    });
+    if let Some(is_dropped) = sent.as_ref().map_or_else(|failure| failure.is_dropped(), |_| Some(false)) {
+        instance
+            .health
+            .set_dropped(is_dropped && streamed.as_deref().and_then(StreamedBody::error).is_none());
+    }
     let response = sent.map_err(|failure| failure.into_error(streamed.as_deref(), is_behind).at(location))?;
     if let Some(body) = &streamed {
         body.answer_began();
@@ -368,6 +363,7 @@ impl InstanceRequest<'_> {
         (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, target, headers);
         let error = match limits.apply(client.send(request, || meter.sent = true)).await {
             Ok(Ok(response)) => {
+                self.instance.health.responded();
                 let (mut head, body) = response.into_parts();
                 headers::strip_invalid_length(&mut head.headers);
                 meter.is_error = head.status.is_server_error();
@@ -404,17 +400,15 @@ impl InstanceRequest<'_> {
 }
 
 impl Failure {
-    fn ending(&self) -> Ending {
+    /// Whether the instance has dropped the request. `None` if it did not get it.
+    fn is_dropped(&self) -> Option<bool> {
         match self {
-            // The instance has done its part.
-            Failure::Unrecorded(_) => Ending::Succeeded,
-            Failure::Broken(error) if matches!(error.error, muster_http1::Error::Finish(_)) => {
-                Ending::Succeeded
+            Failure::Broken(error) => {
+                error.is_sent.then_some(!matches!(error.error, muster_http1::Error::Finish(_)))
             }
-            Failure::Broken(error) if error.is_sent => Ending::Broken,
-            Failure::BrokenH2c { was_sent: true, .. } => Ending::Broken,
-            Failure::Unreachable(..) | Failure::Broken(_) | Failure::BrokenH2c { .. } => Ending::Refused,
-            Failure::Removed(_) | Failure::Deadline { .. } => Ending::Abandoned,
+            Failure::BrokenH2c { was_sent, .. } => was_sent.then_some(true),
+            Failure::Unreachable(..) => None,
+            Failure::Unrecorded(_) | Failure::Removed(_) | Failure::Deadline { .. } => Some(false),
         }
     }
 

@@ -63,6 +63,7 @@ impl InstanceCall {
         if !meter.sent {
             return;
         }
+        meter.abandon();
         let instance = Arc::clone(&self.instance);
         // The end of a job's response is the only sign that it has stopped.
         let (until, max_bytes) = match (meter.has_response, meter.job.is_some()) {
@@ -78,6 +79,7 @@ impl InstanceCall {
                     unfinished.end_request().await.map_err(muster_http1::Error::Write)?;
                 }
                 if let Some(head) = unfinished.head().await? {
+                    instance.health.responded();
                     meter.read_report(&head);
                 }
                 unfinished.wait(max_bytes).await.map(drop)
@@ -88,12 +90,10 @@ impl InstanceCall {
             };
             // The request may have killed the instance after its caller had left.
             if is_awaited && matches!(result, Some(Err(_))) {
-                instance.health.broke_off();
+                instance.health.set_dropped(true);
             }
             let ended = result.is_some();
-            if ended {
-                instance.health.finished_late();
-            } else {
+            if !ended {
                 meter.may_go_on();
             }
             if !ended && !meter.has_response {
@@ -106,7 +106,7 @@ impl InstanceCall {
 
 impl Finish<InstanceSocket> for InstanceCall {
     fn answered(&mut self, head: &Parts) {
-        self.instance.unanswered.store(0, Relaxed);
+        self.instance.health.responded();
         if let Some(meter) = &mut self.meter {
             meter.is_error = head.status.is_server_error();
             meter.read_report(head);
@@ -138,12 +138,7 @@ impl Finish<InstanceSocket> for InstanceCall {
                 self.recording = meter.end_at(Outcome::Answered, now);
             }
             End::Failed => meter.end_broken_off(),
-            End::Dropped(unfinished) => {
-                if outcome.is_request_complete && !meter.has_response && self.deadline <= Instant::now() {
-                    self.instance.unanswered.fetch_add(1, Relaxed);
-                }
-                self.await_end(unfinished, meter);
-            }
+            End::Dropped(unfinished) => self.await_end(unfinished, meter),
         }
     }
 

@@ -127,6 +127,11 @@ impl AttemptMeter {
         }
     }
 
+    /// Nobody waits for the attempt any more.
+    pub(crate) fn abandon(&mut self) {
+        self.slot.iter_mut().for_each(SlotGuard::abandon);
+    }
+
     /// Sends no requests to the instance for a moment.
     pub(crate) fn avoid_instance(&self, span: Duration) {
         if let Some(slot) = &self.slot {
@@ -160,14 +165,15 @@ impl AttemptMeter {
         if !self.sent {
             return None;
         }
+        let mut busy = now - self.began;
         if let Some((turn, pipeline)) = turn.zip(slot.instance.pipeline.as_ref()) {
-            slot.ran = Some(pipeline.end(&turn, self.began, now)?);
+            busy = pipeline.end(&turn, self.began, now)?;
             if outcome == Outcome::Failed && turn.is_doubtful() {
                 outcome = Outcome::Retried;
             }
         }
         slot.mark_served();
-        let row = self.row(&slot, outcome, slot.ran.unwrap_or(now - self.began));
+        let row = self.row(&slot, outcome, busy);
         let recording = match self.billing.is_result_kept && self.billing.is_forwarded {
             true => self.meter.record_before_result(row, self.billing.durability),
             false => self.meter.record(row, self.billing.durability),
@@ -186,7 +192,7 @@ impl AttemptMeter {
     pub(crate) fn end_broken_off(&mut self) {
         let is_by_caller = matches!(&self.request, RequestBytes::Streamed(body) if body.error().is_some());
         if let Some(slot) = self.slot.as_ref().filter(|_| !is_by_caller) {
-            slot.instance.health.broke_off();
+            slot.instance.health.set_dropped(true);
         }
         self.end_in_background(Outcome::Failed);
     }

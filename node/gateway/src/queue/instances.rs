@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use muster_core::authority::ConnectionToken;
@@ -24,7 +24,7 @@ use crate::instance::Instance;
 use crate::instance::ahead::Pipeline;
 use crate::instance::connections::Connections;
 use crate::instance::h2c::H2cClient;
-use crate::instance::health::Health;
+use crate::instance::health::{Findings, Health, Vitals};
 use crate::instance::jobs::{Company, Jobs};
 use crate::instance::pause::{PauseState, Rest, SharedPauser};
 use crate::instance::reuse::Reuse;
@@ -131,8 +131,7 @@ impl Instances {
             connection_token: ready.connection_token,
             removal: Arc::default(),
             idle: Notify::new(),
-            unanswered: AtomicU32::new(0),
-            health: Health::new(ready.instance),
+            health: Health::default(),
             overrun_max: Duration::from_millis(self.config.overrun_max_ms),
             has_overrun: AtomicBool::new(false),
             last_deadline_s: AtomicU64::new(0),
@@ -236,9 +235,13 @@ impl Instances {
         self.pools().iter().flat_map(|pool| pool.loads()).collect()
     }
 
-    /// Requests in a row that reached their deadline before the instance had sent a response head.
-    pub fn unanswered(&self, id: InstanceId) -> u32 {
-        self.get(id).map_or(0, |entry| entry.instance.unanswered.load(Relaxed))
+    /// Of the instances that are neither asleep nor paused.
+    pub fn vitals(&self) -> Vec<Vitals> {
+        self.pools().iter().flat_map(|pool| pool.vitals()).collect()
+    }
+
+    pub fn note(&self, id: InstanceId, findings: Findings) {
+        self.get(id).inspect(|entry| entry.instance.health.note(findings));
     }
 
     /// Whether an instance that has ended was working on a request then.

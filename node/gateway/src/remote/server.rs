@@ -200,8 +200,7 @@ fn take_slot<'a>(
     accepts: Option<Tier>,
 ) -> Option<(SlotGuard, Option<Flight<'a>>)> {
     if token != ANY_SLOT {
-        let mut slot = gateway.instances.promised.take(token.parse().ok()?)?;
-        slot.used_at = Instant::now();
+        let slot = gateway.instances.promised.take(token.parse().ok()?)?;
         let flight = pool.map(|pool| pool.track_promised(slot.instance.id));
         return Some((slot, flight));
     }

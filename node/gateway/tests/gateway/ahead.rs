@@ -77,8 +77,7 @@ async fn returned_requests_go_elsewhere_and_are_billed_once() {
         holds(|| calls.iter().filter(|call| call.is_finished()).count() == 3).await;
         assert!(other.seen().iter().all(|request| request.body == "body"));
         assert_counted(&cluster, 3, 3);
-        let outcomes = cluster.nodes[0].gateway.instances().loads().remove(0).signals.outcomes;
-        assert_eq!((outcomes.failed, outcomes.abandoned, outcomes.unanswered), (0, 0, 1));
+        assert!(!cluster.nodes[0].gateway.instances().loads()[0].signals.health.is_avoided);
         alpha.gate.add_permits(1);
         for response in calls {
             assert_eq!(read(done(response).await.unwrap()).await.0.status, 200);

@@ -1,6 +1,6 @@
 //! The speed of one target. A request counts until its response head, so open streams do not change it.
 
-use super::{HOP_US, SLOW_US};
+use super::{HOP_US, SHORT, SLOW_US};
 
 /// Each response moves the averages by this part of the difference.
 const SMOOTHING: u64 = 4;
@@ -8,10 +8,8 @@ const SMOOTHING: u64 = 4;
 const SAMPLE_FACTOR_MAX: u64 = 8;
 /// A reading is stale once its target was passed over for this long, times the requests that hang there.
 const STALE_AFTER_US: u64 = 3_000_000;
-/// And for this many requests, which limits the share of probes.
+/// And for this many requests, which limits the share of a slow target.
 const STALE_AFTER_REQUESTS: u64 = 10;
-/// An idle instance with a lower latency is not compared with other nodes.
-const PROMPT_US: u64 = 20_000;
 /// This multiple of the usual pending requests is a burst, about which the earlier ones say nothing.
 const BURST_FACTOR: u64 = 4;
 
@@ -22,7 +20,7 @@ pub struct Moment {
     pub requests: u64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Speed {
     pub latency_us: u64,
     /// The latency divided by the requests that shared the instance: the work per request of a single-threaded server.
@@ -57,8 +55,11 @@ impl Speed {
 }
 
 impl Reading {
-    pub(super) fn fresh(&self) -> Option<Speed> {
-        self.speed.filter(|_| !self.is_stale)
+    /// The speed that counts against the target. None does once it is stale, so that a slow one is tried again.
+    pub(super) fn current(&self) -> Speed {
+        let Speed { latency_us, pace_us } = self.speed.unwrap_or_default();
+        let now = Speed { latency_us: latency_us.max(self.silent_us), pace_us: pace_us.max(self.silent_us) };
+        if self.is_stale { Speed::default() } else { now }
     }
 }
 
@@ -106,18 +107,19 @@ impl Gauge {
         }
     }
 
-    /// Whether a request is less work than forwarding it.
-    pub fn is_quick(&self) -> bool {
-        self.speed().is_some_and(|speed| speed.pace_us < HOP_US)
+    /// The pace, if requests are [short](SHORT).
+    pub fn short_pace_us(&self) -> Option<u64> {
+        self.speed().filter(|speed| speed.latency_us < SHORT.0 * 1000).map(|speed| speed.pace_us)
     }
 
     /// Whether a local instance is so fast now that no other node is worth a look.
     pub fn is_unrivaled(&self, now_us: u64) -> bool {
         match self.pending {
-            0 => self.sharing > 0 && self.latency_us < PROMPT_US,
+            0 => self.short_pace_us().is_some(),
             pending => {
                 let is_usual = u64::from(pending) * 1000 < self.sharing * BURST_FACTOR;
-                self.is_quick() && is_usual && now_us < self.silent_since_us + SLOW_US
+                let is_quick = self.speed().is_some_and(|speed| speed.pace_us < HOP_US);
+                is_quick && is_usual && now_us < self.silent_since_us + SLOW_US
             }
         }
     }

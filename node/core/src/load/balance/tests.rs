@@ -29,7 +29,7 @@ fn choice_between_a_local_and_an_older_remote_target() {
         ("a new session", Rotate { turn: 3 }, (Awake, 0, 50), (Awake, 0, 50), 1),
     ] {
         let candidates = [candidate(0, local), candidate(1, remote)].into_iter();
-        assert_eq!(choose(candidates, policy, &Crowding::default(), 0).unwrap().target, want, "{case}");
+        assert_eq!(choose(candidates, policy, &Crowding::default()).unwrap().target, want, "{case}");
     }
 }
 
@@ -51,14 +51,14 @@ fn shares(
             let (end, _, target, began, ahead) = running.pop_first().unwrap();
             now.us = end;
             gauges[target].succeed(now, end - began, ahead);
-            crowding.record(end, end - began, ahead);
+            crowding.record(end - began, ahead);
         }
         let candidates = gauges.iter().enumerate().map(|(target, gauge)| {
             let sleeps = policy == Policy::Pack && free_at[target].iter().all(|at| at + 2_000_000 <= now.us);
             let tier = if sleeps { Tier::Asleep } else { Tier::Awake };
             Candidate { reading: gauge.read(now), ..candidate(target, (tier, gauge.pending(), 0)) }
         });
-        let Candidate { target, pending, .. } = choose(candidates, policy, &crowding, now.us).unwrap();
+        let Candidate { target, pending, .. } = choose(candidates, policy, &crowding).unwrap();
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let worker = free_at[target].iter_mut().min().unwrap();
         *worker = now.us.max(*worker) + work_us(target, now.requests, random >> 33);
@@ -94,7 +94,7 @@ fn a_concurrent_server_gets_its_requests_on_the_oldest_instance() {
 }
 
 #[test]
-fn a_slow_instance_gets_only_probes_until_it_recovers() {
+fn a_slow_instance_gets_few_requests_until_it_recovers() {
     let slow = shares(0, Policy::Spread, 3, 1, |target, _, _| if target == 0 { 900_000 } else { 50_000 });
     assert!(slow[0] <= 1, "{slow:?}");
     let healed =
@@ -111,4 +111,59 @@ fn an_echo_is_unrivaled_until_it_stalls_and_fast_failures_are_not() {
     failing.begin(now);
     failing.fail(now, 50);
     assert!(!failing.is_unrivaled(0));
+}
+
+#[test]
+fn a_queue_inside_a_server_is_told_from_requests_that_differ() {
+    // The latency on an idle instance, and then of requests that find four others, in turn.
+    for (case, alone_ms, crowded_ms, has_queue) in [
+        ("one worker", &[200][..], &[1000][..], true),
+        ("two workers", &[200], &[400, 600], true),
+        ("after quick requests", &[2, 2, 200], &[1000], true),
+        ("after a slow start", &[3000, 200, 200, 200], &[1000], true),
+        ("a short queue", &[10], &[50], false),
+        ("parallel", &[1000], &[1000], false),
+        ("fast and slow routes", &[200], &[200, 1000], false),
+        ("slower than any queue", &[10], &[1000], false),
+        ("long polls", &[10], &[10, 25_000], false),
+    ] {
+        let (mut crowding, mut gauge, now) = (Crowding::default(), Gauge::default(), Moment::default());
+        alone_ms.iter().for_each(|ms| crowding.record(ms * 1000, 0));
+        for ms in crowded_ms.iter().cycle().take(12) {
+            crowding.record(ms * 1000, 4);
+            gauge.succeed(now, ms * 1000, 4);
+        }
+        assert_eq!(crowding.has_queue(5, gauge.read(now)), has_queue, "{case}");
+    }
+}
+
+#[test]
+fn failures_steer_until_a_request_succeeds() {
+    for (requests, tier) in [
+        ("xxxx", Tier::Awake),
+        ("xxxxx", Tier::Ejected),
+        ("x.x.x.x.x", Tier::Suspect),
+        ("xxxxx.", Tier::Awake),
+        ("xxxx............x", Tier::Awake),
+    ] {
+        let mut failures = Failures::default();
+        requests
+            .chars()
+            .for_each(|request| if request == 'x' { failures.fail(0) } else { failures.succeed() });
+        assert_eq!(failures.tier(0).0, tier, "{requests}");
+    }
+}
+
+#[test]
+fn trials_come_one_at_a_time_and_ever_more_rarely() {
+    let (mut failures, mut now_us) = (Failures::default(), 0);
+    (0..5).for_each(|_| failures.fail(now_us));
+    for pause_s in [1, 2, 4, 8, 16, 32, 60, 60] {
+        assert_eq!(failures.tier(now_us), (Tier::Ejected, pause_s * 1_000_000));
+        now_us += pause_s * 1_000_000;
+        assert_eq!(failures.tier(now_us).0, Tier::Trial);
+        failures.begin(now_us);
+        assert_eq!(failures.tier(now_us).0, Tier::Ejected);
+        failures.fail(now_us);
+    }
 }

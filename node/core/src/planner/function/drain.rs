@@ -36,7 +36,10 @@ impl FunctionPlanner<'_, '_> {
                 ScalingReason::NotExpected => DrainReason::NotExpected,
                 _ => member.leaving.expect("it is among the leaving ones"),
             };
-            self.drain_one(member.id, reason);
+            match self.sickness(&member).filter(|_| member.is_moving()) {
+                Some(why) => self.drain_because(member.id, DrainReason::Sick, why.to_owned()),
+                None => self.drain_one(member.id, reason),
+            }
         }
     }
 
@@ -61,7 +64,7 @@ impl FunctionPlanner<'_, '_> {
     }
 
     /// Sorts instances by how little it costs to stop them: instances that are not ready first; then those in the fullest zone;
-    /// then idle ones; then those on the node that has the most of them; then those with the
+    /// then those that their hosts avoid; then idle ones; then those on the node that has the most of them; then those with the
     /// fewest requests in flight; then those on nodes where the fewest requests wait, since these would have to be
     /// forwarded; then the youngest, whose caches are the coldest; then by id.
     pub(super) fn cheapest_first(&self, members: &mut [WantedInstance<'_>]) {
@@ -71,7 +74,9 @@ impl FunctionPlanner<'_, '_> {
             (m.instance.phase, m.in_flight, here, Reverse(since), m.id)
         });
         let on_node = remaining(members, |node| node);
-        members.sort_by_key(|m| (m.instance.phase, m.in_flight > 0, Reverse(on_node[&m.id])));
+        members.sort_by_key(|m| {
+            (m.instance.phase, !m.health.is_avoided, m.in_flight > 0, Reverse(on_node[&m.id]))
+        });
         if self.context.has_zones {
             let in_zone = remaining(members, |node| zones::domain(self.context.state, node));
             members.sort_by_key(|m| (m.instance.phase, Reverse(in_zone[&m.id])));

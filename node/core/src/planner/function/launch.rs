@@ -20,7 +20,10 @@ impl FunctionPlanner<'_, '_> {
             return 0;
         }
         if self.decision.reason == ScalingReason::AtMaximum {
-            self.record_hold(known, ScalingReason::AtMaximum.to_string());
+            self.record_hold(
+                known,
+                self.decision.reason.explain(&self.called.scaling(), &self.demand, self.supply),
+            );
         }
         let missing = self.target.saturating_sub(self.inventory.staying());
         if self.launch_fallback() {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{COMMANDS_MIN, FunctionPlanner, WantedInstance};
 use crate::autoscaler::ScalingReason;
-use crate::ids::NodeId;
+use crate::ids::{InstanceId, NodeId};
 use crate::instances::{DecidedAction, DrainReason, LaunchCause, Phase, Trigger};
 use crate::load::SIGNALS_SINCE;
 use crate::scheduler::moves::{self, Imbalance, Occupancy, TrackRecord};
@@ -47,11 +47,15 @@ impl<'a> FunctionPlanner<'_, 'a> {
             self.drain_one(member.id, DrainReason::Spread);
             reason.push_str("; at the maximum, the old one is drained first");
         }
-        let instance = self.reserve(to);
-        let cause = LaunchCause { trigger: Trigger::Move { replaces: member.id }, accounts: Vec::new() };
-        self.push_placement(instance, self.called.version.number, to, cause);
-        self.record(DecidedAction::Launch { instance, node: to }, reason);
+        self.launch_successor(member.id, to, reason);
         *moved_at = self.context.elapsed;
+    }
+
+    pub(super) fn launch_successor(&mut self, replaces: InstanceId, node: NodeId, reason: String) {
+        let instance = self.reserve(node);
+        let cause = LaunchCause { trigger: Trigger::Move { replaces }, accounts: Vec::new() };
+        self.push_placement(instance, self.called.version.number, node, cause);
+        self.record(DecidedAction::Launch { instance, node }, reason);
     }
 
     /// Whether nothing else is happening to the callee, or about to.

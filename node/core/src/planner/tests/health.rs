@@ -148,8 +148,7 @@ fn the_free_slots_of_a_failing_instance_count_only_if_all_fail() {
         world.ticks(Millis::from_secs(2));
         let ids: Vec<_> = world.of("f", Phase::Ready).iter().map(|(id, _)| *id).collect();
         for (id, failures) in ids.iter().zip(failures) {
-            let outcomes = &mut world.signals.entry(*id).or_default().outcomes;
-            (outcomes.succeeded, outcomes.recent_failures) = (1, failures);
+            world.signals.entry(*id).or_default().health.is_avoided = failures > 0;
         }
         world.in_flight.insert(ids[0], 1);
         world.waiting("f", &[(1, 1, 100)]);

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use muster_core::ClusterState;
 use muster_core::ids::NodeId;
-use muster_core::load::balance::{self, Candidate, Crowding, Moment, Policy, Tier};
-use muster_core::load::outliers::Standing;
+use muster_core::load::balance::{self, Candidate, Crowding, Moment, Policy, TRIAL_PAUSE_MIN_US, Tier};
 use tokio::time::Instant;
 
 use super::flight::{Flight, Target};
@@ -86,17 +85,15 @@ impl Pool {
         let (state, now) = (self.state.lock(), Instant::now());
         let host = state.balance.hosts.others.get(&node);
         host.is_some_and(|host| host.health(state.balance.moment(now).us) == Tier::Ejected)
-            && (state.serves_here(now) || state.serves_elsewhere(now))
+            && state.awaits_better(true, now)
     }
 
     pub(crate) fn hint(&self, ahead: u32) -> Hint {
         let (state, now) = (self.state.lock(), Instant::now());
         let serving = || state.members.iter().filter(|member| !member.draining);
-        let healths = serving().map(|member| match member.health(now) {
-            health @ (Tier::Trial | Tier::Awake) => (health, Duration::ZERO),
-            health => (health, member.instance.health.avoided_for(now)),
-        });
-        let (health, avoided_for) = healths.min().unwrap_or((Tier::Awake, Duration::ZERO));
+        let healths = serving().map(|member| member.health(state.balance.moment(now).us));
+        let (health, avoided_for_us) = healths.min().unwrap_or((Tier::Awake, 0));
+        let avoided_for = Duration::from_micros(avoided_for_us);
         Hint { ahead, pending: serving().map(|member| member.gauge.pending()).sum(), health, avoided_for }
     }
 }
@@ -112,9 +109,7 @@ impl State {
         }
         let chosen = self.pick(self.balance.policy(), now)?;
         let Place::Member(index) = chosen.target else { return None };
-        // A node that polls has decided for itself that it has nothing better.
-        let is_shunned = chosen.tier == Tier::Ejected
-            && (self.serves_here(now) || self.queue.requests() > 0 && self.serves_elsewhere(now));
+        let is_shunned = chosen.tier == Tier::Ejected && self.awaits_better(true, now);
         (!is_shunned).then(|| {
             self.members[index].is_promised = is_for_poll;
             self.members[index].take(now)
@@ -171,8 +166,7 @@ impl State {
             chosen = self.pick(policy, now);
         }
         let Candidate { target, tier, .. } = chosen?;
-        let is_shunned =
-            tier == Tier::Ejected && (self.serves_here(now) || worst.is_none() && self.serves_elsewhere(now));
+        let is_shunned = tier == Tier::Ejected && self.awaits_better(worst.is_none(), now);
         (!is_shunned).then_some((target, tier))
     }
 
@@ -192,7 +186,7 @@ impl State {
         self.balance.candidates.clear();
         for (index, member) in self.members.iter().enumerate() {
             if (member.rest() == Rest::Asleep || member.has_free_slot(now))
-                && let tier = member.tier(now)
+                && let tier = member.tier(moment.us)
                 && tier <= worst
             {
                 self.balance.candidates.push(Candidate {
@@ -210,10 +204,9 @@ impl State {
 
     /// Whether a sleeper has room to wake is asked only once it is chosen, because that is expensive.
     fn pick(&mut self, policy: Policy, now: Instant) -> Option<Candidate<Place>> {
-        let now_us = self.balance.moment(now).us;
         let Balance { candidates, crowding, .. } = &mut self.balance;
         loop {
-            let chosen = balance::choose(candidates.iter().copied(), policy, crowding, now_us)?;
+            let chosen = balance::choose(candidates.iter().copied(), policy, crowding)?;
             match chosen.target {
                 Place::Member(index) if !self.members[index].has_free_slot(now) => {
                     candidates.retain(|candidate| candidate.target != chosen.target);
@@ -223,29 +216,29 @@ impl State {
         }
     }
 
-    /// Whether a healthy instance on this node will have a free slot.
-    fn serves_here(&self, now: Instant) -> bool {
-        let serves = |member: &Member| !member.draining && member.rest() != Rest::Asleep;
-        self.members.iter().any(|member| serves(member) && member.health(now) <= Tier::Awake)
-    }
-
-    fn serves_elsewhere(&self, now: Instant) -> bool {
-        self.balance.hosts.any_serves(self.balance.moment(now).us)
+    /// Whether requests should wait for a healthy instance, here or `anywhere`, rather than go to one that is ejected. They do
+    /// so only for a moment, because an ejection is a guess.
+    fn awaits_better(&self, anywhere: bool, now: Instant) -> bool {
+        let (hosts, now_us) = (&self.balance.hosts, self.balance.moment(now).us);
+        let serves = |member: &Member| {
+            !member.draining && member.rest() != Rest::Asleep && member.health(now_us).0 <= Tier::Awake
+        };
+        self.queue.next_since().is_none_or(|since| now < since + hosts.patience())
+            && (self.members.iter().any(serves) || anywhere && hosts.any_serves(now_us))
     }
 }
 
 impl Member {
-    fn health(&self, now: Instant) -> Tier {
-        match self.instance.health.standing(now) {
-            Standing::Trial => Tier::Trial,
-            Standing::Sound => Tier::Awake,
-            Standing::Suspect => Tier::Suspect,
-            Standing::Ejected => Tier::Ejected,
+    /// Its tier while it is awake, and the microseconds until it is worth a trial.
+    pub(super) fn health(&self, now_us: u64) -> (Tier, u64) {
+        match self.instance.health.fails_probe() && !self.instance.may_be_paused() {
+            true => (Tier::Ejected, TRIAL_PAUSE_MIN_US),
+            false => self.failures.tier(now_us),
         }
     }
 
-    fn tier(&self, now: Instant) -> Tier {
-        let health = self.health(now);
+    fn tier(&self, now_us: u64) -> Tier {
+        let (health, _) = self.health(now_us);
         match self.rest() {
             _ if self.instance.company.is_claimed() => health.max(Tier::Suspect),
             Rest::Awake => health,

@@ -1,11 +1,12 @@
 //! Measures an attempt for balancing, from the choice of its target until its response head.
 
 use http::Response;
+use muster_api::InvocationState;
 use muster_core::ids::{InstanceId, NodeId};
 use muster_core::load::balance::{Gauge, Tier};
 use tokio::time::Instant;
 
-use super::state::State;
+use super::state::{Member, State};
 use super::{Pool, Slot};
 use crate::error::InvocationError;
 use crate::remote::hints::{Hint, Room};
@@ -31,7 +32,7 @@ pub(crate) enum Ending {
 /// Counts as pending on its target until it is dropped.
 pub(crate) struct Flight<'a> {
     pool: &'a Pool,
-    /// `None` if it is not measured.
+    /// `None` if it is gone.
     target: Option<Target>,
     began_us: u64,
     pub(crate) ahead: u32,
@@ -67,13 +68,11 @@ impl<'a> Flight<'a> {
         let has_choice = state.has_choice();
         let ahead = match target {
             Target::Node(node) => state.balance.hosts.others.get_mut(&node).map(|host| host.begin(now)),
-            // For the only instance of a quick function, the measurement is not worth locking the pool again.
-            Target::Instance(_) => {
-                state.gauge(target).filter(|gauge| has_choice || !gauge.is_quick()).map(|gauge| {
-                    gauge.begin(now);
-                    gauge.pending() - 1
-                })
-            }
+            Target::Instance(id) => state.member_by_id(id).map(|member| {
+                member.failures.begin(now.us);
+                member.gauge.begin(now);
+                member.gauge.pending() - 1
+            }),
         };
         Flight {
             pool,
@@ -92,6 +91,13 @@ impl<'a> Flight<'a> {
             _ if self.ending == Ending::Refused => Ending::Refused,
             Ok(response) if !response.status().is_server_error() => Ending::Served,
             Err(error) if error.kind.status().is_client_error() => Ending::Abandoned,
+            // The instance was busy, or has been [avoided](super::SlotGuard::avoid_instance) already.
+            Err(error)
+                if error.state == InvocationState::NotStarted
+                    && matches!(self.target, Some(Target::Instance(_))) =>
+            {
+                Ending::Abandoned
+            }
             _ => Ending::Failed,
         };
     }
@@ -108,11 +114,19 @@ impl Drop for Flight<'_> {
         if self.ending == Ending::Served {
             let ahead = self.hint.map_or(self.ahead, |hint| hint.ahead);
             gauge.succeed(now, took_us, ahead);
-            state.balance.crowding.record(now.us, took_us, ahead);
+            state.balance.crowding.record(took_us, ahead);
         } else {
             gauge.fail(now, took_us);
         }
-        if let Target::Node(node) = target
+        if let Target::Instance(id) = target
+            && let Some(member) = state.member_by_id(id)
+        {
+            match self.ending {
+                Ending::Served => member.failures.succeed(),
+                Ending::Failed => member.failures.fail(now.us),
+                Ending::Abandoned | Ending::Refused | Ending::Unreachable => {}
+            }
+        } else if let Target::Node(node) = target
             && let Some(host) = state.balance.hosts.others.get_mut(&node)
         {
             let places = self.room.map(|room| room.places);
@@ -134,11 +148,13 @@ impl Drop for Flight<'_> {
 }
 
 impl State {
+    fn member_by_id(&mut self, id: InstanceId) -> Option<&mut Member> {
+        self.members.iter_mut().find(|member| member.instance.id == id)
+    }
+
     fn gauge(&mut self, target: Target) -> Option<&mut Gauge> {
         Some(match target {
-            Target::Instance(id) => {
-                &mut self.members.iter_mut().find(|member| member.instance.id == id)?.gauge
-            }
+            Target::Instance(id) => &mut self.member_by_id(id)?.gauge,
             Target::Node(node) => &mut self.balance.hosts.others.get_mut(&node)?.gauge,
         })
     }

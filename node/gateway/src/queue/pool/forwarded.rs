@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use muster_core::ids::{AccountName, NodeId};
+use muster_core::load::SHORT;
 use parking_lot::MutexGuard;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -19,12 +20,6 @@ use crate::instance::pause::Rest;
 
 /// After this time the host refuses a request, because another host may have room sooner.
 pub(crate) const HOST_WAIT_MAX: Duration = Duration::from_millis(50);
-/// The highest typical duration of a short function. With longer requests a round trip matters little.
-const SHORT_MS: u64 = 5;
-/// Its highest 90th percentile, which allows for a host whose CPUs are busy.
-const SLOW_MS: u64 = 20;
-/// How much work should wait. Twice as much is accepted, which still starts within [`HOST_WAIT_MAX`].
-const BACKLOG_US: u64 = 16_000;
 /// How many requests should wait at most.
 const DEPTH_MAX: u32 = 32;
 /// For all accounts together. If the host dies, their outcome is unknown.
@@ -76,21 +71,17 @@ impl Pool {
         grants.send();
     }
 
-    /// How many requests should wait here. `None` unless they are short and an instance makes progress.
+    /// How many requests should wait here: as many as start within a [`SHORT`] time. Twice as many are accepted, which still
+    /// start within [`HOST_WAIT_MAX`]. `None` unless they are short and an instance makes progress.
     fn depth(&self, state: &State) -> Option<u32> {
         let now = Instant::now();
-        let service = state
-            .durations
-            .summary(self.clock(now))
-            .filter(|service| service.typical_ms <= SHORT_MS && service.slow_ms <= SLOW_MS)?;
         let serving = state.members.iter().filter(|member| {
             !member.draining
                 && member.rest() != Rest::Asleep
                 && member.taken_at.back().is_none_or(|newest| now < *newest + HOST_WAIT_MAX)
         });
-        let slots: u64 = serving.map(|member| u64::from(member.instance.concurrency)).sum();
-        // Durations are rounded down.
-        let depth = slots * BACKLOG_US / (service.typical_ms * 1000 + 500);
+        let paces_us = serving.filter_map(|member| member.gauge.short_pace_us());
+        let depth: u64 = paces_us.map(|pace_us| SHORT.0 * 1000 / pace_us.max(1)).sum();
         (depth > 0).then(|| u32::try_from(depth).map_or(DEPTH_MAX, |depth| depth.min(DEPTH_MAX)))
     }
 }

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use muster_core::ClusterState;
 use muster_core::functions::Callee;
 use muster_core::ids::{Generation, NodeId};
 use muster_core::instances::Phase;
-use muster_core::load::balance::{Candidate, Gauge, Moment, Tier};
+use muster_core::load::admission::Wait;
+use muster_core::load::balance::{Candidate, Gauge, Moment, TRIAL_PAUSE_MIN_US, Tier};
 
 use crate::messages::as_us;
 use crate::remote::hints::Hint;
@@ -29,6 +31,7 @@ pub(super) struct Hosts {
     /// Whether it has more instances than its minimum, and idle ones would sleep.
     pub(super) may_sleep: bool,
     pub(super) has_affinity: bool,
+    wait_limit: Option<Duration>,
 }
 
 #[derive(Default)]
@@ -76,6 +79,8 @@ impl Hosts {
         let scaling = called.scaling();
         self.may_sleep = scaling.sleep_after.is_some() && ready > scaling.min;
         self.has_affinity = called.version.spec.traffic.affinity.is_some();
+        let (timeout, max) = (called.version.spec.time_limit(), called.version.spec.max_wait);
+        self.wait_limit = Some(Wait { timeout, max, ..Wait::default() }.limit().to_duration());
         self.own_order = nodes.remove(&own).and_then(|counts| counts.oldest);
         self.others.retain(|node, _| nodes.contains_key(node));
         for (node, counts) in nodes {
@@ -85,6 +90,11 @@ impl Hosts {
             }
             host.instances = counts;
         }
+    }
+
+    /// How long a request waits for a healthy instance while an ejected one has a free slot.
+    pub(super) fn patience(&self) -> Duration {
+        Duration::from_micros(TRIAL_PAUSE_MIN_US).min(self.wait_limit.unwrap_or(Duration::MAX) / 2)
     }
 
     /// Whether another host is healthy. That takes recent evidence: otherwise hosts that all fail would wait for each other.

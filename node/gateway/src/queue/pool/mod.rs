@@ -25,7 +25,6 @@ use std::time::Duration;
 
 use muster_core::functions::Callee;
 use muster_core::ids::{AccountName, InstanceId, NodeId};
-use muster_core::load::admission::Paces;
 use muster_core::mutant;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
@@ -271,7 +270,8 @@ impl Pool {
             counted_at: Instant::now(),
             taken_at: VecDeque::new(),
             completed: 0,
-            paces: Paces::default(),
+            awaited_since: VecDeque::new(),
+            failures: Default::default(),
             gauge: Default::default(),
             queue: Queue::default(),
         });

@@ -1,4 +1,4 @@
-//! What a pool reports to the leader.
+//! What a pool reports to the leader and to the agent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,14 +6,15 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use muster_core::functions::Calls;
 use muster_core::instances::CAUSE_ACCOUNTS_MAX;
+use muster_core::load::balance::Tier;
 use muster_core::load::cpu::CpuUse;
 use muster_core::load::running::Running;
-use muster_core::observation::{InstanceLoad, QueueLoad, Signals, VersionCalls};
-use muster_core::units::Millis;
+use muster_core::observation::{Health, InstanceLoad, QueueLoad, Signals, VersionCalls};
 use tokio::time::Instant;
 
-use super::state::Member;
+use super::state::{Member, State};
 use super::{Pool, whole_ms};
+use crate::instance::health::Vitals;
 use crate::instance::pause::Rest;
 
 impl Pool {
@@ -48,14 +49,36 @@ impl Pool {
         Some(QueueLoad { callee: self.callee.clone(), waiting, oldest_ms, accounts })
     }
 
+    pub(crate) fn vitals(&self) -> Vec<Vitals> {
+        let vitals = |member: &Member| Vitals {
+            instance: member.instance.id,
+            in_flight: member.in_flight,
+            signs_of_life: member.instance.health.responses() + member.completed,
+            is_piling_up: member.in_flight > 1 && member.instance.health.is_piling_up(),
+            awaited_since: member.awaited_since.front().copied(),
+        };
+        self.state
+            .lock()
+            .members
+            .iter()
+            .filter(|member| !member.instance.may_be_paused())
+            .map(vitals)
+            .collect()
+    }
+
     /// Called for each report, so it also ends the measurements that expire.
     pub(crate) fn loads(self: &Arc<Self>) -> Vec<InstanceLoad> {
         self.admission.forget_outdated(self.clock(Instant::now()));
         let (mut state, now) = (self.state.lock(), Instant::now());
+        let State { members, balance, .. } = &mut *state;
+        let moment = balance.moment(now);
         let load = |member: &mut Member| {
             member.count(now);
             let running = Running { oldest_ms: member.taken_at.front().map_or(0, |at| whole_ms(now - *at)) };
-            let is_saturated = member.paces.has_inner_queue(member.running(), Millis(running.oldest_ms));
+            let (health, pending) = (&member.instance.health, member.gauge.pending().min(member.running()));
+            let has_inner_queue = pending > 1 && health.is_blocked()
+                || balance.crowding.has_queue(pending, member.gauge.read(moment));
+            let is_avoided = member.health(moment.us).0 != Tier::Awake;
             InstanceLoad {
                 instance: member.instance.id,
                 in_flight: member.running(),
@@ -64,13 +87,13 @@ impl Pool {
                 completed: member.completed,
                 signals: Signals {
                     running,
-                    outcomes: member.instance.health.outcomes(now),
-                    cpu: CpuUse { permille: if is_saturated { 1000 } else { 0 } },
+                    health: Health { is_avoided, has_inner_queue, verdict: health.verdict() },
+                    cpu: CpuUse { permille: if has_inner_queue { 1000 } else { 0 } },
+                    ..Signals::default()
                 },
             }
         };
-        let loads =
-            state.members.iter_mut().filter(|member| member.rest() != Rest::Asleep).map(load).collect();
+        let loads = members.iter_mut().filter(|member| member.rest() != Rest::Asleep).map(load).collect();
         // An ejection may have expired as well.
         if !state.queue.is_empty() || !state.ahead.is_empty() {
             self.grant_slots(state);

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use muster_api::ahead::PATIENCE;
 use muster_core::ids::{AccountName, NodeId};
-use muster_core::load::admission::{Durations, Paces};
-use muster_core::load::balance::Gauge;
+use muster_core::load::balance::{Failures, Gauge};
 use tokio::time::Instant;
 
 use super::choice::Balance;
@@ -24,16 +23,16 @@ pub(super) struct State {
     pub(super) ahead: Queue,
     /// Nodes that are polled for slots, and the accounts for which they are polled.
     pub(super) polled: BTreeMap<NodeId, BTreeSet<AccountName>>,
-    pub(super) durations: Durations,
 }
 
-/// The instance of a slot, when the slot was taken, and how many of the instance's slots were taken with it.
-pub(super) type Taken = (Arc<Instance>, Instant, u32);
+/// The instance of a slot, and when the slot was taken.
+pub(super) type Taken = (Arc<Instance>, Instant);
 
 pub(super) struct Member {
     pub(super) instance: Arc<Instance>,
     pub(super) in_flight: u32,
     pub(super) gauge: Gauge,
+    pub(super) failures: Failures,
     pub(super) draining: bool,
     /// A poll has its slot. Nothing is sent ahead meanwhile, because the poll's request may be one that cannot go elsewhere.
     pub(super) is_promised: bool,
@@ -44,8 +43,9 @@ pub(super) struct Member {
     pub(super) counted_at: Instant,
     /// When each slot in use was taken, in ascending order.
     pub(super) taken_at: VecDeque<Instant>,
+    /// The same, without the slots whose callers have left.
+    pub(super) awaited_since: VecDeque<Instant>,
     pub(super) completed: u64,
-    pub(super) paces: Paces,
     /// Polls for the requests of its sessions, which no other instance can serve.
     pub(super) queue: Queue,
 }
@@ -96,7 +96,12 @@ impl Member {
         self.count(now);
         self.in_flight += 1;
         self.taken_at.insert(self.taken_at.partition_point(|at| *at <= now), now);
-        (Arc::clone(&self.instance), now, self.running())
+        self.awaited_since.insert(self.awaited_since.partition_point(|at| *at <= now), now);
+        (Arc::clone(&self.instance), now)
+    }
+
+    pub(super) fn forget_caller(&mut self, taken_at: Instant) {
+        self.awaited_since.remove(self.awaited_since.partition_point(|at| *at < taken_at));
     }
 
     pub(super) fn has_free_slot(&self, now: Instant) -> bool {
