@@ -10,6 +10,7 @@ mod hosting;
 mod kinds;
 mod links;
 mod projects;
+mod reloads;
 mod reuse;
 mod sleep;
 mod up;

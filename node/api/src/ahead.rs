@@ -1,4 +1,5 @@
-//! What a node and the adapter agree on to send requests ahead to a serial handler. Neither header reaches a caller or a handler.
+//! What a node and the adapter agree on to send requests ahead to a serial handler, and to send none while a program
+//! loads. No header reaches a caller or a handler.
 
 use std::time::Duration;
 
@@ -8,6 +9,10 @@ pub const MAY_WAIT: &str = "muster-may-wait";
 pub const RAN: &str = "muster-ran";
 /// The handler has not seen the request, and never will.
 pub const RETURNED: &str = "never";
+/// On a response of an instance whose program is being started again.
+pub const LOADING: &str = "muster-loading";
+/// The node's GET of this path returns once the program has loaded, or has failed to.
+pub const LOADED_PATH: &str = "/.well-known/muster-loaded";
 
 /// The most requests that wait in an instance.
 pub const WAITING_MAX: u32 = 31;

@@ -71,6 +71,9 @@ pub(crate) struct HostQueue {
     /// The host's instances that wait for a slot of their own function.
     #[serde(default)]
     pub(crate) blocked: u32,
+    /// Whether one of them is loading its program again.
+    #[serde(default)]
+    pub(crate) is_loading: bool,
 }
 
 /// Describes an attempt to the node that runs it, as JSON in the header

@@ -4,6 +4,7 @@
 //! * [`lines`] keeps one process, and exchanges a line of JSON with it for each request and answer; [`message`] has
 //!   their form, and [`pending`] keeps those that wait.
 //! * [`lambda`] serves the Runtime API of AWS Lambda to the program.
+//! * [`reload`] starts the program of these two again if it ends.
 //! * [`handlers`] has the loops for Python and Node that call a plain function for each request.
 //! * [`exec`] runs one command of a user or a release, and not the program.
 //! * [`process`] starts and ends processes.
@@ -25,6 +26,7 @@ mod lines;
 mod message;
 mod pending;
 mod process;
+mod reload;
 mod stdio;
 
 use std::io::Write;
@@ -40,6 +42,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Semaphore;
 
 use lines::Lines;
+use reload::Reloader;
 
 const INVOCATION_ID: HeaderName = HeaderName::from_static(muster_api::headers::INVOCATION_ID);
 const USAGE: &str = "usage: muster-adapter stdio|lines|lambda COMMAND [ARGUMENT…]";
@@ -158,19 +161,15 @@ async fn serve_lines(command: Vec<String>) -> Result<ExitCode, StartupFailure> {
     let settings = Settings::new(handlers::with_source(command))?;
     let lines = Lines::start(settings).await?;
     let lines = Arc::new(lines);
-    let serving = Arc::clone(&lines);
-    serve(move |request| {
-        let lines = Arc::clone(&serving);
-        async move { lines.answer(request).await }
-    })
-    .await?;
+    let serving = Reloader::new(Arc::clone(&lines));
+    serve(move |request| Arc::clone(&serving).answer(request)).await?;
     lines.stop().await;
     Ok(ExitCode::SUCCESS)
 }
 
 async fn serve_lambda(command: Vec<String>) -> Result<ExitCode, StartupFailure> {
     let lambda = Arc::new(lambda::Lambda::start(Settings::new(handlers::with_source(command))?).await?);
-    let serving = Arc::clone(&lambda);
+    let serving = Reloader::new(Arc::clone(&lambda));
     serve(move |request| Arc::clone(&serving).answer(request)).await?;
     lambda.stop();
     Ok(ExitCode::SUCCESS)

@@ -1,5 +1,5 @@
 //! The protocol `lines`: the program stays alive and exchanges one line of JSON for each request and answer. If it ends, or
-//! does not answer in time, the next request starts it again.
+//! does not answer in time, it is [started again](crate::reload).
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -10,27 +10,25 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::StatusCode;
 use http::request::Parts;
-use http::{HeaderName, HeaderValue, StatusCode};
 use muster_api::ahead::{self, PATIENCE};
 use muster_runtime::{Failure, IntoResponse, Request, Response, read_body};
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
 use tokio::net::UnixStream;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use crate::message::{self, MessageId, ProgramMessage};
 use crate::pending::{Pending, Reply, Timed};
 use crate::process::{Group, Process};
+use crate::reload::{MAY_WAIT, RAN, Reload, returned};
 use crate::{INVOCATION_ID, Settings, StartupFailure, describe, handlers, log_failure};
 
-const MAY_WAIT: HeaderName = HeaderName::from_static(ahead::MAY_WAIT);
-const RAN: HeaderName = HeaderName::from_static(ahead::RAN);
-
 /// The node has a limit of its own, which is usually lower.
-const BODY_MAX_BYTES: usize = 32 << 20;
+pub(crate) const BODY_MAX_BYTES: usize = 32 << 20;
 /// JSON needs up to six bytes for one, but such texts are rare.
 const LINE_MAX_BYTES: u64 = 64 << 20;
 /// How many requests may be queued for the program's stdin.
@@ -44,6 +42,8 @@ const DRAIN_DEADLINE: Duration = Duration::from_millis(250);
 
 pub(crate) struct Lines {
     settings: Settings,
+    /// Whether the program is known to say when it has loaded.
+    says_loaded: AtomicBool,
     /// `None` if it has to be started again.
     program: Mutex<Option<Arc<Program>>>,
     next_id: AtomicU64,
@@ -53,6 +53,8 @@ pub(crate) struct Lines {
 struct Program {
     input: mpsc::Sender<Vec<u8>>,
     pending: Arc<Mutex<Pending>>,
+    /// Becomes true when the program says that it has loaded, and is closed when it has ended.
+    loaded: watch::Receiver<bool>,
     end: Mutex<Option<JoinHandle<u8>>>,
     /// Whether it may take any time to end, because the node limits it.
     has_grace: Arc<AtomicBool>,
@@ -74,10 +76,11 @@ impl Lines {
     /// Starts the program, and returns when it says that it has loaded. One without a handler of ours need not say so: it is
     /// ready after a moment. If it ends before, the adapter ends with its status, so that the launch fails.
     pub(crate) async fn start(settings: Settings) -> Result<Lines, StartupFailure> {
-        let (program, loaded) = Program::start(&settings).map_err(|error| settings.cannot_start(&error))?;
-        let has_ended = match handlers::has_builtin_handler(&settings.command) {
-            true => loaded.await.is_err(),
-            false => matches!(timeout(STARTUP_WAIT, loaded).await, Ok(Err(_))),
+        let program = Program::start(&settings).map_err(|error| settings.cannot_start(&error))?;
+        let is_builtin = handlers::has_builtin_handler(&settings.command);
+        let has_ended = match is_builtin {
+            true => !program.loads().await,
+            false => timeout(STARTUP_WAIT, program.loads()).await == Ok(false),
         };
         if has_ended {
             let end = program.end.lock().take();
@@ -87,7 +90,12 @@ impl Lines {
             };
             return Err(StartupFailure { message: String::new(), status: status.max(1) });
         }
-        Ok(Lines { settings, program: Mutex::new(Some(Arc::new(program))), next_id: AtomicU64::new(1) })
+        Ok(Lines {
+            settings,
+            says_loaded: is_builtin.into(),
+            program: Mutex::new(Some(Arc::new(program))),
+            next_id: AtomicU64::new(1),
+        })
     }
 
     /// Ends the program. Call it when no request is in flight.
@@ -103,7 +111,7 @@ impl Lines {
         }
     }
 
-    pub(crate) async fn answer(&self, request: Request) -> Result<Response, Failure> {
+    async fn answer(&self, request: Request) -> Result<Response, Failure> {
         let (mut head, body) = request.into_parts();
         let body = read_body(body, BODY_MAX_BYTES).await?;
         let may_wait = head.headers.remove(MAY_WAIT).is_some() && self.settings.concurrency == 1;
@@ -129,11 +137,7 @@ impl Lines {
                 self.replace(&program);
                 Err(Failure::new(StatusCode::GATEWAY_TIMEOUT, "the function took too long"))
             }
-            Reply::Returned => {
-                let mut response = StatusCode::SERVICE_UNAVAILABLE.into_response();
-                response.headers_mut().insert(RAN, HeaderValue::from_static(ahead::RETURNED));
-                return Ok(response);
-            }
+            Reply::Returned => return Ok(returned()),
         };
         let mut response =
             result.inspect_err(|_| log_failure(head.headers.get(INVOCATION_ID))).into_response();
@@ -190,7 +194,7 @@ impl Lines {
         if let Some(program) = current.as_ref().filter(|program| !program.pending.lock().has_exited) {
             return Ok(Arc::clone(program));
         }
-        let (program, _loaded) = Program::start(&self.settings)?;
+        let program = Program::start(&self.settings)?;
         Ok(Arc::clone(current.insert(Arc::new(program))))
     }
 
@@ -203,13 +207,36 @@ impl Lines {
     }
 }
 
+impl Reload for Lines {
+    fn is_loaded(&self) -> bool {
+        let program = self.program.lock();
+        let loaded = program.as_ref().filter(|program| *program.loaded.borrow());
+        self.says_loaded.fetch_or(loaded.is_some(), Relaxed);
+        !self.says_loaded.load(Relaxed) || loaded.is_some_and(|program| !program.pending.lock().has_exited)
+    }
+
+    async fn load(&self) {
+        if let Ok(program) = self.running() {
+            program.loads().await;
+        }
+    }
+
+    async fn respond(self: Arc<Self>, request: Request) -> Result<Response, Failure> {
+        self.answer(request).await
+    }
+}
+
 impl Program {
-    /// The receiver gets a message when the program says that it has loaded.
-    fn start(settings: &Settings) -> io::Result<(Program, oneshot::Receiver<()>)> {
+    /// Returns false if it ends before it has loaded.
+    async fn loads(&self) -> bool {
+        self.loaded.clone().wait_for(|has_loaded| *has_loaded).await.is_ok()
+    }
+
+    fn start(settings: &Settings) -> io::Result<Program> {
         let mut pending = Pending::new(handlers::has_builtin_handler(&settings.command));
         let (process, stdin, stdout) = spawn(settings, &mut pending)?;
         let (input, lines) = mpsc::channel(UNREAD_MAX);
-        let (loaded, loading) = oneshot::channel();
+        let (loaded, loading) = watch::channel(false);
         let pending = Arc::new(Mutex::new(pending));
         let has_grace = Arc::new(AtomicBool::new(false));
         let writing = write(stdin, lines);
@@ -221,7 +248,7 @@ impl Program {
             Arc::clone(&pending),
             Arc::clone(&has_grace),
         ));
-        Ok((Program { input, pending, end: Mutex::new(Some(end)), has_grace }, loading))
+        Ok(Program { input, pending, loaded: loading, end: Mutex::new(Some(end)), has_grace })
     }
 }
 
@@ -254,7 +281,7 @@ async fn supervise(
     mut process: Process,
     writing: impl Future<Output = bool>,
     stdout: Output,
-    loaded: oneshot::Sender<()>,
+    loaded: watch::Sender<bool>,
     pending: Arc<Mutex<Pending>>,
     has_grace: Arc<AtomicBool>,
 ) -> u8 {
@@ -299,8 +326,8 @@ async fn write(stdin: Input, mut lines: mpsc::Receiver<Vec<u8>>) -> bool {
 }
 
 /// Reads answers until the program closes its stdout. Lines that are no answers go to the log.
-async fn read(stdout: Output, loaded: oneshot::Sender<()>, pending: &Mutex<Pending>) {
-    let (mut stdout, mut loaded) = (BufReader::new(stdout), Some(loaded));
+async fn read(stdout: Output, loaded: watch::Sender<bool>, pending: &Mutex<Pending>) {
+    let mut stdout = BufReader::new(stdout);
     loop {
         let mut line = Vec::new();
         match (&mut stdout).take(LINE_MAX_BYTES).read_until(b'\n', &mut line).await {
@@ -314,7 +341,7 @@ async fn read(stdout: Output, loaded: oneshot::Sender<()>, pending: &Mutex<Pendi
         let (id, answer) = match serde_json::from_slice::<ProgramMessage>(&line) {
             Ok(ProgramMessage { ready: true, tickets, .. }) => {
                 pending.lock().finish_loading(tickets);
-                let _loading = loaded.take().map(|loaded| loaded.send(()));
+                loaded.send_replace(true);
                 continue;
             }
             Ok(answer) => (answer.id, Ok(answer)),

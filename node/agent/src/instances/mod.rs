@@ -19,6 +19,7 @@ mod log_gc;
 mod one_off;
 mod probe;
 mod reach;
+mod reloads;
 mod report;
 mod reuse;
 mod sleep;
@@ -122,6 +123,7 @@ impl Agent {
                     firewall::run(Arc::clone(&context)),
                     reach::run(Arc::clone(&context)),
                     liveness::run(Arc::clone(&context)),
+                    reloads::run(Arc::clone(&context)),
                     idle_pause::run(Arc::clone(&context))
                 )
             };

@@ -20,6 +20,7 @@ use crate::messages::as_us;
 
 pub(crate) const MAY_WAIT: HeaderName = HeaderName::from_static(ahead::MAY_WAIT);
 pub(crate) const RAN: HeaderName = HeaderName::from_static(ahead::RAN);
+pub(crate) const LOADING: HeaderName = HeaderName::from_static(ahead::LOADING);
 
 /// With longer requests, the idle time between them does not matter.
 const SHORT_US: u64 = 1_000;

@@ -40,6 +40,8 @@ pub(crate) struct Health {
     verdict: Mutex<Verdict>,
     /// Whether the connection of the last request that reached it broke.
     has_dropped: AtomicBool,
+    /// Its adapter is starting its program again, so it gets no requests.
+    is_loading: AtomicBool,
 }
 
 impl Health {
@@ -59,6 +61,14 @@ impl Health {
 
     pub(crate) fn dropped_last_request(&self) -> bool {
         self.has_dropped.load(Relaxed)
+    }
+
+    pub(crate) fn set_loading(&self, is_loading: bool) {
+        self.is_loading.store(is_loading, Relaxed);
+    }
+
+    pub(crate) fn is_loading(&self) -> bool {
+        self.is_loading.load(Relaxed)
     }
 
     pub(crate) fn note(&self, findings: Findings) {

@@ -15,12 +15,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use http::HeaderMap;
 use muster_core::authority::ConnectionToken;
 use muster_core::ids::{Generation, InstanceId};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::instance::ahead::Pipeline;
+use crate::instance::ahead::{LOADING, Pipeline};
 use crate::instance::connections::Connections;
 use crate::instance::h2c::H2cClient;
 use crate::instance::health::Health;
@@ -52,6 +53,8 @@ pub(crate) struct Instance {
     /// Notified when its last slot becomes free.
     pub(crate) idle: Notify,
     pub(crate) health: Health,
+    /// Notified when it begins to load. `None` unless an adapter restarts its program.
+    pub(crate) reloads: Option<Arc<Notify>>,
     /// How long a request may run after its deadline.
     pub(crate) overrun_max: Duration,
     /// Whether a request has run longer, or a job may still run unobserved.
@@ -67,6 +70,15 @@ pub(crate) struct Instance {
 impl Instance {
     pub(crate) fn is_same_as(&self, other: &Instance) -> bool {
         self.generation == other.generation && self.connections.address() == other.connections.address()
+    }
+
+    /// Must be called before the response's slot is freed.
+    pub(crate) fn note_response(&self, headers: &HeaderMap) {
+        self.health.responded();
+        if let Some(reloads) = self.reloads.as_ref().filter(|_| headers.contains_key(LOADING)) {
+            self.health.set_loading(true);
+            reloads.notify_one();
+        }
     }
 
     pub(crate) fn note_deadline(&self, deadline: Instant) {

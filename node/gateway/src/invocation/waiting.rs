@@ -134,8 +134,9 @@ impl Invocation<'_> {
 
     fn wait(&self, since: Millis, now: Millis) -> Wait {
         let (state, clock) = (self.gateway.control.state(), self.gateway.control.now());
+        let (timeout, max) = (self.spec.time_limit(), self.spec.max_wait);
         let mut wait =
-            Wait { since, timeout: self.spec.time_limit(), max: self.spec.max_wait, ..Wait::default() };
+            Wait { since, timeout, max, served_since: None, started_at: self.pool.loading_at(now) };
         for (_, instance) in state.instances.serving(&self.callee).filter(|(_, one)| one.phase.is_wanted()) {
             // The leader's clock may be ahead, which must not make an instance young for longer than the state shows.
             let age = instance.ready_at.map_or(0, |at| clock.max(state.clock).since(at).0);

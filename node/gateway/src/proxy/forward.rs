@@ -66,8 +66,10 @@ pub(crate) async fn forward(
             Some(Box::pin(turn::alone(pipeline, attempt.deadline, is_bound)).await?)
         }
     };
-    let (may_wait, is_behind) =
-        turn.as_ref().map_or((false, false), |turn| (turn.may_wait(), turn.is_behind));
+    let (may_wait, is_behind) = match &turn {
+        Some(turn) => (turn.may_wait(), turn.is_behind),
+        None => (instance.reloads.is_some() && turn::may_wait(&attempt, &message), false),
+    };
     let mut job = None;
     if let Some(timed) = attempt.job {
         job = Some(Box::pin(begin_job(gateway, &instance, timed)).await?);
@@ -97,7 +99,7 @@ pub(crate) async fn forward(
     let run = instances.runs.begin(&billing.function, instance.id, attempt.invocation);
     let mut meter =
         Box::new(AttemptMeter::new(Arc::clone(&instances.meter), billing, slot, cold_start, &message.body));
-    (meter.job, meter.run, meter.turn) = (job, run, turn);
+    (meter.job, meter.run, meter.turn, meter.may_return) = (job, run, turn, may_wait);
     let reuse = instance.connections.reuse;
     let is_last = !reuse.allows_request(caller.is_none(), message.body.whole().map(|body| &body[..]));
     let request = InstanceRequest {

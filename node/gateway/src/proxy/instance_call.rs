@@ -79,7 +79,7 @@ impl InstanceCall {
                     unfinished.end_request().await.map_err(muster_http1::Error::Write)?;
                 }
                 if let Some(head) = unfinished.head().await? {
-                    instance.health.responded();
+                    instance.note_response(&head.headers);
                     meter.read_report(&head);
                 }
                 unfinished.wait(max_bytes).await.map(drop)
@@ -106,7 +106,7 @@ impl InstanceCall {
 
 impl Finish<InstanceSocket> for InstanceCall {
     fn answered(&mut self, head: &Parts) {
-        self.instance.health.responded();
+        self.instance.note_response(&head.headers);
         if let Some(meter) = &mut self.meter {
             meter.is_error = head.status.is_server_error();
             meter.read_report(head);

@@ -82,6 +82,9 @@ pub(crate) struct AttemptMeter {
     pub(crate) job: Option<Box<RunningJob>>,
     pub(crate) run: Option<RunGuard>,
     pub(crate) turn: Option<Turn>,
+    /// Whether the adapter may return the request, and whether it has.
+    pub(crate) may_return: bool,
+    is_returned: bool,
 }
 
 impl AttemptMeter {
@@ -110,6 +113,8 @@ impl AttemptMeter {
             job: None,
             run: None,
             turn: None,
+            may_return: false,
+            is_returned: false,
         }
     }
 
@@ -122,9 +127,9 @@ impl AttemptMeter {
 
     /// Notes what the adapter says about a request that may have waited in the instance.
     pub(crate) fn read_report(&mut self, response: &Parts) {
-        if let Some(turn) = self.turn.as_mut().filter(|turn| turn.may_wait()) {
-            turn.report = Report::of(response.status, &response.headers);
-        }
+        let report = self.may_return.then(|| Report::of(response.status, &response.headers)).flatten();
+        self.is_returned = report == Some(Report::Returned);
+        self.turn.iter_mut().for_each(|turn| turn.report = report);
     }
 
     /// Nobody waits for the attempt any more.
@@ -171,6 +176,9 @@ impl AttemptMeter {
             if outcome == Outcome::Failed && turn.is_doubtful() {
                 outcome = Outcome::Retried;
             }
+        }
+        if self.is_returned {
+            return None;
         }
         slot.mark_served();
         let row = self.row(&slot, outcome, busy);

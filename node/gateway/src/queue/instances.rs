@@ -65,6 +65,7 @@ pub struct Instances {
     pub(crate) promised: PromisedSlots,
     pub(crate) jobs: Arc<Jobs>,
     pub runs: Runs,
+    reloads: Arc<Notify>,
     pools: RwLock<HashMap<Callee, Arc<Pool>>>,
     /// The pools that each worker has used since the last [`remove_unused_pools`](Self::remove_unused_pools).
     used_pools: PerWorker<HashMap<Callee, Arc<Pool>>>,
@@ -93,6 +94,7 @@ impl Instances {
             promised: PromisedSlots::default(),
             jobs: Arc::default(),
             runs: Runs::default(),
+            reloads: Arc::default(),
             pools: RwLock::default(),
             used_pools: PerWorker::default(),
             instances: Mutex::default(),
@@ -132,6 +134,8 @@ impl Instances {
             removal: Arc::default(),
             idle: Notify::new(),
             health: Health::default(),
+            reloads: matches!(ready.protocol, Protocol::Lines | Protocol::Lambda)
+                .then(|| Arc::clone(&self.reloads)),
             overrun_max: Duration::from_millis(self.config.overrun_max_ms),
             has_overrun: AtomicBool::new(false),
             last_deadline_s: AtomicU64::new(0),
@@ -235,13 +239,36 @@ impl Instances {
         self.pools().iter().flat_map(|pool| pool.loads()).collect()
     }
 
-    /// Of the instances that are neither asleep nor paused.
+    /// Of the instances that are neither asleep, paused nor loading.
     pub fn vitals(&self) -> Vec<Vitals> {
         self.pools().iter().flat_map(|pool| pool.vitals()).collect()
     }
 
     pub fn note(&self, id: InstanceId, findings: Findings) {
         self.get(id).inspect(|entry| entry.instance.health.note(findings));
+    }
+
+    /// The instances whose adapters are starting their programs again. They get no requests until [`loaded`](Self::loaded).
+    pub fn loading(&self) -> Vec<InstanceId> {
+        let instances = self.instances.lock();
+        instances.iter().filter(|(_, entry)| entry.instance.health.is_loading()).map(|(id, _)| *id).collect()
+    }
+
+    /// Resolves after [`loading`](Self::loading) may have grown. For one waiter.
+    pub async fn began_loading(&self) {
+        self.reloads.notified().await;
+    }
+
+    /// `None` if the instance is removed first.
+    pub async fn unless_removed<T>(&self, id: InstanceId, work: impl Future<Output = T>) -> Option<T> {
+        self.get(id)?.instance.removal.token.run_until_cancelled(work).await
+    }
+
+    pub fn loaded(&self, id: InstanceId) {
+        if let Some(Entry { instance, pool }) = self.get(id) {
+            instance.health.set_loading(false);
+            pool.offer_slots();
+        }
     }
 
     /// Whether an instance that has ended was working on a request then.

@@ -30,7 +30,7 @@ impl Instances {
         loop {
             sleep(every).await;
             for Entry { instance, pool } in self.idle_for(after, &mut known) {
-                instance.pause(&self.metrics, || pool.in_flight(&instance) > 0).await;
+                instance.pause(&self.metrics, || pool.is_busy(&instance, None)).await;
             }
         }
     }

@@ -29,7 +29,10 @@ impl Instances {
             }
             match instance.sleep(&self.metrics, || pool.is_busy(&instance, if_completed)).await {
                 Ok(true) => return true,
-                Ok(false) if if_completed.is_none() && instance.rest() == Rest::Tired => {}
+                Ok(false)
+                    if if_completed.is_none()
+                        && instance.rest() == Rest::Tired
+                        && !instance.health.is_loading() => {}
                 Ok(false) => {
                     instance.set_tired(false);
                     return false;

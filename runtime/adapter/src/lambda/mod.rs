@@ -1,7 +1,7 @@
 //! The protocol `lambda`: the program is a runtime for AWS Lambda, and asks for each request.
 //!
 //! [`event`] turns a request into an event, [`runtime`] gives it to the program, and [`answer`] turns the program's result
-//! into a response. If the program ends or takes too long, the next request starts it again. It runs in AWS's [`environment`],
+//! into a response. If the program ends or takes too long, it is [started again](crate::reload). It runs in AWS's [`environment`],
 //! and its [`output`] is logged between AWS's [`records`].
 
 mod answer;
@@ -24,6 +24,7 @@ use self::event::Event;
 use self::output::Output;
 use self::records::Report;
 use self::runtime::Runtime;
+use crate::reload::{MAY_WAIT, RAN, Reload};
 use crate::{Settings, StartupFailure};
 
 /// The largest request, and the largest answer that is not streamed: the limit of AWS.
@@ -82,8 +83,9 @@ impl Lambda {
         self.output.flush();
     }
 
-    pub(crate) async fn answer(self: Arc<Self>, request: Request) -> Result<Response, Failure> {
-        let (head, body) = request.into_parts();
+    async fn answer(self: Arc<Self>, request: Request) -> Result<Response, Failure> {
+        let (mut head, body) = request.into_parts();
+        head.headers.remove(MAY_WAIT);
         let event = Event::of(&head, read_body(body, PAYLOAD_MAX_BYTES).await?);
         let slot = Arc::clone(&self.settings.slots).acquire_owned().await?;
         let (respond, response) = oneshot::channel();
@@ -136,5 +138,26 @@ impl Lambda {
             None => Arc::new(Runtime::start(&self.settings, self.concurrency, &self.output).await?),
         };
         Ok(Arc::clone(runtime.insert(running)))
+    }
+}
+
+impl Reload for Lambda {
+    fn is_loaded(&self) -> bool {
+        // The lock is held across an await only during a start.
+        self.runtime
+            .try_lock()
+            .is_ok_and(|runtime| runtime.as_ref().is_some_and(|runtime| !runtime.has_ended()))
+    }
+
+    async fn load(&self) {
+        if let Err(error) = self.running().await {
+            eprintln!("muster-adapter: init failed: {}", error.summary());
+        }
+    }
+
+    async fn respond(self: Arc<Self>, request: Request) -> Result<Response, Failure> {
+        let mut response = self.answer(request).await?;
+        response.headers_mut().remove(RAN);
+        Ok(response)
     }
 }

@@ -71,6 +71,7 @@ fn check(file: &str, code: &str) {
         }
         fs::write(path, "").unwrap();
         assert_eq!(outcome(slow).unwrap().0, status);
+        assert_eq!(adapter.ask("GET /.well-known/muster-loaded", "", b"").0, 204);
         assert_eq!(seen(&adapter), [""; 0]);
     }
 

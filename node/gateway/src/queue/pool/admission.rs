@@ -30,6 +30,8 @@ pub(super) struct Admission {
     backlogs: Mutex<BTreeMap<(AccountName, Awaited), Backlog>>,
     /// When a poll last said that an account's requests are refused.
     cuts: Mutex<BTreeMap<AccountName, Millis>>,
+    /// When an instance on any node was last known to be loading its program again.
+    loading_at: Mutex<Millis>,
 }
 
 /// A request in its backlog. Dropping it leaves the backlog.
@@ -74,11 +76,28 @@ impl Pool {
     /// For the response to a poll that has left the queue.
     pub(crate) fn host_queue(&self, account: &AccountName) -> HostQueue {
         let is_cut = self.cuts(account) || self.admission.cuts.lock().contains_key(account);
-        HostQueue { waiting: 0, is_cut, blocked: self.blocked_here(self.clock(Instant::now())) }
+        let blocked = self.blocked_here(self.clock(Instant::now()));
+        HostQueue { waiting: 0, is_cut, blocked, is_loading: self.is_loading() }
+    }
+
+    /// That is a start too, which the replicated state does not show.
+    pub(crate) fn loading_at(&self, now: Millis) -> Millis {
+        self.note_loading(self.is_loading(), now)
+    }
+
+    fn note_loading(&self, is_loading: bool, now: Millis) -> Millis {
+        let mut loading_at = self.admission.loading_at.lock();
+        *loading_at = if is_loading { now } else { *loading_at };
+        *loading_at
+    }
+
+    fn is_loading(&self) -> bool {
+        self.state.lock().members.iter().any(|member| member.instance.health.is_loading())
     }
 
     pub(crate) fn note_host_queue(&self, host: NodeId, account: &AccountName, queue: HostQueue) {
         self.note_blocked(host, queue.blocked, self.clock(Instant::now()));
+        self.note_loading(queue.is_loading, self.clock(Instant::now()));
         if queue.is_cut {
             self.overflow(account, Awaited::AnySlot);
         }

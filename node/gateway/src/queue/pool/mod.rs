@@ -297,10 +297,12 @@ impl Pool {
         self.state.lock().member(instance).map_or(0, |member| member.in_flight)
     }
 
-    /// Whether a slot of an instance is taken, or it has completed another number of requests than `completed`.
+    /// Whether an instance loads, a slot of it is taken, or it has completed another number of requests than `completed`.
     pub(crate) fn is_busy(&self, instance: &Arc<Instance>, completed: Option<u64>) -> bool {
         self.state.lock().member(instance).is_some_and(|member| {
-            member.in_flight > 0 || completed.is_some_and(|completed| completed != member.completed)
+            member.in_flight > 0
+                || instance.health.is_loading()
+                || completed.is_some_and(|completed| completed != member.completed)
         })
     }
 

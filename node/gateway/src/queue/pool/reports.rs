@@ -57,13 +57,9 @@ impl Pool {
             is_piling_up: member.in_flight > 1 && member.instance.health.is_piling_up(),
             awaited_since: member.awaited_since.front().copied(),
         };
-        self.state
-            .lock()
-            .members
-            .iter()
-            .filter(|member| !member.instance.may_be_paused())
-            .map(vitals)
-            .collect()
+        let runs =
+            |member: &&Member| !member.instance.may_be_paused() && !member.instance.health.is_loading();
+        self.state.lock().members.iter().filter(runs).map(vitals).collect()
     }
 
     /// Called for each report, so it also ends the measurements that expire.

@@ -106,6 +106,7 @@ impl Member {
 
     pub(super) fn has_free_slot(&self, now: Instant) -> bool {
         !self.draining
+            && !self.instance.health.is_loading()
             && (self.running() < self.instance.concurrency || self.takes_one_ahead(now))
             && self.avoided_until.is_none_or(|until| until <= now)
             && (self.in_flight > 0 || self.instance.may_wake())

@@ -1,0 +1,50 @@
+//! Waits for instances whose adapters are starting their programs again. That has the time limit of any start.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use muster_api::ahead::LOADED_PATH;
+use muster_core::ids::InstanceId;
+use tokio::time::Instant;
+
+use super::actions;
+use super::context::Context;
+use super::startup::Failure;
+
+/// Never returns.
+pub(super) async fn run(context: Arc<Context>) {
+    let (host, context) = (context.gateway.instances(), &*context);
+    let (mut awaited, mut waits) = (BTreeSet::new(), FuturesUnordered::new());
+    loop {
+        for id in host.loading().into_iter().filter(|id| awaited.insert(*id)) {
+            waits.push(async move {
+                wait(context, id).await;
+                id
+            });
+        }
+        tokio::select! {
+            () = host.began_loading() => {}
+            Some(id) = waits.next() => {
+                awaited.remove(&id);
+                host.loaded(id);
+            }
+        }
+    }
+}
+
+async fn wait(context: &Context, id: InstanceId) -> Option<()> {
+    let (host, state) = (context.gateway.instances(), context.consensus.cluster_state());
+    let instance = Arc::clone(state.instances.get(id)?);
+    let limit = actions::spec_of(&state, &instance)?.startup_timeout;
+    drop(state);
+    let (engine, addr) = (actions::engine(context, instance.engine)?, host.address(id)?);
+    let loading = engine.wait_ready(addr, Some(LOADED_PATH), Instant::now() + limit.to_duration());
+    // Another instance may get the address of one that is removed.
+    host.unless_removed(id, loading).await?.err()?;
+    let reason = format!("its program was started again, and did not load within {limit}");
+    let failure = Failure { observed: Some(reason.clone()), reason };
+    actions::fail(context, id, instance.generation, instance.engine, failure).await;
+    None
+}
