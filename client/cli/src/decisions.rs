@@ -1,5 +1,7 @@
 //! `muster decisions`: the leader's recent scaling decisions.
 
+use std::collections::BTreeMap;
+
 use muster_client::List;
 use muster_client::api::Decision;
 
@@ -10,7 +12,9 @@ use super::output::Table;
 use super::paging::Paging;
 use super::{completion, nouns};
 
-/// List recent scaling decisions and their reasons
+/// List recent scaling decisions, refusals and drains, with their reasons
+///
+/// The table has one row for the sleeps and wakes between two other decisions about a function. `-o json` lists each.
 #[derive(clap::Args)]
 pub(super) struct Arguments {
     /// Only decisions about this function
@@ -57,7 +61,39 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let about = name.map(|name| format!(" about function `{name}`")).unwrap_or_default();
     let result = arguments.paging.read(&context.client, List::decisions(name)).await;
     let decisions = result.doing(format_args!("list decisions{about}"))?;
-    context.output.list(&decisions, &format!("decisions{about}"), || table(&decisions))
+    context.output.list(&decisions, &format!("decisions{about}"), || table(&fold(&decisions)))
+}
+
+/// Replaces each function's runs of sleeps and wakes by the latest of them, which is the first in the list.
+fn fold(decisions: &[Decision]) -> Vec<Decision> {
+    // Each row has the sleeps and the wakes that it stands for, and the time of the earliest.
+    let (mut rows, mut open) = (Vec::<(&Decision, [usize; 2], &str)>::new(), BTreeMap::new());
+    for decision in decisions {
+        let callee = (&decision.function, decision.version);
+        let Some(kind) = ["sleep", "wake"].iter().position(|action| *action == decision.action) else {
+            open.remove(&callee);
+            rows.push((decision, [0; 2], ""));
+            continue;
+        };
+        let row = *open.entry(callee).or_insert_with(|| {
+            rows.push((decision, [0; 2], ""));
+            rows.len() - 1
+        });
+        rows[row].1[kind] += 1;
+        rows[row].2 = &decision.at;
+    }
+    let row = |(latest, [sleeps, wakes], since): (&Decision, [usize; 2], &str)| {
+        let mut row = latest.clone();
+        if sleeps + wakes > 1 {
+            row.reason = format!(
+                "{} (in all, {sleeps} × sleep and {wakes} × wake, the first {})",
+                row.reason,
+                moment(since)
+            );
+        }
+        row
+    };
+    rows.into_iter().map(row).collect()
 }
 
 fn table(decisions: &[Decision]) -> Table {
@@ -76,6 +112,8 @@ fn table(decisions: &[Decision]) -> Table {
     ]);
     for decision in decisions {
         let inputs = &decision.inputs;
+        // Only the leader knows these.
+        let planned = |figure: String| if decision.action == "refuse" { String::new() } else { figure };
         table.row([
             moment(&decision.at),
             match decision.version {
@@ -88,10 +126,39 @@ fn table(decisions: &[Decision]) -> Table {
             inputs.ready.to_string(),
             inputs.launching.to_string(),
             inputs.waiting.to_string(),
-            format!("{:.0} %", inputs.utilization * 100.0),
-            inputs.desired.to_string(),
+            planned(format!("{:.0} %", inputs.utilization * 100.0)),
+            planned(inputs.desired.to_string()),
             decision.reason.clone(),
         ]);
     }
     table
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn sleeps_and_wakes_fold_until_another_decision_about_their_function() {
+        let decision = |words: &str| {
+            let (function, action) = words.split_once(' ').unwrap();
+            let inputs = json!({ "ready": 1, "launching": 0, "draining": 0, "waiting": 0, "in_flight": 0,
+                "utilization": 0.0, "desired": 1 });
+            let at = "2020-01-02T00:00:00Z";
+            serde_json::from_value(json!({ "at": at, "function": function, "action": action, "reason": "why", "inputs": inputs })).unwrap()
+        };
+        let listed =
+            ["a sleep", "b wake", "a wake", "b refuse", "a sleep", "a drain", "a wake"].map(decision);
+        let rows: Vec<_> = fold(&listed)
+            .iter()
+            .map(|row| format!("{} {}: {}", row.function, row.action, row.reason))
+            .collect();
+        assert!(
+            rows[0].starts_with("a sleep: why (in all, 2 × sleep and 1 × wake, the first 2020-01-0"),
+            "{rows:?}"
+        );
+        assert_eq!(rows[1..], ["b wake: why", "b refuse: why", "a drain: why", "a wake: why"]);
+    }
 }

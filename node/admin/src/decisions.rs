@@ -73,6 +73,7 @@ fn decision(at: Timestamp, decision: &Decision, reason: String) -> api::Decision
         DecidedAction::Drain { instance } => ("drain", Some(instance), None),
         DecidedAction::Sleep { instance } => ("sleep", Some(instance), None),
         DecidedAction::Wake { instance } => ("wake", Some(instance), None),
+        DecidedAction::Refuse { node } => ("refuse", None, Some(node)),
         DecidedAction::Hold => ("hold", None, None),
         DecidedAction::TakeBack => ("take_back", None, None),
     };

@@ -348,8 +348,12 @@ pub(super) fn blocked(state: &ClusterState, caller: &Caller, name: &FunctionName
     let changed_at = state.functions.get(name.as_str())?.current().created_at;
     let callee = name.clone().into();
     let mut decisions = state.instances.decisions().iter().rev().filter(|(_, d)| d.is_about(&callee));
-    let (at, last) = decisions
-        .find(|(_, d)| !matches!(d.action, DecidedAction::Drain { .. } | DecidedAction::Sleep { .. }))?;
+    let (at, last) = decisions.find(|(_, d)| {
+        !matches!(
+            d.action,
+            DecidedAction::Drain { .. } | DecidedAction::Sleep { .. } | DecidedAction::Refuse { .. }
+        )
+    })?;
     (last.action == DecidedAction::Hold && at >= changed_at)
         .then(|| state.reason_for(Some(&caller.account), at, last))
 }

@@ -516,7 +516,7 @@ pub struct Decision {
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
     pub at: String,
     pub function: String,
-    /// `launch`, `sleep`, `wake`, `drain`, `hold`, or `take_back`: an alias does not use the version any more.
+    /// `launch`, `sleep`, `wake`, `drain`, `hold`, `refuse`: waiting requests got 429, or `take_back`: an alias does not use the version any more.
     pub action: String,
     pub instance: Option<String>,
     pub node: Option<u64>,

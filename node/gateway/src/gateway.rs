@@ -29,6 +29,7 @@ use crate::metrics::tally::Ended;
 use crate::metrics::traces::Tracer;
 use crate::metrics::{MetricWriter, Metrics, functions};
 use crate::queue::instances::Instances;
+use crate::refusals::Refusals;
 use crate::remote::client::RemoteGateways;
 
 /// Hexadecimal digits of an invocation id: 128 bits, so that no two are ever equal.
@@ -47,6 +48,7 @@ pub struct Gateway {
     pub(crate) anonymous: Arc<AnonymousLimits>,
     pub(crate) alias_calls: AliasCalls,
     pub(crate) queue_grew: Arc<Notify>,
+    refusals: Refusals,
     pub(crate) key_uses: KeyUses,
     pub(crate) tracer: OnceLock<Arc<Tracer>>,
     /// Whether this node has looked for a quorum for a while and found none.
@@ -69,6 +71,7 @@ impl Gateway {
             anonymous: AnonymousLimits::new(&config),
             alias_calls: AliasCalls::default(),
             queue_grew: Arc::default(),
+            refusals: Refusals::default(),
             key_uses: KeyUses::default(),
             tracer: OnceLock::new(),
             is_cut_off: AtomicBool::new(false),
@@ -119,6 +122,10 @@ impl Gateway {
     /// Notified when a request is queued, so that the node can report it to the leader at once.
     pub fn queue_grew(&self) -> Arc<Notify> {
         Arc::clone(&self.queue_grew)
+    }
+
+    pub fn refusals(&self) -> &Refusals {
+        &self.refusals
     }
 
     /// The API keys that were used through this node.

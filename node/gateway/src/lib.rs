@@ -40,6 +40,7 @@ mod metrics;
 mod proxy;
 mod queue;
 mod queue_recheck;
+mod refusals;
 mod remote;
 
 use http::Request;
@@ -68,6 +69,7 @@ pub use metrics::tally::{Durations, Ended, Frequencies, Tally};
 pub use metrics::traces::{Trace, Tracer};
 pub use metrics::{MetricWriter, Metrics};
 pub use queue::instances::{Instances, ReadyInstance};
+pub use refusals::{Refusals, Refused};
 
 /// Whether [`Gateway::handle`] must answer a request of the public listener.
 pub fn is_invocation<B>(request: &Request<B>) -> bool {

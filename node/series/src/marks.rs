@@ -102,7 +102,10 @@ fn of_decision(
         DecidedAction::Drain { .. } => ("drain", None),
         DecidedAction::Hold => ("hold", None),
         // The first is in the audit log. The others are frequent, and have a series of their own.
-        DecidedAction::TakeBack | DecidedAction::Sleep { .. } | DecidedAction::Wake { .. } => return None,
+        DecidedAction::TakeBack
+        | DecidedAction::Refuse { .. }
+        | DecidedAction::Sleep { .. }
+        | DecidedAction::Wake { .. } => return None,
     };
     let (function, reason) = (&decision.function, state.reason_for(Some(reader), at, decision));
     Some(Mark { node, ..mark(SCALE, function.as_str(), format!("{action} for {function}: {reason}")) })

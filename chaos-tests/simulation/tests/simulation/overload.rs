@@ -171,6 +171,27 @@ fn a_burst_that_can_finish_in_time_is_served_unless_the_owner_limits_the_wait() 
 }
 
 #[test]
+fn each_refusal_is_counted_in_a_few_decisions_that_name_the_limit() {
+    scenario(3, |cluster| {
+        let mut spec = fixed(1, 8000);
+        spec["queue"] = json!({ "max_wait_ms": 1000 });
+        cluster.deploy("f", spec);
+        let load = cluster.offer(&[1, 2], 10, request("f?work_ms=500"));
+        cluster.pass(5_000);
+        let refused = statuses(&cluster.stop(load))[&429];
+        cluster.pass(10_000);
+        let reasons = cluster.reasons("f", "refuse");
+        assert!(
+            reasons.len() == 4 && reasons.iter().all(|why| why.contains("`queue.max_wait_ms`")),
+            "{reasons:?}"
+        );
+        let counts = reasons.iter().map(|why| why.split(' ').next().unwrap().parse::<u64>().unwrap());
+        assert_eq!(counts.sum::<u64>(), refused);
+        assert!(cluster.get("/v1/functions/f")["blocked"].to_string().contains("maximum"));
+    });
+}
+
+#[test]
 fn a_cold_start_does_not_count_as_waiting() {
     scenario(1, |cluster| {
         cluster.set_startup(5000);

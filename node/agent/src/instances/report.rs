@@ -1,16 +1,20 @@
 //! Reports this host's loads and queues to the leader: a few times a second, and at once when a request has to wait.
+//! Refusals are recorded as decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_core::functions::Source;
-use muster_core::ids::FunctionName;
+use muster_core::functions::{Callee, Source};
+use muster_core::ids::{ChangeId, FunctionName};
+use muster_core::instances::{Command, DecidedAction, Decision, Inputs, REFUSALS_SINCE, Reason};
 use muster_core::observation::NodeReport;
+use muster_gateway::Refused;
 use muster_net::tasks::{repeat, tick_within};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use super::actions;
 use super::context::Context;
 use super::cpu::CpuSampler;
 
@@ -50,6 +54,7 @@ async fn send_reports(context: Arc<Context>, images: watch::Receiver<BTreeSet<St
             && report.launches.backlogs.is_empty()
             && report.instances.iter().all(|load| load.in_flight == 0);
         let next = tick_within(if is_idle { idle_every } else { every });
+        record_refusals(&context, &report);
         context.controller.report(report).await;
         let earliest = Instant::now() + PAUSE;
         // Both the end of the interval and a waiting request cause a report.
@@ -73,6 +78,28 @@ fn report(context: &Context, images: &BTreeSet<String>, cpu: &mut CpuSampler) ->
     cpu.fill(context, &mut report.instances);
     report.limit_to(context.consensus.version());
     report
+}
+
+fn record_refusals(context: &Context, report: &NodeReport) {
+    let due = context.gateway.refusals().take_due();
+    for Refused { callee, requests, detail } in due {
+        let state = context.consensus.cluster_state();
+        if state.version < REFUSALS_SINCE {
+            return;
+        }
+        let queue = report.queues.iter().find(|queue| queue.callee == callee);
+        let inputs = Inputs {
+            waiting: queue.map_or(0, |queue| queue.waiting),
+            ..Inputs::of(&state.instances, &callee)
+        };
+        let plural = if requests == 1 { "" } else { "s" };
+        let reason =
+            Reason::from(format!("{requests} request{plural} got 429: {detail}")).stored(state.version);
+        let (Callee { function, version }, action) = (callee, DecidedAction::Refuse { node: context.node });
+        let decision =
+            Decision { id: ChangeId(muster_util::random::id()), function, action, inputs, reason, version };
+        actions::mark(context, Command::Record { decision });
+    }
 }
 
 /// The images and packages of functions that this host already has.

@@ -3,14 +3,17 @@
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use super::StoredReason;
 use super::fair_eviction::FairEviction;
+use super::{Instances, Phase, StoredReason};
 use crate::functions::Callee;
 use crate::ids::{AccountName, ChangeId, FunctionName, InstanceId, NodeId};
 use crate::units::Timestamp;
+use crate::version::Version;
 
 /// Decisions that are kept, of all accounts together. Beyond that the account with the most of them loses its oldest.
 pub const DECISIONS_MAX: usize = 1024;
+/// From this cluster version on, refusals are decisions too, and so are the drains that no plan has made.
+pub const REFUSALS_SINCE: Version = Version(12);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decision {
@@ -49,6 +52,10 @@ pub enum DecidedAction {
     Wake {
         instance: InstanceId,
     },
+    /// Requests that waited on this node got 429.
+    Refuse {
+        node: NodeId,
+    },
 }
 
 /// The values on which the autoscaler decided.
@@ -61,6 +68,19 @@ pub struct Inputs {
     pub in_flight: u32,
     pub utilization_permille: u32,
     pub desired: u32,
+}
+
+impl Inputs {
+    /// The part that the replicated state has. As many instances are desired as there are.
+    pub fn of(instances: &Instances, callee: &Callee) -> Inputs {
+        let mut inputs = Inputs::default();
+        for (_, instance) in instances.serving(callee) {
+            inputs.ready += u32::from(instance.phase == Phase::Ready);
+            inputs.launching += u32::from(instance.phase.is_launching());
+            inputs.draining += u32::from(instance.phase == Phase::Draining);
+        }
+        Inputs { desired: inputs.ready + inputs.launching, ..inputs }
+    }
 }
 
 /// The latest decisions, oldest first.

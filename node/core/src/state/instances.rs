@@ -7,9 +7,10 @@ use imbl::OrdMap;
 use super::{ClusterState, CommandResult, Reply};
 use crate::billing::TIMES_AWAKE_SINCE;
 use crate::functions::{Callee, EngineKind, LaunchHealth, Payer, ResolvedCallee, Source};
-use crate::ids::{AccountName, FunctionName, Generation, InstanceId, NodeId};
+use crate::ids::{AccountName, ChangeId, FunctionName, Generation, InstanceId, NodeId};
 use crate::instances::{
-    Command, DrainReason, Instance, InstanceTotals, LaunchCause, Phase, Sharing, Trigger, truncated,
+    Command, DecidedAction, Decision, DrainReason, Inputs, Instance, InstanceTotals, LaunchCause, Phase,
+    REFUSALS_SINCE, Reason, Sharing, Trigger, truncated,
 };
 use crate::ledger::Interval;
 use crate::nodes::{Condition, Resources};
@@ -36,6 +37,11 @@ impl ClusterState {
                 self.advance(*instance, *generation, Phase::Starting)
             }
             Command::MarkReady { instance, generation } => self.advance(*instance, *generation, Phase::Ready),
+            // Hosts propose these. The leader records its own.
+            Command::Drain {
+                instance,
+                reason: reason @ (DrainReason::Overrun | DrainReason::Unsupervised),
+            } => self.drain_and_record(*instance, *reason, &reason.to_string()),
             Command::Drain { instance, reason } => self.drain(*instance, *reason),
             Command::MarkStopped { instance, generation } => {
                 self.end(*instance, Some(*generation), Phase::Stopped, None, None, self.clock)
@@ -222,6 +228,25 @@ impl ClusterState {
             }
         })?;
         Ok(Reply::Done)
+    }
+
+    /// For a drain that no plan has made.
+    pub(super) fn drain_and_record(
+        &mut self,
+        id: InstanceId,
+        reason: DrainReason,
+        why: &str,
+    ) -> CommandResult {
+        let instance = Arc::clone(self.instances.live_one(id, None)?);
+        if self.version >= REFUSALS_SINCE && instance.phase != Phase::Draining {
+            let inputs = Inputs::of(&self.instances, &instance.callee());
+            let Callee { function, version } = instance.callee();
+            let (action, reason) =
+                (DecidedAction::Drain { instance: id }, Reason::from(why).stored(self.version));
+            let decision = Decision { id: ChangeId(id.0), function, action, inputs, reason, version };
+            self.instances.record(&decision, &instance.owner, self.clock);
+        }
+        self.drain(id, reason)
     }
 
     /// Charges the running instances of a function until now. From now on, `owner` pays for them.

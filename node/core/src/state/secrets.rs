@@ -90,7 +90,8 @@ impl ClusterState {
         let live = self.instances.of_function(name.as_str());
         let stale: Vec<InstanceId> = live.filter(|(_, i)| is_stale(i)).map(|(id, _)| id).collect();
         for id in stale {
-            self.drain(id, DrainReason::OldVersion).expect("a listed instance is live");
+            self.drain_and_record(id, DrainReason::OldVersion, "a secret of its version has changed")
+                .expect("a listed instance is live");
         }
     }
 

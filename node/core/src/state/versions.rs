@@ -145,7 +145,8 @@ impl ClusterState {
         let live = self.instances.of_function(name.as_str());
         let dropped: Vec<InstanceId> = live.filter(|(_, i)| is_dropped(i)).map(|(id, _)| id).collect();
         for id in dropped {
-            self.drain(id, DrainReason::OldVersion).expect("a listed instance is live");
+            self.drain_and_record(id, DrainReason::OldVersion, "its version is not kept any more")
+                .expect("a listed instance is live");
         }
     }
 

@@ -75,7 +75,7 @@ pub(super) fn decisions_table(decisions: &[Decision]) -> Markup {
             td { (decision.action) }
             td { (decision.reason) }
             td.number { (decision.inputs.waiting) }
-            td.number { (format!("{:.0} %", decision.inputs.utilization * 100.0)) }
+            td.number { @if decision.action != "refuse" { (format!("{:.0} %", decision.inputs.utilization * 100.0)) } }
         }
     };
     let rows = shown(decisions, |decision| &decision.action).map(row).collect();

@@ -65,8 +65,11 @@ impl Invocation<'_> {
         let since = self.pool.clock(Instant::now());
         let waiting = self.pool.enter_backlog(&self.caller.account, awaited, since);
         let grant = self.unless_too_late(&waiting, since, slot).await;
-        if grant.is_err() {
+        if let Err(error) = &grant {
             self.pool.overflow(&self.caller.account, awaited);
+            if error.kind == ErrorKind::QueueFull {
+                self.gateway.refusals().count(&self.callee, &error.detail);
+            }
         }
         grant
     }

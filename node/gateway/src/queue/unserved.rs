@@ -100,7 +100,9 @@ pub(crate) fn queue_timeout(
 /// The error for a function that the leader did not launch.
 fn no_room(state: &ClusterState, callee: &Callee, reader: Option<&AccountName>) -> Option<InvocationError> {
     let since = state.functions.called(callee)?.version.created_at;
-    let mut decisions = state.instances.decisions().iter().rev();
+    let decisions = state.instances.decisions().iter().rev();
+    let mut decisions =
+        decisions.filter(|(_, decision)| !matches!(decision.action, DecidedAction::Refuse { .. }));
     let (at, last) = decisions.find(|(at, decision)| *at >= since && decision.is_about(callee))?;
     if last.action != DecidedAction::Hold || has_wanted(state, callee) {
         return None;

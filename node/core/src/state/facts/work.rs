@@ -5,12 +5,12 @@ use super::Subjects::Nothing;
 use super::{FIRST, Facts, audited, manager, unaudited, when};
 use crate::audit::Change;
 use crate::calls::{self, CallKind, ScheduleCommand};
-use crate::instances::{self, Exec, ONE_OFFS_SINCE};
+use crate::instances::{self, Exec, ONE_OFFS_SINCE, REFUSALS_SINCE};
 use crate::load::SIGNALS_SINCE;
 use crate::version::Version;
 
 pub(super) fn instance(command: &instances::Command) -> Facts<'_> {
-    use instances::{Command as C, DrainReason as R, Trigger as T};
+    use instances::{Command as C, DecidedAction as A, DrainReason as R, Trigger as T};
     let of_nodes = |since| unaudited(since, Admins, Nothing);
     match command {
         C::Place { cause, .. } => of_nodes(match cause.trigger {
@@ -25,7 +25,13 @@ pub(super) fn instance(command: &instances::Command) -> Facts<'_> {
             R::Sick | R::Spread => SIGNALS_SINCE,
         }),
         C::MarkStarting { .. } | C::MarkReady { .. } | C::MarkFailed { .. } => of_nodes(FIRST),
-        C::MarkStopped { .. } | C::Record { .. } | C::Observe { .. } => of_nodes(FIRST),
+        C::Record { decision } => of_nodes(match decision.action {
+            A::Launch { .. } | A::Drain { .. } | A::Hold | A::TakeBack | A::Sleep { .. } | A::Wake { .. } => {
+                FIRST
+            }
+            A::Refuse { .. } => REFUSALS_SINCE,
+        }),
+        C::MarkStopped { .. } | C::Observe { .. } => of_nodes(FIRST),
         C::Sleep { .. } | C::Wake { .. } | C::MarkAsleep { .. } | C::MarkAwake { .. } => of_nodes(Version(6)),
         C::MarkCrashed { .. } => of_nodes(SIGNALS_SINCE),
         C::PassRelease { .. } => of_nodes(ONE_OFFS_SINCE),

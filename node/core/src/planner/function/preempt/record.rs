@@ -5,7 +5,7 @@ use super::victims::Victim;
 use crate::functions::Callee;
 use crate::ids::ChangeId;
 use crate::instances::{
-    Command as C, DecidedAction, Decision, DrainReason, Inputs, Instance, Phase, Reason, ReasonPart,
+    Command as C, DecidedAction, Decision, DrainReason, Inputs, Instance, Reason, ReasonPart,
 };
 use crate::planner::preemption::shares::{Grounds, Shares};
 use crate::state::Command;
@@ -67,14 +67,12 @@ impl FunctionPlanner<'_, '_> {
 
     fn record_for(&mut self, callee: Callee, action: DecidedAction, reason: impl Into<Reason>) {
         let utilization_permille = self.preemptions.needs.of(&callee).utilization_permille;
-        let mut inputs = Inputs { utilization_permille, ..Inputs::default() };
-        for (id, instance) in self.context.state.instances.serving(&callee) {
-            inputs.ready += u32::from(instance.phase == Phase::Ready);
-            inputs.launching += u32::from(instance.phase.is_launching());
-            inputs.draining += u32::from(instance.phase == Phase::Draining);
-            inputs.in_flight += self.context.hosts.load(id, instance).map_or(0, |load| load.in_flight);
-        }
-        inputs.desired = (inputs.ready + inputs.launching).saturating_sub(1);
+        let mut inputs =
+            Inputs { utilization_permille, ..Inputs::of(&self.context.state.instances, &callee) };
+        let instances = self.context.state.instances.serving(&callee);
+        inputs.in_flight =
+            instances.filter_map(|(id, i)| Some(self.context.hosts.load(id, i)?.in_flight)).sum();
+        inputs.desired = inputs.desired.saturating_sub(1);
         inputs.waiting = self.context.queues.get(&callee).map_or(0, |queue| queue.waiting);
         let (id, Callee { function, version }) = (ChangeId((self.context.ids)()), callee);
         let reason = reason.into().stored(self.context.state.version);
