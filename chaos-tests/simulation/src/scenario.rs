@@ -52,6 +52,7 @@ const DEADLINE_MS: u64 = 400_000;
 #[derive(Debug)]
 pub struct Cluster {
     pub network: Network,
+    pub seed: u64,
     hosts: Vec<Host>,
     checks: Checks,
     now_ms: u64,

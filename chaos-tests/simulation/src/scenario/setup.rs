@@ -61,7 +61,7 @@ impl Setup {
             host
         };
         let hosts = (1..=self.founders + self.joiners).map(start).collect();
-        let mut cluster = Cluster { network, hosts, checks: Checks::default(), now_ms: 0 };
+        let mut cluster = Cluster { network, seed, hosts, checks: Checks::default(), now_ms: 0 };
         cluster.until("the nodes have started", |cluster| {
             cluster.hosts.iter().all(|host| host.services().is_some())
         });

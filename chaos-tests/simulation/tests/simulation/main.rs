@@ -6,6 +6,7 @@ mod drains;
 mod engines;
 mod fairness;
 mod handover;
+mod healthy;
 mod impairments;
 mod jobs;
 mod launches;
