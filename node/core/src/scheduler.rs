@@ -37,7 +37,7 @@ pub struct Candidate {
     pub instances: u32,
     /// The same for its zone. 0 in a cluster without zones.
     pub zone_instances: usize,
-    /// How many of the latest consecutive failed launches of this function, and of its sick instances, were on this node.
+    /// How many of the latest consecutive failed launches of this function were on this node.
     pub failures: u32,
 }
 

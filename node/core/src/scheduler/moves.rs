@@ -6,7 +6,7 @@ use crate::units::Millis;
 
 /// A node gets moved instances once it has been ready for this long.
 pub const TRUSTED_AFTER: Millis = Millis::from_secs(30);
-/// The wait after an instance of the function has failed or was sick there.
+/// The wait after an instance of the function has failed to start there.
 const RETRY_AFTER: Millis = Millis::from_secs(600);
 /// Older outages and failures are forgiven.
 pub const REMEMBERED_FOR: Millis = Millis::from_secs(6 * 3_600);
@@ -58,7 +58,7 @@ pub struct TrackRecord {
     pub ready_for: Millis,
     /// How often it went down with some of them.
     pub outages: usize,
-    /// How many did not start or were sick, and the time since the last of them.
+    /// How many did not start, and the time since the last of them.
     pub failures: usize,
     pub since_failure: Option<Millis>,
 }

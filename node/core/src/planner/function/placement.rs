@@ -5,16 +5,13 @@ use std::collections::BTreeMap;
 use super::FunctionPlanner;
 use crate::functions::EngineKind;
 use crate::ids::{AccountName, NodeId};
-use crate::instances::{DrainReason, Instance, InstanceTotals, Phase};
+use crate::instances::{Instance, InstanceTotals, Phase};
 use crate::nodes::Resources;
 use crate::planner::hosts::Host;
 use crate::scheduler::{self, Candidate, Fitness, NoSuitableNode, Requirements};
 use crate::units::{Millis, Timestamp};
 use crate::zones::Domain;
 use crate::{mutant, zones};
-
-/// A sick instance counts against its node for this long, so that its replacement starts elsewhere.
-const SICK_FOR: Millis = Millis::from_secs(60);
 
 impl<'a> FunctionPlanner<'_, 'a> {
     pub(super) fn choose(&self) -> Result<NodeId, NoSuitableNode> {
@@ -96,7 +93,7 @@ impl<'a> FunctionPlanner<'_, 'a> {
         self.context.placed.get(account).copied().unwrap_or_default().plus(reserved)
     }
 
-    /// The number of consecutive failed launches and of recently sick instances on each node.
+    /// The number of consecutive failed launches on each node.
     pub(super) fn failures(&self) -> BTreeMap<NodeId, u32> {
         let mut failures = BTreeMap::new();
         if mutant!("failures-not-placed") {
@@ -107,14 +104,6 @@ impl<'a> FunctionPlanner<'_, 'a> {
         for failed in ended.filter(|instance| instance.phase == Phase::Failed).take(row) {
             if !failed.was_proven() {
                 *failures.entry(failed.node).or_default() += 1;
-            }
-        }
-        let live = self.context.state.instances.serving(self.callee).map(|(_, instance)| instance.as_ref());
-        for instance in live.chain(self.ended_within(SICK_FOR)) {
-            if instance.drain_reason == Some(DrainReason::Sick)
-                && instance.version == self.called.version.number
-            {
-                *failures.entry(instance.node).or_default() += 1;
             }
         }
         failures

@@ -24,8 +24,6 @@ const MOVE_EVERY: Millis = Millis::from_secs(2);
 const LEVEL_EVERY: Millis = Millis::from_secs(5);
 /// After this time without requests, only a callee's minimum is worth a launch.
 const UNUSED_AFTER: Millis = Millis::from_secs(10);
-/// The leader does not know the sessions of an instance. They count as ended after this time without requests.
-const SESSIONS_END_AFTER: Millis = Millis::from_secs(3_600);
 
 struct Move<'a> {
     member: WantedInstance<'a>,
@@ -151,14 +149,11 @@ impl<'a> FunctionPlanner<'_, 'a> {
             || min > 1 && domains() < min
     }
 
-    /// Whether it has no session that a drain would end.
+    /// Whether it has no session that a drain would end. The leader does not know when sessions end.
     fn is_harmless_to_move(&self, member: &WantedInstance<'_>) -> bool {
-        let is_abandoned = match self.counters.get(&member.id) {
-            Some(known) if known.used_at.is_none() && known.counters.completed == 0 => true,
-            Some(known) => known.idle_for(self.context.elapsed) >= SESSIONS_END_AFTER,
-            None => self.context.elapsed >= SESSIONS_END_AFTER,
-        };
-        self.called.version.spec.traffic.affinity.is_none() || is_abandoned
+        let known = self.counters.get(&member.id);
+        self.called.version.spec.traffic.affinity.is_none()
+            || known.is_some_and(|known| known.used_at.is_none() && known.counters.completed == 0)
     }
 
     /// Whether a move to this node is under way.
@@ -174,9 +169,7 @@ impl<'a> FunctionPlanner<'_, 'a> {
             let has_failed = ended.phase == Phase::Failed && !ended.was_proven();
             if ended.phase == Phase::Lost {
                 outages.extend(ended.ended_at);
-            } else if ended.version == self.called.version.number
-                && (has_failed || ended.drain_reason == Some(DrainReason::Sick))
-            {
+            } else if ended.version == self.called.version.number && has_failed {
                 failures.extend(ended.ended_at);
             }
         }

@@ -122,18 +122,6 @@ fn single_instances_leave_a_crowded_node_slowly_unless_they_are_singletons() {
 }
 
 #[test]
-fn the_node_of_a_sick_instance_is_avoided_for_a_while() {
-    let mut world = joined(|_| {});
-    world.ticks(secs(60));
-    let (instance, _) = world.state.instances.on_node(NodeId(2)).next().unwrap();
-    world.apply(vec![Command::Instances(instances::Command::Drain { instance, reason: DrainReason::Sick })]);
-    world.ticks(secs(590));
-    assert_eq!(hosts(&world, "f"), [1, 1]);
-    world.ticks(secs(20));
-    assert_eq!(hosts(&world, "f"), [1, 2]);
-}
-
-#[test]
 fn idle_sleepers_are_replaced_only_up_to_the_minimum() {
     for (min, is_drain, want) in [(0, false, 1), (2, false, 2), (0, true, 1), (2, true, 2)] {
         let put = |world: &mut World, port| {
