@@ -15,15 +15,8 @@ use crate::functions::{Callee, EngineKind};
 use crate::ids::{AccountName, FunctionName, InstanceId};
 use crate::units::Millis;
 
-/// With one, a launch that hangs would hold up all others.
-const LIMIT_MIN: u64 = 2;
-/// A burst begins with at most this limit, because the engine may have slowed down since the last one.
-const LIMIT_FIRST: u64 = 4;
-/// More would only wait for locks in the kernel.
-const LIMIT_MAX: u64 = 32;
-/// An engine gets as many launches as it completes in 1.5 times its unloaded launch time, within these bounds.
-const TARGET_MIN: Millis = Millis::from_secs(2);
-const TARGET_MAX: Millis = Millis::from_secs(5);
+/// The launches that an engine works on at once. More would only wait for each other.
+const LIMIT: u64 = 4;
 /// If no launch has begun for this long per running launch, they may all hang, and one more is tried.
 const STALL_PER_LAUNCH: Millis = Millis::from_secs(3);
 
@@ -60,23 +53,19 @@ impl LaunchLoad {
 }
 
 /// The launches of one engine. Times are those of the host's monotonic clock.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct LaunchQueue {
-    limit: u64,
     /// The oldest first.
     waiting: Vec<WaitingLaunch>,
-    running: BTreeMap<InstanceId, RunningLaunch>,
+    /// When each began.
+    running: BTreeMap<InstanceId, Millis>,
     /// Of waits that have ended.
     delays: BTreeMap<InstanceId, Millis>,
     /// Counts the launches that have begun. The maps have the last one of each account and function in this burst.
     turn: u64,
     account_turns: BTreeMap<AccountName, u64>,
     function_turns: BTreeMap<FunctionName, u64>,
-    /// The sum of the times of all launches until `counted_at`.
-    work_ms: u64,
-    counted_at: Millis,
     last_time: Millis,
-    unloaded_time: Millis,
     succeeded_at: Millis,
 }
 
@@ -88,31 +77,6 @@ struct WaitingLaunch {
     since: Millis,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct RunningLaunch {
-    since: Millis,
-    work_before_ms: u64,
-}
-
-impl Default for LaunchQueue {
-    fn default() -> Self {
-        LaunchQueue {
-            limit: LIMIT_FIRST,
-            waiting: Vec::new(),
-            running: BTreeMap::new(),
-            delays: BTreeMap::new(),
-            turn: 0,
-            account_turns: BTreeMap::new(),
-            function_turns: BTreeMap::new(),
-            work_ms: 0,
-            counted_at: Millis::ZERO,
-            last_time: Millis::ZERO,
-            unloaded_time: Millis::ZERO,
-            succeeded_at: Millis::ZERO,
-        }
-    }
-}
-
 impl LaunchQueue {
     pub fn push(&mut self, id: InstanceId, account: AccountName, callee: Callee, now: Millis) {
         self.waiting.push(WaitingLaunch { id, account, callee, since: now });
@@ -122,7 +86,7 @@ impl LaunchQueue {
     /// is round-robin among accounts, and among the functions of each.
     pub fn begin_next(&mut self, awaited: &BTreeSet<Callee>, now: Millis) -> Option<InstanceId> {
         let running = self.running.len() as u64;
-        if running >= self.limit && self.youngest_age(now).0 < STALL_PER_LAUNCH.0 * running {
+        if running >= LIMIT && self.youngest_age(now).0 < STALL_PER_LAUNCH.0 * running {
             return None;
         }
         let (place, _) = self.waiting.iter().enumerate().min_by_key(|(_, launch)| {
@@ -139,20 +103,17 @@ impl LaunchQueue {
         if now > since {
             *self.delays.entry(id).or_default() += Millis(now.0 - since.0);
         }
-        self.count_work(now);
-        self.running.insert(id, RunningLaunch { since: now, work_before_ms: self.work_ms });
+        self.running.insert(id, now);
         Some(id)
     }
 
     /// Removes a launch that has ended or was cancelled, whether it had begun or not.
     pub fn end(&mut self, id: InstanceId, has_succeeded: bool, now: Millis) {
-        self.count_work(now);
         self.waiting.retain(|launch| launch.id != id);
-        if let Some(launch) = self.running.remove(&id) {
-            self.adjust_limit(launch, has_succeeded, now);
+        if let Some(since) = self.running.remove(&id).filter(|_| has_succeeded) {
+            (self.last_time, self.succeeded_at) = (Millis(now.0 - since.0), now);
         }
         if self.waiting.is_empty() {
-            self.limit = self.limit.min(LIMIT_FIRST.max(self.running.len() as u64 + 1));
             self.account_turns.clear();
             self.function_turns.clear();
         }
@@ -186,34 +147,11 @@ impl LaunchQueue {
         }
     }
 
-    /// By Little's law, the engine's throughput is the number of parallel launches divided by the time of one. The limit
-    /// falls to what that allows at once, and rises by one with each success.
-    fn adjust_limit(&mut self, launch: RunningLaunch, has_succeeded: bool, now: Millis) {
-        let took = Millis((now.0 - launch.since.0).max(1));
-        let parallel_milli = ((self.work_ms - launch.work_before_ms) * 1000 / took.0).max(1000);
-        if has_succeeded {
-            (self.last_time, self.succeeded_at) = (took, now);
-            if parallel_milli <= LIMIT_MIN * 1000 || took < self.unloaded_time {
-                self.unloaded_time = took;
-            }
-        }
-        let target_ms = (self.unloaded_time.0 * 3).div_ceil(2).clamp(TARGET_MIN.0, TARGET_MAX.0);
-        let completed = parallel_milli * target_ms / took.0 / 1000;
-        // A launch that was on time says nothing against a limit that it did not reach.
-        let allowed = if took.0 <= target_ms { completed.max(self.limit) } else { completed };
-        self.limit = allowed.min(self.limit + u64::from(has_succeeded)).clamp(LIMIT_MIN, LIMIT_MAX);
-    }
-
-    fn count_work(&mut self, now: Millis) {
-        self.work_ms += self.running.len() as u64 * (now.0 - self.counted_at.0);
-        self.counted_at = now;
-    }
-
     fn present_delay(&self, launch: &WaitingLaunch) -> Millis {
         Millis(self.succeeded_at.0.saturating_sub(launch.since.0))
     }
 
     fn youngest_age(&self, now: Millis) -> Millis {
-        Millis(self.running.values().map(|launch| now.0 - launch.since.0).min().unwrap_or(0))
+        Millis(self.running.values().map(|since| now.0 - since.0).min().unwrap_or(0))
     }
 }

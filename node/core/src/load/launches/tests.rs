@@ -1,5 +1,3 @@
-use proptest::prelude::*;
-
 use super::*;
 use crate::ids::{Incarnation, NodeId};
 use crate::layout;
@@ -22,33 +20,6 @@ fn queue_of(launches: &[(&str, &str)]) -> LaunchQueue {
 
 fn begin_all(queue: &mut LaunchQueue, now_ms: u64) -> Vec<InstanceId> {
     std::iter::from_fn(|| queue.begin_next(&BTreeSet::new(), Millis(now_ms))).collect()
-}
-
-/// The sizes of the rounds in which an engine completes the launches. A round takes `fixed_ms`, and `each_ms` for each.
-fn rounds(launches: usize, fixed_ms: u64, each_ms: u64) -> Vec<u64> {
-    let (mut queue, mut now_ms) = (queue_of(&vec![("ann", "f"); launches]), 0);
-    let round = || {
-        let begun = begin_all(&mut queue, now_ms);
-        let size = begun.len() as u64;
-        now_ms += fixed_ms + each_ms * size;
-        begun.into_iter().for_each(|id| queue.end(id, true, Millis(now_ms)));
-        (size > 0).then_some(size)
-    };
-    std::iter::from_fn(round).collect()
-}
-
-#[test]
-fn the_limit_follows_what_the_engine_completes() {
-    for (engine, fixed_ms, each_ms, sizes) in [
-        ("instant", 0, 0, [4, 8, 16, 32, 32]),
-        ("fast", 5, 5, [4, 8, 16, 32, 32]),
-        ("three a second", 0, 330, [4, 6, 6, 6, 6]),
-        ("one a second", 0, 1_000, [4, 2, 3, 3, 3]),
-        ("one in five seconds", 0, 5_000, [4, 2, 2, 2, 2]),
-        ("slow but parallel", 3_000, 0, [4, 2, 3, 4, 6]),
-    ] {
-        assert_eq!(rounds(100, fixed_ms, each_ms)[..5], sizes, "{engine}");
-    }
 }
 
 #[test]
@@ -78,23 +49,14 @@ fn waiting_extends_the_timeout_only_while_the_engine_succeeds() {
     queue.end(InstanceId(0), true, Millis(3_000));
     queue.end(InstanceId(1), false, Millis(4_000));
     queue.end(InstanceId(2), false, Millis(4_000));
-    assert_eq!(begin_all(&mut queue, 4_000), [InstanceId(4)]);
+    assert_eq!(begin_all(&mut queue, 4_000), [4, 5, 6].map(InstanceId));
     let mut load = LaunchLoad::default();
     queue.report(EngineKind::Docker, &mut load, Millis(5_000));
-    for (id, delay_ms) in [(3, 0), (4, 4_000), (5, 3_000)] {
+    for (id, delay_ms) in [(3, 0), (4, 4_000), (7, 3_000)] {
         assert_eq!([queue.delay(InstanceId(id)), load.delay(InstanceId(id))], [Millis(delay_ms); 2], "{id}");
     }
-    assert_eq!(load.expected_wait(EngineKind::Docker), Millis(7_500));
+    assert_eq!(load.expected_wait(EngineKind::Docker), Millis(2_250));
     assert_eq!(load.expected_wait(EngineKind::Process), Millis::ZERO);
-}
-
-proptest! {
-    #[test]
-    fn all_are_launched_and_no_later_round_floods_the_engine(fixed_ms in 0..6_000u64, each_ms in 0..3_000u64) {
-        let sizes = rounds(60, fixed_ms, each_ms);
-        prop_assert_eq!(sizes.iter().sum::<u64>(), 60);
-        prop_assert!(sizes[1..].iter().all(|size| *size <= 2 || size * each_ms <= 5_000), "{:?}", sizes);
-    }
 }
 
 #[test]
