@@ -7,8 +7,7 @@
 //!   another step.
 //! * Scale down only if demand was low for a whole window, no request waits, and the leader has had reports for a
 //!   whole window. Keep enough instances that utilization stays well below the target.
-//! * Also keep the instances that recent [`peaks`] needed, and with an adaptive keep-alive those that are often needed
-//!   at the same time.
+//! * Also keep the instances that recent [`peaks`] needed.
 //! * Scale down to the minimum only if the function had no requests for its keep-alive time, or if previous idle
 //!   times suggest that the next request is not expected soon. Launch an instance again shortly before a request is
 //!   expected.

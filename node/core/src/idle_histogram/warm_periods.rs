@@ -69,7 +69,7 @@ impl WarmPeriods {
         let known = history.idle.samples() >= SAMPLES_MIN;
         known.then(|| match history.costs.is_plain_better() {
             true => WarmPeriods::plain(&history.idle),
-            false => WarmPeriods::pattern(&history.idle, Some(LAUNCH_COST)),
+            false => WarmPeriods::pattern(&history.idle),
         })
     }
 
@@ -85,10 +85,10 @@ impl WarmPeriods {
         }
     }
 
-    fn pattern(histogram: &Histogram, launch_cost: Option<Millis>) -> WarmPeriods {
+    fn pattern(histogram: &Histogram) -> WarmPeriods {
         let mut warm = Vec::new();
         let ranges = ranges(histogram);
-        for (range, keep) in ranges.iter().zip(cheapest(&ranges, launch_cost)) {
+        for (range, keep) in ranges.iter().zip(cheapest(&ranges)) {
             match warm.last_mut() {
                 _ if !keep => {}
                 Some((_, end)) if *end == range.start => *end = range.end,
@@ -131,13 +131,12 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// `None` if there are not enough idle times. `launch_cost`: the cost of a launch before a request; `None` if
-    /// instances are never launched in advance.
-    pub fn of(history: &IdleHistory, launch_cost: Option<Millis>) -> Option<Rules> {
+    /// `None` if there are not enough idle times.
+    pub fn of(history: &IdleHistory) -> Option<Rules> {
         let known = history.idle.samples() >= SAMPLES_MIN;
         known.then(|| Rules {
             plain: WarmPeriods::plain(&history.idle),
-            pattern: WarmPeriods::pattern(&history.idle, launch_cost),
+            pattern: WarmPeriods::pattern(&history.idle),
         })
     }
 
@@ -145,11 +144,6 @@ impl Rules {
     pub fn costs_after(&self, costs: Costs, idle: Bucket) -> Costs {
         let with = |cost: u64, rule: &WarmPeriods| cost - cost / DECAY + rule.cost(idle.start());
         Costs { plain: with(costs.plain, &self.plain), pattern: with(costs.pattern, &self.pattern) }
-    }
-
-    /// The rule with the lower cost.
-    pub fn better(&self, costs: Costs) -> &WarmPeriods {
-        if costs.is_plain_better() { &self.plain } else { &self.pattern }
     }
 }
 
@@ -162,7 +156,7 @@ impl Costs {
 impl IdleHistory {
     /// The costs of both rules after these idle times, which are not in the histogram yet.
     pub fn costs_after(&self, idle: &[Bucket]) -> Costs {
-        let rules = if idle.is_empty() { None } else { Rules::of(self, Some(LAUNCH_COST)) };
+        let rules = if idle.is_empty() { None } else { Rules::of(self) };
         idle.iter().fold(self.costs, |costs, bucket| {
             rules.as_ref().map_or(costs, |rules| rules.costs_after(costs, *bucket))
         })
@@ -217,7 +211,7 @@ fn ranges(histogram: &Histogram) -> Vec<IdleRange> {
 }
 
 /// For each range, whether an instance should be running, so that the total cost is lowest.
-fn cheapest(ranges: &[IdleRange], launch_cost: Option<Millis>) -> Vec<bool> {
+fn cheapest(ranges: &[IdleRange]) -> Vec<bool> {
     // `without` and `with`: the lowest cost up to the present range if no instance is running in it, or if one is.
     // `from`: for both cases, whether an instance was running in the previous range.
     let (mut without, mut with) = (u64::MAX / 2, 0);
@@ -226,7 +220,7 @@ fn cheapest(ranges: &[IdleRange], launch_cost: Option<Millis>) -> Vec<bool> {
         let length = range.end.0 - range.start.0;
         // An idle time that ends in the range lasts on average for half of it.
         let keeping = length * (2 * range.lasting - range.ending) / 2;
-        let launching = launch_cost.map_or(u64::MAX / 2, |cost| without + cost.0 * range.lasting);
+        let launching = without + LAUNCH_COST.0 * range.lasting;
         from.push((with < without, with <= launching));
         (without, with) =
             (with.min(without) + COLD_START_COST.0 * range.ending, with.min(launching) + keeping);

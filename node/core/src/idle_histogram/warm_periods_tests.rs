@@ -41,7 +41,7 @@ fn prediction_by_history() {
         ("at random, every five minutes", exponential(300), 600, Keep),
         ("at random, every two hours", exponential(7200), 60, NotExpected),
     ] {
-        let periods = WarmPeriods::pattern(&idle, Some(LAUNCH_COST));
+        let periods = WarmPeriods::pattern(&idle);
         assert_eq!(periods.prediction(secs(at_secs)), want, "{case}: {periods:?}");
     }
 }
@@ -56,7 +56,7 @@ fn there_is_no_prediction_from_few_idle_times() {
 
 #[test]
 fn an_hourly_call_costs_a_fraction_of_an_hour() {
-    let periods = WarmPeriods::pattern(&histogram([3600; 20]), Some(LAUNCH_COST));
+    let periods = WarmPeriods::pattern(&histogram([3600; 20]));
     let [(start, end)] = periods.warm() else { panic!("{periods:?}") };
     assert!(start.0 < 3_590_000 && end.0 > 3_610_000, "{periods:?}");
     assert!(periods.cost(secs(3600)) < 400_000, "less than a fixed keep-alive of ten minutes: {periods:?}");
@@ -95,7 +95,7 @@ fn the_cheaper_rule_is_used() {
     };
     let timer = record(&mut std::iter::repeat_n(1200, 40));
     assert!(timer.costs.pattern * 3 < timer.costs.plain, "{:?}", timer.costs);
-    assert_eq!(WarmPeriods::of(&timer), Some(WarmPeriods::pattern(&timer.idle, Some(LAUNCH_COST))));
+    assert_eq!(WarmPeriods::of(&timer), Some(WarmPeriods::pattern(&timer.idle)));
     // Random idle times from 1 to 1,800 s.
     let mut seed = 1_u64;
     let mut draw = std::iter::repeat_with(|| {
@@ -143,7 +143,7 @@ fn no_other_sequence_is_cheaper() {
                 range
             })
             .collect();
-        let found = cost(&ranges, &cheapest(&ranges, Some(LAUNCH_COST)));
+        let found = cost(&ranges, &cheapest(&ranges));
         let all = (0..1_u32 << ranges.len()).map(|bits| {
             let keep: Vec<bool> = (0..ranges.len()).map(|place| bits >> place & 1 == 1).collect();
             cost(&ranges, &keep)

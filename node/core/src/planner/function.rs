@@ -14,7 +14,6 @@ mod spread;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::concurrency_histogram;
 use super::context::{Context, IDLE_AFTER, InstanceActivity};
 use super::demand::Queue;
 use super::function_memory::FunctionMemory;
@@ -33,6 +32,9 @@ use crate::window::Window;
 
 /// The minimum number of commands for a change: the change itself and the record of its reason.
 pub(super) const COMMANDS_MIN: usize = 2;
+/// Instances that were used within this time count as used at the same time, because nodes report only four times a
+/// second and independently.
+const AT_ONCE: Millis = Millis::from_secs(1);
 
 /// Computes the commands for one callee, at most `room`, which must be at least [`COMMANDS_MIN`].
 pub(super) fn plan(
@@ -71,8 +73,7 @@ pub(super) fn plan(
     let request_pending = inventory.staying_ready.iter().any(unused);
     let in_use = |m: &&WantedInstance<'_>| {
         let used_at = memory.counters.get(&m.id).and_then(|known| known.used_at);
-        m.in_flight > 0
-            || used_at.is_some_and(|at| at.0 + concurrency_histogram::AT_ONCE.0 > context.elapsed.0)
+        m.in_flight > 0 || used_at.is_some_and(|at| at.0 + AT_ONCE.0 > context.elapsed.0)
     };
     let ready = inventory.staying_ready.iter().chain(&inventory.leaving_ready);
     let used = u32::try_from(ready.filter(in_use).count()).expect("bounded by the maximum");

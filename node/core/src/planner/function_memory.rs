@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use super::concurrency_histogram::{ConcurrencyHistogram, RecentWork};
 use super::context::Context;
 use super::demand::Queue;
 use super::idle_recorder::{IdleRecorder, PredictionCache};
@@ -50,8 +49,6 @@ pub(super) struct FunctionMemory {
     pub growth: Growth,
     held: Option<HoldRecord>,
     pub idle_recorder: IdleRecorder,
-    pub recent_work: RecentWork,
-    pub concurrency_histogram: ConcurrencyHistogram,
 }
 
 /// The policy's two settings, the time of the idle times, and the start-up.
@@ -89,8 +86,6 @@ impl FunctionMemory {
             growth: Growth::default(),
             held: None,
             idle_recorder: IdleRecorder::default(),
-            recent_work: RecentWork::default(),
-            concurrency_histogram: ConcurrencyHistogram::default(),
         });
         if known.window.span() != span {
             known.window = Window::new(span);
@@ -143,9 +138,6 @@ impl FunctionMemory {
             self.peaks.record(&policy, needed, used, at);
             demand.kept = self.peaks.kept(&policy, self.startup, at);
         }
-        if predicts {
-            demand.kept = demand.kept.max(self.kept(context, called, queue, inventory, used));
-        }
         demand
     }
 
@@ -186,22 +178,6 @@ impl FunctionMemory {
             informed: context.hosts.informed(at, self.window.span()),
             ..Demand::default()
         }
-    }
-
-    /// The number of instances worth keeping, because that many were often needed at the same time.
-    fn kept(
-        &mut self,
-        context: &Context<'_>,
-        called: ResolvedCallee<'_>,
-        queue: &Queue,
-        inventory: &Inventory<'_>,
-        used: u32,
-    ) -> u32 {
-        let concurrency = called.version.spec.concurrency;
-        let served = self.recent_work.needed(used, concurrency, context.elapsed);
-        let unserved = queue.waiting.saturating_sub(inventory.idle_slots).div_ceil(concurrency.max(1));
-        self.concurrency_histogram.used(served.saturating_add(unserved), context.elapsed);
-        self.concurrency_histogram.kept(context.elapsed)
     }
 
     pub(super) fn calm_for(&mut self, calm: bool, elapsed: Millis) -> Millis {

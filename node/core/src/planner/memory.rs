@@ -9,8 +9,8 @@ use super::function_memory::FunctionMemory;
 use super::hosts::{Limits, NodeMemory};
 use super::idle_recorder::{CHECK_EVERY, PredictionCache};
 use super::preemption::Preemptions;
-use crate::functions::{Callee, KeepAlive};
-use crate::idle_histogram::{self, IDLE_MAX, ROWS_MAX};
+use crate::functions::Callee;
+use crate::idle_histogram::{self, ROWS_MAX};
 use crate::ids::{FunctionName, InstanceId, NodeId};
 use crate::instances::Phase;
 use crate::observation::InstanceLoad;
@@ -20,8 +20,6 @@ use crate::window::Counters;
 
 /// The memory of a function without requests is dropped after this time.
 const DROP_AFTER: Millis = Millis::from_secs(600);
-/// The same, if the memory has a histogram of instances that were in use at the same time.
-const DROP_HISTOGRAM_AFTER: Millis = IDLE_MAX;
 /// Hosts do not report sleepers. If an instance that has slept was not in a report for longer than this, it was asleep.
 const REPORT_GAP_MAX: Millis = Millis::from_secs(2);
 /// The time that the first report after such a gap covers, at least.
@@ -110,12 +108,6 @@ impl Memory {
         let known_since = before.map_or(at, |before| before.known_since);
         self.counters
             .insert(load.instance, InstanceActivity { counters: now, used_at, known_since, reported_at: at });
-        if policy.keep_alive == KeepAlive::Adaptive && delta.ready_ms > 0 {
-            // The busy time is limited to that of all slots, as in the window.
-            let busy_ms =
-                delta.busy_ms.min(delta.ready_ms.saturating_mul(u64::from(instance.concurrency.max(1))));
-            known.recent_work.add(at, busy_ms, delta.ready_ms);
-        }
         // In the first report that a new leader gets, the work may have been done long ago.
         if policy.is_adaptive() && (load.in_flight > 0 || served && before.is_some()) {
             let until = Timestamp(context.now.0.saturating_sub(age.0));
@@ -161,9 +153,6 @@ impl Memory {
     pub(super) fn drop_unused(&mut self, state: &ClusterState, active: &[Callee], elapsed: Millis) {
         self.counters.retain(|id, _| state.instances.get(*id).is_some_and(|i| !i.phase.is_ended()));
         let active: BTreeSet<&Callee> = active.iter().collect();
-        self.callees.retain(|callee, f| {
-            let limit = if f.concurrency_histogram.is_empty() { DROP_AFTER } else { DROP_HISTOGRAM_AFTER };
-            active.contains(callee) || elapsed.0 - f.last_active.0 <= limit.0
-        });
+        self.callees.retain(|callee, f| active.contains(callee) || elapsed <= f.last_active + DROP_AFTER);
     }
 }

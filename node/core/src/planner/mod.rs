@@ -11,14 +11,12 @@
 //! * [`function`] plans one callee, with its instances sorted in an [`inventory`]. If there is no room,
 //!   [`preemption`] chooses instances to stop.
 //! * [`memory`] is what the leader remembers between plans, and [`function_memory`] the part of one callee. For an
-//!   adaptive keep-alive this includes its idle times ([`idle_recorder`]) and how many instances were in use at the
-//!   same time ([`concurrency_histogram`]).
+//!   adaptive keep-alive this includes its idle times ([`idle_recorder`]).
 //! * [`dormant`] lets most plans skip the callees whose instances all sleep.
 //! * [`canaries`] takes versions out of aliases that fail too often.
 //! * [`context`] is the data that the plans of all callees of one run share.
 
 mod canaries;
-mod concurrency_histogram;
 mod context;
 mod demand;
 mod dormant;

@@ -634,31 +634,6 @@ fn idle_times_are_committed_regularly() {
     assert!(world.state.idle_histories.is_empty(), "idle times are kept only for an adaptive keep-alive");
 }
 
-/// With an adaptive keep-alive, load that returns after some minutes finds all instances. With a fixed one, only the
-/// last instance is kept.
-#[test]
-#[ignore = "left to .ci/full: computes for a long time"]
-fn instances_are_kept_for_load_that_returns_regularly() {
-    for (keep_alive, left) in [(KeepAlive::Adaptive, 5), (KeepAlive::Fixed(Millis::from_secs(600)), 1)] {
-        let mut world = World::new(2);
-        world.put("f", |spec| spec.scaling.keep_alive = keep_alive);
-        world.ticks(Millis::from_secs(20));
-        for _ in 0..6 {
-            world.load("f", 3_000);
-            world.waiting("f", &[(1, 1, 0)]);
-            world.ticks(Millis(500));
-            world.waiting("f", &[]);
-            world.ticks(Millis::from_secs(30));
-            world.load("f", 100);
-            world.ticks(Millis::from_secs(270));
-        }
-        assert_eq!(world.live("f"), left, "{keep_alive:?}");
-        world.load("f", 0);
-        world.ticks(Millis::from_secs(12 * 3600));
-        assert_eq!(world.live("f"), 0, "{keep_alive:?}: not forever");
-    }
-}
-
 #[test]
 fn a_plan_at_its_limit_reports_that_it_is_full() {
     let mut world = World::new(10);
