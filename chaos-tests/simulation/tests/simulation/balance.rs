@@ -48,6 +48,15 @@ fn quick_requests_stay_on_their_node_even_beside_open_streams() {
 }
 
 #[test]
+fn a_burst_after_quick_requests_does_not_stay_on_its_node() {
+    scenario(3, |cluster| {
+        on_each_node(cluster, json!({}));
+        closed_loop(cluster, &[1], "f", 100);
+        assert_eq!(by_host(&cluster.burst(&[1; 18], request("f?serial_ms=50"))), [6; 3]);
+    });
+}
+
+#[test]
 fn an_unreachable_node_costs_no_request() {
     scenario(3, |cluster| {
         on_each_node(cluster, json!({}));

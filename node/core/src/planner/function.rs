@@ -28,7 +28,6 @@ use crate::instances::{
 };
 use crate::state::Command;
 use crate::units::{Millis, Timestamp};
-use crate::window::Window;
 
 /// The minimum number of commands for a change: the change itself and the record of its reason.
 pub(super) const COMMANDS_MIN: usize = 2;
@@ -56,11 +55,6 @@ pub(super) fn plan(
     let times = known.times(&policy, history, inventory.startup());
     if let Some(times) = times {
         policy.keep_alive = KeepAlive::Fixed(times.stop_after);
-        // Otherwise the work before the sleep would wake all instances after the next request.
-        let mut ready = inventory.staying_ready.iter().chain(&inventory.leaving_ready);
-        if inventory.ready() > 0 && ready.all(|m| m.instance.sleep.is_asleep() && m.in_flight == 0) {
-            known.window = Window::new(policy.window);
-        }
     }
     let policy = &policy;
     let unused = |m: &WantedInstance<'_>| {

@@ -20,10 +20,6 @@ use crate::window::Counters;
 
 /// The memory of a function without requests is dropped after this time.
 const DROP_AFTER: Millis = Millis::from_secs(600);
-/// Hosts do not report sleepers. If an instance that has slept was not in a report for longer than this, it was asleep.
-const REPORT_GAP_MAX: Millis = Millis::from_secs(2);
-/// The time that the first report after such a gap covers, at least.
-const WOKEN_FOR: Millis = Millis(250);
 
 /// What the leader remembers between plans. It is not replicated: a new leader begins with an empty one.
 #[derive(Clone, Debug, Default)]
@@ -94,11 +90,8 @@ impl Memory {
         let now = Counters::from(load);
         let at = Millis(context.elapsed.0.saturating_sub(age.0));
         let before = self.counters.get(&load.instance).copied();
-        let mut delta = now.since(before.map(|before| before.counters), policy.window);
+        let delta = now.since(before.map(|before| before.counters), policy.window);
         let has_slept = instance.sleep.round > 0;
-        if has_slept && delta.ready_ms > REPORT_GAP_MAX.0 {
-            delta.ready_ms = delta.busy_ms.clamp(WOKEN_FOR.0, delta.ready_ms);
-        }
         known.window.add(at, delta, instance.concurrency, load.signals.cpu.permille);
         // A new leader first hears of a sleeper when it has woken.
         let served = delta.busy_ms > 0 || delta.completed > 0 || has_slept && before.is_none();

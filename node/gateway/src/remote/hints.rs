@@ -29,7 +29,7 @@ pub(crate) struct Room {
 pub(crate) struct Hint {
     /// The requests that this one found on its instance.
     pub(crate) ahead: u32,
-    /// The requests of all entry nodes that have no response head yet.
+    /// The requests of all entry nodes that have no response head yet. Only release 1.0 reads it.
     pub(crate) pending: u32,
     /// The tier of its healthiest instance, whether or not that sleeps.
     pub(crate) health: Tier,

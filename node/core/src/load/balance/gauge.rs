@@ -4,8 +4,6 @@ use super::{HOP_US, SHORT, SLOW_US};
 
 /// Each response moves the averages by this part of the difference.
 const SMOOTHING: u64 = 4;
-/// A response counts as at most this multiple of the average, so that one long poll does not make its target look slow.
-const SAMPLE_FACTOR_MAX: u64 = 8;
 /// A reading is stale once its target was passed over for this long, times the requests that hang there.
 const STALE_AFTER_US: u64 = 3_000_000;
 /// And for this many requests, which limits the share of a slow target.
@@ -89,11 +87,8 @@ impl Gauge {
         (self.used, self.silent_since_us) = (Some(now), now.us);
     }
 
-    /// Ends a request that failed or was abandoned. That can make the target look slower, but never faster.
-    pub fn fail(&mut self, now: Moment, took_us: u64) {
-        if took_us > self.latency_us.max(SLOW_US) {
-            self.sample(took_us, 0);
-        }
+    /// Ends a request that failed or was abandoned. That says nothing about the target's speed.
+    pub fn fail(&mut self, now: Moment) {
         self.pending = self.pending.saturating_sub(1);
         self.used = Some(now);
     }
@@ -139,16 +134,12 @@ impl Gauge {
     fn sample(&mut self, took_us: u64, ahead: u32) {
         let sharing = (u64::from(ahead) + 1) * 1000;
         if std::mem::replace(&mut self.is_current, true) {
-            self.latency_us = smooth_latency(self.latency_us, took_us);
+            self.latency_us = smooth(self.latency_us, took_us, SMOOTHING);
             self.sharing = smooth(self.sharing, sharing, SMOOTHING);
         } else {
             (self.latency_us, self.sharing) = (took_us, sharing);
         }
     }
-}
-
-fn smooth_latency(average_us: u64, took_us: u64) -> u64 {
-    smooth(average_us, took_us.min((average_us + HOP_US) * SAMPLE_FACTOR_MAX), SMOOTHING)
 }
 
 pub(super) fn smooth(average: u64, sample: u64, smoothing: u64) -> u64 {

@@ -109,7 +109,7 @@ fn an_echo_is_unrivaled_until_it_stalls_and_fast_failures_are_not() {
     echo.succeed(now, 10_000, 31);
     assert!(echo.is_unrivaled(50_000) && !echo.is_unrivaled(100_000));
     failing.begin(now);
-    failing.fail(now, 50);
+    failing.fail(now);
     assert!(!failing.is_unrivaled(0));
 }
 

@@ -90,7 +90,6 @@ impl<'a> FunctionPlanner<'_, 'a> {
                 && target.backlog == Millis::ZERO
                 && (target.has_image || target.may_fetch || !source.has_image)
                 && self.track_record(*to).is_trusted()
-                && !self.is_receiving(*to)
         })
     }
 
@@ -154,12 +153,6 @@ impl<'a> FunctionPlanner<'_, 'a> {
         let known = self.counters.get(&member.id);
         self.called.version.spec.traffic.affinity.is_none()
             || known.is_some_and(|known| known.used_at.is_none() && known.counters.completed == 0)
-    }
-
-    /// Whether a move to this node is under way.
-    fn is_receiving(&self, node: NodeId) -> bool {
-        let mut instances = self.context.state.instances.on_node(node);
-        instances.any(|(_, i)| i.phase.is_launching() && matches!(i.cause.trigger, Trigger::Move { .. }))
     }
 
     fn track_record(&self, node: NodeId) -> TrackRecord {

@@ -116,7 +116,7 @@ impl Drop for Flight<'_> {
             gauge.succeed(now, took_us, ahead);
             state.balance.crowding.record(took_us, ahead);
         } else {
-            gauge.fail(now, took_us);
+            gauge.fail(now);
         }
         if let Target::Instance(id) = target
             && let Some(member) = state.member_by_id(id)

@@ -14,8 +14,8 @@ use muster_core::load::balance::{Candidate, Gauge, Moment, TRIAL_PAUSE_MIN_US, T
 use crate::messages::as_us;
 use crate::remote::hints::Hint;
 
-/// How long a refusal holds, and a host's load at least. Short, because a wrong guess costs only a round trip.
-const LOAD_HOLDS_US: u64 = 50_000;
+/// How long a refusal holds. Short, because a wrong guess costs only a round trip.
+const REFUSAL_HOLDS_US: u64 = 50_000;
 /// How long a response shows that its host is reachable.
 const CONTACT_HOLDS_US: u64 = 1_000_000;
 /// How long a host is suspect after a failure about which it says nothing.
@@ -38,8 +38,6 @@ pub(super) struct Hosts {
 pub(super) struct Host {
     instances: Counts,
     pub(super) gauge: Gauge,
-    /// The pending requests of other entry nodes.
-    foreign: u32,
     heard_at_us: Option<u64>,
     /// Until then it gets requests only for slots that it has granted.
     unreachable_until_us: u64,
@@ -118,12 +116,7 @@ impl Host {
     ) -> [Option<Candidate<T>>; 2] {
         let Counts { oldest, awake, resting, concurrency, .. } = self.instances;
         let (own, health) = (self.gauge.pending(), self.health(now.us));
-        // The state shows a wake with a delay.
-        let woken = own.div_ceil(concurrency.max(1)).saturating_sub(awake).min(resting);
-        let (awake, resting) = (awake + woken, resting - woken);
-        let is_current = self.heard_within(LOAD_HOLDS_US + 2 * self.gauge.latency_us(), now.us);
-        let pending = own.saturating_add(if is_current { self.foreign } else { 0 });
-        let refused = self.refused.filter(|_| self.heard_within(LOAD_HOLDS_US, now.us));
+        let refused = self.refused.filter(|_| self.heard_within(REFUSAL_HOLDS_US, now.us));
         let candidate = |tier: Tier, instances: u32, pending: u32| {
             let (pending, reading) = (pending.checked_div(instances)?, self.gauge.read(now));
             let candidate =
@@ -131,7 +124,7 @@ impl Host {
             (Some(tier) > refused && now.us >= self.unreachable_until_us).then_some(candidate)
         };
         [
-            candidate(health, awake, pending).filter(|_| is_only || own < awake.saturating_mul(concurrency)),
+            candidate(health, awake, own).filter(|_| is_only || own < awake.saturating_mul(concurrency)),
             candidate(health.resting(Tier::Asleep), resting, 0),
         ]
     }
@@ -161,7 +154,6 @@ impl Host {
 
     pub(super) fn hear(&mut self, now_us: u64, hint: Option<Hint>, refused: Option<Tier>) {
         (self.heard_at_us, self.refused, self.unreachable_until_us) = (Some(now_us), refused, 0);
-        self.foreign = hint.map_or(0, |hint| hint.pending.saturating_sub(self.gauge.pending()));
         let unsound = hint.filter(|hint| hint.health != Tier::Awake);
         self.health = unsound.map(|hint| (hint.health, now_us + as_us(hint.avoided_for)));
     }
