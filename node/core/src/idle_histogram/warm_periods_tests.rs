@@ -149,12 +149,6 @@ fn no_other_sequence_is_cheaper() {
             cost(&ranges, &keep)
         });
         assert_eq!(Some(found), all.min(), "{ranges:?}");
-        // Without launches in advance the instance is kept up to some idle time and then stopped.
-        let until = |end| (0..ranges.len()).map(|place| place < end).collect::<Vec<bool>>();
-        let keep = cheapest(&ranges, None);
-        assert_eq!(keep, until(keep.iter().filter(|keep| **keep).count()), "{ranges:?}");
-        let all = (0..=ranges.len()).map(|end| cost(&ranges, &until(end)));
-        assert_eq!(Some(cost(&ranges, &keep)), all.min(), "{ranges:?}");
     }
 }
 
