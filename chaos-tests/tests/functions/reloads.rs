@@ -79,3 +79,22 @@ async fn after_a_crash_of_a_lambda_runtime() {
     check("protocol = 'lambda'\ncommand = ['python3', '-m', 'muster_lambda', 'handler.handle']", "crash")
         .await;
 }
+
+#[test(needs(PYTHON))]
+async fn an_instance_whose_program_cannot_load_again_is_replaced() {
+    // The file belongs to the adapter's process, so a new instance starts without it.
+    const SPOILED: &str = r#"
+import os
+spoiled = f"{os.environ['DIR']}/spoiled-{os.getppid()}"
+assert not os.path.exists(spoiled)
+def handle(event, context):
+    if event == "spoil": open(spoiled, "w").close(), os._exit(1)
+    return "served"
+"#;
+    let desk = Desk::new(Engine::Process).await;
+    let settings = format!("{PYTHON_HANDLER}scaling.max = 1\nenv.DIR = '{}'", desk.dir.path().display());
+    desk.write("once", &[("function.toml", &settings), ("handler.py", SPOILED)]);
+    let (served, _) = desk
+        .shell("muster up once >/dev/null; ! muster invoke once -d spoil >&2 && muster invoke once -d again");
+    assert_eq!(served.trim(), "served");
+}

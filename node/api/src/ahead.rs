@@ -11,7 +11,7 @@ pub const RAN: &str = "muster-ran";
 pub const RETURNED: &str = "never";
 /// On a response of an instance whose program is being started again.
 pub const LOADING: &str = "muster-loading";
-/// The node's GET of this path returns once the program has loaded, or has failed to.
+/// The node's GET of this path returns 204 once the program has loaded, or 502 if it has failed to.
 pub const LOADED_PATH: &str = "/.well-known/muster-loaded";
 
 /// The most requests that wait in an instance.

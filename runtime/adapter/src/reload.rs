@@ -34,7 +34,8 @@ pub(crate) struct Reloader<P> {
 enum State {
     Serving,
     Loading,
-    /// If the program ends before its first request, it is broken. Then each request starts it, and gets its error.
+    /// If the program ends before its first request, it is broken. Until the node replaces the instance, each
+    /// request starts it, and gets its error.
     Unproven,
 }
 
@@ -45,8 +46,11 @@ impl<P: Reload> Reloader<P> {
 
     pub(crate) async fn answer(self: Arc<Self>, request: Request) -> Result<Response, Failure> {
         if request.uri().path() == LOADED_PATH && !request.headers().contains_key(INVOCATION_ID) {
+            self.reload();
             self.state.subscribe().wait_for(|state| *state != State::Loading).await?;
-            return Ok(StatusCode::NO_CONTENT.into_response());
+            let status =
+                if self.program.is_loaded() { StatusCode::NO_CONTENT } else { StatusCode::BAD_GATEWAY };
+            return Ok(status.into_response());
         }
         let mut response = if self.reload() && request.headers().contains_key(MAY_WAIT) {
             // Otherwise the connection may break before the node has read the response.

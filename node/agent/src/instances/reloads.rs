@@ -1,13 +1,15 @@
-//! Waits for instances whose adapters are starting their programs again. That has the time limit of any start.
+//! Waits for instances whose adapters are starting their programs again. That has the time limit of any start, and
+//! fails like one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use muster_api::ahead::LOADED_PATH;
 use muster_core::ids::InstanceId;
-use tokio::time::Instant;
+use muster_engine::readiness::ReadinessError;
+use tokio::time::timeout;
 
 use super::actions;
 use super::context::Context;
@@ -40,10 +42,23 @@ async fn wait(context: &Context, id: InstanceId) -> Option<()> {
     let limit = actions::spec_of(&state, &instance)?.startup_timeout;
     drop(state);
     let (engine, addr) = (actions::engine(context, instance.engine)?, host.address(id)?);
-    let loading = engine.wait_ready(addr, Some(LOADED_PATH), Instant::now() + limit.to_duration());
+    let loading = async {
+        loop {
+            match engine.probe(addr, Some(LOADED_PATH)).await {
+                Err(ReadinessError::Hung) => {}
+                // The previous run of the program may still have requests.
+                Err(ReadinessError::Status { .. }) => break host.drained(id).map(|()| false).await,
+                // If the adapter itself has ended, its engine says so.
+                Ok(()) | Err(_) => break true,
+            }
+        }
+    };
     // Another instance may get the address of one that is removed.
-    host.unless_removed(id, loading).await?.err()?;
-    let reason = format!("its program was started again, and did not load within {limit}");
+    let reason = match host.unless_removed(id, timeout(limit.to_duration(), loading)).await? {
+        Ok(true) => return None,
+        Ok(false) => "its program was started again, and failed to load; its log says why".to_owned(),
+        Err(_elapsed) => format!("its program was started again, and did not load within {limit}"),
+    };
     let failure = Failure { observed: Some(reason.clone()), reason };
     actions::fail(context, id, instance.generation, instance.engine, failure).await;
     None
