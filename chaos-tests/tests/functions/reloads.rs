@@ -98,3 +98,14 @@ def handle(event, context):
         .shell("muster up once >/dev/null; ! muster invoke once -d spoil >&2 && muster invoke once -d again");
     assert_eq!(served.trim(), "served");
 }
+
+#[test(needs(PYTHON))]
+async fn the_wait_for_the_only_instance_counts_from_when_it_has_loaded_again() {
+    let desk = Desk::new(Engine::Process).await;
+    let settings = format!("{PYTHON_HANDLER}scaling.max = 1\nqueue.max_wait_ms = 3000");
+    let handler = "import os, time\ntime.sleep(6)\ndef handle(event, context): return event or os._exit(1)";
+    desk.write("slow", &[("function.toml", &settings), ("handler.py", handler)]);
+    let (served, _) =
+        desk.shell("muster up slow >/dev/null; ! muster invoke slow -d 0 >&2 && muster invoke slow -d 7");
+    assert_eq!(served.trim(), "7");
+}

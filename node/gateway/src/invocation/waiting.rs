@@ -90,7 +90,8 @@ impl Invocation<'_> {
             let now = self.pool.clock(Instant::now());
             let wait = self.wait(since, now);
             if waiting.is_refused(&wait, now) {
-                let why = format!("no slot was free within {} (`queue.max_wait_ms`)", wait.limit());
+                let default = if wait.max.is_none() { "the default of " } else { "" };
+                let why = format!("no slot was free within {} ({default}`queue.max_wait_ms`)", wait.limit());
                 return Err(self.refused(&why, wait.limit()));
             }
             if let Some(call) = &self_call
@@ -140,6 +141,7 @@ impl Invocation<'_> {
         let (timeout, max) = (self.spec.time_limit(), self.spec.max_wait);
         let mut wait =
             Wait { since, timeout, max, served_since: None, started_at: self.pool.loading_at(now) };
+        let (loading_at, mut awake) = (wait.started_at, 0);
         for (_, instance) in state.instances.serving(&self.callee).filter(|(_, one)| one.phase.is_wanted()) {
             // The leader's clock may be ahead, which must not make an instance young for longer than the state shows.
             let age = instance.ready_at.map_or(0, |at| clock.max(state.clock).since(at).0);
@@ -147,8 +149,12 @@ impl Invocation<'_> {
             wait.started_at = wait.started_at.max(ready_at);
             if instance.phase == Phase::Ready && instance.sleep.is_awake() {
                 wait.served_since = Some(wait.served_since.unwrap_or(ready_at).min(ready_at));
+                awake += 1;
             }
         }
+        // While the only instance loads again, nothing serves.
+        wait.served_since =
+            wait.served_since.map(|since| if awake == 1 { since.max(loading_at) } else { since });
         wait
     }
 
