@@ -50,6 +50,23 @@ fn a_single_worker_with_a_short_queue_gets_a_second_instance_although_it_uses_no
 }
 
 #[test]
+fn an_instance_that_has_ended_a_queue_inside_stays_until_the_load_falls() {
+    scenario(1, |cluster| {
+        cluster.deploy(
+            "f",
+            json!({ "concurrency": 32, "scaling": { "window_ms": 5_000, "keep_alive_ms": 5_000 } }),
+        );
+        let [light, heavy] =
+            [1, 3].map(|callers| cluster.load(&vec![1; callers], 1, request("f?serial_ms=200")));
+        cluster.pass(40_000);
+        assert_eq!((cluster.live("f"), cluster.reasons("f", "drain")), (2, vec![]));
+        cluster.stop_served(heavy);
+        assert_within(cluster.until("one is left", |cluster| cluster.live("f") == 1), 0..=20_000);
+        cluster.stop_served(light);
+    });
+}
+
+#[test]
 fn the_owner_of_a_server_with_a_queue_inside_gets_advice_at_the_maximum() {
     scenario(1, |cluster| {
         cluster.deploy("f", like_up(json!({ "scaling": { "max": 1 } })));

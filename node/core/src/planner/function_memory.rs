@@ -45,6 +45,8 @@ pub(super) struct FunctionMemory {
     contended_at: Option<Millis>,
     /// When requests last waited inside a server.
     inner_queue_at: Option<Millis>,
+    /// The fewest requests with which they did, and the version.
+    crowded_with: Option<(u32, u64)>,
     peaks: Peaks,
     pub growth: Growth,
     held: Option<HoldRecord>,
@@ -82,6 +84,7 @@ impl FunctionMemory {
             running_at: None,
             contended_at: None,
             inner_queue_at: None,
+            crowded_with: None,
             peaks: Peaks::default(),
             growth: Growth::default(),
             held: None,
@@ -137,6 +140,15 @@ impl FunctionMemory {
             let needed = autoscaler::queue::instances_for(requests, &demand, called.version.spec.concurrency);
             self.peaks.record(&policy, needed, used, at);
             demand.kept = self.peaks.kept(&policy, self.startup, at);
+        }
+        // The queue inside is gone because of the further instances, and would return without them.
+        let ready = inventory.staying_ready.iter();
+        let crowded = ready.filter(|m| m.health.has_inner_queue).map(|m| (m.in_flight, m.instance.version));
+        let known = crowded.chain(self.crowded_with).filter(|(_, version)| *version == called.version.number);
+        self.crowded_with = known.min();
+        if let Some((requests, _)) = self.crowded_with {
+            let needed = demand.load.milli_slots.div_ceil(u64::from(requests.max(2) - 1) * 1000);
+            demand.kept = demand.kept.max(u32::try_from(needed).unwrap_or(u32::MAX));
         }
         demand
     }
