@@ -90,6 +90,23 @@ fn a_slow_start_is_repeated_only_for_a_queue_that_outlasts_it() {
 }
 
 #[test]
+fn a_slow_cold_start_launches_two_until_it_is_known_how_long_requests_take() {
+    scenario(1, |cluster| {
+        cluster.set_startup(5_000);
+        for (name, work_ms, launches) in [("short", 100, 2..=2), ("long", 8_000, 5..=10)] {
+            let spec = |min: u32| json!({ "timeout_ms": 60_000, "scaling": { "min": min, "keep_alive_ms": 0, "window_ms": 1_000 } });
+            cluster.deploy(name, spec(1));
+            cluster.deploy(name, spec(0));
+            cluster.until("none is left", |cluster| cluster.live(name) == 0);
+            let before = cluster.reasons(name, "launch").len();
+            let responses = cluster.burst(&[1; 10], request(&format!("{name}?work_ms={work_ms}")));
+            assert_eq!(statuses(&responses), [(200, 10)].into());
+            assert_within(cluster.reasons(name, "launch").len() - before, launches);
+        }
+    });
+}
+
+#[test]
 #[ignore = "left to .ci/full: computes for a long time"]
 fn a_burst_every_85_seconds_finds_its_instances() {
     scenario(1, |cluster| {

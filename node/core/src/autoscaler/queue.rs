@@ -44,7 +44,9 @@ pub fn instances_for(requests: u32, demand: &Demand, concurrency: u32) -> u32 {
 /// The number of instances that should be starting for requests that no free slot will serve.
 pub(super) fn launches(demand: &Demand, supply: Supply) -> u32 {
     if demand.is_cold {
-        return missing(demand, supply, demand.duration, tolerated(demand));
+        // One instance finds out how long requests take, and one is the guess that they are long.
+        let most = if demand.duration.is_none() && demand.startup > CHEAP_STARTUP { 2 } else { u32::MAX };
+        return missing(demand, supply, demand.duration, tolerated(demand)).min(most);
     }
     // Until a request has ended, they take at least as long as the queue has stood. A quick start is not worth finding out.
     let duration = demand.duration.or((tolerated(demand) > SHORT).then_some(demand.oldest_wait));

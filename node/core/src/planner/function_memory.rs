@@ -133,6 +133,10 @@ impl FunctionMemory {
         let prediction =
             idle_for.filter(|_| predicts).map(|idle_for| predictions.prediction(name, history, idle_for));
         let prediction = prediction.unwrap_or_default();
+        if self.startup == Millis::ZERO && queue.waiting > 0 {
+            self.startup =
+                context.state.instances.ended(callee).find_map(|i| i.startup()).unwrap_or_default();
+        }
         let mut demand = Demand { idle_for, prediction, ..self.measured(context, queue, inventory) };
         // Sleepers are kept anyway.
         if policy.sleep_after.is_none() {
