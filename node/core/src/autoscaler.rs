@@ -185,6 +185,7 @@ impl ScalingReason {
                 };
                 format!("{self}: {used}, and the target is {}", decimal(policy.target_permille.into()))
             }
+            ScalingReason::AtMaximum => format!("{self}: `scaling.max` is {}", policy.max),
             _ => self.to_string(),
         };
         match demand.has_inner_queue && matches!(self, ScalingReason::Utilization | ScalingReason::AtMaximum)

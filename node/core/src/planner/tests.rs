@@ -445,7 +445,7 @@ fn reaching_the_maximum_is_recorded_once() {
     world.put("f", |spec| spec.scaling.max = 2);
     world.waiting("f", &[(1, 9, 9000)]);
     let plan = world.ticks(Millis::from_secs(20));
-    assert_eq!(holds(&plan), ["more instances are needed than the policy's maximum"]);
+    assert_eq!(holds(&plan), ["more instances are needed than the policy's maximum: `scaling.max` is 2"]);
     assert_eq!(placements(&plan).len(), 2);
 }
 
