@@ -6,12 +6,13 @@ use super::projects::{Desk, PYTHON, PYTHON_HANDLER};
 
 /// It loads until the file `GATE` is gone.
 const HANDLER: &str = r#"
-import os, time
+import base64, json, os, time
 gate = os.environ["GATE"]
 if os.path.exists(gate):
     open(gate + ".loading", "w").close()
 while os.path.exists(gate): time.sleep(0.01)
 def handle(event, context):
+    if isinstance(event, dict): event = json.loads(base64.b64decode(event["body"]) if event["isBase64Encoded"] else event["body"])
     if event == "crash": os._exit(1)
     if event == "hang": time.sleep(600)
     time.sleep(0.03)

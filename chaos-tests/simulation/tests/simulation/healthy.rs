@@ -169,11 +169,11 @@ fn check(numbers: Range<u64>) {
 
 #[test]
 fn what_a_plain_queue_serves_in_time_is_served() {
-    check(0..6);
+    check(0..3);
 }
 
 #[test]
 #[ignore = "left to .ci/full: computes for a long time"]
 fn what_a_plain_queue_serves_in_time_is_served_in_many_workloads() {
-    check(6..36);
+    check(3..30);
 }

@@ -46,7 +46,8 @@ pub(super) fn launches(demand: &Demand, supply: Supply) -> u32 {
     if demand.is_cold {
         // One instance finds out how long requests take, and one is the guess that they are long.
         let most = if demand.duration.is_none() && demand.startup > CHEAP_STARTUP { 2 } else { u32::MAX };
-        return missing(demand, supply, demand.duration, tolerated(demand)).min(most);
+        return missing(demand, supply, demand.duration, tolerated(demand))
+            .min(most.saturating_sub(supply.serving));
     }
     // Until a request has ended, they take at least as long as the queue has stood. A quick start is not worth finding out.
     let duration = demand.duration.or((tolerated(demand) > SHORT).then_some(demand.oldest_wait));
