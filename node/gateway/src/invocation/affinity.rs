@@ -15,6 +15,7 @@ use super::Invocation;
 use crate::error::{ErrorKind, InvocationError, SOON_S};
 use crate::instance::sessions::Session;
 use crate::queue::pool::Slot;
+use crate::queue::pool::admission::Awaited;
 use crate::queue::pool::sessions::{Claim, NoSlot};
 
 /// The pause while a host and the replicated state disagree about an instance.
@@ -61,6 +62,10 @@ impl Invocation<'_> {
                     );
                 }
                 Ok(Err(NoSlot::Unavailable)) => sleep(RETRY_PAUSE).await,
+                Ok(Err(NoSlot::Cut)) => {
+                    self.pool
+                        .overflow(&self.caller.account, Awaited::Session(self.pool.sessions.get(session)));
+                }
                 Ok(Err(NoSlot::Busy)) | Err(_) => {}
             }
         }
@@ -87,7 +92,7 @@ impl Invocation<'_> {
         };
         Ok(Some(match node == self.gateway.config.node {
             true => Slot::Local(self.pool.claim(&claim, since, self.deadline).await?),
-            false => Slot::Remote(self.gateway.remote.claim(node, &self.callee, claim, since).await?),
+            false => Slot::Remote(self.gateway.remote.claim(node, &self.pool, claim, since).await?),
         }))
     }
 

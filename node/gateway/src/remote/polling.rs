@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::gateway::Gateway;
 use crate::messages::{SlotRequest, as_us};
+use crate::queue::pool::admission::Awaited;
 use crate::queue::pool::{Pool, WaitingAccount};
 
 /// The least time between two polls if the first returned no slots.
@@ -58,7 +59,7 @@ async fn poll(gateway: Arc<Gateway>, pool: Arc<Pool>, node: NodeId, first: Waiti
             slots: requests,
             wait_ms: gateway.config.poll_ms,
             waited_us: as_us(oldest_wait),
-            is_cut: pool.cuts(&account),
+            is_cut: pool.cuts(&account, Awaited::AnySlot),
         };
         let began = Instant::now();
         match gateway.remote.request_slots(node, &request).await {

@@ -27,6 +27,7 @@ use crate::proxy::forward::forward;
 use crate::proxy::metering::Billing;
 use crate::proxy::request_body::{RequestBody, StreamedBody};
 use crate::proxy::tunnel::Upgrade;
+use crate::queue::pool::admission::Awaited;
 use crate::queue::pool::choice::{Choice, Scope};
 use crate::queue::pool::flight::Flight;
 use crate::queue::pool::{Pool, SlotGuard, Ticket};
@@ -76,7 +77,7 @@ async fn promise_slots(
         let wait = Duration::from_millis(request.wait_ms).min(POLL_MAX);
         let pool = gateway.instances.pool(&request.callee);
         if request.is_cut {
-            pool.note_cut(&request.account);
+            pool.note_cut(&request.account, Awaited::AnySlot);
         }
         if let Some(ticket) = pool.queue_poll(&request.account, request.slots.max(1), since)
             && let Ok(Some(granted)) = timeout(wait, granted(&gateway, ticket)).await

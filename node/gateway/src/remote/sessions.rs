@@ -15,6 +15,7 @@ use crate::gateway::Gateway;
 use crate::instance::sessions::Session;
 use crate::messages::{MESSAGE_MAX_BYTES, as_us};
 use crate::queue::pool::Pool;
+use crate::queue::pool::admission::Awaited;
 use crate::queue::pool::sessions::{Claim, NoSlot};
 use crate::queue::remote_slot::RemoteSlot;
 
@@ -31,6 +32,9 @@ struct ClaimRequest {
     callee: Callee,
     claim: Claim,
     waited_us: u64,
+    /// Whether the sender refuses overdue requests. Release 1.0 does not say, and cannot read [`NoSlot::Cut`].
+    #[serde(default)]
+    is_cut: Option<bool>,
 }
 
 impl RemoteGateways {
@@ -49,12 +53,14 @@ impl RemoteGateways {
     pub(crate) async fn claim(
         &self,
         node: NodeId,
-        callee: &Callee,
+        pool: &Pool,
         claim: Claim,
         since: Instant,
     ) -> Result<RemoteSlot, NoSlot> {
         let peer = self.peer(node).ok_or(NoSlot::Unavailable)?;
-        let request = ClaimRequest { callee: callee.clone(), claim, waited_us: as_us(since.elapsed()) };
+        let is_cut = Some(pool.cuts(&claim.account, Awaited::Session(Some(claim.instance))));
+        let request =
+            ClaimRequest { callee: pool.callee.clone(), claim, waited_us: as_us(since.elapsed()), is_cut };
         let limit = POLL + self.call_limit();
         // If the request is refused or abandoned meanwhile, the task gives the slot back. It would idle until its token expires.
         let claiming = tokio::spawn(async move {
@@ -86,7 +92,14 @@ async fn claim(
     let Some(pool) = pool(&gateway, &request.callee) else { return Ok(Err(NoSlot::Unavailable)) };
     let now = Instant::now();
     let since = now.checked_sub(Duration::from_micros(request.waited_us)).unwrap_or(now);
-    let claimed = pool.claim(&request.claim, since, now + POLL).await;
+    let (account, awaited) = (&request.claim.account, Awaited::Session(Some(request.claim.instance)));
+    if request.is_cut == Some(true) {
+        pool.note_cut(account, awaited);
+    }
+    let claimed = pool.claim(&request.claim, since, now + POLL).await.map_err(|why| match why {
+        NoSlot::Busy if request.is_cut.is_some() && pool.is_cut(account, awaited) => NoSlot::Cut,
+        why => why,
+    });
     Ok(claimed.map(|slot| gateway.instances.promised.promise(slot).to_string()))
 }
 

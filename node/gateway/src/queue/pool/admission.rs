@@ -1,7 +1,7 @@
 //! Keeps the [`Backlog`]s of a pool.
 //!
 //! Hosts serve the requests of all nodes by age. So once one node refuses overdue requests, the others must too: their older
-//! requests would take every slot. Polls and their responses carry that news.
+//! requests would take every slot. Polls, claims and their responses carry that news.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ pub(crate) enum Awaited {
 pub(super) struct Admission {
     backlogs: Mutex<BTreeMap<(AccountName, Awaited), Backlog>>,
     /// When a poll last said that an account's requests are refused.
-    cuts: Mutex<BTreeMap<AccountName, Millis>>,
+    cuts: Mutex<BTreeMap<(AccountName, Awaited), Millis>>,
     /// When an instance on any node was last known to be loading its program again.
     loading_at: Mutex<Millis>,
 }
@@ -53,18 +53,19 @@ impl Pool {
     }
 
     /// Whether this node refuses the overdue requests of an account.
-    pub(crate) fn cuts(&self, account: &AccountName) -> bool {
-        self.admission
-            .backlogs
-            .lock()
-            .get(&(account.clone(), Awaited::AnySlot))
-            .is_some_and(Backlog::is_overloaded)
+    pub(crate) fn cuts(&self, account: &AccountName, awaited: Awaited) -> bool {
+        self.admission.backlogs.lock().get(&(account.clone(), awaited)).is_some_and(Backlog::is_overloaded)
     }
 
     /// A node that polls this one does.
-    pub(crate) fn note_cut(&self, account: &AccountName) {
-        self.admission.cuts.lock().insert(account.clone(), self.clock(Instant::now()));
-        self.overflow(account, Awaited::AnySlot);
+    pub(crate) fn note_cut(&self, account: &AccountName, awaited: Awaited) {
+        self.admission.cuts.lock().insert((account.clone(), awaited), self.clock(Instant::now()));
+        self.overflow(account, awaited);
+    }
+
+    /// Whether either does.
+    pub(crate) fn is_cut(&self, account: &AccountName, awaited: Awaited) -> bool {
+        self.cuts(account, awaited) || self.admission.cuts.lock().contains_key(&(account.clone(), awaited))
     }
 
     pub(crate) fn overflow(&self, account: &AccountName, awaited: Awaited) {
@@ -75,7 +76,7 @@ impl Pool {
 
     /// For the response to a poll that has left the queue.
     pub(crate) fn host_queue(&self, account: &AccountName) -> HostQueue {
-        let is_cut = self.cuts(account) || self.admission.cuts.lock().contains_key(account);
+        let is_cut = self.is_cut(account, Awaited::AnySlot);
         let blocked = self.blocked_here(self.clock(Instant::now()));
         HostQueue { waiting: 0, is_cut, blocked, is_loading: self.is_loading() }
     }

@@ -31,6 +31,8 @@ pub(crate) enum NoSlot {
     QueueFull,
     /// The instance accepts no requests, or its node does not respond.
     Unavailable,
+    /// Busy, and another node refuses the overdue requests for this instance.
+    Cut,
 }
 
 /// Leaves the queue of an instance when it is dropped.
