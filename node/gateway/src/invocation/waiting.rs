@@ -104,6 +104,11 @@ impl Invocation<'_> {
             let pause = left.unwrap_or(Millis(wait.timeout.0.div_ceil(16))).min(REVIEW_EVERY);
             // A request that has a slot runs. Under overload, the next one is about to be overdue too.
             if let Ok(grant) = timeout(pause.to_duration(), &mut slot).await {
+                if left.is_none() {
+                    // The backlog may have grown since the last review, while this request was overdue.
+                    let now = self.pool.clock(Instant::now());
+                    let _holds_for_the_next = waiting.is_refused(&self.wait(since, now), now);
+                }
                 return grant;
             }
         }
