@@ -413,7 +413,7 @@ async fn ship(meter: Meter, node: NodeId, journal: Journal, consensus: Consensus
             Ok(pending) => pending,
             Err(error) => {
                 tracing::error!(%error, "the usage journal cannot be read");
-                return RETRY.pause();
+                return RETRY.jittered();
             }
         };
         let Some((last, _)) = pending.last() else {
@@ -432,7 +432,7 @@ async fn ship(meter: Meter, node: NodeId, journal: Journal, consensus: Consensus
             }
             Err(error) => {
                 tracing::debug!(%error, "usage stays in the journal until there is a quorum");
-                RETRY.pause()
+                RETRY.jittered()
             }
         }
     })

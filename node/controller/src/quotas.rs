@@ -149,7 +149,7 @@ impl Quotas {
                 // A new leader knows only the calls that are recorded, and those that nodes report to it.
                 if !meter.settle(SETTLE_MAX).await {
                     self.0.changed.notify_one();
-                    return RETRY.pause();
+                    return RETRY.jittered();
                 }
                 known = Some(term);
             }
@@ -163,7 +163,7 @@ impl Quotas {
                     tracing::debug!(%error, "the leader did not respond to a quota request");
                     // Waiting calls are requested again.
                     self.0.changed.notify_one();
-                    return RETRY.pause() + PAUSE;
+                    return RETRY.jittered() + PAUSE;
                 }
             }
             PAUSE

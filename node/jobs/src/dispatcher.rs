@@ -88,7 +88,7 @@ impl Calls {
         let results = self.consensus.propose_all(commands.into_iter().map(Any::Calls).collect()).await;
         // A refusal means that the state has changed, or that a limit is reached.
         let is_accepted = results.is_ok_and(|results| results.iter().all(Result::is_ok));
-        Some(if is_accepted { Next::Now } else { Next::After(RETRY.pause()) })
+        Some(if is_accepted { Next::Now } else { Next::After(RETRY.jittered()) })
     }
 
     /// Ends the attempts of lost calls.

@@ -60,7 +60,7 @@ impl Copies {
             self.consensus.catch_up(RETRY).await;
             match self.fetch_missing().await {
                 Ok(()) => return,
-                Err(_) if attempt < JOIN_ATTEMPTS => sleep(RETRY.pause()).await,
+                Err(_) if attempt < JOIN_ATTEMPTS => sleep(RETRY.jittered()).await,
                 Err(problem) => tracing::warn!(%problem, "this node joins without a copy of everything"),
             }
         }

@@ -160,7 +160,10 @@ mod tests {
                     pulls.push(second);
                 }
             }
-            assert_eq!((&pulls[..4], pulls.len()), (&first[..], in_six_hours), "{failure:?}");
+            // Jitter shortens each pause by up to a quarter.
+            let is_due = |(at, latest): (&u64, u64)| (latest * 3 / 4..=latest).contains(at);
+            assert!(pulls.iter().zip(first).all(is_due), "{failure:?}: {pulls:?}");
+            assert!((in_six_hours..=in_six_hours * 4 / 3).contains(&pulls.len()), "{failure:?}: {pulls:?}");
         }
     }
 
@@ -200,6 +203,6 @@ mod tests {
         let later = now + RATE_LIMITED.pause();
         backoff.succeeded(&wanted("b"), later);
         let next = backoff.failed(&wanted("a"), PullFailure::RateLimited, String::new(), later);
-        assert_eq!(next.until, later + RATE_LIMITED.pause());
+        assert!(next.until <= later + RATE_LIMITED.pause());
     }
 }

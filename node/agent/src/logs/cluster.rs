@@ -194,7 +194,7 @@ impl Logs {
             if is_news && to.send(Entry { node, record, id: None }).await.is_err() {
                 return;
             }
-            sleep(RETRY.pause()).await;
+            sleep(RETRY.jittered()).await;
         }
     }
 

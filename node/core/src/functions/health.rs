@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Callee, ResolvedCallee};
+use crate::ids::FunctionName;
 use crate::instances::{Instances, Reason, ReasonPart};
 use crate::private::Private;
 use crate::units::{Millis, Timestamp};
@@ -47,6 +48,15 @@ impl LaunchHealth {
     /// that is behind.
     pub fn pause(&self, now: Timestamp) -> Millis {
         self.retry_at().since(now).min(backoff(self.consecutive_failures))
+    }
+
+    /// Whether the leader still delays the next launch. It waits up to a quarter longer, by an amount that depends on the
+    /// function and the failure, so that launches that have failed together are not repeated together.
+    pub(crate) fn delays_launch(&self, function: &FunctionName, now: Timestamp) -> bool {
+        let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let random = function.as_str().bytes().fold(self.last_failure_at.0, mix) >> 32;
+        let jitter = Millis(random % (backoff(self.consecutive_failures).0 / 4));
+        self.consecutive_failures > 0 && now < self.retry_at() + jitter
     }
 
     pub fn is_crash_loop(&self) -> bool {
@@ -143,6 +153,17 @@ mod tests {
         for (failures, ms) in [(1, 500), (2, 1000), (3, 2000), (7, 32_000), (8, 60_000), (1000, 60_000)] {
             assert_eq!(backoff(failures), Millis(ms), "after {failures}");
         }
+    }
+
+    #[test]
+    fn functions_that_fail_together_are_launched_apart() {
+        let health = LaunchHealth { consecutive_failures: 2, ..LaunchHealth::default() };
+        let next_launch = |n| {
+            let name = FunctionName::new(&format!("app{n}")).unwrap();
+            (0..).find(|at| !health.delays_launch(&name, Timestamp(*at))).unwrap()
+        };
+        let times: std::collections::BTreeSet<u64> = (0..20).map(next_launch).collect();
+        assert!(times.len() > 15 && times.iter().all(|at| (1_000..1_250).contains(at)), "{times:?}");
     }
 
     #[test]

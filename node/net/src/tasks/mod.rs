@@ -20,7 +20,7 @@ mod supervisor;
 mod tests;
 mod ticks;
 
-pub use retry::Retry;
+pub use retry::{Retry, jittered};
 pub use rounds::{Leadership, Next, every, on_change, repeat, while_leader};
 pub use supervisor::Tasks;
 pub use ticks::{start_ticks, tick_within};

@@ -4,6 +4,12 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+/// Shortens a pause by up to a quarter, so that what has failed together is not repeated together.
+pub fn jittered(pause: Duration) -> Duration {
+    let [share] = muster_util::random::bytes();
+    pause - pause / 1024 * u32::from(share)
+}
+
 /// The pauses between the attempts of an operation. Their number has no limit: callers set a deadline, or are cancelled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retry {
@@ -22,7 +28,11 @@ impl Retry {
         Retry { pause: first, pause_max: max }
     }
 
-    /// The pause after the next failure.
+    pub fn jittered(self) -> Duration {
+        jittered(self.pause)
+    }
+
+    /// The longest pause after the next failure.
     pub const fn pause(self) -> Duration {
         self.pause
     }
@@ -30,7 +40,7 @@ impl Retry {
     /// Counts a failure, and returns the pause after it.
     pub fn fail(&mut self) -> Duration {
         let doubled = self.pause.saturating_mul(2).min(self.pause_max);
-        std::mem::replace(&mut self.pause, doubled)
+        jittered(std::mem::replace(&mut self.pause, doubled))
     }
 
     /// Repeats `attempt` until it returns a value.
@@ -58,5 +68,26 @@ impl Retry {
             }
             sleep(self.fail()).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn pauses_double_and_differ_between_callers() {
+        let second = Duration::from_secs(1);
+        let pauses = |_| {
+            let mut retry = Retry::doubling(second, 3 * second);
+            [1, 2, 3, 3].map(|most| {
+                let pause = retry.fail();
+                assert!((second * most * 3 / 4..=second * most).contains(&pause), "{pause:?} of {most} s");
+                pause
+            })
+        };
+        assert!((0..20).map(pauses).collect::<BTreeSet<_>>().len() > 10);
     }
 }

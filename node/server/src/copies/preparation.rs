@@ -76,7 +76,7 @@ async fn fetch(copies: &Copies) -> anyhow::Result<()> {
     for attempt in 1..=KEY_ATTEMPTS {
         match copies.secrets.fetch_missing().await {
             Ok(()) => break,
-            Err(_) if attempt < KEY_ATTEMPTS => sleep(RETRY.pause()).await,
+            Err(_) if attempt < KEY_ATTEMPTS => sleep(RETRY.jittered()).await,
             Err(problem) => {
                 tracing::warn!(%problem, "this node may get a vote without a key that no node has sent")
             }

@@ -42,7 +42,7 @@ impl FunctionPlanner<'_, '_> {
             return 0;
         }
         let health = self.called.health;
-        if health.pause(self.context.now) > Millis::ZERO {
+        if health.delays_launch(&self.callee.function, self.context.now) {
             let failures = health.consecutive_failures;
             let reason = health.quoted(&format!("{failures} launches in a row"), "; the next one is delayed");
             self.record_hold(known, reason);
