@@ -2,6 +2,7 @@
 //! process, as with Docker.
 
 mod daemon;
+mod loading;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,6 +27,8 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 pub use self::daemon::Daemon;
+pub use self::loading::LOAD_CPU_MS;
+use self::loading::Loading;
 use crate::function::{self, Programs};
 use crate::host::wall_ms;
 
@@ -42,6 +45,7 @@ struct ContainerHost {
     servers: BTreeMap<InstanceId, Server>,
     programs: Programs,
     daemon: Daemon,
+    loading: Loading,
     executions: Vec<Execution>,
     /// Stopped instances with their generations. They must not be launched again.
     stopped: BTreeSet<(InstanceId, Generation)>,
@@ -77,6 +81,7 @@ impl Containers {
             servers: BTreeMap::new(),
             programs: Programs::default(),
             daemon: Daemon::default(),
+            loading: Loading::default(),
             executions: Vec::new(),
             stopped: BTreeSet::new(),
             failing_percent: 0,
@@ -124,6 +129,7 @@ impl Containers {
     pub fn kill_all(&self) {
         self.close_servers();
         let mut host = self.lock();
+        host.loading = Loading::default();
         for running in host.running.values_mut() {
             running.state = RunState::Exited(Exit { code: Some(255), ..Exit::default() });
         }
@@ -292,6 +298,7 @@ impl ContainerHost {
             closed: CancellationToken::new(),
         };
         self.servers.insert(launch.instance, server);
+        self.loading.begin(launch.instance, &launch.spec.env);
         let running = LocalInstance {
             instance: launch.instance,
             generation: launch.generation,
@@ -334,7 +341,14 @@ impl Engine for Containers {
         launched
     }
 
-    async fn wait_ready(&self, _: SocketAddr, _: Option<&str>, _: Instant) -> Result<(), NotReady> {
+    async fn wait_ready(&self, addr: SocketAddr, _: Option<&str>, deadline: Instant) -> Result<(), NotReady> {
+        let listener = self.lock().listener(addr);
+        while listener.as_ref().is_ok_and(|(id, _)| self.lock().loading.times(*id).is_some()) {
+            if Instant::now() >= deadline {
+                return Err(NotReady { addr, waited: ATTEMPT_MAX, source: ReadinessError::Hung });
+            }
+            sleep(Duration::from_millis(10)).await;
+        }
         let millis = {
             let mut host = self.lock();
             host.programs.startup_ms().unwrap_or_else(|| host.rng.between(1, 200))
@@ -375,6 +389,7 @@ impl Engine for Containers {
         let mut host = self.lock();
         if let Some(gone) = host.running.remove(&instance) {
             host.servers[&instance].closed.cancel();
+            host.loading.end(instance);
             host.stopped.insert((instance, gone.generation));
             host.changes.notify_one();
         }
@@ -389,6 +404,9 @@ impl Engine for Containers {
     }
 
     async fn cpu_times(&self, instance: InstanceId, _: &mut CpuSource) -> Option<CpuTimes> {
+        if let Some(thread) = self.lock().loading.times(instance) {
+            return Some(CpuTimes { used_us: thread.ran_us, threads: [(1, thread)].into() });
+        }
         let used_us = u64::try_from(self.programs().cpu(instance).as_micros()).ok()?;
         Some(CpuTimes { used_us, ..CpuTimes::default() })
     }

@@ -10,6 +10,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use muster_chaos::chaos::rng::Rng;
 use muster_core::ClusterState;
 use muster_core::ids::StoreId;
+use muster_core::nodes::PreviousRun;
+use muster_core::units::Timestamp;
 use muster_core::version::{NEXT_RELEASE, Range};
 use muster_net::rpc::Server;
 use muster_node::Config;
@@ -62,6 +64,8 @@ pub struct Host {
     /// The id that an empty store gets.
     fresh_store: StoreId,
     recovery: Option<supervisor::Recovery>,
+    /// For its next start.
+    previous_run: Option<PreviousRun>,
 }
 
 /// Settings that depend on the seed.
@@ -114,6 +118,7 @@ impl Host {
             rng: Rng::new(seed, 2_000 + id),
             fresh_store: StoreId(id),
             recovery: None,
+            previous_run: None,
         }
     }
 
@@ -127,7 +132,7 @@ impl Host {
         let runtime = runtime.expect("a runtime without IO needs nothing from the system");
         self.recovery = None;
         let starting = runtime.spawn(self.boot());
-        self.held_until_ms = 0;
+        (self.held_until_ms, self.previous_run) = (0, None);
         self.process = Some(Process {
             runtime,
             starting: Some(starting),
@@ -151,6 +156,13 @@ impl Host {
         if self.end(now_ms) {
             self.disk.cut_power(|_unsynced| 0);
         }
+    }
+
+    /// Cuts the power of the whole host, which also ends its containers.
+    pub fn power_off(&mut self, now_ms: u64) {
+        self.crash(now_ms);
+        self.containers.kill_all();
+        self.previous_run = Some(PreviousRun { last_alive: Timestamp(u64::MAX), host_restarted: true });
     }
 
     /// Ends the process. Returns whether it was running.

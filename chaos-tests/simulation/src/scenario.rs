@@ -38,6 +38,7 @@ pub use self::callers::{Load, percentile, statuses};
 pub use self::instances::like_up;
 pub use self::setup::Setup;
 use crate::checks::Checks;
+pub use crate::containers::LOAD_CPU_MS;
 pub use crate::function::Condition;
 use crate::host::Host;
 use crate::hosts::{self, index};

@@ -18,7 +18,7 @@ impl Host {
     pub(super) fn boot(&self) -> impl Future<Output = anyhow::Result<Services>> + use<> {
         let (disk, network, containers) = (self.disk.clone(), self.network.clone(), self.containers.clone());
         let (id, node, fresh) = (self.id, NodeId(self.node), self.fresh_store);
-        let mut config = self.config.clone();
+        let (mut config, previous_run) = (self.config.clone(), self.previous_run);
         config.node_id = Some(node.0);
         config.raft.versions = self.versions;
         async move {
@@ -38,7 +38,7 @@ impl Host {
                 packages_dir: None,
                 calls_dir: None,
                 calls_port: None,
-                previous_run: None,
+                previous_run,
             };
             let services = Services::start(config, dependencies).await?;
             tokio::spawn(accept(services.peer_server.clone(), network, id));

@@ -3,6 +3,7 @@
 use muster_storage::Memory;
 
 use super::{Cluster, index};
+use crate::checks::Checks;
 use crate::faults::cut_off;
 
 impl Cluster {
@@ -10,6 +11,24 @@ impl Cluster {
     pub fn crash(&mut self, node: u64) {
         self.hosts[index(node)].crash(self.now_ms);
         self.checks.forget(node);
+    }
+
+    /// Cuts the power of all hosts, and starts them again.
+    pub fn reboot_all(&mut self) {
+        for node in self.others(0) {
+            self.hosts[index(node)].power_off(self.now_ms);
+            self.checks.forget(node);
+            self.start(node);
+        }
+    }
+
+    /// Cuts the power of all hosts, and gives them these disks. The history that none of them has is forgotten.
+    pub fn revert_all(&mut self, disks: Vec<Memory>) {
+        self.checks = Checks::default();
+        for (host, disk) in self.hosts.iter_mut().zip(disks) {
+            host.power_off(self.now_ms);
+            host.replace_disk(disk);
+        }
     }
 
     /// Starts a node that has crashed, and waits until it admits callers.

@@ -20,4 +20,6 @@ mod sickness;
 mod slots;
 mod slowness;
 mod spreading;
+mod stalls;
+mod starts;
 mod votes;

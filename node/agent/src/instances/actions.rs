@@ -12,16 +12,16 @@ use muster_core::instances::{self, Instance};
 use muster_core::load::SIGNALS_SINCE;
 use muster_core::reconcile::AgentAction;
 use muster_core::units::{Millis, Timestamp};
-use muster_core::{ClusterState, Command, mutant, with_causes};
-use muster_engine::{CallCredentials, Engine, EngineError, Launch, LocalInstance, RunState, watchdog};
+use muster_core::{ClusterState, Command, mutant};
+use muster_engine::{CallCredentials, Engine, EngineError, Launch, LocalInstance, RunState};
 use muster_gateway::ReadyInstance;
-use muster_net::tasks::Retry;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use muster_net::tasks::{Retry, jittered};
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::context::Context;
 use super::startup::{Failure, Startup};
-use super::{lambda, one_off, probe, reach, reuse, sleep};
+use super::{lambda, one_off, reach, reuse, sleep};
 use crate::images::ProvisionError;
 
 /// How long the report that an instance has ended or sleeps waits for its usage to be in the ledger. Later usage is
@@ -172,35 +172,22 @@ async fn start(
                 }
                 found.addr
             }
-            None => launch(context, id, instance, created_at, spec.clone(), token).await?,
+            None => launch(context, id, instance, created_at, spec.clone(), token, &startup).await?,
         };
         if is_worker {
             // Its exit cancels the start.
-            sleep_until(startup.deadline().min(Instant::now() + WORKER_READY_AFTER)).await;
+            startup.loading(sleep_until(startup.deadline().min(Instant::now() + WORKER_READY_AFTER))).await;
             return Ok(addr);
         }
         startup.launched_at(addr);
-        if sleeps {
-            return Ok(addr);
+        if !sleeps {
+            startup.loading(startup.ready(addr)).await?;
         }
-        let deadline = startup.deadline();
-        let path = spec.as_ref().and_then(|spec| spec.readiness_path.clone());
-        let engine = engine(context, instance.engine)
-            .ok_or("this host does not have the engine that the function needs")?;
-        let mut ready =
-            engine.wait_ready(addr, path.as_deref(), deadline).await.map_err(|error| with_causes(&error));
-        if ready.is_ok() && spec.as_ref().is_some_and(|spec| spec.source.image().is_some()) {
-            ready = watchdog::wait_for_server(engine.as_ref(), id, deadline).await;
-        }
-        match ready {
-            Ok(()) if instance.is_one_off() => Ok(addr),
-            Ok(()) => probe::run(context, engine.as_ref(), instance, addr, deadline).await.map(|()| addr),
-            Err(why) => Err(startup.too_late(Some(why)).await),
-        }
+        Ok(addr)
     };
     let starting = async {
         if let (Some(spec), None) = (&spec, running) {
-            provide(context, id, &spec.source, startup.deadline()).await?;
+            provide(context, id, &spec.source, &startup).await?;
         }
         let addr = startup.in_time(starting).await?;
         let has_slots = !is_worker && !instance.is_one_off();
@@ -257,32 +244,31 @@ async fn provide(
     context: &Context,
     id: InstanceId,
     source: &Source,
-    deadline: Instant,
+    startup: &Startup<'_>,
 ) -> Result<(), Failure> {
     let Some(package) = source.package else { return Ok(()) };
     let failures = context.consensus.with_state(|state| {
         Some(state.functions.called(&state.instances.get(id)?.callee())?.health.consecutive_failures)
     });
-    context.packages.repair_before_launch(package, failures.is_some_and(|count| count > 0)).await;
-    let mut problem = "it is still being fetched".to_owned();
-    let attempt = || async {
-        match context.packages.provide(source).await {
-            Ok(()) => Ok(Ok(())),
-            Err(ProvisionError { why, may_retry: true }) => Err(why),
-            Err(ProvisionError { why, may_retry: false }) => {
-                Ok(Err(Failure { reason: why, observed: Some("its package cannot be used".to_owned()) }))
+    let providing = async {
+        context.packages.repair_before_launch(package, failures.is_some_and(|count| count > 0)).await;
+        let mut failing_since = None;
+        while let Err(ProvisionError { why, may_retry }) = context.packages.provide(source).await {
+            if !may_retry {
+                return Err(Failure { reason: why, observed: Some("its package cannot be used".to_owned()) });
             }
+            if failing_since.get_or_insert_with(Instant::now).elapsed() >= startup.limit() {
+                return Err(Failure {
+                    reason: format!("its package {package} was not ready in time: {why}"),
+                    observed: Some("its node did not get its package in time".to_owned()),
+                });
+            }
+            tracing::debug!(instance = %id, %package, why, "a launch waits for its package");
+            tokio::time::sleep(RETRY.jittered()).await;
         }
+        Ok(())
     };
-    let waiting = |why: String| {
-        tracing::debug!(instance = %id, %package, why, "a launch waits for its package");
-        problem = why;
-    };
-    let in_time = timeout_at(deadline, RETRY.until_ok(attempt, waiting)).await;
-    in_time.map_err(|_elapsed| Failure {
-        reason: format!("its package {package} was not ready in time: {problem}"),
-        observed: Some("its node did not get its package in time".to_owned()),
-    })?
+    startup.excused(providing, || true).await
 }
 
 pub(super) fn spec_of(state: &ClusterState, instance: &Instance) -> Option<Arc<Spec>> {
@@ -302,6 +288,7 @@ async fn launch(
     created_at: Option<Timestamp>,
     spec: Option<Arc<Spec>>,
     connection_token: Option<ConnectionToken>,
+    startup: &Startup<'_>,
 ) -> Result<SocketAddr, Failure> {
     let (spec, born) = spec.zip(created_at).ok_or("the function or its version was deleted")?;
     let engine = engine(context, instance.engine)
@@ -348,14 +335,22 @@ async fn launch(
         file_time,
         reach,
     };
+    let host_cpu_millis = context
+        .consensus
+        .with_state(|state| state.nodes.get(context.node).map_or(0, |node| node.profile.capacity.cpu_millis));
     let mut pauses = REFUSED_PAUSES.into_iter();
     loop {
         if launch.spec.source.unpackaged_image().is_some() {
-            match context.images.provide(&launch.function, launch.version).await {
+            let mut pulled = None;
+            let advances = || {
+                let progress = context.images.progress(&launch.spec.source).map(|so_far| so_far.to_string());
+                progress != std::mem::replace(&mut pulled, progress.clone())
+            };
+            match startup.excused(context.images.provide(&launch.function, launch.version), advances).await {
                 Ok(image) => launch.image = image,
                 Err(unready) if unready.may_retry => {
                     tracing::warn!(instance = %id, "a launch waits for its image: {}", unready.why);
-                    tokio::time::sleep(RETRY.pause()).await;
+                    tokio::time::sleep(RETRY.jittered()).await;
                     continue;
                 }
                 Err(unready) => {
@@ -364,15 +359,15 @@ async fn launch(
                 }
             }
         }
-        match context.launches.in_turn(id, instance, engine.launch(&launch)).await {
+        match context.launches.in_turn(id, instance, host_cpu_millis, engine.launch(&launch)).await {
             Ok(addr) => return Ok(addr),
             // The image was removed since. The caller's deadline limits the retries.
-            Err(EngineError::NoSuchImage { .. }) => tokio::time::sleep(RETRY.pause()).await,
+            Err(EngineError::NoSuchImage { .. }) => tokio::time::sleep(RETRY.jittered()).await,
             Err(error) => {
                 let failure = || Failure { reason: error.reason(), observed: error.public_reason() };
                 let pause = pause_after(&error, &mut pauses).ok_or_else(failure)?;
                 tracing::warn!(instance = %id, "a launch failed and is retried: {}", error.reason());
-                tokio::time::sleep(pause).await;
+                tokio::time::sleep(jittered(pause)).await;
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Makes launches wait for their turn at an engine. The rules are in `muster_core::load::launches`.
+//! Makes launches wait for their turn at an engine and for CPU. The rules are in `muster_core::load`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,7 +8,9 @@ use muster_core::ClusterState;
 use muster_core::functions::{Callee, EngineKind};
 use muster_core::ids::InstanceId;
 use muster_core::instances::{Instance, Trigger};
+use muster_core::load::cpu::CpuTimes;
 use muster_core::load::launches::{LaunchLoad, LaunchQueue};
+use muster_core::load::starts::Starts;
 use muster_core::units::Millis;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
@@ -32,6 +34,7 @@ pub struct Launches {
 struct Table {
     origin: Option<Instant>,
     queues: BTreeMap<EngineKind, LaunchQueue>,
+    starts: Starts,
     /// Dropping a sender lets its launch begin.
     waiting: BTreeMap<InstanceId, oneshot::Sender<()>>,
     /// The callees for which requests wait on any node.
@@ -47,18 +50,46 @@ struct Turn<'l> {
 }
 
 impl Launches {
-    /// Runs `launch` when it is the instance's turn.
+    /// Runs `launch` when it is the instance's turn. If it succeeds, the instance claims CPU until [`end_start`](Self::end_start).
     pub(super) async fn in_turn<T, E>(
         &self,
         id: InstanceId,
         instance: &Instance,
+        host_cpu_millis: u64,
         launch: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
+        self.table.lock().starts.capacity = host_cpu_millis;
         let turn = Turn { launches: self, id, engine: instance.engine, has_succeeded: false };
         let _dropped = self.push(id, instance).await;
         let launched = launch.await;
         turn.end(launched.is_ok());
         launched
+    }
+
+    /// Takes the CPU times of a loading program before and after `span`.
+    pub(super) fn measure(
+        &self,
+        id: InstanceId,
+        engine: EngineKind,
+        from: &CpuTimes,
+        to: &CpuTimes,
+        span: Millis,
+    ) {
+        let mut table = self.table.lock();
+        let (now, lost) = (table.now(), table.starts.measure(id, from, to, span));
+        table.queues.entry(engine).or_default().excuse(id, lost);
+        table.begin_due(now);
+    }
+
+    pub(super) fn end_start(&self, id: InstanceId) {
+        let mut table = self.table.lock();
+        let now = table.now();
+        table.starts.end(id);
+        table.begin_due(now);
+    }
+
+    pub(super) fn excuse(&self, id: InstanceId, engine: EngineKind, span: Millis) {
+        self.table.lock().queues.entry(engine).or_default().excuse(id, span);
     }
 
     pub(super) fn is_waiting(&self, id: InstanceId) -> bool {
@@ -89,7 +120,7 @@ impl Launches {
             table.awaited.insert(instance.callee());
         }
         let queue = table.queues.entry(instance.engine).or_default();
-        queue.push(id, instance.accountable.clone(), instance.callee(), now);
+        queue.push(id, instance.accountable.clone(), instance.callee(), instance.resources.cpu_millis, now);
         table.waiting.insert(id, sender);
         table.begin_due(now);
         if !table.waiting.is_empty() {
@@ -134,7 +165,7 @@ impl Table {
 
     fn begin_due(&mut self, now: Millis) {
         for queue in self.queues.values_mut() {
-            while let Some(id) = queue.begin_next(&self.awaited, now) {
+            while let Some(id) = queue.begin_next(&self.awaited, &mut self.starts, now) {
                 self.waiting.remove(&id);
             }
         }
@@ -156,6 +187,9 @@ impl Drop for Turn<'_> {
         let mut table = self.launches.table.lock();
         let now = table.now();
         table.waiting.remove(&self.id);
+        if !self.has_succeeded {
+            table.starts.end(self.id);
+        }
         table.queues.entry(self.engine).or_default().end(self.id, self.has_succeeded, now);
         table.begin_due(now);
     }

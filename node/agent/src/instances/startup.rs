@@ -1,18 +1,23 @@
-//! Observes an instance while it starts, so that waiting clients learn why it is not ready.
+//! Times an instance while it starts, and observes it, so that waiting clients learn why it is not ready.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use muster_core::functions::Spec;
 use muster_core::ids::InstanceId;
 use muster_core::instances::{self, Instance};
+use muster_core::load::cpu::CpuTimes;
 use muster_core::units::Millis;
-use tokio::time::{Instant, sleep_until};
+use muster_core::with_causes;
+use muster_engine::{CpuSource, watchdog};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::actions::{engine, mark};
 use super::context::Context;
+use super::{millis_since, probe};
 
 /// Most instances are ready before the first observation.
 const FIRST_AFTER: Duration = Duration::from_secs(1);
@@ -20,6 +25,8 @@ const FIRST_AFTER: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 /// The engine gets this much longer than the start-up timeout to say why an instance is not ready.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(1);
+/// How often a start is measured: one period in which the kernel enforces a CPU limit.
+const MEASURE_EVERY: Duration = Duration::from_millis(100);
 
 /// Why an instance failed.
 #[derive(Debug)]
@@ -56,6 +63,14 @@ pub(super) struct Startup<'c> {
     addr: OnceLock<SocketAddr>,
 }
 
+struct Claim<'s>(&'s Startup<'s>);
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.0.context.launches.end_start(self.0.id);
+    }
+}
+
 impl<'c> Startup<'c> {
     pub(super) fn new(
         context: &'c Context,
@@ -67,9 +82,90 @@ impl<'c> Startup<'c> {
         Startup { context, id, instance, spec, began: Instant::now(), limit, addr: OnceLock::new() }
     }
 
-    /// The end of the start-up timeout. It moves while the launch waits for its turn.
+    /// The end of the start-up timeout. It moves while the instance waits for its code, its turn or a core.
     pub(super) fn deadline(&self) -> Instant {
         self.began + (self.limit + self.context.launches.delay(self.id)).to_duration()
+    }
+
+    pub(super) fn limit(&self) -> Duration {
+        self.limit.to_duration()
+    }
+
+    /// Awaits work of the host. The time in which that `advances` does not count towards the timeout.
+    pub(super) async fn excused<T>(
+        &self,
+        work: impl Future<Output = T>,
+        mut advances: impl FnMut() -> bool,
+    ) -> T {
+        let (mut work, mut since) = (pin!(work), Instant::now());
+        loop {
+            let done = timeout(MEASURE_EVERY, &mut work).await;
+            if advances() {
+                self.context.launches.excuse(self.id, self.instance.engine, millis_since(since));
+                since = Instant::now();
+            }
+            if let Ok(done) = done {
+                return done;
+            }
+        }
+    }
+
+    /// Waits until the program serves.
+    pub(super) async fn ready(&self, addr: SocketAddr) -> Result<(), Failure> {
+        let Startup { context, id, instance, ref spec, .. } = *self;
+        let path = spec.as_ref().and_then(|spec| spec.readiness_path.as_deref());
+        let engine = engine(context, instance.engine)
+            .ok_or("this host does not have the engine that the function needs")?
+            .as_ref();
+        let listening = self.until_deadline(|deadline| engine.wait_ready(addr, path, deadline));
+        let mut ready = listening.await.map_err(|error| with_causes(&error));
+        if ready.is_ok() && spec.as_ref().is_some_and(|spec| spec.source.image().is_some()) {
+            ready = self.until_deadline(|deadline| watchdog::wait_for_server(engine, id, deadline)).await;
+        }
+        match ready {
+            Ok(()) if instance.is_one_off() => Ok(()),
+            Ok(()) => {
+                self.until_deadline(|deadline| probe::run(context, engine, instance, addr, deadline)).await
+            }
+            Err(why) => Err(self.too_late(Some(why)).await),
+        }
+    }
+
+    /// Repeats an attempt that has ended at its deadline, if that has moved meanwhile.
+    async fn until_deadline<T, E, F>(&self, attempt: impl Fn(Instant) -> F) -> Result<T, E>
+    where
+        F: Future<Output = Result<T, E>>,
+    {
+        loop {
+            let deadline = self.deadline();
+            let result = attempt(deadline).await;
+            if result.is_ok() || Instant::now() + GIVE_UP_AFTER < deadline || self.deadline() == deadline {
+                return result;
+            }
+        }
+    }
+
+    /// Measures the program of a new instance until it has loaded. Its claim on the CPU ends then.
+    pub(super) async fn loading<T>(&self, loaded: impl Future<Output = T>) -> T {
+        let _claim = Claim(self);
+        tokio::select! {
+            biased;
+            loaded = loaded => loaded,
+            never = self.measure(), if self.instance.phase.is_launching() => match never {},
+        }
+    }
+
+    async fn measure(&self) -> Infallible {
+        let Startup { context, id, instance, .. } = *self;
+        let (mut source, mut before, mut since) = (CpuSource::default(), CpuTimes::default(), Instant::now());
+        loop {
+            sleep(MEASURE_EVERY).await;
+            let Some(engine) = engine(context, instance.engine) else { continue };
+            // A start that cannot be measured holds up no other.
+            let times = engine.cpu_times(id, &mut source).await.unwrap_or_else(|| before.clone());
+            context.launches.measure(id, instance.engine, &before, &times, millis_since(since));
+            (before, since) = (times, Instant::now());
+        }
     }
 
     /// Gives up on `starting` shortly after the deadline.
@@ -100,7 +196,7 @@ impl<'c> Startup<'c> {
         let mut pause = FIRST_AFTER;
         let mut last = None;
         loop {
-            tokio::time::sleep(pause).await;
+            sleep(pause).await;
             pause = (pause * 2).min(PAUSE_MAX);
             let observed = self.observe().await;
             if observed.is_some() && observed != last {
@@ -113,7 +209,7 @@ impl<'c> Startup<'c> {
     }
 
     /// The failure of an instance that was not ready in time. `error`: of the last attempt to reach it.
-    pub(super) async fn too_late(&self, error: Option<String>) -> Failure {
+    async fn too_late(&self, error: Option<String>) -> Failure {
         let (limit, observed) = (self.limit, self.observe().await);
         let cause = observed.clone().or(error).map(|why| format!(": {why}")).unwrap_or_default();
         Failure { reason: format!("the instance was not ready within {limit}{cause}"), observed }

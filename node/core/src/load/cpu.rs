@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::units::Millis;
 
 /// One core, in thousandths.
-const CORE: u64 = 1_000;
+pub(super) const CORE: u64 = 1_000;
 /// A server that uses more runs on several cores. One that cannot stays below, even with its garbage collector.
 const PARALLEL_ABOVE: u64 = 1_500;
 /// For how long that is remembered. It may have been a compiler during warm-up.
@@ -41,6 +41,19 @@ pub struct ThreadTimes {
     pub ran_us: u64,
     /// The time in a run queue.
     pub waited_us: u64,
+}
+
+impl CpuTimes {
+    /// The microseconds since `before` in which its threads have run, and in which they have waited for a core.
+    pub(super) fn since(&self, before: &CpuTimes) -> (u64, u64) {
+        let (mut ran_us, mut waited_us) = (0, 0);
+        for (id, thread) in &self.threads {
+            let earlier = before.threads.get(id).copied().unwrap_or_default();
+            ran_us += thread.ran_us.saturating_sub(earlier.ran_us);
+            waited_us += thread.waited_us.saturating_sub(earlier.waited_us);
+        }
+        (self.used_us.saturating_sub(before.used_us).max(ran_us), waited_us)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

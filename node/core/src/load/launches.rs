@@ -1,8 +1,8 @@
 //! How many launches a host hands to an engine at once, and which go first.
 //!
 //! Parallel launches share the engine. Beyond what it completes, each further one only delays all others, until they time
-//! out together. So the rest wait in a [`LaunchQueue`]. A launch counts only while the engine creates and starts the
-//! instance, not while its image is pulled or its program loads.
+//! out together. So the rest wait in a [`LaunchQueue`]. A launch counts here while the engine creates and starts the
+//! instance, and among the [`Starts`] until its program has loaded.
 
 #[cfg(test)]
 mod tests;
@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::starts::Starts;
 use crate::functions::{Callee, EngineKind};
 use crate::ids::{AccountName, FunctionName, InstanceId};
 use crate::units::Millis;
@@ -18,7 +19,7 @@ use crate::units::Millis;
 /// The launches that an engine works on at once. More would only wait for each other.
 const LIMIT: u64 = 4;
 /// If no launch has begun for this long per running launch, they may all hang, and one more is tried.
-const STALL_PER_LAUNCH: Millis = Millis::from_secs(3);
+pub(super) const STALL_PER_LAUNCH: Millis = Millis::from_secs(3);
 
 /// What a host reports about its launch queues.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,14 +60,15 @@ pub struct LaunchQueue {
     waiting: Vec<WaitingLaunch>,
     /// When each began.
     running: BTreeMap<InstanceId, Millis>,
-    /// Of waits that have ended.
+    /// Of waits that have ended, and what was excused.
     delays: BTreeMap<InstanceId, Millis>,
     /// Counts the launches that have begun. The maps have the last one of each account and function in this burst.
     turn: u64,
     account_turns: BTreeMap<AccountName, u64>,
     function_turns: BTreeMap<FunctionName, u64>,
     last_time: Millis,
-    succeeded_at: Millis,
+    /// When a launch last succeeded, or the engine only waited for programs that load.
+    worked_at: Millis,
 }
 
 #[derive(Clone, Debug)]
@@ -74,35 +76,52 @@ struct WaitingLaunch {
     id: InstanceId,
     account: AccountName,
     callee: Callee,
+    cpu_millis: u64,
     since: Millis,
 }
 
 impl LaunchQueue {
-    pub fn push(&mut self, id: InstanceId, account: AccountName, callee: Callee, now: Millis) {
-        self.waiting.push(WaitingLaunch { id, account, callee, since: now });
+    pub fn push(
+        &mut self,
+        id: InstanceId,
+        account: AccountName,
+        callee: Callee,
+        cpu_millis: u64,
+        now: Millis,
+    ) {
+        self.waiting.push(WaitingLaunch { id, account, callee, cpu_millis, since: now });
     }
 
     /// Begins the next launch, if one may begin. Callees for which requests wait (`awaited`) go first. Otherwise the order
     /// is round-robin among accounts, and among the functions of each.
-    pub fn begin_next(&mut self, awaited: &BTreeSet<Callee>, now: Millis) -> Option<InstanceId> {
+    pub fn begin_next(
+        &mut self,
+        awaited: &BTreeSet<Callee>,
+        starts: &mut Starts,
+        now: Millis,
+    ) -> Option<InstanceId> {
         let running = self.running.len() as u64;
         if running >= LIMIT && self.youngest_age(now).0 < STALL_PER_LAUNCH.0 * running {
             return None;
         }
-        let (place, _) = self.waiting.iter().enumerate().min_by_key(|(_, launch)| {
+        let (place, next) = self.waiting.iter().enumerate().min_by_key(|(_, launch)| {
             (
                 !awaited.contains(&launch.callee),
                 self.account_turns.get(&launch.account),
                 self.function_turns.get(&launch.callee.function),
             )
         })?;
-        let WaitingLaunch { id, account, callee, since } = self.waiting.remove(place);
+        let is_awaited = awaited.contains(&next.callee);
+        if !starts.admits(is_awaited, now) {
+            self.worked_at = if starts.is_loading() { now } else { self.worked_at };
+            return None;
+        }
+        let WaitingLaunch { id, account, callee, cpu_millis, since } = self.waiting.remove(place);
+        starts.begin(id, cpu_millis, is_awaited, now);
         self.turn += 1;
         self.account_turns.insert(account, self.turn);
         self.function_turns.insert(callee.function, self.turn);
-        if now > since {
-            *self.delays.entry(id).or_default() += Millis(now.0 - since.0);
-        }
+        self.excuse(id, Millis(now.0 - since.0));
         self.running.insert(id, now);
         Some(id)
     }
@@ -111,7 +130,7 @@ impl LaunchQueue {
     pub fn end(&mut self, id: InstanceId, has_succeeded: bool, now: Millis) {
         self.waiting.retain(|launch| launch.id != id);
         if let Some(since) = self.running.remove(&id).filter(|_| has_succeeded) {
-            (self.last_time, self.succeeded_at) = (Millis(now.0 - since.0), now);
+            (self.last_time, self.worked_at) = (Millis(now.0 - since.0), now);
         }
         if self.waiting.is_empty() {
             self.account_turns.clear();
@@ -119,8 +138,15 @@ impl LaunchQueue {
         }
     }
 
-    /// The time in this queue that does not count towards the start-up timeout. For a launch that still waits, it ends
-    /// with the engine's last success. So the launches of a dead engine do time out, and are placed elsewhere.
+    /// Extends the start-up timeout of an instance.
+    pub fn excuse(&mut self, id: InstanceId, span: Millis) {
+        if span > Millis::ZERO {
+            *self.delays.entry(id).or_default() += span;
+        }
+    }
+
+    /// The time that does not count towards the start-up timeout. For a launch that still waits, it ends when the engine
+    /// last worked. So the launches of a dead engine do time out, and are placed elsewhere.
     pub fn delay(&self, id: InstanceId) -> Millis {
         let waiting = self.waiting.iter().find(|launch| launch.id == id);
         let present = waiting.map(|launch| self.present_delay(launch)).unwrap_or_default();
@@ -148,7 +174,7 @@ impl LaunchQueue {
     }
 
     fn present_delay(&self, launch: &WaitingLaunch) -> Millis {
-        Millis(self.succeeded_at.0.saturating_sub(launch.since.0))
+        Millis(self.worked_at.0.saturating_sub(launch.since.0))
     }
 
     fn youngest_age(&self, now: Millis) -> Millis {

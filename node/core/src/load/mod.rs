@@ -6,7 +6,7 @@
 //! * [`chains`]: what functions that invoke others must leave free;
 //! * [`probes`]: what proves that an instance is sick;
 //! * [`cpu`] and [`running`]: how busy an instance is, apart from its slots;
-//! * [`launches`]: how many instances a host starts at once.
+//! * [`launches`] and [`starts`]: how many instances a host starts at once.
 
 pub mod admission;
 pub mod balance;
@@ -15,6 +15,7 @@ pub mod cpu;
 pub mod launches;
 pub mod probes;
 pub mod running;
+pub mod starts;
 
 use crate::units::Millis;
 use crate::version::Version;

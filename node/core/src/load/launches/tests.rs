@@ -13,13 +13,14 @@ fn callee(function: &str) -> Callee {
 fn queue_of(launches: &[(&str, &str)]) -> LaunchQueue {
     let mut queue = LaunchQueue::default();
     for (id, (account, function)) in (0..).zip(launches) {
-        queue.push(InstanceId(id), AccountName::new(account).unwrap(), callee(function), Millis::ZERO);
+        queue.push(InstanceId(id), AccountName::new(account).unwrap(), callee(function), 0, Millis::ZERO);
     }
     queue
 }
 
 fn begin_all(queue: &mut LaunchQueue, now_ms: u64) -> Vec<InstanceId> {
-    std::iter::from_fn(|| queue.begin_next(&BTreeSet::new(), Millis(now_ms))).collect()
+    std::iter::from_fn(|| queue.begin_next(&BTreeSet::new(), &mut Starts::default(), Millis(now_ms)))
+        .collect()
 }
 
 #[test]
@@ -27,7 +28,7 @@ fn awaited_callees_go_first_then_accounts_and_functions_in_turn() {
     let mut queue =
         queue_of(&[("ann", "f"), ("ann", "f"), ("ann", "g"), ("bob", "h"), ("bob", "h"), ("eve", "i")]);
     let next = || {
-        let id = queue.begin_next(&[callee("i")].into(), Millis::ZERO)?;
+        let id = queue.begin_next(&[callee("i")].into(), &mut Starts::default(), Millis::ZERO)?;
         queue.end(id, true, Millis::ZERO);
         Some(id.0)
     };
