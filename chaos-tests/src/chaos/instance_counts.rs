@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use http::Method;
@@ -16,6 +16,7 @@ use crate::cluster::{InstanceHandle, RunningInstance};
 
 /// Between two counts: about the time of a launch.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
+const SURPLUS_STOPS_WITHIN: Duration = Duration::from_secs(10);
 const ASK_LIMIT: Duration = Duration::from_millis(500);
 /// Phases that count towards a function's maximum. A draining instance does not: its successor may start before it has
 /// ended.
@@ -68,11 +69,12 @@ pub(super) async fn watch(
     seen: Arc<Mutex<RunObservations>>,
     stop: CancellationToken,
 ) -> Result<()> {
+    let mut vacated = Vacated::default();
     for turn in 0.. {
         if stop.is_cancelled() {
             break;
         }
-        let known = known(&context, turn % nodes + 1).await;
+        let known = known(&context, turn % nodes + 1, &mut vacated).await;
         let at_us = context.recorder.now_us();
         let instances = context.cluster.running_instances().await.ok();
         let doubles = match &instances {
@@ -85,13 +87,25 @@ pub(super) async fn watch(
     Ok(())
 }
 
-/// The instances in a node's own state that count towards a maximum.
-async fn known(context: &RunContext, node: u64) -> Option<Vec<Instance>> {
-    let path = "/v1/instances?consistency=local";
-    let request = context.cluster.request(node, Method::GET, path, Some(context.cluster.root_key()));
-    let answer = request.timeout(ASK_LIMIT).send().await.ok()?.error_for_status().ok()?;
-    let mut instances: Vec<Instance> = answer.json().await.ok()?;
-    instances.retain(|instance| WANTED.contains(&instance.phase.as_str()));
+/// When each undrain of a node was first seen.
+type Vacated = BTreeMap<(u64, String), Instant>;
+
+/// The instances in a node's own state that count towards a maximum. Those on a draining node do not, and the leader needs a
+/// moment after an undrain to stop the surplus.
+async fn known(context: &RunContext, node: u64, vacated: &mut Vacated) -> Option<Vec<Instance>> {
+    let list = async |what: &str| {
+        let path = format!("/v1/{what}?consistency=local");
+        let request = context.cluster.request(node, Method::GET, &path, Some(context.cluster.root_key()));
+        request.timeout(ASK_LIMIT).send().await.ok()?.error_for_status().ok()
+    };
+    let mut instances: Vec<Instance> = list("instances").await?.json().await.ok()?;
+    let mut nodes: Vec<muster_api::Node> = list("nodes").await?.json().await.ok()?;
+    nodes.retain(|node| {
+        let mut seen_for =
+            || vacated.entry((node.id, node.changed_at.clone())).or_insert_with(Instant::now).elapsed();
+        node.condition != "ready" || node.reason.starts_with("undrained") && seen_for() < SURPLUS_STOPS_WITHIN
+    });
+    instances.retain(|it| WANTED.contains(&it.phase.as_str()) && nodes.iter().all(|node| node.id != it.node));
     Some(instances)
 }
 

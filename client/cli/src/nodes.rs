@@ -95,7 +95,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         }
         Command::Undrain { id } => {
             client.undrain_node(id).await.changing(format_args!("undrain node {id}"))?;
-            note(&format!("node {id} accepts instances again"));
+            note(&format!("node {id} accepts instances again whenever it is up"));
             Ok(())
         }
     }

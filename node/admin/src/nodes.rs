@@ -10,7 +10,7 @@ use muster_api as api;
 use muster_api::ErrorCode;
 use muster_core::accounts::Right;
 use muster_core::ids::{FunctionName, NodeId};
-use muster_core::nodes::{Command as Nodes, Condition, Node, Resources};
+use muster_core::nodes::{Command as Nodes, Condition, Node, RETURNS_SINCE, Resources};
 use muster_core::sleep::STORAGE_LABEL;
 use muster_core::{ClusterState, Command, with_causes};
 use muster_gateway::Gateway;
@@ -117,7 +117,7 @@ async fn drain_node(
 
 /// Lets a node take instances again.
 ///
-/// For admins and operators.
+/// For admins and operators. A node that is down takes them when it returns.
 #[utoipa::path(
     delete,
     path = "/v1/nodes/{id}/drain",
@@ -148,12 +148,19 @@ async fn set_condition(
     let Some((incarnation, present)) = known else {
         return Err(ApiError::new(ErrorCode::NoNode, format!("there is no node `{node}`")));
     };
-    if present == Condition::Down && condition == Condition::Ready {
+    let is_drained = condition == Condition::Draining;
+    let command = if app.consensus.version() >= RETURNS_SINCE {
+        Nodes::SetDrained { node, is_drained, reason }
+    } else if present == Condition::Down && !is_drained {
         let detail = format!("node {node} is down. It accepts instances again once it is back");
         return Err(ApiError::Conflict(detail));
+    } else {
+        Nodes::SetCondition { node, incarnation, condition, reason }
+    };
+    caller.change(app, Command::Nodes(command)).await?;
+    if is_drained && present != Condition::Down {
+        app.consensus.vote_spared(node).await;
     }
-    let command = Command::Nodes(Nodes::SetCondition { node, incarnation, condition, reason });
-    caller.change(app, command).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -191,6 +198,9 @@ fn condition_reason(state: &ClusterState, caller: &Caller, id: NodeId, node: &No
         }
         _ => node.reason.clone(),
     };
+    if node.condition == Condition::Down && node.drain_wanted {
+        return format!("{reason}; it stays drained when it returns");
+    }
     if node.condition != Condition::Draining {
         return reason;
     }

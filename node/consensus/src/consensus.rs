@@ -17,7 +17,7 @@ use openraft::error::{Fatal, InitializeError, RaftError};
 use openraft::metrics::RaftServerMetrics;
 use openraft::{ChangeMembers, RaftMetrics};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::applied_state::AppliedState;
 use crate::check_in::{Attendance, CHECK_IN_EVERY};
@@ -57,6 +57,9 @@ const TRANSFER_LIMIT: Duration = Duration::from_secs(15);
 const JUST_CONFIRMED: Duration = Duration::from_secs(1);
 /// From the start of an election to the first read in the new term, with slow disks and links.
 const ELECTION_LASTS: Duration = Duration::from_secs(3);
+/// Time for a learner to get a vote and the leadership, and for one more change of the voters.
+const VOTE_SPARED_WITHIN: Duration = Duration::from_secs(10);
+const VOTE_CHECK_EVERY: Duration = Duration::from_millis(20);
 const PANICKED: &str = "one of its tasks panicked";
 
 /// One node's part of the replicated log. Clones share their state.
@@ -485,6 +488,22 @@ impl Consensus {
         }
         let response = self.peers.call(leader, &member.peer, &HAND_OVER, to, TRANSFER_LIMIT).await;
         response.unwrap_or(Err(TransferError::Unreachable))
+    }
+
+    /// Whether the quorum needs this voter, and would not if it drained. That is so in a cluster of two.
+    pub fn may_spare_vote(&self, node: NodeId) -> bool {
+        let voters: Vec<NodeId> = self.role().borrow().membership_config.voter_ids().collect();
+        voters.len() <= 2
+            && voters.contains(&node)
+            && self.with_state(|state| membership::has_stand_in(state, node))
+    }
+
+    /// Waits until the vote of a node that drains is spared, as far as that is possible.
+    pub async fn vote_spared(&self, node: NodeId) {
+        let end = Instant::now() + VOTE_SPARED_WITHIN;
+        while self.may_spare_vote(node) && Instant::now() < end {
+            sleep(VOTE_CHECK_EVERY).await;
+        }
     }
 
     /// The index of the last entry in this node's log.

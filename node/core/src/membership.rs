@@ -8,6 +8,7 @@
 //!   `voters_max` voters already, which is an odd number. All learners that can vote are promoted in one change. If a
 //!   voter leaves, its replacement is part of the same change.
 //! * A learner takes the vote of a voter that has failed, and the voters spread over the zones ([`votes`]).
+//! * In a cluster of two, a node gives up its vote while it drains, so that it can stop ([`has_stand_in`]).
 //! * A learner gets a vote only when it has fetched the packages, bodies and keys ([`nominees`]).
 //! * A node that is being removed loses its vote when it has left, or at once with `force`. It is expelled when its
 //!   permission leases have expired, and it leaves the Raft membership when it has learned of that.
@@ -23,7 +24,7 @@ pub use self::standing::{Preparation, Standings};
 use self::votes::Choice;
 use crate::ids::NodeId;
 use crate::members::{Addresses, Command as Members};
-use crate::nodes::{Condition, Node};
+use crate::nodes::{Condition, Node, RETURNS_SINCE};
 use crate::state::ClusterState;
 use crate::units::Millis;
 use crate::version::Version;
@@ -147,6 +148,12 @@ pub fn successor(state: &ClusterState, view: &View) -> Option<NodeId> {
     let able = view.voters.iter().copied().filter(able);
     // The lowest id decides between equal nodes, so that every caller gets the same result.
     able.min_by_key(|node| (!is_up(state, *node), !is_fit(state, view, *node), *node))
+}
+
+/// Whether another node could vote alone while this one is away.
+pub fn has_stand_in(state: &ClusterState, node: NodeId) -> bool {
+    state.version >= RETURNS_SINCE
+        && state.nodes.iter().any(|(id, other)| id != node && other.takes_work() && stays(state, id))
 }
 
 /// Checks whether a node can be removed now.

@@ -13,7 +13,10 @@ use crate::ids::{Incarnation, NodeId, StoreId};
 use crate::layout::Since;
 use crate::rejection::{Rejection, ResourceKind};
 use crate::units::Timestamp;
+use crate::version::Version;
 
+/// From this cluster version on, a node that is away keeps its instances and its orders, and a drain costs no request.
+pub const RETURNS_SINCE: Version = Version(13);
 /// Labels per node. Every snapshot contains them.
 pub const LABELS_MAX: usize = 64;
 /// The [`Node::reason`] from the start of a node until its condition changes. It is stored, so it must stay as it is.
@@ -34,6 +37,8 @@ pub enum Command {
     Stop { node: NodeId, incarnation: Incarnation },
     /// Proposed by the leader. Refused if the node has restarted since.
     SetImpairment { node: NodeId, incarnation: Incarnation, impairment: Option<Impairment> },
+    /// An operator's order. It also holds for a node that is down or restarts.
+    SetDrained { node: NodeId, is_drained: bool, reason: String },
 }
 
 /// How the previous run of a node ended.
@@ -111,6 +116,10 @@ impl Node {
         self.condition == Condition::Draining && !self.drain_wanted
     }
 
+    pub fn condition_when_up(&self) -> Condition {
+        if self.drain_wanted { Condition::Draining } else { Condition::Ready }
+    }
+
     /// Whether it is up and not impaired. It may be draining.
     pub fn is_working(&self) -> bool {
         self.condition != Condition::Down && self.impairment.is_none()
@@ -144,11 +153,6 @@ pub struct Nodes {
 impl Nodes {
     pub fn get(&self, id: NodeId) -> Option<&Node> {
         self.by_id.get(&id)
-    }
-
-    /// The instances of such a node do not count towards `scaling.max`, so that their replacements can start first.
-    pub fn is_stopping(&self, id: NodeId) -> bool {
-        self.get(id).is_some_and(Node::is_stopping)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (NodeId, &Node)> {
@@ -216,6 +220,23 @@ impl Nodes {
         node.reason = reason.to_owned();
         node.changed_at = now;
         Ok(true)
+    }
+
+    pub(crate) fn set_drained(
+        &mut self,
+        id: NodeId,
+        is_drained: bool,
+        reason: &str,
+        now: Timestamp,
+    ) -> Result<(), Rejection> {
+        let node = self.by_id.get_mut(&id).ok_or_else(|| Rejection::missing(ResourceKind::Node, id))?;
+        if std::mem::replace(&mut node.drain_wanted, is_drained) != is_drained
+            && node.condition != Condition::Down
+        {
+            (node.condition, node.reason, node.changed_at) =
+                (node.condition_when_up(), reason.to_owned(), now);
+        }
+        Ok(())
     }
 
     /// Has no effect on a node that has restarted since, is down, or drains already.

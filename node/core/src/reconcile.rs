@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::ids::{Generation, InstanceId, NodeId};
 use crate::instances::{Instance, Phase};
 use crate::mutant;
+use crate::nodes::Condition;
 use crate::state::ClusterState;
 
 /// A container or process of this cluster that exists on this node.
@@ -42,6 +43,8 @@ pub enum AgentAction {
     ReportFailed { instance: InstanceId, generation: Generation, reason: String },
     /// It ended as requested: propose `MarkStopped`.
     ReportStopped { instance: InstanceId, generation: Generation },
+    /// It runs although it counts as lost, and is still needed: propose `Return`.
+    Return { instance: InstanceId, generation: Generation },
     /// Accept no new requests, wait until those in flight have finished, then stop it.
     Drain { instance: InstanceId },
     /// It runs, but this process does not manage it yet: find its address, probe it and send it requests.
@@ -75,6 +78,12 @@ pub fn reconcile(
             // The placement is newer than the state of this replica, so the container is not an orphan.
             (None, Some(found)) if found.generation > state.instances.last_generation() => None,
             (None, Some(_)) if mutant!("orphans-stay") => None,
+            (None, Some(&&FoundInstance { instance, generation, phase: FoundPhase::Running }))
+                if state.takes_back(instance, generation) =>
+            {
+                let is_up = state.nodes.get(node).is_some_and(|node| node.condition != Condition::Down);
+                is_up.then_some(AgentAction::Return { instance, generation })
+            }
             (None, Some(found)) => Some(match found.phase {
                 FoundPhase::Exited(_) => AgentAction::Forget { instance: *id },
                 FoundPhase::Starting | FoundPhase::Running => AgentAction::Stop { instance: *id },
@@ -132,7 +141,7 @@ fn order(action: &AgentAction) -> u8 {
         AgentAction::Forget { .. } => 1,
         AgentAction::ReportFailed { .. } | AgentAction::ReportStopped { .. } => 2,
         AgentAction::Drain { .. } => 3,
-        AgentAction::Adopt { .. } => 4,
+        AgentAction::Return { .. } | AgentAction::Adopt { .. } => 4,
         AgentAction::Launch { .. } => 5,
     }
 }

@@ -43,6 +43,7 @@ mod quota;
 mod recipients;
 mod recovery;
 mod references;
+mod returns;
 mod rotation;
 mod schedules;
 mod secrets;

@@ -63,7 +63,8 @@ pub struct Range {
 /// for each time awake, and the rescheduling of plans. Version 10 adds secrets as variables, commands, releases and workers.
 /// Version 11 adds `close_old_versions`, the fields that mark connectors and workers, and the typed reasons of decisions.
 /// Version 12 adds the health of instances to reports, and decisions about refusals and about drains that no plan has made.
-pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(12) };
+/// Version 13 adds the return of lost instances, orders for nodes that are away, and the continuation from restored hosts.
+pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(13) };
 
 /// The versions that an imaginary next release supports, to test rolling upgrades.
 pub const NEXT_RELEASE: Range = Range { oldest: SUPPORTED.oldest, newest: Version(SUPPORTED.newest.0 + 1) };

@@ -18,20 +18,25 @@ const PLACEMENT_SYNCS: u32 = 4;
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 
 impl Services {
-    /// Gives the leadership and the instances to other nodes, as far as they can take them.
+    /// Gives the leadership, the instances and a vote that a quorum needs to other nodes, as far as they can take them.
     pub async fn hand_over(&self, incarnation: Incarnation) {
         let consensus = &self.consensus;
         self.stopping.cancel();
         consensus.step_down().await;
         let has_requests = self.gateway.instances().loads().iter().any(|load| load.in_flight > 0);
-        if !self.may_commit() || !self.view(|handover| handover.is_wanted(has_requests)) {
+        let is_wanted = self.view(|handover| handover.is_wanted(has_requests))
+            || consensus.may_spare_vote(consensus.node());
+        if !self.may_commit() || !is_wanted {
             return;
         }
         // Detached, because the quorum may be about to end: perhaps all nodes are stopping.
         let stop = Command::Nodes(nodes::Command::Stop { node: consensus.node(), incarnation });
         if let Err(error) = consensus.propose_detached(stop) {
             tracing::info!(%error, "the instances of this node are not replaced before it stops");
-        } else if timeout(LIMIT, self.replaced()).await.is_err() {
+        } else if tokio::join!(timeout(LIMIT, self.replaced()), consensus.vote_spared(consensus.node()))
+            .0
+            .is_err()
+        {
             tracing::warn!("replacements for the instances of this node were still starting when it stopped");
         }
     }

@@ -6,12 +6,12 @@ use muster_core::nodes::{Condition, Node};
 use muster_simulation::scenario::{Cluster, assert_within, job, request, scenario};
 use serde_json::json;
 
-fn node(cluster: &Cluster, id: u64) -> Node {
+pub(super) fn node(cluster: &Cluster, id: u64) -> Node {
     cluster.state().nodes.get(NodeId(id)).expect("it has registered").clone()
 }
 
 /// Lets these nodes begin to stop at once. Returns the milliseconds until all may close their listeners.
-fn hand_over(cluster: &mut Cluster, nodes: &[u64]) -> u64 {
+pub(super) fn hand_over(cluster: &mut Cluster, nodes: &[u64]) -> u64 {
     let began_ms = cluster.now_ms();
     let begin = |id: &u64| {
         let (services, incarnation) = (cluster.services(*id).clone(), node(cluster, *id).incarnation);
@@ -22,7 +22,7 @@ fn hand_over(cluster: &mut Cluster, nodes: &[u64]) -> u64 {
     cluster.now_ms() - began_ms
 }
 
-fn restart(cluster: &mut Cluster, id: u64) -> Condition {
+pub(super) fn restart(cluster: &mut Cluster, id: u64) -> Condition {
     let before = node(cluster, id).incarnation;
     cluster.crash(id);
     cluster.restart(id);

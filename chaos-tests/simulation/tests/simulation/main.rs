@@ -11,6 +11,7 @@ mod impairments;
 mod jobs;
 mod launches;
 mod leaders;
+mod maintenance;
 mod overload;
 mod permissions;
 mod rates;

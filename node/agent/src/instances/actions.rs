@@ -104,6 +104,10 @@ pub(super) async fn run(
             }
             start(&context, id, &instance, running, cancel).await
         }
+        (AgentAction::Return { instance, generation }, _) => {
+            propose(&context, instances::Command::Return { instance, generation }).await;
+            Outcome::Cancelled
+        }
         (AgentAction::Drain { instance: id }, Some(instance)) => drain(&context, id, &instance).await,
         (AgentAction::ReportFailed { instance: id, generation, reason }, Some(instance)) => {
             let observed = match listed {
@@ -239,7 +243,8 @@ async fn start(
     }
 }
 
-/// Waits until this host has the package of an instance. Returns at once if the instance needs none.
+/// Waits until this host has the package of an instance, however long it takes to fetch and unpack. Gives up if the attempts
+/// keep failing for the start-up timeout.
 async fn provide(
     context: &Context,
     id: InstanceId,

@@ -323,6 +323,7 @@ fn target(action: &AgentAction) -> InstanceId {
         | AgentAction::Forget { instance }
         | AgentAction::ReportFailed { instance, .. }
         | AgentAction::ReportStopped { instance, .. }
+        | AgentAction::Return { instance, .. }
         | AgentAction::Drain { instance }
         | AgentAction::Adopt { instance }
         | AgentAction::Launch { instance } => *instance,

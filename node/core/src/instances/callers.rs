@@ -61,6 +61,10 @@ impl Instance {
         }
     }
 
+    pub(crate) fn callers(&self) -> impl Iterator<Item = &AccountName> {
+        self.busy_by.keys().chain(self.sharing.while_asleep.keys())
+    }
+
     pub(crate) fn has_caller(&self, account: &AccountName) -> bool {
         self.busy_by.contains_key(account) || self.sharing.while_asleep.contains_key(account)
     }

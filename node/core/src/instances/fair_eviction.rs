@@ -39,6 +39,15 @@ impl<K: Ord + Clone> FairEviction<K> {
         Some(oldest)
     }
 
+    pub(super) fn remove(&mut self, owner: &AccountName, function: &FunctionName, key: &K) {
+        let holder = (owner.clone(), function.clone());
+        let Some(records) = self.by_function.get_mut(&holder) else { return };
+        self.count -= usize::from(records.remove(key).is_some());
+        if records.is_empty() {
+            self.by_function.remove(&holder);
+        }
+    }
+
     /// The account and function that lose a record. Of functions with the same number of records, the one with the
     /// oldest.
     fn longest(&self) -> &(AccountName, FunctionName) {

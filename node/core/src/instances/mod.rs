@@ -119,6 +119,11 @@ pub enum Command {
         instance: InstanceId,
         generation: Generation,
     },
+    /// A lost instance still runs on its node, and is ready again.
+    Return {
+        instance: InstanceId,
+        generation: Generation,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -333,11 +338,36 @@ impl Instances {
     pub(crate) fn place(&mut self, id: InstanceId, mut instance: Instance) -> Generation {
         self.last_generation = Generation(self.last_generation.0 + 1);
         instance.generation = self.last_generation;
+        self.insert_live(id, instance);
+        self.last_generation
+    }
+
+    /// Replaces the record of an ended instance by a live one.
+    pub(crate) fn revive(&mut self, id: InstanceId, instance: Instance) {
+        if let Some(ended) = self.by_id.get(&id) {
+            let at = (ended.ended_at.unwrap_or_default(), ended.generation);
+            self.finished.remove(&at);
+            self.finished_by.remove(&ended.owner, &ended.function, &at);
+        }
+        self.insert_live(id, instance);
+    }
+
+    /// Keeps the lost instances of a function that `is_stale` selects from returning.
+    pub(crate) fn drain_lost(&mut self, function: &FunctionName, is_stale: impl Fn(&Instance) -> bool) {
+        for id in self.finished.values() {
+            let Some(lost) = self.by_id.get(id).filter(|it| it.phase == Phase::Lost) else { continue };
+            if lost.function == *function && is_stale(lost) {
+                let draining_at = lost.draining_at.or(lost.ended_at);
+                self.by_id.insert(*id, Arc::new(Instance { draining_at, ..Instance::clone(lost) }));
+            }
+        }
+    }
+
+    fn insert_live(&mut self, id: InstanceId, instance: Instance) {
         self.count(&instance.accountable, instance.resources);
         self.live_by_function.entry(instance.function.clone()).or_default().insert(id);
         self.live_by_node.entry(instance.node).or_default().insert(id);
         self.by_id.insert(id, Arc::new(instance));
-        self.last_generation
     }
 
     /// A live instance. Refused if `generation` is given and is not the present one: then the sender used an old state.

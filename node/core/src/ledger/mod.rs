@@ -228,6 +228,11 @@ impl Ledger {
         sums
     }
 
+    /// Undoes [`close`](Self::close). What was charged stays.
+    pub(crate) fn reopen(&mut self, ended_at: Timestamp, generation: Generation) {
+        self.intervals.remove(&(ended_at, generation));
+    }
+
     pub(crate) fn close(&mut self, generation: Generation, interval: Interval) {
         self.intervals.insert((interval.ended_at, generation), interval);
         if self.intervals.len() > INTERVALS_MAX

@@ -4,10 +4,11 @@
 use std::collections::BTreeSet;
 
 use super::{
-    Standings, VOTES_MOVE_SINCE, View, is_candidate, is_due_to_go, is_fit, is_replicating, majority,
-    replaced_by,
+    Standings, VOTES_MOVE_SINCE, View, has_stand_in, is_candidate, is_due_to_go, is_fit, is_replicating,
+    majority, replaced_by,
 };
 use crate::ids::NodeId;
+use crate::nodes::Condition;
 use crate::state::ClusterState;
 use crate::zones;
 
@@ -36,7 +37,7 @@ impl Choice<'_> {
         {
             staying.remove(&surplus);
         }
-        let filled = self.fill(staying);
+        let filled = self.spare_drained(self.fill(staying));
         if filled != *present || self.state.version < VOTES_MOVE_SINCE {
             return filled;
         }
@@ -57,6 +58,23 @@ impl Choice<'_> {
             }
         }
         accepted
+    }
+
+    /// Two voters need each other. So one that drains leaves the vote to the other, as soon as that has one.
+    fn spare_drained(&self, voters: Nodes) -> Nodes {
+        let drains = |node: &NodeId| {
+            let known = self.state.nodes.get(*node);
+            known.is_some_and(|known| known.condition == Condition::Draining)
+                && has_stand_in(self.state, *node)
+        };
+        let staying: Nodes = voters.iter().copied().filter(|node| !drains(node)).collect();
+        let can_vote_alone =
+            |node: &NodeId| self.view.voters.contains(node) && is_fit(self.state, self.view, *node);
+        if voters.len() == 2 && staying.len() == 1 && staying.iter().all(can_vote_alone) {
+            staying
+        } else {
+            voters
+        }
     }
 
     fn replace_failed(&self) -> impl Iterator<Item = Nodes> {

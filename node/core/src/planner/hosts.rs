@@ -217,9 +217,7 @@ fn change(
     let limit = if patient { limits.returning_after } else { limits.down_after };
     match node.condition {
         condition if node.is_out() => (condition != Condition::Down).then_some(Condition::Down),
-        Condition::Down => {
-            reports.then_some(if node.drain_wanted { Condition::Draining } else { Condition::Ready })
-        }
+        Condition::Down => reports.then(|| node.condition_when_up()),
         Condition::Ready | Condition::Draining => (known.without_report > limit).then_some(Condition::Down),
     }
 }

@@ -85,6 +85,7 @@ impl ClusterState {
             Command::MarkAwake { instance, round } => self.mark_awake(*instance, *round),
             Command::Exec(exec) => self.exec(exec),
             Command::PassRelease { instance, generation } => self.pass_release(*instance, *generation),
+            Command::Return { instance, generation } => self.return_instance(*instance, *generation),
         }
     }
 
@@ -121,13 +122,8 @@ impl ClusterState {
         let spec = Arc::clone(&launched.spec);
         let owner = function.owner.clone();
         let accountable = function.accountable(|name| self.accounts.is_admin(name)).clone();
-        let wanted = self.instances.serving(&callee).filter(|(_, i)| !self.nodes.is_stopping(i.node));
-        let wanted = wanted.filter(|(_, i)| i.version == version && i.phase.is_wanted()).count();
-        let named = function.called(callee.version).filter(|_| by_version);
-        let max = named.map_or(spec.scaling.max, |called| called.instances_max());
-        if wanted >= max as usize && !cause.trigger.is_one_off() {
-            let what = format!("instances of `{callee}`");
-            return Err(Rejection::Limit { what, max: u64::from(max) });
+        if !cause.trigger.is_one_off() {
+            self.check_below_maximum(&callee, version)?;
         }
         let resources = spec.resources();
         self.check_owner_room(name, resources, InstanceTotals::default())?;
@@ -162,6 +158,20 @@ impl ClusterState {
         };
         self.packages.replace_uses(&[], instance.package.as_slice(), self.clock);
         Ok(Reply::Placed { generation: self.instances.place(id, instance) })
+    }
+
+    pub(super) fn check_below_maximum(&self, callee: &Callee, version: u64) -> Result<(), Rejection> {
+        let wanted = self.instances.serving(callee).filter(|(_, i)| !self.is_vacating(i.node));
+        let wanted = wanted.filter(|(_, i)| i.version == version && i.phase.is_wanted()).count();
+        let named =
+            callee.version.and_then(|_| self.functions.called(callee)).map(|called| called.instances_max());
+        let of_spec =
+            || Some(self.functions.get(callee.function.as_str())?.version(version)?.spec.scaling.max);
+        let max = named.or_else(of_spec).unwrap_or(0);
+        if wanted >= max as usize {
+            return Err(Rejection::Limit { what: format!("instances of `{callee}`"), max: u64::from(max) });
+        }
+        Ok(())
     }
 
     /// Returns the engine that will run the instance.

@@ -1,10 +1,18 @@
 //! Applies the commands of [`nodes`](crate::nodes).
 
 use super::{ClusterState, CommandResult, Reply};
+use crate::ids::NodeId;
 use crate::instances::Instance;
-use crate::nodes::{Command, Condition};
+use crate::nodes::{Command, Condition, Node, RETURNS_SINCE};
 
 impl ClusterState {
+    /// The instances of such a node do not count towards `scaling.max`, so that their replacements can start first.
+    pub fn is_vacating(&self, node: NodeId) -> bool {
+        self.nodes.get(node).is_some_and(|node| {
+            node.is_stopping() || node.condition == Condition::Draining && self.version >= RETURNS_SINCE
+        })
+    }
+
     pub(super) fn nodes_command(&mut self, command: &Command) -> CommandResult {
         match command {
             Command::Register { node, incarnation, profile } => {
@@ -35,7 +43,21 @@ impl ClusterState {
                 self.members.check_not_removed(*node)?;
                 self.nodes.claim_store(*node, *store)?;
             }
+            Command::SetDrained { node, is_drained, reason } => {
+                if !is_drained {
+                    self.members.check_stays(*node)?;
+                }
+                self.nodes.set_drained(*node, *is_drained, reason, self.clock)?;
+            }
             Command::SetCondition { node, incarnation, condition, reason } => {
+                // An operator's order may have overtaken the leader's plan.
+                let returns = |known: &&Node| {
+                    self.version >= RETURNS_SINCE
+                        && known.condition == Condition::Down
+                        && *condition != Condition::Down
+                };
+                let condition =
+                    &self.nodes.get(*node).filter(returns).map_or(*condition, Node::condition_when_up);
                 if *condition == Condition::Ready {
                     self.members.check_stays(*node)?;
                 }

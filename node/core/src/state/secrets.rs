@@ -89,6 +89,9 @@ impl ClusterState {
         };
         let live = self.instances.of_function(name.as_str());
         let stale: Vec<InstanceId> = live.filter(|(_, i)| is_stale(i)).map(|(id, _)| id).collect();
+        if self.version >= crate::nodes::RETURNS_SINCE {
+            self.instances.drain_lost(name, is_stale);
+        }
         for id in stale {
             self.drain_and_record(id, DrainReason::OldVersion, "a secret of its version has changed")
                 .expect("a listed instance is live");

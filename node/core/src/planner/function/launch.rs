@@ -77,11 +77,11 @@ impl FunctionPlanner<'_, '_> {
     }
 
     /// The number of instances that may still be launched below the maximum. Leaving instances of the current version
-    /// count, unless their node is stopping.
+    /// count, unless their node is being vacated.
     pub(super) fn room_below_maximum(&self) -> u32 {
         let leaving = self.inventory.leaving_ready.iter().chain(&self.inventory.leaving_launching);
         let current = leaving
-            .filter(|m| self.is_current(m) && !self.context.state.nodes.is_stopping(m.instance.node))
+            .filter(|m| self.is_current(m) && !self.context.state.is_vacating(m.instance.node))
             .count();
         let taken = self.inventory.staying() + u32::try_from(current).expect("bounded by the maximum");
         self.called.instances_max().saturating_sub(taken)

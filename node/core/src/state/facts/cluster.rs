@@ -21,6 +21,11 @@ pub(super) fn node(command: &nodes::Command, is_requested: bool) -> Facts<'_> {
         C::Register { .. } | C::SetCondition { .. } | C::Claim { .. } | C::EndPreviousRun { .. } => {
             unaudited(FIRST, OPERATORS, Nothing)
         }
+        C::SetDrained { node, is_drained, .. } => {
+            audited(nodes::RETURNS_SINCE, OPERATORS, Nothing, move |_| {
+                Change::new(if *is_drained { "node.drain" } else { "node.undrain" }, node, "")
+            })
+        }
         C::Stop { .. } => unaudited(handover::HANDOVER_SINCE, OPERATORS, Nothing),
         C::SetImpairment { .. } => unaudited(health::IMPAIRMENTS_SINCE, OPERATORS, Nothing),
     }

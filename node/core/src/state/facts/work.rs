@@ -35,6 +35,7 @@ pub(super) fn instance(command: &instances::Command) -> Facts<'_> {
         C::Sleep { .. } | C::Wake { .. } | C::MarkAsleep { .. } | C::MarkAwake { .. } => of_nodes(Version(6)),
         C::MarkCrashed { .. } => of_nodes(SIGNALS_SINCE),
         C::PassRelease { .. } => of_nodes(ONE_OFFS_SINCE),
+        C::Return { .. } => of_nodes(crate::nodes::RETURNS_SINCE),
         C::Exec(Exec { function, program, version, instance, by, .. }) => {
             audited(ONE_OFFS_SINCE, manager(by, function), Nothing, move |_| {
                 let detail = format!("`{program}` in instance {instance} of version {version}");
