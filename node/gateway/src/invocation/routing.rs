@@ -17,7 +17,7 @@ use crate::error::InvocationError;
 use crate::gateway::Gateway;
 use crate::queue::pool::Slot;
 use crate::queue::pool::choice::{Choice, Scope};
-use crate::queue::pool::flight::{Ending, Flight};
+use crate::queue::pool::flight::Flight;
 
 /// How many nodes an invocation tries before it leaves the search to the queue. In a cluster of three, that is enough for
 /// both others' awake instances, and then a sleeper.
@@ -120,8 +120,9 @@ impl Invocation<'_> {
             if self.may_guess() && !is_doubtful {
                 return Some((Route::Node(node), flight));
             }
-            match Box::pin(self.confirm(node)).await {
-                Ok(route) => return Some((route, flight)),
+            // A wrong guess would cost the request: the node may be unreachable, or refuse a body that cannot be sent again.
+            match Box::pin(remote.free_slot(node, &self.callee, &self.caller.account)).await {
+                Ok(slot) => return Some((Route::Slot(Slot::Remote(slot)), flight)),
                 Err(ending) => flight.ending = ending,
             }
         }
@@ -142,17 +143,5 @@ impl Invocation<'_> {
                 self.caller.origin,
                 Origin::Background { waiter: Waiter::Nobody { records_start: true, .. }, .. }
             )
-    }
-
-    /// Spends a round trip where a wrong guess would cost the request: if the node is unreachable, or refuses a body that
-    /// cannot be sent again.
-    async fn confirm(&self, node: NodeId) -> Result<Route, Ending> {
-        let remote = &self.gateway.remote;
-        match self.may_guess() {
-            true => remote.ping(node).await.map(|()| Route::Node(node)),
-            false => Ok(Route::Slot(Slot::Remote(
-                remote.free_slot(node, &self.callee, &self.caller.account).await?,
-            ))),
-        }
     }
 }

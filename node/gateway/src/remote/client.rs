@@ -28,8 +28,7 @@ use crate::error::{ErrorKind, InvocationError};
 use crate::headers::{OptionalHeaders, PEER_INVOCATION, PEER_RESULT};
 use crate::limits::{Interruption, Limits, Removal};
 use crate::messages::{
-    ANY_SLOT, Envelope, HostQueue, INVOKE_PATH, MESSAGE_MAX_BYTES, RELEASE_SLOTS, REQUEST_SLOTS, SlotRequest,
-    SlotTokens, Token, as_us,
+    ANY_SLOT, Envelope, HostQueue, INVOKE_PATH, MESSAGE_MAX_BYTES, REQUEST_SLOTS, SlotRequest, Token, as_us,
 };
 use crate::metrics::Metrics;
 use crate::proxy::attempt::{Attempt, Message};
@@ -171,15 +170,6 @@ impl RemoteGateways {
             .0
             .pop()
             .ok_or(Ending::Refused)
-    }
-
-    /// Checks that a node responds promptly. Releasing no slots is a message that every release understands.
-    pub(crate) async fn ping(&self, node: NodeId) -> Result<(), Ending> {
-        let peer = self.peer(node).ok_or(Ending::Unreachable)?;
-        RELEASE_SLOTS
-            .call(&peer, &SlotTokens { tokens: Vec::new() }, EXTRA_TIME)
-            .await
-            .map_err(|_| Ending::Unreachable)
     }
 
     /// Sends an attempt to another node.
