@@ -114,6 +114,11 @@ impl Client {
         self.post_empty(&["v1", "cluster", "resume"]).await
     }
 
+    /// Dismisses the warning that the cluster has continued from old copies of its data. Has no effect without one.
+    pub async fn dismiss_revert(&self) -> Result<(), Error> {
+        self.post_empty(&["v1", "cluster", "dismiss"]).await
+    }
+
     /// Begins to replace the peer secret, and then the key for secrets. [`key_rotation`](Self::key_rotation) shows the
     /// progress.
     pub async fn rotate_peer_secret(&self) -> Result<(), Error> {

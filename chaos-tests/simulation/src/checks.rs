@@ -39,7 +39,7 @@ struct CommittedEntry {
 #[derive(Debug, Default)]
 struct NodeProgress {
     applied: u64,
-    /// How long it has run. A stopped process writes nothing.
+    /// How long it has run. A stopped process writes nothing, nor does one with a frozen disk.
     ran_ms: u64,
     /// What it had applied at an earlier running time.
     history: Vec<(u64, u64)>,
@@ -80,7 +80,7 @@ impl Checks {
         if applied < seen.applied {
             return Err(format!("node {} went back from index {} to {applied}", host.id, seen.applied));
         }
-        seen.ran_ms += u64::from(!host.is_held(now_ms));
+        seen.ran_ms += u64::from(!host.is_held(now_ms) && !host.disk.is_frozen());
         let ran_ms = seen.ran_ms;
         if applied > seen.applied {
             seen.applied = applied;

@@ -1,8 +1,9 @@
 //! One run: the start, a phase with faults in which safety is checked, and a phase without faults in which liveness is checked.
-//! Then comes a `lasting` fault, during which the cluster must work.
+//! Then comes a `lasting` fault, during which the cluster must work, and a fault `everywhere` at once.
 //!
 //! A run with [`Slowness`] must also be steady before the faults, and has its slowness while liveness is checked.
 
+mod everywhere;
 mod lasting;
 
 use std::collections::BTreeMap;
@@ -194,6 +195,8 @@ impl World {
         let old_disks: Vec<_> = self.hosts.iter().map(|host| host.disk.copy()).collect();
         self.prove_liveness()?;
         self.endure_lasting_fault(&mut Rng::new(seed, 9_003), &mut workload, &old_disks)?;
+        self.settle()?;
+        self.endure_fault_of_all(seed, &mut Rng::new(seed, 9_004), &mut workload)?;
         self.settle()
     }
 

@@ -320,6 +320,16 @@ pub(crate) fn witness() -> Command {
     put(&format!("f{WITNESS}"), WITNESS, WITNESS, 2, 0)
 }
 
+/// A function with one instance, which computes for `cpu_ms` before it is ready, and may take three times as long.
+pub(crate) fn expensive(name: &str, cpu_ms: u64) -> Command {
+    let mut command = put(name, 0, 0, 1, 0);
+    if let Command::Functions(functions::Command::Put { spec, .. }) = &mut command {
+        spec.env.insert(crate::containers::LOAD_CPU_MS.into(), cpu_ms.to_string());
+        (spec.cpu_millis, spec.startup_timeout) = (1_000, Millis(3 * cpu_ms));
+    }
+    command
+}
+
 /// Returns once an entry of several packets is committed through this node. Its command is refused, so it changes nothing.
 pub(crate) async fn write_large(services: Services) {
     let mut command = put("never", 0, 0, 0, LARGE_TEXT_BYTES / 4);

@@ -186,13 +186,13 @@ pub const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "appends-answered-before-sync",
         wrong: "a follower acknowledges entries before it has synced them",
-        proof: tests("muster-consensus", "a_follower_acknowledges_and_applies"),
+        proof: tests("muster-consensus", "a_follower_acknowledges_only_durable"),
         catchers: &[],
     },
     Mutant {
         name: "applied-before-sync",
         wrong: "a leader acknowledges a write that its own disk may still lose",
-        proof: tests("muster-consensus", "a_follower_acknowledges_and_applies"),
+        proof: tests("muster-consensus", "a_leader_applies_entries_only_once"),
         catchers: &[],
     },
     Mutant {
@@ -224,6 +224,12 @@ pub const MUTANTS: &[Mutant] = &[
         name: "leader-never-gives-way",
         wrong: "a leader that cannot commit stays the leader",
         proof: Proof::Simulation { seconds: 1, seeds: 2 },
+        catchers: &[],
+    },
+    Mutant {
+        name: "starts-ignore-cpu",
+        wrong: "after a reboot all programs load at once, and waiting for a core counts towards their timeout",
+        proof: Proof::Simulation { seconds: 1, seeds: 3 },
         catchers: &[],
     },
     // These seeds freeze all disks.

@@ -67,6 +67,8 @@ enum Command {
     },
     /// Start the schedules, async invocations and other work that `muster-node restore --paused` holds
     Resume,
+    /// Dismiss the warning that the cluster has continued from old copies of its data
+    Dismiss,
     /// Replace the peer secret or the key for secrets while the cluster serves
     ///
     /// Save a node's `secrets.key_file` afterwards, because later backups need the new key. If this command is interrupted,
@@ -130,6 +132,11 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         Command::Resume => {
             client.resume().await.changing("resume the cluster")?;
             note("the cluster runs schedules, async invocations and callbacks");
+            Ok(())
+        }
+        Command::Dismiss => {
+            client.dismiss_revert().await.changing("dismiss the warning")?;
+            note("the cluster shows no warning about old copies of its data");
             Ok(())
         }
         Command::Rotate { what } => rotate::run(context, what).await,

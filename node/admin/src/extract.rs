@@ -158,6 +158,12 @@ impl FromRequestParts<App> for Caller {
 
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Self, ApiError> {
         let key = &key(&parts.headers)?;
+        if app.consensus.is_condemned() {
+            return Err(ApiError::new(
+                ErrorCode::Unavailable,
+                "this node's data is wrong: see its log".into(),
+            ));
+        }
         if !app.consensus.holds_lease() && !may_be_stale(parts) {
             // Without a lease this node may not know of revocations, and a change that it accepts now could be
             // committed later.

@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::endpoints::CHECK_IN;
 use crate::identities::Identity;
 use crate::leases::Renewal;
-use crate::presence::SILENT_AFTER;
+use crate::monitor::SILENT_AFTER;
 use crate::reads::{ATTEMPT_LIMIT, Reads};
 use crate::replica::Replica;
 
@@ -105,7 +105,8 @@ impl Replica {
         }
     }
 
-    async fn check_in(&self, reads: &Reads) -> Option<()> {
+    /// Returns the leader's response, and when the call began.
+    pub(crate) async fn call_in(&self) -> Option<(Instant, CheckIn)> {
         let ((leader, member), began) = (self.leader()?, Instant::now());
         let response = if leader == self.node() {
             self.answer_check_in(leader)?
@@ -114,11 +115,17 @@ impl Replica {
             let call = self.peers.call(leader, &address, &CHECK_IN, (), ATTEMPT_LIMIT);
             self.while_leader(leader, call).await?.ok()??
         };
-        let CheckIn { lease, now, silent } = response;
+        if self.is_learner() {
+            self.peers.round_trips.record(leader, began.elapsed());
+        }
+        Some((began, response))
+    }
+
+    async fn check_in(&self, reads: &Reads) -> Option<()> {
+        let (began, CheckIn { lease, now, silent }) = self.call_in().await?;
         self.attendance.silent.send_if_modified(|known| std::mem::replace(known, silent) != *known);
         // Voters get entries at once, and renew their leases with reads.
         if self.is_learner() {
-            self.peers.round_trips.record(leader, began.elapsed());
             let Renewal { index, age } = lease?;
             self.clock.follow(Some(now));
             reads.renew_lease(index, began.checked_sub(age)?).await;

@@ -36,6 +36,7 @@ use crate::membership::change::ChangeError;
 use crate::membership::leadership_transfer::TransferError;
 use crate::membership::transfer_state::TransferState;
 use crate::membership::{discovery, removal_check};
+use crate::monitor::Monitor;
 use crate::peers::Peers;
 use crate::proposer::Proposer;
 use crate::reads::Reads;
@@ -69,6 +70,7 @@ pub struct Consensus {
     pub(crate) peers: Peers,
     pub(crate) versions: Versions,
     pub(crate) verdict: Verdict,
+    pub(crate) monitor: Arc<Monitor>,
     proposer: Proposer,
     reads: Reads,
     /// Carries `true` once this node was removed from the cluster.
@@ -131,6 +133,8 @@ impl Consensus {
             let links = Links::new(node, config, durable.clone());
             let integrity = Integrity::open(identities.clone(), config, store, &machine, durable.clone());
             let integrity = integrity.await.map_err(StartError::Log)?;
+            let (announced, monitor) =
+                (machine.announced(), Arc::new(Monitor::new(transport.client().cloned())));
             let peers =
                 Peers::new(links.measuring(transport), identities.clone()).checked_by(Arc::clone(&integrity));
             let pacing = Pacing::new(config.keep_entries);
@@ -154,7 +158,7 @@ impl Consensus {
                 store.snapshots(),
                 config.log_max_mb,
             );
-            identities.verify_cluster(log_reader, store).await?;
+            identities.verify_cluster(log_reader.clone(), store).await?;
             let replica = Replica {
                 raft,
                 identities,
@@ -164,6 +168,9 @@ impl Consensus {
                 state,
                 applied_index,
                 durable,
+                announced,
+                log: log_reader,
+                reads: Arc::default(),
                 election,
                 links,
                 leases: LeaseTable::new(Duration::from_millis(config.permission_lease_ms)),
@@ -178,7 +185,6 @@ impl Consensus {
             let heartbeat = Duration::from_millis(config.heartbeat_ms);
             tasks.spawn_detached("heartbeats", replica.clone().send_heartbeats(heartbeat));
             tasks.spawn_detached("compaction", compaction);
-            tasks.spawn_detached("link probes", replica.clone().probe_links());
             tasks.spawn_detached("giving way", replica.clone().give_way_when_unfit(newest_vote));
             tasks.spawn_detached("pacing", replica.clone().pace_learners());
             let propose_timeout = Duration::from_millis(config.propose_timeout_ms);
@@ -194,11 +200,12 @@ impl Consensus {
             tasks.spawn_detached("check-ins", check_ins);
             let mut router = Router::default();
             rpc::register(&mut router, replica.clone());
-            Ok(Consensus {
+            let consensus = Consensus {
                 replica,
                 peers,
                 versions,
                 verdict,
+                monitor,
                 proposer,
                 reads,
                 removed,
@@ -207,7 +214,9 @@ impl Consensus {
                 propose_timeout,
                 read_timeout,
                 quorum_fresh,
-            })
+            };
+            consensus.tasks.spawn_detached("peer monitor", consensus.clone().monitor_peers());
+            Ok(consensus)
         })
     }
 

@@ -16,7 +16,7 @@ use crate::check_in::CheckIn;
 use crate::election::PreVote;
 use crate::error::RpcError;
 use crate::identities::Header;
-use crate::integrity::{Seal, Testimony};
+use crate::integrity::{CopyState, Resumption, Seal, Testimony};
 use crate::leases::LeaseHolder;
 use crate::links::Probe;
 use crate::membership::address_book::SearchResponse;
@@ -69,6 +69,12 @@ pub(crate) const SUPPORT: Rpc<VersionPoll, Support> = rpc("/peer/raft/support");
 pub(crate) const INQUIRE: Rpc<u64, Testimony> = rpc("/peer/raft/inquire");
 /// From cluster version 8. The caller stops, because its data is wrong.
 pub(crate) const WITHDRAW: Rpc<WrongData, ()> = rpc("/peer/raft/withdraw");
+/// From cluster version 13. The state of the receiver's data, and whether its log has these entries.
+pub(crate) const COMPARE_COPY: Rpc<Vec<LogId>, Option<CopyState>> = rpc("/peer/raft/compare-copy");
+/// From cluster version 13. If the receiver's data is an old copy, it may vote again.
+pub(crate) const RESUME: Rpc<Resumption, ()> = rpc("/peer/raft/resume");
+/// The receiver responds after a sync. Release 1.0 refuses it.
+pub(crate) const TEST_DISK: Rpc<(), ()> = rpc("/peer/raft/test-disk");
 /// Whether the caller was removed from the cluster.
 pub(crate) const STANDING: Rpc<(), bool> = rpc(crate::REMOVAL_CHECK_PATH).open_to_removed();
 

@@ -14,8 +14,8 @@ use openraft::CommittedLeaderId;
 use openraft::raft::VoteRequest;
 use tokio::time::{sleep, sleep_until};
 
-use crate::links::PROBE_EVERY;
 use crate::membership::leadership_transfer::LAG_MAX;
+use crate::monitor::PROBE_EVERY;
 use crate::replica::Replica;
 use crate::replication::newest_vote::NewestVote;
 use crate::types::{LogId, Vote};
@@ -31,6 +31,12 @@ const DEFER_STEPS: u32 = 8;
 /// No node has this id, and a vote for it is lower than any other of its term.
 const NOBODY: NodeId = NodeId(0);
 
+/// Moves a node to a later term.
+pub(crate) fn vote_for_nobody(term: u64) -> VoteRequest<NodeId> {
+    let after_own_log = LogId::new(CommittedLeaderId::new(term, NOBODY), 0);
+    VoteRequest::new(Vote::new(term, NOBODY), Some(after_own_log))
+}
+
 impl Replica {
     /// Gives up the leadership whenever that is due. Returns when the log has stopped.
     pub(crate) async fn give_way_when_unfit(self, newest_vote: NewestVote) {
@@ -43,6 +49,7 @@ impl Replica {
         tokio::select! {
             biased;
             () = follow_votes => {}
+            () = self.compare_disks() => {}
             () = self.judge_leadership(&newest_vote), if !mutant!("leader-never-gives-way") => {}
         }
     }
@@ -91,8 +98,7 @@ impl Replica {
     async fn resign(&self, term: u64, newest_vote: &NewestVote) {
         let report = self.links.survey().report();
         tracing::warn!(unlinked = ?report.unlinked, disk_stalled = report.is_stalled, "this leader cannot commit, and resigns");
-        let after_own_log = LogId::new(CommittedLeaderId::new(term + 1, NOBODY), 0);
-        let request = VoteRequest::new(Vote::new(term + 1, NOBODY), Some(after_own_log));
+        let request = vote_for_nobody(term + 1);
         // First, because the vote waits for the disk.
         newest_vote.raise(request.vote);
         let _granted_or_replaced = self.raft.vote(request).await;

@@ -124,6 +124,12 @@ impl Identities {
         self.check_own()
     }
 
+    /// As [`check`](Self::check), whatever this node's own data is like.
+    pub(crate) fn check_peer(&self, header: &Header) -> Result<(), RpcError> {
+        self.check(header)
+            .or_else(|error| if matches!(error, RpcError::Disowned(_)) { Ok(()) } else { Err(error) })
+    }
+
     /// Makes this node stop, because its data must not be used. Returns whether this is the first finding, which stays.
     pub(crate) fn condemn(&self, wrong: WrongData) -> bool {
         self.finding.send_if_modified(|finding| finding.is_none() && finding.replace(wrong).is_none())

@@ -8,7 +8,9 @@
 //! [`crate::revocation`]). A new leader does not know which leases its predecessor confirmed, so at first it assumes
 //! that every member holds one.
 //!
-//! A learner does not read for its lease. It gets the index and the age of the last read that the leader has confirmed for any
+//! No step of a renewal waits for a disk, so leases outlast a stall of the storage that all nodes share.
+//!
+//! Only the leader has to read for its lease. Another node gets the index and the age of the last read that the leader has confirmed for any
 //! node, and its lease is shorter by that age.
 //!
 //! Nodes compare only durations, never each other's clocks; [`margin`] allows for clocks that run at slightly different

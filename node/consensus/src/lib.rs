@@ -25,7 +25,7 @@
 //! | `election` | decides when this node starts an election |
 //! | `links`, `giving_way` | which voters reach each other, and when a leader gives way |
 //! | `check_in` | how a learner renews its lease and asks for entries |
-//! | `presence`, `round_trips` | which members respond, and how fast |
+//! | `monitor`, `round_trips` | which members respond and are reached, and how fast |
 //! | `membership` | voters, learners, leadership, and addresses |
 //! | `recovery`, `archive` | a new cluster from a backup or from the data of one node |
 //! | `legacy` | reads the backups of release 36a0362 |
@@ -70,8 +70,8 @@ mod links;
 mod machine;
 mod membership;
 mod messages;
+mod monitor;
 mod peers;
-mod presence;
 mod proposer;
 mod reads;
 mod recovery;

@@ -1,39 +1,35 @@
-//! Each voter probes its links to the other voters, and they exchange [`Report`]s with the probes. [`crate::giving_way`] and
+//! Each voter's [monitor](crate::monitor) probes its links to the other voters, and they exchange [`Report`]s with the probes. [`crate::giving_way`] and
 //! [`crate::election`] act on the resulting [`Survey`].
 //!
 //! Heartbeats are small and travel over the leader's connections, so they prove neither that entries reach a follower nor that
 //! proposals reach the leader. A probe is padded to the size of recent requests, and each side sends its own.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
-use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_core::ids::NodeId;
-use muster_core::leadership::{LINK_REPORTS_SINCE, Report, Survey};
+use muster_core::leadership::{Report, Survey};
 use muster_core::units::Millis;
 use muster_net::tasks::tick_within;
 use muster_storage::DurabilityWatch;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
-use crate::endpoints::PROBE_LINK;
+use crate::endpoints::{PROBE_LINK, TEST_DISK};
+use crate::monitor::PROBE_EVERY;
 use crate::replica::Replica;
 use crate::replication::leader_durability::STALLED_LIMIT_MIN;
-use crate::transport::{CallAnswer, Transport};
+use crate::transport::{CallAnswer, CallError, Transport};
 use crate::types::TypeConfig;
 use crate::{Config, Consensus};
 
-pub(crate) const PROBE_EVERY: Duration = Duration::from_millis(500);
 /// The shortest [`Links::step`], and that of the default settings.
 const STEP_MIN: Duration = Duration::from_millis(250);
 /// The time limit of a probe: four round trips of a slow link, because it may need a new connection.
 const ATTEMPT_STEPS: u32 = 4;
-/// A link is broken after this long without a response. That leaves time for a second attempt.
-const BROKEN_AFTER_STEPS: u32 = 5;
 /// A report is forgotten after this long.
 const REPORT_LASTS_STEPS: u32 = 8;
 /// Fills an Ethernet packet.
@@ -62,6 +58,8 @@ struct Known {
     /// Without the reports and the durations of syncs.
     survey: Survey,
     reports: BTreeMap<NodeId, (Instant, Report)>,
+    /// When the last test that each voter's disk has passed began.
+    disks_tested: BTreeMap<NodeId, Instant>,
     /// The size of the largest request to each voter that no probe has matched yet, up to [`PADDING_MAX`].
     largest: BTreeMap<NodeId, usize>,
 }
@@ -86,12 +84,16 @@ impl Links {
         let recent =
             known.reports.iter().filter(|(_, (at, _))| at.elapsed() < self.step * REPORT_LASTS_STEPS);
         let reports = recent.map(|(node, (_, report))| (*node, report.clone())).collect();
-        Survey { reports, syncing_for, sync_time, ..known.survey.clone() }
+        let is_tested = |node: &NodeId| {
+            known.disks_tested.get(node).is_some_and(|at| millis(at.elapsed()) <= syncing_for)
+        };
+        let untested = known.reports.keys().copied().filter(|node| !is_tested(node)).collect();
+        Survey { reports, untested, syncing_for, sync_time, ..known.survey.clone() }
     }
 
     /// Returns the voters to probe. A learner probes none.
     pub(crate) fn set_voters(&self, membership: u64, voter_sets: Vec<BTreeSet<NodeId>>) -> BTreeSet<NodeId> {
-        let Known { survey, reports, largest } = &mut *self.known.lock();
+        let Known { survey, reports, disks_tested, largest } = &mut *self.known.lock();
         (survey.membership, survey.voter_sets) = (membership, voter_sets);
         let mut probed = survey.voters();
         if !probed.remove(&survey.own) {
@@ -99,6 +101,7 @@ impl Links {
         }
         survey.reached.retain(|node, _| probed.contains(node));
         reports.retain(|node, _| probed.contains(node));
+        disks_tested.retain(|node, _| probed.contains(node));
         *largest = probed.iter().map(|node| (*node, largest.get(node).copied().unwrap_or(0))).collect();
         probed
     }
@@ -114,19 +117,19 @@ impl Links {
         }
     }
 
-    fn mark(&self, voter: NodeId, is_reached: bool) {
+    pub(crate) fn mark(&self, voter: NodeId, is_reached: bool) {
         let before = self.known.lock().survey.reached.insert(voter, is_reached);
         if before.unwrap_or(true) != is_reached {
             tracing::debug!(%voter, is_reached, "the link to a voter has changed");
         }
     }
 
-    fn padding(&self, voter: NodeId) -> usize {
+    pub(crate) fn padding(&self, voter: NodeId) -> usize {
         self.known.lock().largest.get(&voter).copied().unwrap_or(0).clamp(PADDING_MIN, PADDING_MAX)
     }
 
     /// Lets the probes shrink again, unless a larger request was sent meanwhile.
-    fn note_passed(&self, voter: NodeId, padding: usize) {
+    pub(crate) fn note_passed(&self, voter: NodeId, padding: usize) {
         if let Some(largest) = self.known.lock().largest.get_mut(&voter).filter(|bytes| **bytes <= padding) {
             *largest = 0;
         }
@@ -141,27 +144,26 @@ impl Consensus {
 }
 
 impl Replica {
-    /// Probes the other voters whenever this node votes. Returns when the log has stopped.
-    pub(crate) async fn probe_links(self) {
-        let mut server = self.raft.server_metrics();
+    /// While a sync takes long, finds out whether the other voters are better off. Never returns.
+    pub(crate) async fn compare_disks(&self) {
         loop {
-            let stored = Arc::clone(&server.borrow().membership_config);
-            let index = stored.log_id().map_or(0, |id| id.index);
-            let probed = self.links.set_voters(index, stored.membership().get_joint_config().clone());
-            let mut probes = Vec::new();
-            for (id, member) in stored.nodes().filter(|(id, _)| probed.contains(id)) {
-                probes.push(self.probe_link(*id, &member.peer));
+            let next = tick_within(PROBE_EVERY);
+            if !self.durable.syncing_for().is_zero() && self.links.survey().wants_disk_tests() {
+                let (voters, members) = (self.links.survey().voters(), self.other_members());
+                let others = members.iter().filter(|(id, _)| voters.contains(id));
+                join_all(others.map(|(id, member)| self.test_disk(*id, &member.peer))).await;
             }
-            let changed =
-                async { server.wait_for(|server| server.membership_config != stored).await.is_ok() };
-            let runs = tokio::select! {
-                biased;
-                runs = changed => runs,
-                _ = join_all(probes), if !probed.is_empty() => true,
-            };
-            if !runs {
-                return;
-            }
+            sleep_until(next).await;
+        }
+    }
+
+    async fn test_disk(&self, voter: NodeId, address: &str) {
+        let began = Instant::now();
+        // An earlier release refuses the request. Then its reports must do.
+        if let Ok(()) | Err(CallError::Refused(_)) =
+            self.peers.call(voter, address, &TEST_DISK, (), self.links.step * ATTEMPT_STEPS).await
+        {
+            self.links.known.lock().disks_tested.insert(voter, began);
         }
     }
 
@@ -170,52 +172,14 @@ impl Replica {
         self.link_report()
     }
 
-    async fn probe_link(&self, voter: NodeId, address: &str) {
-        loop {
-            if self.state.load().state.version >= LINK_REPORTS_SINCE {
-                tokio::select! {
-                    biased;
-                    () = self.probe_until_response(voter, address) => self.links.mark(voter, true),
-                    never = self.mark_when_overdue(voter) => match never {},
-                    never = self.keep_reporting(voter, address) => match never {},
-                }
-            }
-            sleep_until(tick_within(PROBE_EVERY)).await;
-        }
-    }
-
-    async fn probe_until_response(&self, voter: NodeId, address: &str) {
-        loop {
-            let (next, padding) = (Instant::now() + STEP_MIN, self.links.padding(voter));
-            if self.exchange_reports(voter, address, padding).await {
-                return self.links.note_passed(voter, padding);
-            }
-            sleep_until(next).await;
-        }
-    }
-
-    async fn mark_when_overdue(&self, voter: NodeId) -> Infallible {
-        for _ in 0..BROKEN_AFTER_STEPS {
-            sleep(self.links.step).await;
-        }
-        self.links.mark(voter, false);
-        pending().await
-    }
-
-    /// While the probes fail, reports without padding may still pass.
-    async fn keep_reporting(&self, voter: NodeId, address: &str) -> Infallible {
-        loop {
-            sleep(PROBE_EVERY).await;
-            self.exchange_reports(voter, address, 0).await;
-        }
-    }
-
     /// Returns whether the voter has responded.
-    async fn exchange_reports(&self, voter: NodeId, address: &str, padding: usize) -> bool {
+    pub(crate) async fn exchange_reports(&self, voter: NodeId, address: &str, padding: usize) -> bool {
         let probe = Probe { report: self.link_report(), padding: vec![0; padding] };
+        let began = Instant::now();
         let response =
             self.peers.call(voter, address, &PROBE_LINK, probe, self.links.step * ATTEMPT_STEPS).await;
         let Ok(report) = response else { return false };
+        self.peers.round_trips.record(voter, began.elapsed());
         self.links.record(voter, report);
         true
     }

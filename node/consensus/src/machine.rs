@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use muster_core::ids::{Incarnation, NodeId};
 use muster_core::integrity::EVIDENCE_SINCE;
@@ -35,6 +36,8 @@ pub(crate) enum ProposalOutcome {
     /// The proposal was applied as part of a snapshot, which does not contain the answers.
     AnswersLost,
 }
+
+type Answers = Vec<(ProposalId, Vec<CommandResult>)>;
 
 /// The proposal of this node that is in progress; there is at most one.
 #[derive(Default)]
@@ -96,6 +99,7 @@ pub struct Machine {
     versions: Versions,
     /// Set if the log returns entries that are not durable yet.
     durable: Option<DurabilityWatch<TypeConfig>>,
+    announced: Arc<AtomicU64>,
     /// Reports a panic while a snapshot is built.
     tasks: Tasks,
 }
@@ -124,6 +128,7 @@ impl Machine {
             pending: Arc::default(),
             versions,
             durable: None,
+            announced: Arc::default(),
             tasks: Tasks::default(),
         };
         if let Some((meta, contents)) = machine.snapshots.load().await? {
@@ -132,7 +137,12 @@ impl Machine {
         Ok(machine)
     }
 
-    /// Makes the machine publish entries only once they are durable.
+    /// Entries up to this index are durable on a quorum, so they do not wait for this node's disk.
+    pub(crate) fn announced(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.announced)
+    }
+
+    /// Makes the machine publish other entries only once they are durable here.
     pub(crate) fn wait_for_disk(mut self, durable: DurabilityWatch<TypeConfig>) -> Self {
         self.durable = Some(durable);
         self
@@ -229,7 +239,31 @@ impl Machine {
         Ok(applied)
     }
 
-    fn send_answers(&self, own: &mut Vec<(ProposalId, Vec<CommandResult>)>) {
+    /// The disk that an entry has to wait for, if any.
+    fn awaited_disk(&self, id: LogId) -> Option<&DurabilityWatch<TypeConfig>> {
+        let is_safe = id.index <= self.announced.load(Ordering::Relaxed) || mutant!("applied-before-sync");
+        self.durable.as_ref().filter(|durable| !is_safe && durable.last(&id) != Some(id))
+    }
+
+    async fn await_disk(&self, id: LogId) -> Result<(), StorageError> {
+        let Some(durable) = self.awaited_disk(id) else { return Ok(()) };
+        Ok(durable.up_to(id.index).await.map_err(|e| StorageIOError::apply(id, AnyError::new(&e)))?)
+    }
+
+    /// Makes the applied entries visible, and answers their proposers.
+    async fn finish(&mut self, samples: &mut Vec<Sample>, answers: &mut Answers) {
+        self.recent_digests.extend(samples.drain(..));
+        // The seeded bug skips a new cluster, which could not start with it. So only the invariant can find the bug.
+        if mutant!("answer-before-publish") && !self.state.functions.is_empty() {
+            self.send_answers(answers);
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+        // Publish before answering, so that callers can read their own writes.
+        self.publish();
+        self.send_answers(answers);
+    }
+
+    fn send_answers(&self, own: &mut Answers) {
         for (id, answers) in own.drain(..) {
             self.pending.resolve(id, ProposalOutcome::Answers(answers));
         }
@@ -251,10 +285,25 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let mut replies = Vec::new();
         let mut own_answers = Vec::new();
         let mut samples = Vec::new();
+        let mut unsynced = None;
         for log_entry in entries {
             let (log_id, version) = (log_entry.log_id, self.state.version);
+            // The entries before this one may be visible on other nodes already, so they do not wait for its sync.
+            if let Some(id) = unsynced.take() {
+                self.await_disk(id).await?;
+            }
+            if self.awaited_disk(log_id).is_some() {
+                unsynced = Some(log_id);
+                if !replies.is_empty() {
+                    self.finish(&mut samples, &mut own_answers).await;
+                }
+            }
             let applied = match &log_entry.payload {
-                EntryPayload::Blank => None,
+                EntryPayload::Blank => {
+                    let previous = self.applied.unwrap_or(log_id);
+                    self.state.begin_term(previous.leader_id.term, log_id.leader_id.term);
+                    None
+                }
                 EntryPayload::Membership(membership) => {
                     self.set_membership(StoredMembership::new(Some(log_id), membership.clone()));
                     None
@@ -279,22 +328,11 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 own_answers.push((entry.proposal, answers));
             }
         }
-        if let (Some(durable), Some(applied)) = (&self.durable, self.applied)
-            && !mutant!("applied-before-sync")
-        {
-            let synced = durable.up_to(applied.index).await;
-            synced.map_err(|e| StorageIOError::apply(applied, AnyError::new(&e)))?;
+        // Until its sync, a leader's entry may not be committed.
+        if let Some(id) = unsynced {
+            self.await_disk(id).await?;
         }
-        // Not before the sync: until then, a leader's entries may not be committed.
-        self.recent_digests.extend(samples);
-        // The seeded bug skips a new cluster, which could not start with it. So only the invariant can find the bug.
-        if mutant!("answer-before-publish") && !self.state.functions.is_empty() {
-            self.send_answers(&mut own_answers);
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-        }
-        // Publish before answering, so that callers can read their own writes.
-        self.publish();
-        self.send_answers(&mut own_answers);
+        self.finish(&mut samples, &mut own_answers).await;
         Ok(replies)
     }
 

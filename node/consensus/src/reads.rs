@@ -6,13 +6,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use muster_core::version::Version;
 use muster_net::tasks::{Retry, Tasks, tick_within};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use crate::check_in::CHECK_IN_EVERY;
+use crate::check_in::{CHECK_IN_EVERY, CheckIn};
 use crate::endpoints::READ_INDEX;
 use crate::error::ReadError;
+use crate::leases::Renewal;
 use crate::messages::ReadIndexResponse;
 use crate::replica::Replica;
 
@@ -35,8 +37,8 @@ pub(crate) struct Reads {
 }
 
 /// The last reads that came with a permission lease.
-#[derive(Debug)]
-struct Progress {
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
     /// The last one that a quorum confirmed.
     confirmed: LastRead,
     /// The last one that this node has also caught up with.
@@ -51,11 +53,19 @@ struct LastRead {
     at: AtomicU64,
 }
 
-impl LastRead {
-    fn new() -> Self {
+impl Progress {
+    pub(crate) fn is_confirmed_within(&self, age: Duration) -> bool {
+        self.confirmed.age().is_some_and(|confirmed| confirmed <= age)
+    }
+}
+
+impl Default for LastRead {
+    fn default() -> Self {
         LastRead { epoch: Instant::now(), at: AtomicU64::new(0) }
     }
+}
 
+impl LastRead {
     fn set(&self, at: Instant) {
         // The read of another node may be older than this process.
         let Some(since_epoch) = at.checked_duration_since(self.epoch) else { return };
@@ -72,7 +82,7 @@ impl LastRead {
 impl Reads {
     pub(crate) fn spawn(replica: Replica, timeout: Duration, tasks: &Tasks) -> Self {
         let (queue, waiting) = mpsc::channel(WAITING_MAX);
-        let progress = Arc::new(Progress { confirmed: LastRead::new(), caught_up: LastRead::new() });
+        let progress = Arc::clone(&replica.reads);
         let task = Arc::new(ReadTask { replica, timeout, progress: Arc::clone(&progress) });
         tasks.spawn_detached("reads", Arc::clone(&task).run(waiting));
         Reads { task, queue, progress }
@@ -139,7 +149,7 @@ impl ReadTask {
             }
             let deadline = Instant::now() + self.timeout;
             next_probe = Instant::now() + PROBE_EVERY;
-            let Ok(read) = timeout_at(deadline, self.confirm()).await else {
+            let Ok(read) = timeout_at(deadline, self.confirm(waiters.is_empty())).await else {
                 answer(waiters, &Err(ReadError::NoQuorum));
                 continue;
             };
@@ -159,8 +169,18 @@ impl ReadTask {
         }
     }
 
-    /// Asks the leader until a quorum confirms a read.
-    async fn confirm(&self) -> Confirmed {
+    /// Asks the leader until a quorum confirms a read. A follower that only renews its lease takes the leader's last read, if
+    /// that is recent, which saves the round trip to a quorum.
+    async fn confirm(&self, is_renewal: bool) -> Confirmed {
+        if is_renewal
+            && self.replica.leading_term().is_none()
+            && self.replica.state.load().state.version >= Version::FIFTH
+            && let Some((began, CheckIn { lease: Some(Renewal { index, age }), .. })) =
+                self.replica.call_in().await
+            && age <= PROBE_EVERY * 3 / 2
+        {
+            return Confirmed { index, leased_at: began.checked_sub(age) };
+        }
         let attempt = || async {
             let began = Instant::now();
             match timeout_at(began + ATTEMPT_LIMIT, self.read_index()).await.ok()?? {

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use muster_core::ids::NodeId;
 use muster_core::{Entry, mutant};
-use muster_storage::{Arrivals, DurabilityWatch};
+use muster_storage::{Arrivals, DurabilityWatch, LogStore};
 use openraft::RaftMetrics;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -22,11 +23,12 @@ use crate::links::Links;
 use crate::membership::transfer_state::TransferState;
 use crate::messages::{Proposal, ProposeResponse, ReadIndexResponse};
 use crate::peers::Peers;
+use crate::reads::Progress;
 use crate::replication::audience::Audience;
 use crate::replication::commit_notices::CommitNotices;
 use crate::replication::pacing::Pacing;
 use crate::snapshot::receive::SnapshotReceiver;
-use crate::types::{Member, Raft, TypeConfig};
+use crate::types::{LogId, Member, Raft, TypeConfig};
 use crate::versions::Versions;
 
 /// An election between two check-ins takes less.
@@ -47,6 +49,10 @@ pub(crate) struct Replica {
     pub(crate) applied_index: watch::Receiver<u64>,
     /// Which log entries are durable on this node.
     pub(crate) durable: DurabilityWatch<TypeConfig>,
+    /// The highest index that a leader has announced as committed, and so as durable on a quorum.
+    pub(crate) announced: Arc<AtomicU64>,
+    pub(crate) log: LogStore<TypeConfig>,
+    pub(crate) reads: Arc<Progress>,
     pub(crate) election: ElectionTimer,
     pub(crate) links: Links,
     pub(crate) leases: LeaseTable,
@@ -192,7 +198,12 @@ impl Replica {
         let (term, began) = (self.with_metrics(|metrics| metrics.current_term), Instant::now());
         match self.raft.get_read_log_id().await {
             Ok((at, _)) => {
-                let index = at.map_or(0, |id| id.index);
+                // No node applies an entry before this one has synced it, so a read need not wait for this disk. The first
+                // entry of the term stands for all that earlier leaders have committed.
+                let synced = |id: LogId| {
+                    self.durable.last(&id).filter(|last| last.leader_id == id.leader_id).unwrap_or(id)
+                };
+                let index = at.map_or(0, |id| synced(id).index);
                 self.leases.confirm(term, began, index, Instant::now());
                 Ok((term, index))
             }

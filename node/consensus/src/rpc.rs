@@ -3,6 +3,7 @@
 
 use std::cmp::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use muster_core::ids::NodeId;
 use muster_core::mutant;
@@ -13,14 +14,15 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, InstallSnapsho
 
 use crate::RPC_PREFIX;
 use crate::endpoints::{
-    APPEND, APPLIED, CAMPAIGN, CHECK_IN, HAND_OVER, INQUIRE, LEASES, MOVED, OFFER_SNAPSHOT, PRE_VOTE,
-    PROBE_LINK, PROPOSE, READ_INDEX, RaftResult, Rpc, SEARCH, SNAPSHOT, STAND_ASIDE, STANDING, SUPPORT, VOTE,
-    WITHDRAW,
+    APPEND, APPLIED, CAMPAIGN, CHECK_IN, COMPARE_COPY, HAND_OVER, INQUIRE, LEASES, MOVED, OFFER_SNAPSHOT,
+    PRE_VOTE, PROBE_LINK, PROPOSE, READ_INDEX, RESUME, RaftResult, Rpc, SEARCH, SNAPSHOT, STAND_ASIDE,
+    STANDING, SUPPORT, TEST_DISK, VOTE, WITHDRAW,
 };
 use crate::error::RpcError;
 use crate::identities::Header;
 use crate::integrity::Seal;
 use crate::messages::{SnapshotOffer, SnapshotPart};
+use crate::monitor::ECHO;
 use crate::replica::Replica;
 use crate::snapshot::data::SnapshotData;
 use crate::snapshot::receive::Refusal;
@@ -33,6 +35,17 @@ pub(crate) fn register(router: &mut Router, replica: Replica) {
     // Without the check of the header, which refuses removed nodes.
     router.add(&STANDING, &replica, async |replica, caller, _| {
         Ok((Seal::default(), replica.state.load().state.members.is_removed(caller)))
+    });
+    router.add(&ECHO, &(), async |(), _, payload| Ok(payload));
+    // Also for a node whose data is wrong.
+    router.add(&COMPARE_COPY, &replica, async |replica, _, (header, ends)| {
+        replica.identities.check_peer(&header).map_err(rpc::Refusal::bad_request)?;
+        Ok((Seal::default(), replica.describe_copy(&ends).await))
+    });
+    router.add(&RESUME, &replica, async |replica, _, (header, resumption)| {
+        replica.identities.check_peer(&header).map_err(rpc::Refusal::bad_request)?;
+        replica.integrity.offer(resumption);
+        Ok((Seal::default(), ()))
     });
     let mut checked = CheckedRouter { router, replica };
     checked.add(&APPEND, append);
@@ -47,6 +60,8 @@ pub(crate) fn register(router: &mut Router, replica: Replica) {
     });
     checked.add(&PRE_VOTE, async |replica, _, last| Ok(replica.answer_pre_vote(last).await));
     checked.add(&PROBE_LINK, async |replica, caller, probe| Ok(replica.answer_probe(caller, probe)));
+    checked
+        .add(&TEST_DISK, async |replica, _, ()| replica.integrity.test_disk().await.map_err(RpcError::Log));
     checked.add(&OFFER_SNAPSHOT, async |replica, caller, offer| {
         check_caller(caller, offer.vote.leader_id.node_id)?;
         replica.integrity.admitted().await?;
@@ -118,6 +133,7 @@ async fn append(
     check_caller(caller, request.vote.leader_id.node_id)?;
     replica.integrity.admitted().await?;
     replica.integrity.check_append(&request)?;
+    replica.announced.fetch_max(request.leader_commit.map_or(0, |id| id.index), Relaxed);
     let heartbeat_after = request.entries.is_empty().then_some(request.prev_log_id);
     let appended = replica.raft.append_entries(request).await;
     // openraft returns before the entries are durable, but the leader counts this response towards the quorum.

@@ -14,6 +14,20 @@ use crate::version::Version;
 /// From this version on, messages between nodes carry marks and digests.
 pub const EVIDENCE_SINCE: Version = Version(8);
 
+/// From this version on, voters whose data are all old copies continue from the longest log (ADR 153).
+pub const RESUMPTION_SINCE: Version = Version(13);
+/// They then begin a new *era*, and skip all terms and incarnations that the lost history can have used.
+const ERA: u64 = 1_000_000_000;
+
+pub fn era(term: u64) -> u64 {
+    term / ERA
+}
+
+/// The first term and incarnation of the era after that of `term`.
+pub fn next_era(term: u64) -> u64 {
+    (era(term) + 1) * ERA
+}
+
 /// A mark of an older run is compared with the start of the oldest one that is kept.
 const RUNS_MAX: usize = 16;
 
@@ -107,6 +121,9 @@ impl Runs {
             // A store without entries may be replaced, as after a failed first start.
             return if seen.position.index.is_some() { Err(WrongData::Empty) } else { Ok(()) };
         }
+        if era(seen.position.vote.0) < era(own.position.vote.0) {
+            return Ok(());
+        }
         let is_own = self.0.iter().any(|(run, _)| *run == seen.run);
         let is_forgotten = self.0.iter().all(|(run, _)| run.incarnation > seen.run.incarnation);
         let next = self.0.iter().find(|(run, _)| run.incarnation > seen.run.incarnation);
@@ -173,6 +190,15 @@ mod tests {
         ] {
             assert_eq!(runs.check(&own, &seen), want, "{name}");
         }
+    }
+
+    #[test]
+    fn what_was_seen_in_an_earlier_era_does_not_count() {
+        let (mut runs, own) = (Runs::default(), mark(next_era(3), 0, next_era(3), None));
+        runs.begin(own.run, own.position);
+        assert_eq!(runs.check(&own, &mark(9, 7, 40, Some(900))), Ok(()));
+        let later = mark(next_era(3), 0, next_era(3) + 1, Some(5));
+        assert_eq!(runs.check(&own, &later), Err(WrongData::OldCopy));
     }
 
     #[test]

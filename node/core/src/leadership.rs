@@ -60,6 +60,8 @@ pub struct Survey {
     pub reports: BTreeMap<NodeId, Report>,
     /// How long the present sync has been running.
     pub syncing_for: Millis,
+    /// The voters that have not shown, since that sync began, that their disks still work.
+    pub untested: BTreeSet<NodeId>,
     /// The duration of the last sync, or of the present one if that is longer.
     pub sync_time: Millis,
     /// No sync up to this duration is too slow.
@@ -106,7 +108,8 @@ impl Survey {
 
     /// Whether this voter should let the others stand for election first.
     pub fn defers(&self) -> bool {
-        (!self.rank().can_commit || self.is_outpaced(self.sync_time)) && self.another_can_commit()
+        (!self.rank().can_commit || self.is_outpaced(self.sync_time, &BTreeSet::new()))
+            && self.another_can_commit()
     }
 
     /// Whether this is a voter, and neither it nor any that it hears from is linked with a quorum.
@@ -117,7 +120,13 @@ impl Survey {
 
     /// Whether the present sync takes too long, and a quorum of other voters may have much faster disks.
     pub fn is_stalled(&self) -> bool {
-        self.is_outpaced(self.syncing_for)
+        self.is_outpaced(self.syncing_for, &self.untested)
+    }
+
+    /// Whether the other voters should test their disks. An idle one does not know that the storage that all share has stalled.
+    pub fn wants_disk_tests(&self) -> bool {
+        let soon = self.syncing_for.max(self.sync_limit + Millis(1));
+        self.syncing_for.0 > self.sync_limit.0 / OUTPACED_BY && self.is_outpaced(soon, &BTreeSet::new())
     }
 
     pub fn report(&self) -> Report {
@@ -176,10 +185,12 @@ impl Survey {
         self.reports.values().any(|report| report.rank.is_some_and(|rank| rank.can_commit))
     }
 
-    fn is_outpaced(&self, sync: Millis) -> bool {
-        let is_faster = |report: &Report| report.sync_time.0 < sync.0 / OUTPACED_BY;
-        sync > self.sync_limit
-            && self.is_quorum(|node| node != self.own && self.reports.get(&node).is_none_or(is_faster))
+    fn is_outpaced(&self, sync: Millis, untested: &BTreeSet<NodeId>) -> bool {
+        let is_faster = |node| {
+            let report = self.reports.get(&node);
+            report.is_none_or(|report| report.sync_time.0 < sync.0 / OUTPACED_BY && !untested.contains(&node))
+        };
+        sync > self.sync_limit && self.is_quorum(|node| node != self.own && is_faster(node))
     }
 
     fn is_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {

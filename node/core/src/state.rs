@@ -71,6 +71,7 @@ use crate::functions::{Functions, PutOutcome};
 use crate::idle_histogram::IdleHistories;
 use crate::ids::{AccountName, ClusterId, FunctionName, Generation, Incarnation, KeyId, NodeId};
 use crate::instances::Instances;
+use crate::integrity::{RESUMPTION_SINCE, era};
 use crate::layout::Since;
 use crate::ledger::Ledger;
 use crate::members::Members;
@@ -165,6 +166,8 @@ pub enum Command {
     Rotation(crate::rotation::Command),
     References(crate::references::Command),
     Tickets(crate::tickets::Command),
+    /// Clears [`ClusterState::reverted_to`].
+    DismissRevert,
 }
 
 /// The result of a command that was accepted.
@@ -252,6 +255,9 @@ pub struct ClusterState {
     /// Until when an interrupted release command may still run.
     #[serde(with = "Since::<10>")]
     release_fences: BTreeMap<FunctionName, Timestamp>,
+    /// The time of the last write before the voters continued from old copies of their data. Later writes may be lost.
+    #[serde(with = "Since::<13>")]
+    pub reverted_to: Option<Timestamp>,
 }
 
 impl ClusterState {
@@ -264,6 +270,13 @@ impl ClusterState {
         self.proposals.insert(node, (incarnation, sequence));
         self.clock = if mutant!("clock-runs-back") { entry.at } else { self.clock.max(entry.at) };
         Applied::Results(entry.commands.iter().map(|command| self.execute_recorded(command)).collect())
+    }
+
+    /// Applies the first entry of a leader. `previous` is the term of the entry before it.
+    pub fn begin_term(&mut self, previous: u64, term: u64) {
+        if era(term) > era(previous) && self.version >= RESUMPTION_SINCE {
+            self.reverted_to.get_or_insert(self.clock);
+        }
     }
 
     pub fn has_applied(&self, proposal: ProposalId) -> bool {
@@ -323,6 +336,10 @@ impl ClusterState {
             }
             Command::SetPaused { paused } => {
                 self.paused = *paused;
+                Ok(Reply::Done)
+            }
+            Command::DismissRevert => {
+                self.reverted_to = None;
                 Ok(Reply::Done)
             }
             Command::Tickets(command) => Ok(self.tickets_command(command)),

@@ -60,6 +60,11 @@ pub trait Transport: fmt::Debug + Send + Sync {
         body: Vec<u8>,
         limit: Duration,
     ) -> CallAnswer<'a>;
+
+    /// The client with the connections, if this transport has any.
+    fn client(&self) -> Option<&PeerClient> {
+        None
+    }
 }
 
 /// The client for all calls to other nodes. A clone shares its connections.
@@ -235,6 +240,10 @@ impl Transport for PeerClient {
         limit: Duration,
     ) -> CallAnswer<'a> {
         Box::pin(async move { self.peer(target, address).call(path, body.into(), limit).await })
+    }
+
+    fn client(&self) -> Option<&PeerClient> {
+        Some(self)
     }
 }
 

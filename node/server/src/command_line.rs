@@ -320,7 +320,14 @@ async fn run_node(config: Config, file: &Path, log: &LogOutput) -> anyhow::Resul
     tokio::select! {
         () = stop.cancelled() => {}
         // The node ends at once. The next start recovers from the data on disk.
-        error = node.failure(&config) => return Err(rebuild_or_fail(error, &config, log)),
+        error = node.failure(&config) => {
+            if node.is_pardoned() {
+                tracing::warn!("{error:#}. This node starts again");
+                log.flush();
+                return Err(restart::exec("")).context("cannot restart");
+            }
+            return Err(rebuild_or_fail(error, &config, log));
+        }
         never = watchdog.require(async || node.pulse().await) => match never {},
         () = node.removed() => {
             if node.was_removed_in_absence() && rebuild::has_newer_id(&config).await {

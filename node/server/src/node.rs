@@ -162,6 +162,11 @@ impl Node {
         }
     }
 
+    /// Whether it has failed only to start again on the same data.
+    pub(crate) fn is_pardoned(&self) -> bool {
+        self.services.consensus.is_pardoned()
+    }
+
     /// Whether only other nodes say that this one was removed, and its own log does not.
     pub(crate) fn was_removed_in_absence(&self) -> bool {
         let consensus = &self.services.consensus;

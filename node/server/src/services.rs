@@ -167,14 +167,14 @@ impl Services {
             is_https: gateway_config.is_https,
             has_proxy: !gateway_config.trusted_proxies.is_empty(),
         };
-        let (probed, silent) = watch::channel(BTreeSet::new());
+        let silent = consensus.silent();
         let controller = Controller::new(
             &config.controller,
             &config.ledger,
             config.raft.voters_max,
             consensus.clone(),
             transport,
-            Health::new(&config.controller, consensus.clone(), peers.clone(), silent.clone()),
+            Health::new(&config.controller, consensus.clone(), peers.clone()),
         );
         let quotas = Quotas::new(consensus.clone(), controller.clone());
         let secrets = Secrets::open(
@@ -259,7 +259,7 @@ impl Services {
             peer_warnings,
         };
         preparer.spawn(services.copies(), &services.tasks);
-        services.spawn_tasks(&config, &quotas, probed)?;
+        services.spawn_tasks(&config, &quotas)?;
         let startup = StartupState { previous_run, store, cluster, authority };
         let hosting = host_instances(config, identity, startup, services.clone(), engines);
         services.tasks.spawn_graceful("agent", hosting);
@@ -267,18 +267,12 @@ impl Services {
     }
 
     /// Starts the tasks that need no engine.
-    fn spawn_tasks(
-        &self,
-        config: &Config,
-        quotas: &Quotas,
-        silent: watch::Sender<BTreeSet<NodeId>>,
-    ) -> anyhow::Result<()> {
+    fn spawn_tasks(&self, config: &Config, quotas: &Quotas) -> anyhow::Result<()> {
         let Services { consensus, gateway, controller, tasks, .. } = self;
         let dropped = Arc::clone(&self.telemetry.dropped_traces);
         export_traces(&config.telemetry, consensus.clone(), gateway, dropped, tasks)?;
         tasks.spawn_detached("queue checks", gateway.recheck_queues());
         controller.spawn(tasks);
-        tasks.spawn("member probes", consensus.clone().probe_members(silent));
         quotas.spawn(self.meter.clone(), tasks);
         self.series.spawn(tasks);
         self.packages.spawn(tasks);

@@ -28,6 +28,8 @@ pub(crate) enum RecordKind {
     BirthTime = 11,
     /// By the peer's id.
     PeerMark = 12,
+    /// The end of the longest log, when the voters last continued from old copies.
+    Floor = 13,
     Log = 16,
     Journal = 17,
     SnapshotChunk = 18,

@@ -87,10 +87,28 @@ impl Notes {
         self.0.writer.write(put(RecordKind::Verdict, &verdict)?).await
     }
 
+    /// Stores the runs again, which takes a sync.
+    pub async fn rewrite(&self, runs: &Runs) -> Result<(), StoreError> {
+        self.0.writer.write(put(RecordKind::Runs, runs)?).await
+    }
+
+    pub fn floor(&self) -> Result<Option<Position>, StoreError> {
+        self.get(RecordKind::Floor)
+    }
+
+    /// Withdraws the verdict. From now on, the node supports no candidate whose log ends before `floor`.
+    pub async fn pardon(&self, floor: Position) -> Result<(), StoreError> {
+        let mut changes = put(RecordKind::Floor, &floor)?;
+        changes.push(remove_all(RecordKind::Verdict));
+        self.0.writer.write(changes).await
+    }
+
     /// Forgets the verdict and the peers, when the data becomes that of a new cluster.
     pub async fn start_over(&self) -> Result<(), StoreError> {
-        let all = |kind| Change::Remove { from: Key::first(kind, 0), to: Key::end(kind) };
-        self.0.writer.write([RecordKind::Verdict, RecordKind::PeerMark].map(all).into()).await
+        self.0
+            .writer
+            .write([RecordKind::Verdict, RecordKind::PeerMark, RecordKind::Floor].map(remove_all).into())
+            .await
     }
 
     fn get<T: DeserializeOwned>(&self, kind: RecordKind) -> Result<Option<T>, StoreError> {
@@ -112,6 +130,10 @@ impl fmt::Debug for Notes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Notes")
     }
+}
+
+fn remove_all(kind: RecordKind) -> Change {
+    Change::Remove { from: Key::first(kind, 0), to: Key::end(kind) }
 }
 
 fn encode(value: &impl Serialize) -> Result<Vec<u8>, StoreError> {

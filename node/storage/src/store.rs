@@ -251,6 +251,18 @@ impl Store {
         Ok(identity.incarnation)
     }
 
+    /// Makes the next incarnation higher than this one.
+    ///
+    /// # Errors
+    /// [`StoreError::Closed`].
+    pub fn skip_incarnations(&self, up_to: Incarnation) -> Result<(), StoreError> {
+        let skip = |identity: &mut Identity| {
+            identity.incarnation = identity.incarnation.max(up_to);
+            Ok(())
+        };
+        self.change_identity(skip).map(drop)
+    }
+
     /// Assigns the store to a node, and gives it the id `fresh` unless it has one. Returns the store's id, which never
     /// changes.
     ///

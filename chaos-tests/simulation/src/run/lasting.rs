@@ -194,7 +194,7 @@ impl World {
     }
 
     /// Lets time pass with random operations through these hosts, and checks each millisecond.
-    fn work(
+    pub(super) fn work(
         &mut self,
         span_ms: u64,
         through: &[u64],
@@ -226,7 +226,7 @@ impl World {
     }
 
     /// Starts a task on each of these hosts that runs.
-    fn on_each<F>(&self, ids: &[u64], task: impl Fn(Services) -> F) -> Successes
+    pub(super) fn on_each<F>(&self, ids: &[u64], task: impl Fn(Services) -> F) -> Successes
     where
         F: Future<Output = bool> + Send + 'static,
     {

@@ -57,6 +57,20 @@ fn a_leader_that_nobody_can_call_gives_way_and_returns_without_an_election() {
 }
 
 #[test]
+fn a_leader_that_refuses_new_connections_gives_way_although_it_commits() {
+    scenario(3, |cluster| {
+        for lead_ms in [0, 500, 1_000] {
+            cluster.pass(4_000 + lead_ms);
+            let (leader, others) = roles(cluster);
+            others.iter().for_each(|other| cluster.network.refuse_connections(*other, leader));
+            let has_given_way = |cluster: &Cluster| others.iter().any(|other| cluster.host(*other).leads());
+            assert_within(cluster.until("another leads", has_given_way), 0..=BOUND_MS);
+            cluster.network.repair();
+        }
+    });
+}
+
+#[test]
 fn a_leader_whose_large_packets_are_lost_gives_way_despite_its_longer_log() {
     scenario(3, |cluster| {
         let (leader, others) = roles(cluster);

@@ -15,6 +15,8 @@ mod maintenance;
 mod overload;
 mod permissions;
 mod rates;
+mod returns;
+mod reverts;
 mod scaling;
 mod seeds;
 mod sickness;

@@ -23,5 +23,12 @@ pub(super) fn problems(app: &App) -> impl Iterator<Item = ClusterProblem> {
         };
         ClusterProblem::failure(code, Some(node.0), suspicion.describe(node))
     });
-    open.chain(repaired)
+    let reverted = app.consensus.with_state(|state| state.reverted_to).map(|last| {
+        let message = format!(
+            "the cluster has continued from old copies of its data, whose last write was at {last}. Later changes may be lost: \
+             revoked keys and grants work again, and jobs may run again. Repeat the revocations, then run `muster cluster dismiss`"
+        );
+        ClusterProblem::warning("data_reverted", None, message)
+    });
+    open.chain(repaired).chain(reverted)
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Integrity;
 use crate::digest::Sample;
-use crate::endpoints::{INQUIRE, SEARCH, STANDING, SUPPORT, WITHDRAW};
+use crate::endpoints::{COMPARE_COPY, INQUIRE, RESUME, SEARCH, STANDING, SUPPORT, WITHDRAW};
 use crate::error::RpcError;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,9 +28,11 @@ pub(crate) struct Seal {
 
 impl Integrity {
     /// # Errors
-    /// If this node's data is wrong. It may then only report that, and look for its original.
+    /// If this node's data is wrong. It may then only report that, look for its original, and seek a pardon.
     pub(crate) fn seal_request(&self, target: NodeId, path: &str) -> Result<Seal, RpcError> {
-        if target == self.identities.own().node || path == WITHDRAW.path() {
+        if target == self.identities.own().node
+            || [WITHDRAW.path(), COMPARE_COPY.path(), RESUME.path()].contains(&path)
+        {
             return Ok(Seal::default());
         }
         self.identities.check_own()?;

@@ -5,11 +5,13 @@
 //! * [`disputes`] asks the voters which of two differing replicas is right.
 //! * [`clones`] tells a second process of a node from a restart.
 //! * [`verdict`] takes this node out of the cluster once its data is found to be wrong.
+//! * [`resumption`] lets the voters continue if too many have old copies.
 
 mod admission;
 mod clones;
 mod disputes;
 mod evidence;
+mod resumption;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +35,7 @@ use self::disputes::Dispute;
 #[cfg(test)]
 pub(crate) use self::evidence::Evidence;
 pub(crate) use self::evidence::Seal;
+pub(crate) use self::resumption::{CopyState, Resumption};
 pub use self::verdict::Suspicion;
 pub(crate) use self::verdict::Verdict;
 use crate::applied_state::SharedState;
@@ -54,7 +57,12 @@ pub(crate) struct Integrity {
     state: SharedState,
     durable: DurabilityWatch<TypeConfig>,
     digests: RecentDigests,
+    store: Store,
     notes: Notes,
+    /// This node supports no candidate whose log ends before this.
+    floor: Option<LogId>,
+    /// False if the operator wants to decide about wrong data.
+    may_resume: bool,
     lost: watch::Receiver<Option<WrongData>>,
     runs: Runs,
     is_copy: bool,
@@ -71,6 +79,8 @@ struct Known {
     disputes: BTreeMap<NodeId, Dispute>,
     /// The peers that have reported their own data as wrong, and when.
     withdrawn: BTreeMap<NodeId, (WrongData, Instant)>,
+    resumption: Option<Resumption>,
+    is_pardoned: bool,
 }
 
 /// The response to an inquiry.
@@ -103,6 +113,8 @@ impl Integrity {
             marks: notes.marks()?,
             disputes: BTreeMap::new(),
             withdrawn: BTreeMap::new(),
+            resumption: None,
+            is_pardoned: false,
         };
         Ok(Arc::new(Integrity {
             identities,
@@ -110,6 +122,9 @@ impl Integrity {
             durable,
             digests: machine.recent_digests(),
             is_copy: notes.is_copy()?,
+            floor: notes.floor()?.and_then(resumption::floor_of),
+            may_resume: config.rebuild,
+            store: store.clone(),
             notes,
             lost: store.lost(),
             runs,
@@ -122,6 +137,11 @@ impl Integrity {
 
     pub(crate) fn testify(&self, index: u64) -> Testimony {
         Testimony { last: self.durable.end(), digest: self.digests.at(index).map(|sample| sample.digest) }
+    }
+
+    /// Returns after a sync.
+    pub(crate) async fn test_disk(&self) -> Result<(), StoreError> {
+        self.notes.rewrite(&self.runs).await
     }
 
     /// Whether all members understand evidence.

@@ -1,5 +1,5 @@
 //! The end of a node whose data is wrong. From the finding on, it refuses its peers. It then gives up its lease, stores the
-//! verdict for its next starts, tells the voters, and reports that it has stopped.
+//! verdict for its next starts, tells the voters, and reports that it has stopped. An old copy first [seeks a pardon](super::resumption).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -61,7 +61,17 @@ impl Suspicion {
 impl Consensus {
     /// What is wrong with this node's data, if that is why it has [stopped](Self::stopped).
     pub fn wrong_data(&self) -> Option<WrongData> {
-        self.verdict.borrow().or(*self.replica.integrity.lost.borrow())
+        self.verdict.borrow().filter(|_| !self.is_pardoned()).or(*self.replica.integrity.lost.borrow())
+    }
+
+    /// Whether this node has stopped only to start again, with an old copy of its data that the voters have accepted.
+    pub fn is_pardoned(&self) -> bool {
+        self.replica.integrity.known.lock().is_pardoned
+    }
+
+    /// Whether this node's data is known to be wrong. It may not have stopped yet.
+    pub fn is_condemned(&self) -> bool {
+        self.replica.identities.check_own().is_err()
     }
 
     /// The members whose data is wrong or in doubt, as far as this node knows.
@@ -90,6 +100,11 @@ impl Consensus {
     pub(crate) async fn condemned(&self) -> Option<String> {
         let wrong = (*self.verdict.clone().wait_for(Option::is_some).await.ok()?)?;
         let node = self.node();
+        if self.is_pardoned() {
+            return Some(format!(
+                "the data of node {node} is an old copy, and the voters continue from the longest log that they have"
+            ));
+        }
         if wrong == WrongData::Clone {
             let address = self.replica.members().remove(&node).unwrap_or_default().peer;
             return Some(format!(
@@ -132,7 +147,15 @@ impl Replica {
             if let Some(finding) = replica.find_wrong_data().await {
                 replica.identities.condemn(finding);
                 reads.end_lease();
-                sender.send_replace(Some(replica.withdraw(finding).await));
+                let verdict = replica.withdraw(finding).await;
+                if verdict == WrongData::OldCopy {
+                    tokio::select! {
+                        biased;
+                        () = replica.log_ended() => {}
+                        _is_pardoned = replica.seek_pardon() => {}
+                    }
+                }
+                sender.send_replace(Some(verdict));
             }
         });
         verdict

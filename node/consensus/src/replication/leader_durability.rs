@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_follower_acknowledges_and_applies_entries_only_once_they_are_durable() {
+    async fn a_follower_acknowledges_only_durable_entries_and_applies_committed_ones_at_once() {
         #[cfg(feature = "mutants")]
         muster_core::mutants::choose(std::env::var("MUSTER_MUTANT").ok());
         let disk = Memory::new();
@@ -177,8 +177,34 @@ mod tests {
             start.elapsed()
         };
         let ((), applied) = tokio::join!(send(&follower, Some(3), Some(5), Some(5)), applied);
-        assert!(applied >= SYNC, "applied after {applied:?}");
+        assert!(applied < LIMIT && start.elapsed() >= SYNC, "applied after {applied:?}");
         disk.set_barrier(Duration::ZERO);
         follower.shutdown().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_applies_entries_only_once_they_are_durable_and_reads_meanwhile() {
+        #[cfg(feature = "mutants")]
+        muster_core::mutants::choose(std::env::var("MUSTER_MUTANT").ok());
+        let disk = Memory::new();
+        let store = Store::in_memory(&disk).expect("a store in memory opens");
+        let own = Identity { node: NodeId(1), store: StoreId(1), incarnation: Incarnation(1) };
+        let config = Config::default();
+        let leader = Consensus::start(own, &config, &store, Arc::new(NoNetwork)).await.expect("it starts");
+        leader.initialize([(own.node, crate::Member::default())].into()).await.expect("it is new");
+        let write = || leader.propose(muster_core::Command::Calls(muster_core::calls::Command::Forget));
+        let _result = write().await.expect("it leads");
+        disk.set_barrier(SYNC);
+
+        let start = Instant::now();
+        let read = async {
+            tokio::time::sleep(LIMIT).await;
+            leader.linearize().await.expect("it leads");
+            start.elapsed()
+        };
+        let (written, read) = tokio::join!(write(), read);
+        assert!(written.is_ok() && start.elapsed() >= SYNC && read < SYNC / 2, "read after {read:?}");
+        disk.set_barrier(Duration::ZERO);
+        leader.shutdown().await;
     }
 }

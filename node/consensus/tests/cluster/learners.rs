@@ -1,6 +1,5 @@
 //! Learners get few requests, and still get at once what somebody waits for. The tests run in virtual time.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use muster_consensus::{Hints, Member};
@@ -10,7 +9,6 @@ use muster_core::ids::{FunctionName, Generation, Incarnation, InstanceId, NodeId
 use muster_core::instances::{self, LaunchCause, Trigger};
 use muster_core::version::{self, Version};
 use muster_testing::wait::holds;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::harness::{Cluster, bootstrap, create, usage};
@@ -42,16 +40,9 @@ async fn record_usage(cluster: &Cluster) {
     let _result = cluster.node(1).propose(usage(1)).await.unwrap();
 }
 
-fn probe_members(cluster: &Cluster, node: u64) -> watch::Receiver<BTreeSet<NodeId>> {
-    let (sender, silent) = watch::channel(BTreeSet::new());
-    tokio::spawn(cluster.node(node).clone().probe_members(sender));
-    silent
-}
-
 #[tokio::test(start_paused = true)]
 async fn an_idle_learner_keeps_its_lease_with_two_requests_a_second() {
     let cluster = start(Version::FIFTH).await;
-    let _probing = [1, 2, 3, 4, 5].map(|node| probe_members(&cluster, node));
     cluster.take_requests(LEARNER);
     for _ in 0..100 {
         sleep(SECOND / 10).await;
@@ -71,7 +62,7 @@ async fn a_learner_of_a_large_cluster_sends_few_requests_without_a_quorum() {
     }
     let learner = cluster.node(LEARNER).clone();
     cluster.caught_up(&learner).await;
-    let silent = probe_members(&cluster, LEARNER);
+    let silent = cluster.node(LEARNER).silent();
     let hints = Hints { others: vec!["node-3:1".to_owned()], ..Hints::default() };
     tokio::spawn(async move { learner.find_members("node-4:1", &hints).await });
     for id in [1, 2, 5] {
@@ -176,7 +167,7 @@ async fn a_late_entry_does_not_set_back_the_clock_of_a_learner() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_without_a_quorum_does_not_prolong_leases() {
     let mut cluster = start(Version::FIFTH).await;
-    let silent = probe_members(&cluster, LEARNER);
+    let silent = cluster.node(LEARNER).silent();
     cluster.take_down(2).await;
     cluster.take_down(3).await;
     assert!(cluster.node(LEARNER).holds_lease());
@@ -208,7 +199,7 @@ async fn a_learner_keeps_its_quorum_through_a_failover_and_can_become_a_voter() 
 #[tokio::test(start_paused = true)]
 async fn every_node_sees_a_learner_stop_and_return() {
     let mut cluster = start(Version::FIFTH).await;
-    let views = [1, 2, 5].map(|node| probe_members(&cluster, node));
+    let views = [1, 2, 5].map(|node| cluster.node(node).silent());
     let all_see = |silent: &[NodeId]| views.iter().all(|view| view.borrow().iter().eq(silent));
     cluster.take_down(LEARNER).await;
     let began = Instant::now();

@@ -24,7 +24,8 @@ impl Health {
                 reporting: reporting(down_after / 2),
                 voters: self.voters(),
             };
-            if self.is_enabled() && consensus.has_quorum() {
+            // Behind a stalled sync, a decision would take effect only when it is outdated.
+            if self.is_enabled() && consensus.has_quorum() && consensus.syncing_for() < down_after / 2 {
                 let commands = consensus
                     .with_state(|state| judge.round(&state.nodes, &evidence, millis(began.elapsed())));
                 self.commit(commands).await;

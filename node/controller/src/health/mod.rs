@@ -1,15 +1,13 @@
 //! Finds out whether this node and its peers are able to work. `muster_core::health` has the rules.
 //!
-//! * This file checks the node itself, and tells the leader what is wrong. A healthy node sends nothing.
+//! * This file checks the node itself, and tells the leader what is wrong, and which peers its monitor does not reach. A healthy node sends nothing.
 //! * [`commits`] times the commits of a leader.
-//! * [`links`] probes the other nodes.
 //! * [`leader`] collects the reports, and commits impairments.
 //!
 //! All times are derived from `controller.down_after_ms`.
 
 mod commits;
 mod leader;
-mod links;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +22,6 @@ use muster_net::rpc::{Codec, Endpoint, Router};
 use muster_net::tasks::{Tasks, tick_within};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use self::commits::Commits;
@@ -48,8 +45,6 @@ pub struct Health(Arc<Inner>);
 struct Inner {
     consensus: Consensus,
     peers: PeerClient,
-    /// The members that do not respond to this node.
-    silent: watch::Receiver<BTreeSet<NodeId>>,
     down_after: Duration,
     own: Mutex<Findings>,
     /// The latest report that each node has sent to this one.
@@ -60,7 +55,6 @@ struct Inner {
 struct Findings {
     disk: Option<Cause>,
     is_stuck: bool,
-    unreached: BTreeSet<NodeId>,
     /// By code.
     raised: BTreeMap<String, ClusterProblem>,
 }
@@ -77,17 +71,11 @@ pub fn problem(node: NodeId, cause: Cause) -> ClusterProblem {
 }
 
 impl Health {
-    pub fn new(
-        settings: &config::Controller,
-        consensus: Consensus,
-        peers: PeerClient,
-        silent: watch::Receiver<BTreeSet<NodeId>>,
-    ) -> Self {
+    pub fn new(settings: &config::Controller, consensus: Consensus, peers: PeerClient) -> Self {
         let down_after = Duration::from_millis(settings.down_after_ms);
         Health(Arc::new(Inner {
             consensus,
             peers,
-            silent,
             down_after,
             own: Mutex::default(),
             reports: Mutex::default(),
@@ -134,7 +122,6 @@ impl Health {
     }
 
     pub(crate) fn register(&self, router: &mut Router) {
-        router.add(&links::ECHO, self, async |_, _, payload| Ok(payload));
         router.add(&PROBLEMS, self, async |health, _, ()| Ok(health.received_problems()));
         router.add(&REPORT, self, async |health, caller, report| {
             health.receive(caller, report);
@@ -144,7 +131,6 @@ impl Health {
 
     pub(crate) fn spawn(&self, tasks: &Tasks) {
         tasks.spawn("health reports", self.clone().check_and_report());
-        tasks.spawn("link probes", self.clone().probe_links());
     }
 
     async fn check_and_report(self) {
@@ -171,9 +157,10 @@ impl Health {
 
     fn report(&self) -> Report {
         let (disk, problems) = (self.fault(), self.own_problems());
+        let unreached = self.0.consensus.unreached_for(self.0.down_after);
         let own = self.0.own.lock();
         let fault = disk.max(own.is_stuck.then_some(Cause::ReplicaStuck));
-        Report { symptoms: Symptoms { fault, unreached: own.unreached.clone() }, problems }
+        Report { symptoms: Symptoms { fault, unreached }, problems }
     }
 
     /// A replica that is behind is only slow as long as it applies entries.
@@ -218,7 +205,7 @@ impl Health {
 
     /// The voters that respond to this node, including itself.
     pub(crate) fn responding_voters(&self) -> BTreeSet<NodeId> {
-        &self.voters() - &*self.0.silent.borrow()
+        &self.voters() - &*self.0.consensus.silent().borrow()
     }
 
     fn next_round(&self, is_urgent: bool) -> Instant {

@@ -31,8 +31,12 @@ pub struct Evidence {
 /// nowhere to go.
 pub fn diagnose(evidence: &Evidence) -> BTreeMap<NodeId, Impairment> {
     let mut causes: BTreeMap<NodeId, Cause> = BTreeMap::new();
+    let fault = |node: &NodeId| evidence.symptoms.get(node).and_then(|symptoms| symptoms.fault);
+    // Nothing is committed before such a stall has ended, and then a diagnosis would be wrong.
+    let frozen = evidence.voters.iter().filter(|voter| fault(voter) == Some(Cause::DiskFrozen));
+    let is_stalled = 2 * frozen.count() > evidence.voters.len();
     for node in &evidence.reporting {
-        let own = evidence.symptoms.get(node).and_then(|symptoms| symptoms.fault);
+        let own = fault(node).filter(|cause| !is_stalled || !cause.is_disabling());
         let worst = own.max(evidence.is_unreachable(*node).then_some(Cause::Unreachable));
         causes.extend(worst.map(|cause| (*node, cause)));
     }

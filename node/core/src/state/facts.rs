@@ -120,6 +120,12 @@ impl Command {
                 let cluster = state.cluster.filter(|_| state.paused != *paused)?;
                 Some(Change::new(if *paused { "cluster.pause" } else { "cluster.resume" }, cluster, ""))
             }),
+            Command::DismissRevert => {
+                audited(crate::integrity::RESUMPTION_SINCE, OPERATORS, Nothing, |state| {
+                    let detail = format!("of the revert to {}", state.reverted_to?);
+                    Some(Change::new("cluster.dismiss", "warning", detail))
+                })
+            }
             // A request within a request is refused.
             Command::By { command, .. } => unaudited(command.facts(true).since, Nobody, Nothing),
         }

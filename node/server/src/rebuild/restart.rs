@@ -14,7 +14,7 @@ use nix::unistd::Pid;
 const VARIABLE: &str = "MUSTER_REBUILD";
 const REAP_EVERY: Duration = Duration::from_secs(1);
 
-/// Returns only if it fails.
+/// Returns only if it fails. Without a reason, the new run does not rebuild the node.
 pub(crate) fn exec(reason: &str) -> io::Error {
     // By its path, the process keeps its name. After an upgrade has replaced the file, only the link is left.
     let binary = env::current_exe().ok().filter(|path| path.exists());
@@ -32,7 +32,7 @@ pub(crate) fn resume() -> Option<String> {
     let reason = env::var(VARIABLE).ok()?.strip_prefix(&format!("{own} "))?.to_owned();
     let children = fs::read_to_string(format!("/proc/self/task/{own}/children")).unwrap_or_default();
     tokio::spawn(reap(children.split_whitespace().flat_map(str::parse).map(Pid::from_raw).collect()));
-    Some(reason)
+    Some(reason).filter(|reason| !reason.is_empty())
 }
 
 /// The children of the previous run would otherwise stay as zombies.

@@ -148,6 +148,7 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("GET", "/v1/cluster/backup", "", "operator admin"),
     ("POST", "/v1/cluster/tokens", "{}", "operator admin"),
     ("POST", "/v1/cluster/resume", "", "operator admin"),
+    ("POST", "/v1/cluster/dismiss", "", "operator admin"),
     ("GET", "/v1/cluster/rotation", "", "operator auditor admin"),
     ("POST", "/v1/cluster/rotation/peer-secret", "", "operator admin"),
     ("POST", "/v1/cluster/rotation/secrets-key", "", "operator admin"),
