@@ -52,10 +52,10 @@ def cgroups(node: Node) -> None:
     unit = "/system.slice/muster.service" if version >= 254 else "/system.slice/muster-sandboxes.service"
     check(own.is_relative_to(unit), f"a sandbox is in {own}, outside of {unit}")
     limits = node.guest.run(f"cd /sys/fs/cgroup{own}; until [ $PWD = /sys/fs/cgroup ]; do cat memory.max || true; cd ..; done")
-    wanted = {str(128 << 20), str(MEMORY_MAX_MB << 20)}
-    check(wanted <= set(limits.split()), f"{own} lacks the limit of its function or of its node:\n{limits}")
     capacity_mb = node.api("nodes")[0]["capacity"]["memory_mb"]
-    check(MEMORY_MAX_MB / 2 < capacity_mb <= MEMORY_MAX_MB, f"a node with {MEMORY_MAX_MB} MiB offers {capacity_mb}")
+    wanted = {str(128 << 20), str(capacity_mb << 20)}
+    check(wanted <= set(limits.split()), f"{own} lacks the limit of its function or of its node:\n{limits}")
+    check(MEMORY_MAX_MB / 2 < capacity_mb < MEMORY_MAX_MB, f"a node with {MEMORY_MAX_MB} MiB offers {capacity_mb}")
 
 
 def restart(node: Node) -> None:

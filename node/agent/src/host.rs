@@ -14,6 +14,11 @@ use nix::unistd::Pid;
 use crate::config::Capacity;
 use crate::engines::Engines;
 
+/// By default the node and the operating system keep this much memory, and a tenth of the whole for buffers and the kernel.
+const RESERVE_BASE_MB: u64 = 256;
+/// Enough for the state of the largest clusters.
+const RESERVE_MAX_MB: u64 = 4096;
+
 /// What the configuration says about this host.
 #[derive(Debug)]
 pub struct Description {
@@ -75,13 +80,37 @@ pub fn excess(capacity: Capacity, limits: &CgroupLimits) -> Vec<String> {
         .collect()
 }
 
+/// Describes a configured memory that leaves the node less than half of the default reserve.
+pub fn missing_reserve(capacity: Capacity, limits: &CgroupLimits) -> Option<String> {
+    let (set, usable) = (capacity.memory_mb?, usable_memory_mb(limits).ok()?);
+    (usable.saturating_sub(set) < reserve_mb(usable) / 2).then(|| {
+        format!("`capacity.memory_mb` is {set} of {usable} MiB, which leaves too little for the node")
+    })
+}
+
+/// The limit of all sandboxes together. It is never below a configured capacity that the node's cgroup allows. Nor does a small
+/// capacity lower it, because the nodes of one host may share the limit.
+pub(crate) fn sandboxes_max_mb(capacity: Capacity, limits: &CgroupLimits) -> Option<u64> {
+    let usable = usable_memory_mb(limits).ok()?;
+    Some(capacity.memory_mb.unwrap_or(0).clamp(usable - reserve_mb(usable), usable))
+}
+
+fn reserve_mb(usable_mb: u64) -> u64 {
+    (RESERVE_BASE_MB + usable_mb / 10).min(RESERVE_MAX_MB).min(usable_mb / 2)
+}
+
+/// What the node and its instances share.
+fn usable_memory_mb(limits: &CgroupLimits) -> anyhow::Result<u64> {
+    Ok(total_memory_mb()?.min(limits.memory_bytes.map_or(u64::MAX, |bytes| bytes >> 20)))
+}
+
 fn resources(capacity: Capacity, limits: &CgroupLimits) -> anyhow::Result<Resources> {
     Ok(Resources {
         memory_mb: match capacity.memory_mb {
             Some(memory_mb) => memory_mb,
-            None => total_memory_mb()
-                .context("cannot read the host's memory: set `capacity.memory_mb`")?
-                .min(limits.memory_bytes.map_or(u64::MAX, |bytes| bytes >> 20)),
+            None => usable_memory_mb(limits)
+                .map(|usable| usable - reserve_mb(usable))
+                .context("cannot read the host's memory: set `capacity.memory_mb`")?,
         },
         cpu_millis: match capacity.cpu_millis {
             Some(cpu_millis) => cpu_millis,
@@ -118,17 +147,39 @@ mod tests {
 
     #[test]
     fn the_default_capacity_is_at_most_the_limit_of_the_cgroup() {
-        let host = (total_memory_mb().unwrap(), cpu_millis().unwrap());
+        let total = total_memory_mb().unwrap();
+        let host = (total - reserve_mb(total), cpu_millis().unwrap());
         let set = Capacity { memory_mb: Some(900), cpu_millis: Some(100), ..Capacity::default() };
         for (capacity, memory_bytes, cpu_millis, want, warnings) in [
             (Capacity::default(), None, None, host, 0),
             (Capacity::default(), Some(u64::MAX), Some(u64::MAX), host, 0),
-            (Capacity::default(), Some(64 << 20), Some(500), (64, 500), 0),
+            (Capacity::default(), Some(64 << 20), Some(500), (32, 500), 0),
             (set, Some(64 << 20), Some(500), (900, 100), 1),
         ] {
             let limits = CgroupLimits { memory_bytes, cpu_millis };
             let got = resources(capacity, &limits).unwrap();
             assert_eq!(((got.memory_mb, got.cpu_millis), excess(capacity, &limits).len()), (want, warnings));
+        }
+    }
+
+    #[test]
+    fn the_reserve_grows_with_the_host() {
+        assert_eq!([0, 256, 1024, 4096, 16_384, 65_536].map(reserve_mb), [0, 128, 358, 665, 1894, 4096]);
+    }
+
+    #[test]
+    fn sandboxes_get_at_least_a_configured_capacity() {
+        let limits = CgroupLimits { memory_bytes: Some(1 << 30), cpu_millis: None };
+        for (memory_mb, max_mb, is_unsafe) in [
+            (None, 666, false),
+            (Some(100), 666, false),
+            (Some(800), 800, false),
+            (Some(1000), 1000, true),
+            (Some(5000), 1024, true),
+        ] {
+            let capacity = Capacity { memory_mb, ..Capacity::default() };
+            let got = (sandboxes_max_mb(capacity, &limits), missing_reserve(capacity, &limits).is_some());
+            assert_eq!(got, (Some(max_mb), is_unsafe), "{memory_mb:?}");
         }
     }
 

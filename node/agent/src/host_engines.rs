@@ -23,6 +23,7 @@ pub struct HostEngines {
     pub node: NodeId,
     pub data_dir: PathBuf,
     pub engine: config::Engine,
+    pub capacity: config::Capacity,
     pub logs: logs::Limits,
 }
 
@@ -48,6 +49,7 @@ impl EngineConnector for HostEngines {
                 host_paths: engine.host_paths.clone(),
                 images: engine.image_rules(),
                 disk_max_mb: engine.disk_max_mb,
+                memory_max_mb: crate::host::sandboxes_max_mb(self.capacity, &muster_engine::cgroup_limits()),
                 ..defaults
             };
             let engine = SandboxEngine::start(settings, self.logs("sandbox")?).await;

@@ -481,6 +481,7 @@ impl Config {
             node: self.node(),
             data_dir: self.data_dir.clone(),
             engine: self.engine.clone(),
+            capacity: self.capacity,
             logs: self.logs.limits(self.disk),
         }
     }

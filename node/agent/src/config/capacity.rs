@@ -9,8 +9,9 @@ const CPU_OVERCOMMIT: u32 = 10;
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Capacity {
-    /// The memory for instances. If absent, all of the host's, or the limit of the node's cgroup if that is lower
-    /// (`MemoryMax=`, a container's limit). Docker's containers are outside of that cgroup, so it does not limit them.
+    /// The memory for instances. If absent, the host's, less a reserve for the node of 256 MiB plus a tenth, at most 4 GiB or
+    /// half. A lower limit of the node's cgroup (`MemoryMax=`, a container's limit) counts as the host's memory, except for
+    /// Docker's containers, which are outside of that cgroup.
     pub memory_mb: Option<u64>,
     /// The CPU for instances, in thousandths of a core. If absent, all of the host's, or the limit of the node's cgroup
     /// (`CPUQuota=`) in the same way.

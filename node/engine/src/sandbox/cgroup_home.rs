@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use muster_hostnet::tools::run;
 use muster_sandbox::devices;
 
+use super::node_share::DISK_WEIGHT;
 use crate::cgroup::{self, MOUNT};
 
 /// The child for the processes that are not functions.
@@ -90,12 +91,17 @@ impl Home {
         }
     }
 
-    /// Gives the parent of all sandboxes the limits of the node's unit, if it is not inside of that.
+    /// Gives the parent of all sandboxes the limits of the node's unit, if it is not inside of that. If it is, the node claims
+    /// the unit's `MemoryMin=`, which the kernel would otherwise share out among the sandboxes too.
     pub(super) fn copy_limits(&self, parent: &Path) {
-        let Home::Beside(unit) = self else { return };
-        for setting in ["memory.max", "memory.high", "cpu.max"] {
+        let (unit, target, settings) = match self {
+            Home::Beside(unit) => (unit, parent.to_owned(), &["memory.max", "memory.high", "cpu.max"][..]),
+            Home::Own(unit) => (unit, unit.join(LEAF), &["memory.min"][..]),
+            Home::OfUser(_) => return,
+        };
+        for setting in settings {
             let _no_controller =
-                fs::read(unit.join(setting)).and_then(|limit| fs::write(parent.join(setting), limit));
+                fs::read(unit.join(setting)).and_then(|limit| fs::write(target.join(setting), limit));
         }
     }
 }
@@ -122,7 +128,7 @@ async fn start_unit(folder: &Path, node: &str) -> Result<String, String> {
     let slice = folder.parent().map(name).filter(|name| name.ends_with(".slice")).unwrap_or("-.slice");
     let words = format!(
         "--quiet --collect --service-type=exec --unit={} --slice={slice} -pDelegate=yes -pOOMPolicy=continue \
-         -pTasksMax=infinity -pBefore={node} sleep infinity",
+         -pTasksMax=infinity -pIOWeight={DISK_WEIGHT} -pBefore={node} sleep infinity",
         name(folder)
     );
     let arguments: Vec<&str> =
@@ -150,6 +156,23 @@ fn vacate(folder: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_node_gets_the_protection_of_its_unit_and_sandboxes_get_its_limits() {
+        let unit = tempfile::tempdir().unwrap();
+        let (unit, parent) = (unit.path(), unit.path().join("muster"));
+        fs::create_dir(&parent).and_then(|()| fs::create_dir(unit.join(LEAF))).unwrap();
+        fs::write(unit.join("memory.min"), "1")
+            .and_then(|()| fs::write(unit.join("memory.max"), "2"))
+            .unwrap();
+        Home::Own(unit.to_owned()).copy_limits(&parent);
+        Home::Beside(unit.to_owned()).copy_limits(&parent);
+        let files = ["node/memory.min", "node/memory.max", "muster/memory.min", "muster/memory.max"];
+        assert_eq!(
+            files.map(|file| fs::read_to_string(unit.join(file)).unwrap_or_default()),
+            ["1", "", "", "2"]
+        );
+    }
 
     #[test]
     fn sandboxes_stay_with_their_node() {

@@ -10,11 +10,14 @@ use muster_core::functions::Spec;
 use serde::{Deserialize, Serialize};
 
 use super::cgroup_home::{self, Home, is_writable};
+use super::node_share;
 use crate::cgroup::{self, MOUNT};
 
 /// The parent of all sandboxes. Together they get the share of one process, so they cannot starve their node.
 const PARENT: &str = "muster";
 const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
+/// Sandboxes join it only if the kernel has weights for it.
+const DISK_OF_V1: &str = "blkio";
 /// The same limits as for containers of Docker.
 const PIDS_MAX: u64 = 512;
 const MEMORY_MIN_MB: u32 = 6;
@@ -31,7 +34,7 @@ pub(super) struct Cgroups {
 
 impl Cgroups {
     /// Finds or creates the parent of all sandboxes.
-    pub(super) async fn parent() -> Cgroups {
+    pub(super) async fn parent(memory_max_mb: Option<u64>) -> Cgroups {
         let is_v2 = cgroup::is_v2();
         let home = Home::find().filter(|_| is_v2);
         let within = match &home {
@@ -49,9 +52,24 @@ impl Cgroups {
             }
         };
         let folders = CONTROLLERS.iter().filter_map(|name| Some(((*name).to_owned(), folder(name)?)));
-        let cgroups = Cgroups { is_v2, folders: folders.collect() };
+        let mut cgroups = Cgroups { is_v2, folders: folders.collect() };
         if let Some((home, parent)) = home.zip(cgroups.folders.values().next()) {
             home.copy_limits(parent);
+            // Not for the children, so that the weight applies to all of them together.
+            let _no_controller = fs::write(parent.with_file_name("cgroup.subtree_control"), "+io");
+            node_share::lower_disk_weight(parent);
+        }
+        if let Some(parent) = if is_v2 { None } else { folder(DISK_OF_V1) } {
+            if node_share::lower_disk_weight(&parent) {
+                cgroups.folders.insert(DISK_OF_V1.to_owned(), parent);
+            } else {
+                let _in_use = fs::remove_dir(parent);
+            }
+        }
+        if let Some((parent, max_mb)) = cgroups.memory_folder().zip(memory_max_mb)
+            && let Err(error) = node_share::limit_memory(parent, max_mb)
+        {
+            tracing::warn!(%error, "the sandboxes are not limited to {max_mb} MiB in all until the node's next start");
         }
         cgroups
     }

@@ -81,7 +81,8 @@ impl Host {
         } else {
             (None, None, vec![remedies::without_root()])
         };
-        let cgroups = if is_trial { Cgroups::default() } else { Cgroups::parent().await };
+        let cgroups =
+            if is_trial { Cgroups::default() } else { Cgroups::parent(settings.memory_max_mb).await };
         Folder::record_parent(&settings.folder, &cgroups).map_err(failed)?;
         let missing = if is_trial { Cgroups::would_miss() } else { cgroups.missing() };
         limitations.extend((!missing.is_empty()).then(|| remedies::without_cgroups(&missing)));
@@ -177,7 +178,7 @@ impl Host {
                 folder.remove().await;
                 // Another node has removed the parent while it was empty.
                 if self.cgroups.is_gone() {
-                    Cgroups::parent().await;
+                    Cgroups::parent(self.settings.memory_max_mb).await;
                 }
             }
             if built.is_ok() || attempts == ATTEMPTS {

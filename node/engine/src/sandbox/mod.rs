@@ -13,6 +13,7 @@ mod freezer;
 mod host;
 mod instance;
 mod layer;
+mod node_share;
 mod plan;
 mod registry;
 mod remedies;

@@ -21,6 +21,8 @@ pub struct SandboxSettings {
     pub images: ImageRules,
     /// The largest `disk_mb` of an instance.
     pub disk_max_mb: u32,
+    /// The memory of all sandboxes together.
+    pub memory_max_mb: Option<u64>,
 }
 
 impl SandboxSettings {
@@ -34,6 +36,7 @@ impl SandboxSettings {
             host_paths: Vec::new(),
             images: ImageRules::default(),
             disk_max_mb: 10_240,
+            memory_max_mb: None,
         }
     }
 }
