@@ -18,6 +18,7 @@ mod disk;
 mod init;
 mod netlink;
 pub mod network;
+mod oom_score;
 mod protocol;
 mod refusals;
 mod root;
@@ -38,6 +39,7 @@ use seccompiler::BpfProgram;
 
 use crate::sys::exit;
 
+pub use oom_score::OomScore;
 pub use protocol::*;
 pub use spawner::Spawner;
 pub use sys::{Advice, TcpInfo, advise, tcp_info};
@@ -49,6 +51,7 @@ pub fn run_if_asked() {
         return;
     }
     sys::close_inherited_files();
+    OomScore::for_instances().apply();
     let last_filter = seccomp::prepare().context("cannot filter system calls");
     let Ok(node) = spawner::serve() else { exit(1) };
     match last_filter.and_then(|filter| build(&node, &filter)) {

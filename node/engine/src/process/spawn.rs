@@ -11,9 +11,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use muster_core::functions::EngineKind;
+use muster_sandbox::OomScore;
 use nix::errno::Errno;
 use nix::libc::{PR_CAP_AMBIENT, PR_CAP_AMBIENT_LOWER, PR_CAPBSET_DROP, c_ulong, prctl};
-use nix::sys::prctl::{set_pdeathsig, set_thp_disable};
+use nix::sys::prctl::{set_dumpable, set_pdeathsig, set_thp_disable};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, getppid};
@@ -196,9 +197,9 @@ fn spawn_once_written(command: &mut Command) -> io::Result<std::process::Child> 
 
 /// The capability to write to files whose modes forbid it (`linux/capability.h`).
 const CAP_DAC_OVERRIDE: c_ulong = 1;
-/// `CAP_CHOWN`, `CAP_DAC_OVERRIDE`, `CAP_DAC_READ_SEARCH`, `CAP_FOWNER`, `CAP_KILL`, `CAP_SYS_PTRACE` and `CAP_SYS_ADMIN`, which the
-/// unit passes to a node that also runs Docker's containers.
-const CAPS_FOR_DOCKER: [c_ulong; 7] = [0, 1, 2, 3, 5, 19, 21];
+/// `CAP_CHOWN`, `CAP_DAC_OVERRIDE`, `CAP_DAC_READ_SEARCH`, `CAP_FOWNER`, `CAP_KILL`, `CAP_SYS_PTRACE`, `CAP_SYS_ADMIN` and
+/// `CAP_SYS_NICE`, which the unit passes to a node that also runs Docker's containers.
+const CAPS_FOR_DOCKER: [c_ulong; 8] = [0, 1, 2, 3, 5, 19, 21, 23];
 
 /// Marks the child, makes it end with this thread, limits its open files, disables core dumps, and makes the modes of files hold for it
 /// also if it is root: shared packages are read-only. There are no other limits:
@@ -206,7 +207,7 @@ const CAPS_FOR_DOCKER: [c_ulong; 7] = [0, 1, 2, 3, 5, 19, 21];
 /// RLIMIT_NPROC counts all processes of a user.
 #[expect(unsafe_code, reason = "code between fork and exec cannot be checked; it only makes system calls")]
 fn prepare_child(command: &mut Command, mark: Mark) {
-    let parent = Pid::this();
+    let (parent, oom_score) = (Pid::this(), OomScore::for_instances());
     let in_child = move || {
         set_pdeathsig(Signal::SIGKILL)?;
         // If the parent has ended already, the signal would never come.
@@ -214,6 +215,9 @@ fn prepare_child(command: &mut Command, mark: Mark) {
             return Err(Errno::ESRCH.into());
         }
         mark.apply();
+        // Until then, root owns its files in `/proc`. The exec would do the same.
+        set_dumpable(true)?;
+        oom_score.apply();
         let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
         let most = hard.min(OPEN_FILES_MAX);
         setrlimit(Resource::RLIMIT_NOFILE, most, most)?;

@@ -21,6 +21,7 @@ mod huge_pages;
 mod image;
 mod images;
 mod needs;
+mod oom_score;
 mod own_host;
 mod process;
 mod program;

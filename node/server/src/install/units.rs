@@ -19,6 +19,7 @@ const UNITS: [(&str, &str); 3] = [
 ];
 const FOR_DOCKER: &str = include_str!("../../../../deploy/systemd/docker.conf");
 const FOR_SANDBOX: &str = include_str!("../../../../deploy/systemd/sandbox.conf");
+const FOR_SLICE: &str = include_str!("../../../../deploy/systemd/slice.conf");
 
 const SYSTEM: &str = "/etc/systemd/system";
 pub(crate) const DROP_INS: &str = "/etc/systemd/system/muster.service.d";
@@ -26,6 +27,9 @@ const ENGINE_DROP_IN: &str = "/etc/systemd/system/muster.service.d/engine.conf";
 const DATA_DROP_IN: &str = "/etc/systemd/system/muster.service.d/data.conf";
 const BACKUP_DROP_INS: &str = "/etc/systemd/system/muster-backup.service.d";
 const BACKUP_DROP_IN: &str = "/etc/systemd/system/muster-backup.service.d/node.conf";
+const SLICE_DROP_INS: &str = "/etc/systemd/system/system.slice.d";
+/// Its name sorts before those of the operator's drop-ins, which therefore override it.
+pub(crate) const SLICE_DROP_IN: &str = "/etc/systemd/system/system.slice.d/10-muster.conf";
 /// Where the Debian package has the program. It also has the units.
 const PACKAGED: &str = "/usr/bin/muster-node";
 /// Where programs from outside of `/usr` are copied, because the unit hides home folders and `/tmp`.
@@ -57,6 +61,7 @@ pub(super) fn install(tree: &Tree, config: &Config) -> anyhow::Result<()> {
             tree.write(&format!("{SYSTEM}/{name}"), unit.as_bytes(), 0o644)?;
         }
     }
+    tree.write(SLICE_DROP_IN, FOR_SLICE.as_bytes(), 0o644)?;
     let for_backups = format!("[Service]\nEnvironment=MUSTER_URL={}\n", local_url(config));
     tree.write(BACKUP_DROP_IN, for_backups.as_bytes(), 0o644)?;
     let for_engine = match config.engine.kind {
@@ -89,8 +94,10 @@ pub(super) fn remove(tree: &Tree) -> anyhow::Result<()> {
             tree.remove(&format!("{SYSTEM}/{target}.target.wants/{name}"))?;
         }
     }
-    [ENGINE_DROP_IN, DATA_DROP_IN, BACKUP_DROP_IN].into_iter().try_for_each(|file| tree.remove(file))?;
-    for folder in [DROP_INS, BACKUP_DROP_INS] {
+    [ENGINE_DROP_IN, DATA_DROP_IN, BACKUP_DROP_IN, SLICE_DROP_IN]
+        .into_iter()
+        .try_for_each(|file| tree.remove(file))?;
+    for folder in [DROP_INS, BACKUP_DROP_INS, SLICE_DROP_INS] {
         let _has_other_files = fs::remove_dir(tree.path(folder));
     }
     Ok(())
