@@ -11,6 +11,8 @@ use muster_core::ClusterState;
 use muster_core::functions::{AppHosts, is_host_name};
 use serde::Deserialize;
 
+use super::FirstIssues;
+
 /// Automatic certificates through ACME, for example from Let's Encrypt. With this table, `http.listen` uses TLS, and
 /// the leader orders a certificate for the host of each route and app, and for `hosts`. All nodes need the same settings, except
 /// for `listen`.
@@ -36,13 +38,15 @@ pub struct AcmeConfig {
     pub eab_key_id: Option<String>,
     /// A file with the HMAC key for `eab_key_id`, in base64url as the authority shows it.
     pub eab_hmac_key_file: Option<PathBuf>,
-    /// A function waits for its first certificate below `http.apps_domain` while this many were issued or renewed there in the
+    /// A function waits for its first certificate below `http.apps_domain` while this many first ones were issued there in the
     /// last seven days. Private functions wait from half as many. With 0, no new one is ordered: give `[http.tls]` a wildcard certificate.
     #[serde(default = "apps_per_week")]
     pub apps_per_week: usize,
     /// Set by the node.
     #[serde(skip)]
     pub apps: Option<AppHosts>,
+    #[serde(skip)]
+    pub first_issues: FirstIssues,
 }
 
 /// Let's Encrypt issues 50 a week for a registered domain, and routes need some.

@@ -20,6 +20,7 @@ use muster_core::certificates::{Certificate, Command};
 use muster_net::tasks::{Tasks, repeat};
 use muster_tls::{HostCertificate, PublicTls};
 
+pub use self::apps::FirstIssues;
 use self::authority::Authority;
 pub use self::config::AcmeConfig;
 use self::orders::Orders;
@@ -45,18 +46,21 @@ pub fn spawn(
         "renewal information",
         renewal_info::follow(config.clone(), consensus.clone(), authority.clone()),
     );
-    let orders = Orders { config, consensus: consensus.clone(), secrets: secrets.clone(), authority };
+    let orders =
+        Orders { config: config.clone(), consensus: consensus.clone(), secrets: secrets.clone(), authority };
     tasks.spawn("certificate orders", orders.run());
-    tasks.spawn("certificates", install_certificates(consensus, secrets, tls));
+    tasks.spawn("certificates", install_certificates(config, consensus, secrets, tls));
     Ok(())
 }
 
 /// Gives the public listener the certificates of the replicated state. Never returns.
-async fn install_certificates(consensus: Consensus, secrets: Secrets, tls: PublicTls) {
+async fn install_certificates(config: AcmeConfig, consensus: Consensus, secrets: Secrets, tls: PublicTls) {
     let mut shown = None;
     repeat(async move || {
-        let hosts = consensus.with_state(|state| state.certificates.hosts.clone());
-        if shown.as_ref() != Some(&hosts) {
+        let certificates = consensus.with_state(|state| state.certificates.clone());
+        if shown.as_ref() != Some(&certificates.hosts) {
+            config.note_issues(&certificates);
+            let hosts = certificates.hosts;
             let (mut loaded, mut is_complete) = (BTreeMap::new(), true);
             for (host, known) in &hosts {
                 let Some(certificate) = &known.certificate else { continue };
