@@ -4,6 +4,8 @@
 //! deterministic signature. So nodes with the same seed trust each other's certificates without exchanging the
 //! authority's.
 
+mod api;
+
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
@@ -16,6 +18,7 @@ use rcgen::{
 use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer, PrivatePkcs8KeyDer};
 use time::OffsetDateTime;
 
+pub use self::api::{ApiAuthority, ApiCertificate};
 use crate::certificate::Chain;
 use crate::error::Error;
 use crate::name::Fingerprint;

@@ -5,7 +5,8 @@
 //! * [`Credentials`] are one node's certificate and key, stored in its data directory.
 //! * [`PeerTls`] makes and accepts connections between nodes, and identifies the node at the other end.
 //! * [`JoinTls`] connects a node that has no certificate yet, but knows the authority's [`Fingerprint`].
-//! * [`PublicTls`] accepts connections of clients, with a certificate from files that are reloaded when they change.
+//! * [`PublicTls`] accepts connections of clients, with a certificate from files that are reloaded when they change, or
+//!   an [`ApiCertificate`] from the cluster's authority.
 //! * [`WebTls`] connects to servers on the internet.
 //!
 //! Nothing here opens a socket or starts a task. Nodes use TLS 1.3 without session resumption, because a resumed
@@ -29,7 +30,7 @@ use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
 
-pub use authority::{Authority, BACKDATED, Validity};
+pub use authority::{ApiAuthority, ApiCertificate, Authority, BACKDATED, Validity};
 pub use certificate::Chain;
 pub use credentials::{Credentials, NodeKey};
 pub use error::Error;

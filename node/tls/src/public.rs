@@ -19,6 +19,7 @@ use rustls::sign::CertifiedKey;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, server};
 
+use crate::ApiCertificate;
 use crate::error::Error;
 
 /// Accepts connections of clients with TLS 1.3 or 1.2. Clones share the same state.
@@ -37,7 +38,7 @@ struct Inner {
 
 #[derive(Debug, Default)]
 struct PublicCertificates {
-    from_files: ArcSwapOption<CertifiedKey>,
+    default: ArcSwapOption<CertifiedKey>,
     by_host: ArcSwap<BTreeMap<String, HostCertificate>>,
 }
 
@@ -78,16 +79,21 @@ impl PublicTls {
     pub fn load(certificate_file: &Path, key_file: &Path) -> Result<Self, Error> {
         let tls = PublicTls::new(Some((certificate_file.to_owned(), key_file.to_owned())))?;
         *tls.0.versions.lock() = file_versions(certificate_file, key_file);
-        tls.0.certificates.from_files.store(Some(Arc::new(read(certificate_file, key_file)?)));
+        tls.0.certificates.default.store(Some(Arc::new(read(certificate_file, key_file)?)));
         Ok(tls)
     }
 
-    /// Accepts only the host names of [`set_hosts`](Self::set_hosts).
+    /// Accepts only the host names of [`set_hosts`](Self::set_hosts), until [`set_default`](Self::set_default).
     ///
     /// # Errors
     /// If TLS cannot be set up.
     pub fn without_files() -> Result<Self, Error> {
         PublicTls::new(None)
+    }
+
+    /// Replaces the certificate for all names that have none of their own.
+    pub fn set_default(&self, certificate: ApiCertificate) {
+        self.0.certificates.default.store(Some(certificate.0));
     }
 
     /// Replaces the certificates for single host names. They take precedence over the files.
@@ -126,7 +132,7 @@ impl PublicTls {
             return Ok(false);
         }
         *versions = now;
-        certificates.from_files.store(Some(Arc::new(read(certificate_file, key_file)?)));
+        certificates.default.store(Some(Arc::new(read(certificate_file, key_file)?)));
         Ok(true)
     }
 
@@ -168,6 +174,6 @@ fn read(certificate_file: &Path, key_file: &Path) -> Result<CertifiedKey, Error>
 impl ResolvesServerCert for PublicCertificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let own = hello.server_name().and_then(|host| Some(Arc::clone(&self.by_host.load().get(host)?.key)));
-        own.or_else(|| self.from_files.load_full())
+        own.or_else(|| self.default.load_full())
     }
 }

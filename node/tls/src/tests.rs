@@ -298,3 +298,28 @@ async fn neighboring_steps_of_a_rotation_connect_and_the_last_refuses_the_old_au
         assert_eq!(handshake(&server, |io| anonymous.connect(io)).await.1.unwrap(), None);
     }
 }
+
+#[tokio::test]
+async fn the_api_is_trusted_through_its_authority_or_the_one_before() {
+    let [older, old, new] = ["older", "old", "new"].map(authority);
+    let names = vec!["10.0.0.1".to_owned(), "*.apps.test".to_owned()];
+    let validity = Validity { now: SystemTime::now(), lasts: DAY };
+    let server = PublicTls::without_files().unwrap();
+    server.set_default(new.issue_for_api(names, Some(&old), validity).unwrap());
+    for (trusted, name, is_accepted) in [
+        (&new, "10.0.0.1", true),
+        (&new, "shop.apps.test", true),
+        (&new, "10.0.0.2", false),
+        (&old, "10.0.0.1", true),
+        (&older, "10.0.0.1", false),
+    ] {
+        let mut roots = RootCertStore::empty();
+        roots.add(trusted.for_api().unwrap().der.into()).unwrap();
+        let client =
+            TlsConnector::from(Arc::new(muster_outbound::trust::config(roots).with_no_client_auth()));
+        let (near, far) = duplex(64 * 1024);
+        let (connected, _) = tokio::join!(client.connect(name.try_into().unwrap(), near), server.accept(far));
+        assert_eq!(connected.is_ok(), is_accepted, "{trusted:?} {name}");
+    }
+    assert_eq!(new.for_api().unwrap().der, authority("new").for_api().unwrap().der, "all nodes have one pin");
+}
