@@ -1,7 +1,5 @@
 //! `muster cluster backup`: write or verify a backup.
 
-mod retention;
-
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, BufReader, Write};
@@ -12,6 +10,7 @@ use std::time::Duration;
 
 use muster_client::archive::{self, Damage, Decoder, INCOMPLETE, Metadata, Report, Summary};
 use muster_files::atomic::{PRIVATE, Partial};
+use muster_files::backups::{INCOMPLETE_SUFFIX, prune};
 use tokio::time::timeout;
 
 use super::context::Context;
@@ -23,8 +22,6 @@ use super::packages;
 const DOING: &str = "back up the cluster";
 /// The longest pause between two parts of the backup. The node may fetch a package of gigabytes from another one first.
 const STALL_LIMIT: Duration = Duration::from_secs(600);
-/// Appended to the name of a backup that lacks files, so that it replaces no complete one.
-const INCOMPLETE_SUFFIX: &str = ".incomplete";
 
 #[derive(clap::Args)]
 pub(super) struct Arguments {
@@ -69,9 +66,10 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     note(&format!("backup written to {}", file.display()));
     note_gaps(context, &report).await;
     if let Some(keep) = keep {
-        retention::prune(&file, keep).map_err(|error| {
+        let deleted = prune(&file, keep).map_err(|error| {
             Failure::failed(format!("cannot delete old backups in {}: {error}", target.display()))
         })?;
+        deleted.iter().for_each(|old| note(&format!("deleted {}", old.display())));
     }
     must_be_complete(&file.display().to_string(), &report)?;
     context.output.show(&report, || describe(&report))

@@ -1,18 +1,19 @@
-//! `muster cluster backup DIR --keep N`: deletes old backups.
+//! A directory with backups, each named `muster-CLUSTER-INDEX.backup`.
 
 use std::num::NonZeroUsize;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use crate::output::note;
+/// Appended to the name of a backup that lacks files, so that it replaces no complete one.
+pub const INCOMPLETE_SUFFIX: &str = ".incomplete";
 
-/// Keeps `newest`, and as many other backups beside it as make `keep`, by their log index.
+/// Keeps `newest`, and as many other backups beside it as make `keep`, by their log index. Returns the deleted ones.
 ///
 /// Only names that differ from that of `newest` in the index count. So the backups of a new, empty cluster do not displace
 /// those of a lost one, and incomplete backups do not displace complete ones.
-pub(super) fn prune(newest: &Path, keep: NonZeroUsize) -> io::Result<()> {
+pub fn prune(newest: &Path, keep: NonZeroUsize) -> io::Result<Vec<PathBuf>> {
     let name = newest.file_name().and_then(|name| name.to_str()).and_then(parse);
-    let (Some(dir), Some((series, own_index))) = (newest.parent(), name) else { return Ok(()) };
+    let (Some(dir), Some((series, own_index))) = (newest.parent(), name) else { return Ok(Vec::new()) };
     let mut others = Vec::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -24,11 +25,12 @@ pub(super) fn prune(newest: &Path, keep: NonZeroUsize) -> io::Result<()> {
         }
     }
     others.sort_unstable();
-    for (_, old) in others.iter().rev().skip(keep.get() - 1) {
-        fs::remove_file(old)?;
-        note(&format!("deleted {}", old.display()));
-    }
-    Ok(())
+    others
+        .into_iter()
+        .rev()
+        .skip(keep.get() - 1)
+        .map(|(_, old)| fs::remove_file(&old).map(|()| old))
+        .collect()
 }
 
 /// Splits `muster-CLUSTER-INDEX.backup` into what is before and after the index, and the index.
