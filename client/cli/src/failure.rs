@@ -155,7 +155,8 @@ fn hint(error: &Error, with_key: bool, changes: bool) -> Option<&'static str> {
     match (error, error.status()) {
         (Error::Unreachable { tried }, _) if tried.iter().any(|node| node.unknown_issuer) => Some(
             "if you trust the node, use --ca-file or MUSTER_CA_FILE with the PEM file of its certificate or of the \
-             authority that signed it",
+             authority that signed it. For the cluster's own authority, use `muster login URL --pin PIN`, with the pin that \
+             `muster-node doctor` prints on a host",
         ),
         (Error::Unreachable { tried }, _) if tried.iter().any(|node| has_proxy(&node.url)) => Some(NO_PROXY),
         (Error::Malformed { .. }, Some(502 | 504)) if changes => Some(UNKNOWN_OUTCOME),

@@ -54,6 +54,7 @@ mod owner;
 mod ownership;
 mod packages;
 mod paging;
+mod pin;
 mod plans;
 mod private;
 mod project;

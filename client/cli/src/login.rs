@@ -9,6 +9,7 @@ use super::context::{GlobalOptions, KEY_FILE_MAX, context, key_from_options, opt
 use super::failure::{ErrorContext, Failure};
 use super::logins::{DEFAULT, Login, Logins};
 use super::output::{Output, Table, note};
+use super::pin::Pin;
 use super::terminal::read_secret;
 
 /// Remember a cluster and its API key, so that commands need neither --url nor --key
@@ -20,6 +21,9 @@ pub(super) struct LoginArguments {
     /// Addresses of the cluster's nodes, separated by commas. Without them, the saved logins are listed
     #[arg(value_name = "URL")]
     address: Option<String>,
+    /// Trust only the certificate authority with this hash, which `muster-node install --tls` and `muster-node doctor` print
+    #[arg(long, value_name = "sha256:HEX", requires = "address")]
+    pin: Option<Pin>,
     /// Sign in with a browser through the cluster's identity provider. The key is valid for some hours
     #[arg(long, requires = "address")]
     oidc: bool,
@@ -53,7 +57,7 @@ struct LoginRow<'a> {
 }
 
 pub(super) async fn login(global: GlobalOptions, arguments: LoginArguments) -> Result<(), Failure> {
-    let LoginArguments { address, oidc, port, localhost, name, print_key } = arguments;
+    let LoginArguments { address, pin, oidc, port, localhost, name, print_key } = arguments;
     if print_key {
         let context = context(&global)?;
         let key = context
@@ -71,7 +75,10 @@ pub(super) async fn login(global: GlobalOptions, arguments: LoginArguments) -> R
     };
     let urls = urls_of(address.split(','));
     let ca_file = global.ca_file.as_deref().filter(|file| !file.as_os_str().is_empty());
-    let ca_file = ca_file.map(std::path::absolute).transpose()?;
+    let ca_file = match pin {
+        Some(pin) => Some(Logins::save_authority(pin, &pin.fetch(&urls, global.timeout).await?)?),
+        None => ca_file.map(std::path::absolute).transpose()?,
+    };
     let options = options(&urls, ca_file.clone(), global.timeout);
     let key = match key_from_options(&global)? {
         _ if oidc => {

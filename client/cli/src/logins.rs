@@ -9,6 +9,7 @@ use muster_files::atomic;
 use serde::{Deserialize, Serialize};
 
 use super::failure::Failure;
+use super::pin::Pin;
 use super::private;
 
 /// The name of a login that was given none.
@@ -51,8 +52,7 @@ impl Logins {
 
     /// Changes the saved logins, and returns their file. Commands that do so at the same time wait for each other.
     pub(super) fn update(change: impl FnOnce(&mut Logins)) -> Result<PathBuf, Failure> {
-        let file =
-            file().ok_or_else(|| Failure::Usage(format!("{HOME} is not set, so nothing can be saved")))?;
+        let file = file_to_write()?;
         let cannot = |error: io::Error| Failure::failed(format!("cannot write {}: {error}", file.display()));
         let _lock = lock(&file).map_err(cannot)?;
         let mut logins = Logins::load()?;
@@ -61,6 +61,15 @@ impl Logins {
         // Tools that manage dotfiles make the file a symbolic link.
         let target = fs::canonicalize(&file).unwrap_or_else(|_| file.clone());
         atomic::write_shared(&target, text.as_bytes(), atomic::PRIVATE).map_err(cannot)?;
+        Ok(file)
+    }
+
+    /// Saves a pinned certificate beside the logins, and returns its file.
+    pub(super) fn save_authority(pin: Pin, pem: &str) -> Result<PathBuf, Failure> {
+        let file = file_to_write()?.with_file_name(format!("ca-{pin}.pem"));
+        (file.parent().map_or(Ok(()), private::create_dir_all))
+            .and_then(|()| atomic::write_shared(&file, pem.as_bytes(), atomic::PRIVATE))
+            .map_err(|error| Failure::failed(format!("cannot write {}: {error}", file.display())))?;
         Ok(file)
     }
 
@@ -91,6 +100,10 @@ fn file() -> Option<PathBuf> {
     let absolute = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let usual = || absolute(HOME).map(|home| if cfg!(windows) { home } else { home.join(".config") });
     Some(absolute("XDG_CONFIG_HOME").or_else(usual)?.join("muster").join("logins.toml"))
+}
+
+fn file_to_write() -> Result<PathBuf, Failure> {
+    file().ok_or_else(|| Failure::Usage(format!("{HOME} is not set, so nothing can be saved")))
 }
 
 /// Locks a file beside `file`, because that one is replaced.
