@@ -64,7 +64,7 @@ def test_prometheus_has_data_for_each_panel_and_alert(cluster, tmp_path):
     run(tool("promtool"), "test", "rules", MONITORING / "alerts_test.yml")
     alerts = (MONITORING / "alerts.yml").read_text()
     missing = set(re.findall(r"muster_\w+", alerts)) - set(re.findall(r"muster_\w+", metrics))
-    assert missing == {"muster_certificate_expiry_timestamp_seconds"}, "that one exists only with ACME"
+    assert missing == {"muster_certificate_expiry_timestamp_seconds", "muster_backup_timestamp_seconds"}, "these need [acme] and [backup]"
     config = (MONITORING / "prometheus.yml").read_text().replace("15s", "1s")
     (tmp_path / "prometheus.yml").write_text(re.sub(r"10.0.0.(.):8081", lambda node: cluster.url(int(node[1]))[7:], config))
     shutil.copy(MONITORING / "alerts.yml", tmp_path)

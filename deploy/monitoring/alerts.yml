@@ -115,6 +115,14 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} will soon refuse packages. Free disk space."
 
+      - alert: MusterBackupOverdue
+        # Only nodes with `[backup]` have the metric.
+        expr: time() - max(muster_backup_timestamp_seconds) > 30 * 3600
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "No node has written a complete backup for 30 hours. Run `muster-node doctor` on a voter, and read its log."
+
       - alert: MusterFunctionFailing
         expr: sum by (function) (rate(muster_function_invocations_total{code=~"5.."}[5m]))
           > 0.05 * sum by (function) (rate(muster_function_invocations_total[5m]))

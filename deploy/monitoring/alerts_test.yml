@@ -86,3 +86,15 @@ tests:
       - { series: 'muster_storage_sync_seconds{instance="a"}', values: 0.002x10 3x9 }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 20m, exp_samples: [] }
+
+  - name: the backups of one voter are enough, until they stop
+    interval: 1m
+    input_series:
+      - { series: 'muster_backup_timestamp_seconds{instance="a"}', values: 0x3600 }
+      - { series: 'muster_backup_timestamp_seconds{instance="b"}', values: 0x1440 86400x2160 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="MusterBackupOverdue"}', eval_time: 53h, exp_samples: [] }
+      - expr: count by (alertname) (ALERTS{alertname="MusterBackupOverdue",alertstate="firing"})
+        eval_time: 56h
+        exp_samples:
+          - { labels: '{alertname="MusterBackupOverdue"}', value: 1 }

@@ -21,18 +21,34 @@ use muster_jobs::Calls;
 use muster_telemetry::Telemetry;
 use muster_util::disk::Disk;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+
+use crate::Monitoring;
 
 /// What handlers need. Clones share the same state.
 ///
 /// The type is erased, because the compiler would prove anew for each handler and extractor that everything in
 /// [`Handles`] is `Send` and `Sync`. That takes more than a quarter of this crate's build time.
 #[derive(Clone)]
-pub struct App(Arc<dyn Borrow<Handles> + Send + Sync>);
+pub struct App {
+    handles: Arc<dyn Borrow<Handles> + Send + Sync>,
+    /// When `/readyz` first found that the node lacks only its registration.
+    pub(crate) registering_since: Arc<OnceLock<Instant>>,
+    pub(crate) monitoring: Monitoring,
+}
 
 impl App {
     pub fn new(handles: Handles) -> Self {
-        App(Arc::new(handles))
+        App {
+            handles: Arc::new(handles),
+            registering_since: Arc::default(),
+            monitoring: Monitoring::default(),
+        }
+    }
+
+    pub fn with_monitoring(self, monitoring: Monitoring) -> Self {
+        App { monitoring, ..self }
     }
 }
 
@@ -40,7 +56,7 @@ impl Deref for App {
     type Target = Handles;
 
     fn deref(&self) -> &Handles {
-        (*self.0).borrow()
+        (*self.handles).borrow()
     }
 }
 

@@ -1,6 +1,7 @@
 //! Backups of the whole replicated state and of the files that it refers to.
 
 mod files;
+mod source;
 mod usage;
 
 use std::io::{self, Write};
@@ -12,13 +13,9 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::stream;
 use http::{HeaderMap, header};
-use muster_archive::Inventory;
 use muster_core::accounts::Right;
-use muster_core::{Command, nodes};
 use muster_net::while_allowed;
 use muster_problem::{ApiError, limit_error};
-use muster_storage::blobs::Files;
-use muster_util::time::time;
 use serde::Deserialize;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -26,6 +23,7 @@ use tokio::time::timeout;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+pub use self::source::Backup;
 use super::app::App;
 use super::extract::{Caller, Consistency, Params};
 
@@ -85,47 +83,14 @@ async fn get_backup(
 ) -> Result<Response, ApiError> {
     caller.must_have(Right::ManageCluster)?;
     let permit = app.pools.backups.take(&caller.account).map_err(|full| limit_error("backups", full))?;
-    let mut unsettled_nodes = Vec::new();
-    if params.consistency == Consistency::Linearizable {
-        unsettled_nodes = usage::settle(&app).await;
-        set_clock(&app).await?;
-    }
-    // Before the state is read, so that no file that it refers to is removed while the backup is written.
-    let held =
-        [app.packages.files().ok(), app.calls.contents.files().ok()].map(|files| files.map(Files::hold_all));
-    let published = app.consensus.state();
-    let Some(cluster) = published.state.cluster else {
-        return Err(ApiError::NotFound("the cluster was not created yet".into()));
-    };
-    let name = format!("muster-{cluster}-{}.backup", published.applied_index());
-    let taken_at = time(published.state.clock);
-    let node = app.consensus.node().0;
+    let backup = Backup::read(&app, params.consistency, params.packages).await?;
+    let name = backup.file_name();
     let (chunks, receiver) = mpsc::channel(BUFFERED_CHUNKS);
     let out = ChunkWriter { chunks: chunks.clone(), runtime: Handle::current() };
-    let inventory = Inventory {
-        packages: published.state.packages.len() as u64,
-        bodies: published.state.calls.files().count() as u64,
-        without_packages: !params.packages,
-        unsettled_nodes,
-    };
-    let (source, is_lenient) = (app.clone(), is_lenient(&request_headers));
+    let is_lenient = is_lenient(&request_headers);
     tokio::task::spawn_blocking(move || {
-        let _held_until_written = (permit, held);
-        let by = (node, env!("CARGO_PKG_VERSION"));
-        let begun = muster_consensus::begin_archive(&published, taken_at, by, inventory, out);
-        let written = begun.and_then(|mut writer| {
-            let mut missing = 0;
-            if params.packages {
-                missing += files::add_packages(&mut writer, &source.packages, &published.state)?;
-            }
-            missing += files::add_bodies(&mut writer, &source.calls.contents, &published.state)?;
-            if missing > 0 && !is_lenient {
-                return Err(io::Error::other(format!(
-                    "no reachable node has {missing} of its files. `muster cluster backup` saves the rest"
-                )));
-            }
-            writer.finish()
-        });
+        let _held_until_written = permit;
+        let written = backup.write(out, is_lenient);
         if let Err(error) = written {
             tracing::warn!(%error, "a backup was aborted");
             // Breaks the connection, so that the client does not take the answer for complete.
@@ -154,15 +119,6 @@ async fn get_backup(
 fn is_lenient(headers: &HeaderMap) -> bool {
     let values = headers.get_all("prefer").into_iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).any(|wish| wish.trim().eq_ignore_ascii_case("handling=lenient"))
-}
-
-/// Commits an entry that changes nothing but the state's clock, up to which a restore charges instance time. Everything
-/// that was acknowledged before is then in the state of this node.
-async fn set_clock(app: &App) -> Result<(), ApiError> {
-    let node = app.consensus.node();
-    let store = app.store.identity().store.expect("a node claims its directory before it listens");
-    app.consensus.propose(Command::Nodes(nodes::Command::Claim { node, store })).await??;
-    Ok(())
 }
 
 /// Sends what is written to the client. Blocks while the buffer is full.

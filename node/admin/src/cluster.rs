@@ -34,7 +34,7 @@ use super::problems;
 const TOKEN_LIFETIME: Millis = Millis::from_secs(600);
 /// How often a read of the status checks whether the quorum that it waits for is lost.
 const QUORUM_CHECK_EVERY: Duration = Duration::from_millis(50);
-/// How long the status waits for the first host of a new cluster, which registers just after `/readyz` succeeds.
+/// How long the status waits for the first host of a new cluster, which registers just after the cluster was created.
 const FIRST_HOST_LIMIT: Duration = Duration::from_secs(1);
 
 pub(super) fn routes() -> OpenApiRouter<App> {

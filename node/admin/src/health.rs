@@ -1,16 +1,21 @@
 //! Whether the process is alive, whether it can serve, and whether it can run instances.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::{StatusCode, header};
 use muster_api::ErrorCode;
 use muster_core::mutant;
+use tokio::time::Instant;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::app::App;
+
+/// How long readiness waits for the node's registration. A node that waits longer for its engine can still forward invocations.
+const REGISTRATION_WAIT: Duration = Duration::from_secs(10);
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(livez)).routes(routes!(readyz)).routes(routes!(engine_readyz))
@@ -43,15 +48,22 @@ async fn readyz(State(app): State<App>) -> Response {
         (ErrorCode::Unavailable, "this node has rebuilt itself, and waits for its vote\n")
     } else if super::problems::unready(&app).is_some() {
         (ErrorCode::Unavailable, "this node is impaired: see `muster cluster status`\n")
+    } else if is_registering(&app) {
+        (ErrorCode::Unavailable, "this node has not registered as a host yet\n")
     } else {
         return "ok\n".into_response();
     };
     (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "1")], [code.header()], problem).into_response()
 }
 
+fn is_registering(app: &App) -> bool {
+    app.is_host.get().is_none()
+        && app.registering_since.get_or_init(Instant::now).elapsed() < REGISTRATION_WAIT
+}
+
 /// Whether the node has started its engines, so that it can run instances.
 ///
-/// A node without an engine still votes and forwards invocations, so `/readyz` does not depend on this.
+/// A node without an engine still votes and forwards invocations, so `/readyz` waits only 10 s for this.
 #[utoipa::path(
     get,
     path = "/readyz/engine",

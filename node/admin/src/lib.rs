@@ -72,7 +72,9 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 pub use app::{App, Handles};
+pub use backup::Backup;
 pub use extract::ClientAddress;
+pub use metrics::Monitoring;
 pub use pools::Pools;
 
 /// Makes the routes of a resource, with their description.

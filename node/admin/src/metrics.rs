@@ -2,14 +2,17 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, header};
+use muster_core::accounts::Right;
 use muster_core::calls::Counts;
 use muster_core::ids::NodeId;
 use muster_gateway::MetricWriter;
+use muster_problem::ApiError;
 use muster_telemetry::Telemetry;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{self, DescriptorEncoder, EncodeGaugeValue};
@@ -19,7 +22,17 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::app::App;
+use super::extract::caller_of;
 use super::problems;
+
+/// What the node adds to the metrics, and who may read them.
+#[derive(Clone, Debug, Default)]
+pub struct Monitoring {
+    /// `http.metrics_need_key`.
+    pub needs_key: bool,
+    /// When this node wrote its newest complete backup, in seconds since 1970. `None` without `[backup]`.
+    pub backed_up_at: Option<Arc<AtomicU64>>,
+}
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(metrics))
@@ -28,8 +41,16 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 /// This node's metrics, in Prometheus' text format.
 ///
 /// With `Accept: application/openmetrics-text`, they are in that format, and durations have trace ids as exemplars.
+/// A node with `http.metrics_need_key` requires the key of an auditor, operator or admin.
 #[utoipa::path(get, path = "/metrics", responses((status = 200, description = "The metrics.", body = String)))]
-async fn metrics(State(app): State<App>, headers: HeaderMap) -> Response {
+async fn metrics(State(app): State<App>, headers: HeaderMap) -> Result<Response, ApiError> {
+    if app.monitoring.needs_key {
+        // By this node's own state, because metrics are needed most when there is no quorum.
+        caller_of(&app, &headers)?.must_have(Right::ReadNodes)?;
+        if let Ok(Some(key)) = muster_gateway::api_key(&headers) {
+            app.gateway.key_uses().note(&key);
+        }
+    }
     let (mut registry, mut text) = (Registry::default(), String::new());
     registry.register_collector(Box::new(Arc::clone(&app.gateway)));
     registry.register_collector(Box::new(NodeMetrics(app)));
@@ -42,7 +63,7 @@ async fn metrics(State(app): State<App>, headers: HeaderMap) -> Response {
         false => ("text/plain; version=0.0.4", encoding::prometheus_text::encode(&mut text, &registry)),
     };
     written.expect("writing to a String cannot fail");
-    ([(header::CONTENT_TYPE, kind)], text).into_response()
+    Ok(([(header::CONTENT_TYPE, kind)], text).into_response())
 }
 
 #[derive(Debug)]
@@ -174,6 +195,10 @@ fn write_node_metrics(app: &App, out: &mut MetricWriter<'_>) -> fmt::Result {
             "When the first certificate from ACME expires.",
             first.0 / 1000,
         )?;
+    }
+    if let Some(backed_up_at) = &app.monitoring.backed_up_at {
+        let help = "When this node wrote its newest complete backup; 0 if it has none.";
+        out.gauge("muster_backup_timestamp_seconds", help, backed_up_at.load(Relaxed))?;
     }
     let bytes = app.store.stats().disk_bytes;
     out.gauge("muster_storage_bytes", "Size of this node's store on disk, in bytes.", bytes)?;

@@ -55,7 +55,9 @@ pub(crate) async fn run(
             );
         }
     }
-    root_key.settle(works)
+    root_key.settle(works)?;
+    // After the version was raised, which an unused token would hold back.
+    crate::invitations::commit(consensus, bootstrap).await
 }
 
 /// Proposes a new cluster until one is committed, from this node or another.

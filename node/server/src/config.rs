@@ -5,7 +5,7 @@ mod lines;
 pub(crate) mod preflight;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -24,6 +24,7 @@ use muster_telemetry::TelemetryConfig;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use crate::backups::DailyBackups;
 use crate::open_files::OpenFiles;
 
 /// The file given by `--config`. Relative paths in it are relative to the directory of the file.
@@ -71,6 +72,7 @@ pub struct Config {
     pub callbacks: Callbacks,
     #[serde(default)]
     pub telemetry: TelemetryConfig,
+    pub backup: Option<DailyBackups>,
     pub acme: Option<AcmeConfig>,
     #[serde(default)]
     pub oidc: Vec<ProviderConfig>,
@@ -98,8 +100,19 @@ pub struct Http {
     /// The `host:port` at which clients and other nodes reach this listener. Defaults to `listen`, and is required if
     /// that is `0.0.0.0` or `[::]`.
     pub advertise: Option<String>,
-    /// Without it and without `[acme]`, the listener uses plain HTTP.
+    /// Without it, `cluster_tls` and `[acme]`, the listener uses plain HTTP.
     pub tls: Option<HttpTls>,
+    /// Whether the listener uses TLS with a certificate from the cluster's own authority, which `muster login --pin` trusts.
+    /// Not allowed together with `[http.tls]`. Certificates from `[acme]` take precedence for their host names.
+    #[serde(default)]
+    pub cluster_tls: bool,
+    /// Further host names and IP addresses for that certificate, such as a floating address. It always has the node's own
+    /// address, `localhost`, `dashboard_host`, `api_hosts` and `*.` followed by `apps_domain`.
+    #[serde(default)]
+    pub cluster_tls_names: Vec<String>,
+    /// Whether `/metrics` requires the key of an auditor, operator or admin. `muster-node install` turns it on.
+    #[serde(default)]
+    pub metrics_need_key: bool,
     /// The maximum number of client connections. If absent, 10,000. The limit of open files may lower it. When all are
     /// taken, the oldest idle ones are closed.
     pub connections_max: Option<usize>,
@@ -295,14 +308,27 @@ impl Config {
     }
 
     fn paths_mut(&mut self) -> Vec<&mut PathBuf> {
-        let Config { data_dir, http, peer, engine, bootstrap, join, secrets, oidc, acme, telemetry, .. } =
-            self;
+        let Config {
+            data_dir,
+            http,
+            peer,
+            engine,
+            bootstrap,
+            join,
+            secrets,
+            oidc,
+            acme,
+            telemetry,
+            backup,
+            ..
+        } = self;
         let tls = http.tls.iter_mut().flat_map(|tls| [&mut tls.certificate_file, &mut tls.key_file]);
         let paths = [
             peer.secret_file.as_mut(),
             secrets.key_file.as_mut(),
             engine.registry_auth_file.as_mut(),
             engine.adapter.as_mut(),
+            backup.as_mut().map(|backup| &mut backup.dir),
             bootstrap.as_mut().map(|bootstrap| &mut bootstrap.root_key_file),
             join.as_mut().and_then(|join| join.token_file.as_mut()),
         ];
@@ -348,7 +374,17 @@ impl Config {
             self.http.api_hosts.iter().all(|host| is_host_name(host)),
             "`http.api_hosts` must contain host names in lower case, without a port or `*`"
         );
-        self.acme.iter().try_for_each(|acme| acme.validate(self.http.tls.is_some()))?;
+        let Http { tls, cluster_tls, cluster_tls_names, .. } = &self.http;
+        ensure!(
+            !(*cluster_tls && tls.is_some()),
+            "`http.cluster_tls` and `http.tls` exclude each other: remove one of them"
+        );
+        ensure!(
+            cluster_tls_names.iter().all(|name| is_host_name(name) || name.parse::<IpAddr>().is_ok()),
+            "`http.cluster_tls_names` must contain IP addresses, or full host names in lower case, without a port or `*`"
+        );
+        ensure!(self.backup.as_ref().is_none_or(|backup| backup.keep > 0), "`backup.keep` must be above 0");
+        self.acme.iter().try_for_each(|acme| acme.validate(tls.is_some() || *cluster_tls))?;
         self.oidc.iter().try_for_each(ProviderConfig::validate).context("`oidc`")?;
         for (name, value) in [
             ("agent.report_every_ms", self.agent.report_every_ms),
@@ -436,7 +472,7 @@ impl Config {
 
     /// Whether the public listener speaks TLS.
     pub(crate) fn is_https(&self) -> bool {
-        self.http.tls.is_some() || self.acme.is_some()
+        self.http.tls.is_some() || self.http.cluster_tls || self.acme.is_some()
     }
 
     /// The port at which containers invoke other functions.
@@ -564,6 +600,15 @@ mod tests {
             (format!("{GOOD}\n[[engine.registries]]\npattern = \"registry.test\""), "has no `/`"),
             (format!("{GOOD}\n[[engine.images]]\npattern = \"acme/*\""), "accounts"),
             (format!("{GOOD}\n[bootstrap]\nmembers = []\nroot_key_file = \"k\""), "bootstrap.members"),
+            (format!("{GOOD}\n[backup]\ndir = \"b\"\nkeep = 0"), "backup.keep"),
+            (GOOD.replace("[peer]", "cluster_tls_names = [\"a.test:1\"]\n[peer]"), "http.cluster_tls_names"),
+            (
+                GOOD.replace(
+                    "[peer]",
+                    "cluster_tls = true\ntls = { certificate_file = 'c', key_file = 'k' }\n[peer]",
+                ),
+                "exclude each other",
+            ),
             (format!("{GOOD}\n[disk]\nkeep_free_percent = 100"), "disk.keep_free_percent"),
         ] {
             let error = format!("{:#}", parse(&text).unwrap_err());

@@ -11,6 +11,7 @@ mod mounts;
 mod peers;
 mod ports;
 mod report;
+mod safety;
 mod service;
 
 use std::io::{ErrorKind, Write};
@@ -29,6 +30,7 @@ use crate::install::{self, CONFIG};
 use engines::Requests;
 pub(crate) use peers::Peer;
 use report::{Outcome, Report};
+pub(crate) use safety::is_readable_by_all;
 
 /// A check that takes longer is given up, because a disk or a name server hangs.
 const CHECK_LIMIT: Duration = Duration::from_secs(20);
@@ -154,6 +156,8 @@ async fn examine(subject: Subject, requests: Requests, report: &mut Report) {
         ("clock", blocking(clock::check)),
         ("disk", blocking(disk::check)),
         ("mounts", blocking(mounts::check)),
+        ("safety", blocking(safety::check)),
+        ("backups", blocking(safety::check_backups)),
     ];
     if subject.origin == Origin::Staged {
         let why = "the network and the engine: run `muster-node doctor` on the host that gets these files";
@@ -166,6 +170,7 @@ async fn examine(subject: Subject, requests: Requests, report: &mut Report) {
             ("limits", blocking(service::check_limits)),
             ("proxy", blocking(service::check_proxies)),
             ("unit", blocking(service::check_unit)),
+            ("safety", blocking(safety::check_host)),
         ]);
     }
     let limited = checks

@@ -1,5 +1,7 @@
 //! `muster-node install`: sets up a host. `units` writes the files for systemd, and `uninstall` removes them.
+//! `next_steps` tells the operator how to go on.
 
+mod next_steps;
 mod tree;
 pub(crate) mod uninstall;
 pub(crate) mod units;
@@ -14,11 +16,14 @@ use anyhow::{Context, bail, ensure};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, FromArgMatches};
 use muster_agent::config::EngineChoice;
+use muster_files::atomic;
+use muster_identity::join_token::Token;
 use muster_util::random;
 use nix::unistd::{User, geteuid};
 
 use crate::config::{self, Config};
 use crate::doctor::{self, Origin, Peer, Subject};
+use crate::invitations;
 use tree::Tree;
 
 pub(crate) const USER: &str = "muster";
@@ -26,9 +31,12 @@ pub(crate) const CONFIG: &str = "/etc/muster/node.toml";
 const SECRET: &str = "/etc/muster/peer.secret";
 const TOKEN: &str = "/etc/muster/join.token";
 pub(crate) const STATE: &str = "/var/lib/muster";
+const HTTP_PORT: u16 = 8081;
+const PEER_PORT: u16 = 9081;
 
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
+  muster-node install --address 10.0.0.1 --tls --invite 10.0.0.2,10.0.0.3
   muster-node install --address 10.0.0.1
   muster-node install --address 10.0.0.1 --data-dir /srv/muster
   muster-node install --address 10.0.0.2 --join 10.0.0.1 --token-file join.token
@@ -37,6 +45,12 @@ pub(crate) struct Install {
     /// This host's IP address or name, as the other nodes reach it
     #[arg(long, value_name = "HOST", required_unless_present = "keep_config")]
     address: Option<String>,
+    /// Serve clients over TLS, with a certificate from the cluster's own authority. Give it on all hosts
+    #[arg(long)]
+    tls: bool,
+    /// Further hosts of the new cluster. Prints the command for each of them, which works for an hour
+    #[arg(long, value_name = "HOST,…", value_delimiter = ',', conflicts_with_all = ["members", "join", "print"])]
+    invite: Vec<String>,
     /// All hosts that found the cluster, in the same order on each of them [default: this host alone]
     #[arg(
         long,
@@ -46,15 +60,18 @@ pub(crate) struct Install {
         conflicts_with = "join"
     )]
     members: Vec<String>,
-    /// The secret that the founding hosts share: `openssl rand -hex 32 > peer.secret`
+    /// The secret that the founding hosts share: `(umask 077; openssl rand -hex 32 > peer.secret)`
     #[arg(long, value_name = "FILE", conflicts_with = "join")]
     secret_file: Option<PathBuf>,
     /// Hosts of an existing cluster, to which this one is added
-    #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',', requires = "token_file")]
+    #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',', requires = "join_token")]
     join: Vec<String>,
     /// The token of `muster cluster token`
-    #[arg(long, value_name = "FILE", requires = "join")]
+    #[arg(long, value_name = "FILE", requires = "join", group = "join_token")]
     token_file: Option<PathBuf>,
+    /// The token itself, in place of --token-file. Other users of this host may see it until it is used
+    #[arg(long, value_name = "TOKEN", requires = "join", group = "join_token", conflicts_with = "print")]
+    token: Option<String>,
     /// What runs the functions. For `sandbox`, the node runs as root. `process` isolates nothing
     #[arg(long, default_value = "sandbox", value_parser = ["sandbox", "docker", "process"])]
     engine: String,
@@ -65,10 +82,10 @@ pub(crate) struct Install {
     #[arg(long, value_name = "DOMAIN", conflicts_with = "keep_config")]
     apps_domain: Option<String>,
     /// The port for clients
-    #[arg(long, default_value_t = 8081, value_name = "PORT")]
+    #[arg(long, default_value_t = HTTP_PORT, value_name = "PORT")]
     http_port: u16,
     /// The port for other nodes
-    #[arg(long, default_value_t = 9081, value_name = "PORT")]
+    #[arg(long, default_value_t = PEER_PORT, value_name = "PORT")]
     peer_port: u16,
     /// The directory for the node's data. Keys stay in /var/lib/muster [default: that of the present configuration, or
     /// /var/lib/muster/data]
@@ -76,7 +93,8 @@ pub(crate) struct Install {
     data_dir: Option<PathBuf>,
     /// Keep the present configuration, and write the units for it: after an upgrade, or a change of `data_dir` or the engine
     #[arg(long, conflicts_with_all = [
-        "address", "members", "secret_file", "join", "token_file", "engine", "http_port", "peer_port", "data_dir", "force", "print"
+        "address", "members", "secret_file", "join", "token_file", "engine", "http_port", "peer_port", "data_dir", "force", "print",
+        "tls", "invite", "token"
     ])]
     keep_config: bool,
     /// Replace a configuration or secret that differs
@@ -103,7 +121,8 @@ impl Install {
                 .with_context(|| format!("`--keep-config` cannot read {}", tree.path(CONFIG).display()))?
         } else {
             check_data_dir(&data_dir).context("`--data-dir` cannot be used")?;
-            self.config(given.filter(|_| self.print).unwrap_or(Path::new(copy)), &data_dir)?
+            let is_new = self.print || !has_earlier_config(&tree);
+            self.config(given.filter(|_| self.print).unwrap_or(Path::new(copy)), &data_dir, is_new)?
         };
         let config = Config::parse(&text, Path::new(CONFIG))?;
         if self.print {
@@ -111,9 +130,17 @@ impl Install {
         }
         ensure!(!tree.is_this_host() || geteuid().is_root(), "only root can install a node: use sudo");
         check_data_dir(&config.data_dir).context("`data_dir` cannot be used")?;
-        let files = match self.keep_config {
-            true => Vec::new(),
-            false => vec![(CONFIG, text), (copy, credential(&tree, given)?)],
+        self.check_invited()?;
+        let files = match &self.token {
+            _ if self.keep_config => Vec::new(),
+            Some(token) => {
+                ensure!(
+                    Token::parse(token).is_some(),
+                    "`--token` is not a token: copy all of it, from `mj_` on"
+                );
+                vec![(CONFIG, text), (TOKEN, token.clone())]
+            }
+            None => vec![(CONFIG, text), (copy, credential(&tree, given)?)],
         };
         for (path, text) in &files {
             let differs =
@@ -145,9 +172,46 @@ impl Install {
                 dir.display()
             )
         });
-        let next = next_steps(&tree, &config);
-        let findings = doctor::after_install(self.subject(&tree, config)).await;
-        Ok(format!("{findings}\n\n{}{next}", left.unwrap_or_default()))
+        let exposed = given.filter(|file| doctor::is_readable_by_all(file)).map(|file| {
+            format!("Every user can read {}. Delete it: the node has its own copy.\n", file.display())
+        });
+        let subject = self.subject(&tree, config.clone());
+        let tokens = self.invite_hosts(&subject.config, user.as_ref())?;
+        let next = self.next_steps(&tree, &config, crate::cluster_tls::pin(&subject.config), &tokens);
+        let findings = doctor::after_install(subject).await;
+        Ok(format!("{findings}\n\n{}{}{next}", left.unwrap_or_default(), exposed.unwrap_or_default()))
+    }
+
+    fn check_invited(&self) -> anyhow::Result<()> {
+        for (index, host) in self.invite.iter().enumerate() {
+            let is_name =
+                !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+            ensure!(
+                is_name || host.parse::<IpAddr>().is_ok(),
+                "`--invite`: `{host}` must be an IP address or a name, without a port"
+            );
+            let is_repeated = self.invite[..index].contains(host) || self.address.as_ref() == Some(host);
+            ensure!(
+                !is_repeated,
+                "`--invite` must name each of the other hosts once, and `{host}` is repeated"
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns a token for each host of `--invite`. The paths of `config` are those of the written files.
+    fn invite_hosts(&self, config: &Config, user: Option<&User>) -> anyhow::Result<Vec<Token>> {
+        let Some(bootstrap) = config.bootstrap.as_ref().filter(|_| !self.invite.is_empty()) else {
+            return Ok(Vec::new());
+        };
+        let authority =
+            crate::credentials::peer_keys(config)?.authority().context("the node has no peer secret")?;
+        let ((tokens, text), file) =
+            (invitations::create(self.invite.len(), authority), invitations::path(bootstrap));
+        atomic::write(&file, &text, atomic::PRIVATE)
+            .and_then(|()| lchown(&file, user.map(|user| user.uid.as_raw()), None))
+            .with_context(|| format!("cannot write {}", file.display()))?;
+        Ok(tokens)
     }
 
     /// What `doctor` checks. Only the first host has the other founders in its configuration.
@@ -157,7 +221,11 @@ impl Install {
             .map(|host| Peer { address: at(host, &self.peer_port), http: Some(at(host, &self.http_port)) });
         let peers = if self.members.is_empty() { Peer::all_in(&config) } else { founders.collect() };
         let root_key = config.bootstrap.as_mut().map(|bootstrap| &mut bootstrap.root_key_file);
-        for path in root_key.into_iter().chain(&mut config.secrets.key_file).chain([&mut config.data_dir]) {
+        let token = config.join.as_mut().and_then(|join| join.token_file.as_mut());
+        let backups = config.backup.as_mut().map(|backup| &mut backup.dir);
+        let (secret, key) = (config.peer.secret_file.as_mut(), config.secrets.key_file.as_mut());
+        for path in [root_key, token, backups, secret, key, Some(&mut config.data_dir)].into_iter().flatten()
+        {
             *path = tree.path(&*path);
         }
         Subject {
@@ -167,8 +235,8 @@ impl Install {
         }
     }
 
-    /// `credential`: the file with the secret or the token.
-    fn config(&self, credential: &Path, data_dir: &Path) -> anyhow::Result<String> {
+    /// `credential`: the file with the secret or the token. Only a new installation gets backups and private metrics.
+    fn config(&self, credential: &Path, data_dir: &Path, is_new: bool) -> anyhow::Result<String> {
         let Install { address, engine, http_port, peer_port, .. } = self;
         let address = address.as_ref().context("give --address")?;
         let members = if self.members.is_empty() { std::slice::from_ref(address) } else { &self.members };
@@ -185,9 +253,14 @@ impl Install {
         let labels = zone.map(|zone| format!("labels = {{ zone = {zone} }}\n")).unwrap_or_default();
         let domain = self.apps_domain.as_deref().map(toml::Value::from);
         let apps = domain.map(|domain| format!("apps_domain = {domain}\n")).unwrap_or_default();
+        let tls = if self.tls { "cluster_tls = true\n" } else { "" };
+        let (metrics, backup) = match is_new {
+            true => ("metrics_need_key = true\n", format!("[backup]\ndir = \"{STATE}/backups\"\n\n")),
+            false => ("", String::new()),
+        };
         let common = format!(
             "data_dir = {data_dir}\n{labels}\n[secrets]\nkey_file = \"{STATE}/secrets.key\"\n\n[engine]\nkind = {engine:?}\n\n\
-             [http]\n{http}{apps}\n[peer]\n{peer}"
+             {backup}[http]\n{http}{tls}{metrics}{apps}\n[peer]\n{peer}"
         );
         if !self.join.is_empty() {
             let addresses: Vec<String> = self.join.iter().map(|host| at(host, peer_port)).collect();
@@ -214,7 +287,7 @@ pub(crate) fn default_config() -> anyhow::Result<Config> {
     let command = Install::augment_args(clap::Command::new("install"));
     let install =
         Install::from_arg_matches(&command.try_get_matches_from(["install", "--address=127.0.0.1"])?)?;
-    Config::parse(&install.config(Path::new(SECRET), &default_data_dir())?, Path::new(CONFIG))
+    Config::parse(&install.config(Path::new(SECRET), &default_data_dir(), true)?, Path::new(CONFIG))
 }
 
 fn default_data_dir() -> PathBuf {
@@ -225,6 +298,13 @@ fn default_data_dir() -> PathBuf {
 fn present_data_dir(tree: &Tree) -> Option<PathBuf> {
     let written = config::written_data_dir(&tree.path(CONFIG)).ok()?;
     Some(Path::new(CONFIG).parent()?.join(written))
+}
+
+/// Whether an earlier release has installed this host. A script that repeats its command must find nothing changed.
+fn has_earlier_config(tree: &Tree) -> bool {
+    let text = muster_files::text::read(tree.path(CONFIG)).unwrap_or_default();
+    let config = text.parse::<toml::Table>().unwrap_or_default();
+    config.get("http").is_some_and(|http| http.get("metrics_need_key").is_none())
 }
 
 fn check_data_dir(dir: &Path) -> anyhow::Result<()> {
@@ -282,25 +362,6 @@ fn create_directories(tree: &Tree, data_dir: &Path, user: Option<&User>) -> anyh
             .with_context(|| format!("cannot make {} private", data_dir.display()))?;
     }
     Ok(())
-}
-
-fn next_steps(tree: &Tree, config: &Config) -> String {
-    let key = config.bootstrap.as_ref().map(|bootstrap| bootstrap.root_key_file.display().to_string());
-    let (then, key) = match key {
-        Some(key) => ("When a majority runs, this host has the admin key", key),
-        None => ("With an admin key, such as root.key of the cluster's first host", "root.key".to_owned()),
-    };
-    format!(
-        "The configuration is in {}. `muster-node doctor` repeats these checks.\n\
-         For daily backups, put the key of an operator in /etc/muster/backup.key and enable muster-backup.timer.\n\n\
-         Start the node with:\n\n    \
-         systemctl daemon-reload && systemctl enable muster && systemctl restart muster\n\n\
-         {then}:\n\n    \
-         export MUSTER_URL={} MUSTER_KEY_FILE={key}\n    \
-         muster cluster status",
-        tree.path(CONFIG).display(),
-        units::local_url(config),
-    )
 }
 
 fn service_user() -> anyhow::Result<User> {

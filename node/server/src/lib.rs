@@ -4,18 +4,20 @@
 //! listeners:
 //!
 //! * `control_plane` gives the gateway access to the replicated state, and `environment` gives the agent what instances are told.
-//! * `listeners`, `function_calls` and `credentials` connect the node with clients, instances and other nodes.
-//! * `bootstrap` creates a cluster, `join` adds this node to one, and `decommission` removes it.
+//! * `listeners`, `cluster_tls`, `function_calls` and `credentials` connect the node with clients, instances and other nodes.
+//! * `bootstrap` creates a cluster with its `invitations`, `join` adds this node to one, and `decommission` removes it.
 //! * `handover` has the instances replaced before the node stops, and `watchdog` lets systemd restart a node that hangs.
 //! * `rebuild` replaces wrong data, and `lost_certificate` the node's certificate.
-//! * `copies` keeps packages, request bodies and keys for secrets on every voter.
+//! * `copies` keeps packages, request bodies and keys for secrets on every voter, and `backups` writes the daily backups.
 //! * `disk` and `open_files` reserve resources for the node itself.
 //!
 //! [`command_line`] is the entry point of `muster-node`. `install` sets up a host, and `doctor` checks one. `offline` and
 //! `admin_key` implement the commands that work on a node's data.
 
 mod admin_key;
+mod backups;
 mod bootstrap;
+mod cluster_tls;
 pub mod command_line;
 mod config;
 mod control_plane;
@@ -29,6 +31,7 @@ mod environment;
 mod function_calls;
 mod handover;
 mod install;
+mod invitations;
 mod join;
 mod listeners;
 mod lost_certificate;

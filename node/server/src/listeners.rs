@@ -37,7 +37,11 @@ pub(crate) fn public_tls(config: &Config) -> anyhow::Result<ListenerTls> {
         Some(files) => PublicTls::load(&files.certificate_file, &files.key_file),
         None => PublicTls::without_files(),
     };
-    tls.map(ListenerTls::Public).context("cannot use the certificate of `http.tls`")
+    let tls = tls.context("cannot use the certificate of `http.tls`")?;
+    if config.http.cluster_tls {
+        crate::cluster_tls::begin(config, &tls)?;
+    }
+    Ok(ListenerTls::Public(tls))
 }
 
 /// Reloads the public certificate when its files change. Never returns.

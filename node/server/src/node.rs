@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use muster_admin::Monitoring;
 use muster_agent::engines::EngineConnector;
 use muster_agent::last_alive;
 use muster_consensus::Identity;
@@ -36,7 +37,7 @@ use crate::open_files::OpenFiles;
 use crate::rebuild::examine::{self, UnusableData};
 use crate::rebuild::{member_file, reminder};
 use crate::services::{Dependencies, Services};
-use crate::{admin_key, decommission, join, lost_certificate};
+use crate::{admin_key, backups, cluster_tls, decommission, join, lost_certificate};
 
 /// How long a stopping node waits until its usage is in the ledger. The rest stays in the journal.
 const SETTLE_LIMIT: Duration = Duration::from_secs(2);
@@ -112,27 +113,39 @@ impl Node {
         rotation::spawn(keys, certificates, hints.clone(), consensus, secrets, tasks);
         let searching = consensus.clone();
         tasks.spawn("member search", async move { searching.find_members(&own_address, &hints).await });
-        tasks.spawn("member file", member_file::keep(config, identity, consensus.clone()));
+        tasks.spawn("member file", member_file::keep(config.clone(), identity, consensus.clone()));
         tasks.spawn("reminders", reminder::send(consensus.clone(), services.silent.clone()));
         secrets.spawn(tasks);
         tasks.spawn("disk space", disk::watch(services.disk.clone(), store.clone()));
         tasks.spawn("disk probe", disk_probe.run(services.health().clone()));
         tasks.spawn("last alive", last_alive::keep(data_dir.clone(), identity, consensus.clone()));
         tasks.spawn("admin key requests", admin_key::answer_requests(data_dir, consensus.clone()));
-        tasks.spawn_graceful("peer listener", serve_peers(peer_listener, tls, services.clone()));
+        tasks.spawn_graceful("peer listener", serve_peers(peer_listener, tls.clone(), services.clone()));
         let public_address = public_listener.local_addr().context("the listener has no address")?;
         let (stop_public, public) = (CancellationToken::new(), TaskTracker::new());
-        if let ListenerTls::Public(tls) = &public_tls {
-            tasks.spawn("certificate reload", keep_reloaded(tls.clone()));
+        if let ListenerTls::Public(listener_tls) = &public_tls {
+            if config.http.cluster_tls {
+                let renewing =
+                    cluster_tls::keep_valid(config.clone(), listener_tls.clone(), tls, consensus.clone());
+                tasks.spawn("certificate renewal", renewing);
+            } else {
+                tasks.spawn("certificate reload", keep_reloaded(listener_tls.clone()));
+            }
             if let Some((config, listener)) = services.acme.clone().zip(plain_listener) {
-                acme::spawn(config.clone(), consensus.clone(), secrets.clone(), tls.clone(), tasks)?;
+                acme::spawn(config.clone(), consensus.clone(), secrets.clone(), listener_tls.clone(), tasks)?;
                 let serving =
                     acme::serve_plain_http(listener, config, consensus.clone(), stop_public.clone());
                 tasks.spawn_graceful("plain HTTP listener", serving);
             }
         }
         let gateway = Arc::clone(&services.gateway);
-        let app = services.app(stop_public.clone());
+        let backed_up_at = config.backup.as_ref().map(|_| Arc::default());
+        let monitoring =
+            Monitoring { needs_key: config.http.metrics_need_key, backed_up_at: backed_up_at.clone() };
+        let app = services.app(stop_public.clone()).with_monitoring(monitoring);
+        if let Some((settings, backed_up_at)) = config.backup.zip(backed_up_at) {
+            tasks.spawn("daily backups", backups::take_daily(settings, app.clone(), backed_up_at));
+        }
         let serving = serve_public(public_listener, public_tls, gateway, app, limits, stop_public.clone());
         public.spawn(tasks.clone().watch("public listener", serving));
         tracing::info!(node = %id, %incarnation, address = %public_address, "listening");

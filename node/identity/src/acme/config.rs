@@ -28,7 +28,7 @@ pub struct AcmeConfig {
     /// It serves HTTP-01 challenges and redirects other requests.
     pub listen: SocketAddr,
     /// The host names of the API and the dashboard, without wildcards. Those of routes need no entry. Required without
-    /// `[http.tls]`.
+    /// `[http.tls]` or `http.cluster_tls`.
     #[serde(default)]
     pub hosts: Vec<String>,
     /// A PEM file with the certificate authorities to trust for `directory`. If absent, the system's.

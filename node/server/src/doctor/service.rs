@@ -8,7 +8,7 @@ use muster_agent::config::EngineChoice;
 use nix::unistd::User;
 
 use super::{Origin, Outcome, Subject};
-use crate::install::units::{self, DROP_INS};
+use crate::install::units::{self, DROP_INS, SLICE_DROP_IN};
 use crate::install::{STATE, USER};
 use crate::open_files::OpenFiles;
 
@@ -83,6 +83,20 @@ pub(super) fn check_unit(subject: &Subject) -> Vec<Outcome> {
             ),
         },
     );
+    let is_writable =
+        |dir: &Path| dir.starts_with(STATE) || writable.iter().any(|path| dir.starts_with(path));
+    if let Some(backup) = config.backup.as_ref().filter(|backup| !is_writable(&backup.dir)) {
+        outcomes.push(Outcome::warning(
+            format!("the unit may not write to {}, so backups fail", backup.dir.display()),
+            format!("Create it for the node's user, and add it to `ReadWritePaths=` in a file of your own in {DROP_INS}"),
+        ));
+    }
+    if !Path::new(SLICE_DROP_IN).exists() {
+        outcomes.push(Outcome::warning(
+            "the units are from an earlier release, and do not protect the node when memory runs out",
+            "Run `muster-node install --keep-config`, and restart the node",
+        ));
+    }
     if config.engine.kind == EngineChoice::Sandbox {
         return outcomes;
     }

@@ -62,7 +62,11 @@ pub(super) fn install(tree: &Tree, config: &Config) -> anyhow::Result<()> {
         }
     }
     tree.write(SLICE_DROP_IN, FOR_SLICE.as_bytes(), 0o644)?;
-    let for_backups = format!("[Service]\nEnvironment=MUSTER_URL={}\n", local_url(config));
+    let mut for_backups = format!("[Service]\nEnvironment=MUSTER_URL={}\n", local_url(config));
+    if config.http.cluster_tls {
+        let file = quote(&crate::cluster_tls::ca_file(config))?;
+        for_backups += &format!("Environment=\"MUSTER_CA_FILE={}\"\n", file.trim_matches('"'));
+    }
     tree.write(BACKUP_DROP_IN, for_backups.as_bytes(), 0o644)?;
     let for_engine = match config.engine.kind {
         EngineChoice::Sandbox if tree.is_this_host() && systemd_release() >= Some(SUBGROUP_SINCE) => {
@@ -111,7 +115,7 @@ pub(super) fn local_url(config: &Config) -> String {
         ip => ip,
     };
     match config.is_https() {
-        // No certificate names a loopback address.
+        // A public certificate names no loopback address.
         true => format!("https://{}", config.http_address()),
         false => format!("http://{}", SocketAddr::new(ip, config.http.listen.port())),
     }

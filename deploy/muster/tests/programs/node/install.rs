@@ -134,3 +134,72 @@ async fn the_zone_becomes_a_label() {
     }
     assert_eq!(below(root.path(), &["install", "--address=127.0.0.1", "--zone="]).0, 2);
 }
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn a_repeated_install_leaves_the_configuration_of_an_earlier_release_alone() {
+    let root = tempfile::tempdir().unwrap();
+    let (root, file) = (root.path(), root.path().join(CONFIG));
+    let report = install(root, &["--address=127.0.0.1"]);
+    assert_says(&report, "ok", "daily backups will be written");
+    assert!(!report.contains("`/metrics`"), "{report}");
+    let new = fs::read_to_string(&file).unwrap();
+    let earlier = new
+        .replace("metrics_need_key = true\n", "")
+        .replace("[backup]\ndir = \"/var/lib/muster/backups\"\n\n", "");
+    for config in [new, earlier] {
+        fs::write(&file, &config).unwrap();
+        install(root, &["--address=127.0.0.1"]);
+        assert_eq!(fs::read_to_string(&file).unwrap(), config);
+    }
+    let report = install(root, &["--keep-config"]);
+    for finding in ["no daily backups", "anyone can read `/metrics`", "plain HTTP"] {
+        assert_says(&report, "WARN", finding);
+    }
+}
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn bad_invitations_and_tokens_are_refused_before_anything_is_written() {
+    let root = tempfile::tempdir().unwrap();
+    for (options, why) in [
+        ("--invite 127.0.0.2:9081", "without a port"),
+        ("--invite 127.0.0.2,", "without a port"),
+        ("--invite 127.0.0.2,127.0.0.2", "is repeated"),
+        ("--invite 127.0.0.1", "is repeated"),
+        ("--invite 127.0.0.2 --print", "cannot be used with"),
+        ("--join 127.0.0.2", "--token"),
+        ("--join 127.0.0.2 --token mj_1_cut", "is not a token"),
+    ] {
+        let arguments: Vec<_> =
+            ["install", "--address=127.0.0.1"].into_iter().chain(options.split(' ')).collect();
+        let (code, text) = below(root.path(), &arguments);
+        assert!(code != 0 && text.contains(why), "{options}: {text}");
+    }
+    assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
+}
+
+#[test(needs(Need::program("systemd-analyze")))]
+#[tokio::main(flavor = "current_thread")]
+async fn the_units_protect_the_node_and_a_readable_secret_is_reported() {
+    let root = tempfile::tempdir().unwrap();
+    let (root, secret) = (root.path(), root.path().join("secret"));
+    fs::write(&secret, "s".repeat(32)).unwrap();
+    for (mode, is_reported) in [(0o644, true), (0o600, false)] {
+        fs::set_permissions(&secret, fs::Permissions::from_mode(mode)).unwrap();
+        let text =
+            install(root, &["--address=127.0.0.1", "--tls", "--secret-file", secret.to_str().unwrap()]);
+        assert_eq!(text.contains("Every user can read"), is_reported, "{text}");
+        assert!(!text.contains("plain HTTP"), "{text}");
+    }
+    for (unit, setting) in [
+        ("muster.service", "OOMScoreAdjust: -900"),
+        ("muster.service", "MemoryMin: 268435456"),
+        ("system.slice", "MemoryMin: 268435456"),
+        ("muster-backup.service", "Environment: MUSTER_CA_FILE=/var/lib/muster/data/tls/ca.pem"),
+    ] {
+        let script = "SYSTEMD_LOG_LEVEL=debug systemd-analyze verify --root \"$0\" \"$1\"";
+        let (_, understood) = run(Command::new("sh").args(["-c", script]).arg(root).arg(unit));
+        assert!(understood.contains(setting), "{setting} in {understood}");
+    }
+}

@@ -6,6 +6,7 @@ mod common;
 mod hosts;
 mod install;
 mod prometheus;
+mod recipe;
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -31,8 +32,13 @@ pub(crate) struct Fixture {
 
 impl Fixture {
     fn start(stderr: Stdio) -> Fixture {
+        Fixture::with(stderr, "")
+    }
+
+    /// `more` continues the table `[http]`.
+    fn with(stderr: Stdio, more: &str) -> Fixture {
         let dir = tempfile::tempdir().unwrap();
-        let (file, public, _) = configure(dir.path(), "", "");
+        let (file, public, _) = configure(dir.path(), "", more);
         let mut command = Command::new(PROGRAM);
         // In another folder, because relative paths must not depend on it.
         command.arg("--config").arg(file).current_dir("/");
@@ -117,6 +123,26 @@ async fn a_new_cluster_has_the_newest_version_once_it_is_ready() {
     let metrics = node.metrics();
     let value = |name: &str| metrics.lines().find_map(|line| line.strip_prefix(name)).unwrap();
     assert_eq!(value("muster_cluster_version "), value("muster_cluster_version_newest "));
+}
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn readiness_waits_for_the_registration_but_not_for_an_engine_that_stays_away() {
+    let mut node = Fixture::start(Stdio::null());
+    node.ready().await;
+    node.client(None).engine_readyz().await.unwrap();
+
+    let mut node = Fixture::with(Stdio::null(), "[engine]\nkind = \"docker\"\ndocker_socket = \"/dev/null\"");
+    let registering = || async {
+        let mut stream = TcpStream::connect(node.public)?;
+        stream.write_all(b"GET /readyz HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\r\n")?;
+        let response = std::io::read_to_string(stream)?;
+        ensure!(response.starts_with("HTTP/1.1 503 ") && response.contains("not registered"), "{response}");
+        Ok(())
+    };
+    until("the node lacks only its registration", registering).await.unwrap();
+    node.ready().await;
+    assert_eq!(node.client(None).engine_readyz().await.unwrap_err().status(), Some(503));
 }
 
 #[test]

@@ -1,0 +1,104 @@
+//! What a backup contains, for a download and for the node's daily backups.
+
+use std::fmt;
+use std::io::{self, Write};
+use std::sync::Arc;
+
+use muster_archive::Inventory;
+use muster_consensus::AppliedState;
+use muster_core::ids::ClusterId;
+use muster_core::{Command, nodes};
+use muster_problem::ApiError;
+use muster_storage::blobs::{Files, FolderGuard};
+use muster_util::time::time;
+
+use super::{files, usage};
+use crate::App;
+use crate::extract::Consistency;
+
+/// The state at one moment. The files that it refers to are kept until this is dropped.
+pub struct Backup {
+    app: App,
+    cluster: ClusterId,
+    published: Arc<AppliedState>,
+    with_packages: bool,
+    unsettled_nodes: Vec<u64>,
+    _held: [Option<FolderGuard>; 2],
+}
+
+impl Backup {
+    /// Everything that was acknowledged so far.
+    ///
+    /// # Errors
+    /// Without a quorum.
+    pub async fn of_cluster(app: &App) -> Result<Backup, ApiError> {
+        Backup::read(app, Consistency::Linearizable, true).await
+    }
+
+    pub(super) async fn read(
+        app: &App,
+        consistency: Consistency,
+        with_packages: bool,
+    ) -> Result<Backup, ApiError> {
+        let mut unsettled_nodes = Vec::new();
+        if consistency == Consistency::Linearizable {
+            unsettled_nodes = usage::settle(app).await;
+            set_clock(app).await?;
+        }
+        // Before the state is read, so that no file that it refers to is removed while the backup is written.
+        let _held = [app.packages.files().ok(), app.calls.contents.files().ok()]
+            .map(|files| files.map(Files::hold_all));
+        let published = app.consensus.state();
+        let Some(cluster) = published.state.cluster else {
+            return Err(ApiError::NotFound("the cluster was not created yet".into()));
+        };
+        Ok(Backup { app: app.clone(), cluster, published, with_packages, unsettled_nodes, _held })
+    }
+
+    pub fn file_name(&self) -> String {
+        format!("muster-{}-{}.backup", self.cluster, self.published.applied_index())
+    }
+
+    /// Returns how many files no reachable node had. Blocks.
+    ///
+    /// # Errors
+    /// If `out` fails, or if a file is missing and `is_lenient` is false.
+    pub fn write(&self, out: impl Write, is_lenient: bool) -> io::Result<usize> {
+        let Backup { app, published, .. } = self;
+        let state = &published.state;
+        let inventory = Inventory {
+            packages: state.packages.len() as u64,
+            bodies: state.calls.files().count() as u64,
+            without_packages: !self.with_packages,
+            unsettled_nodes: self.unsettled_nodes.clone(),
+        };
+        let by = (app.consensus.node().0, env!("CARGO_PKG_VERSION"));
+        let mut writer = muster_consensus::begin_archive(published, time(state.clock), by, inventory, out)?;
+        let mut missing = 0;
+        if self.with_packages {
+            missing += files::add_packages(&mut writer, &app.packages, state)?;
+        }
+        missing += files::add_bodies(&mut writer, &app.calls.contents, state)?;
+        if missing > 0 && !is_lenient {
+            return Err(io::Error::other(format!(
+                "no reachable node has {missing} of its files. `muster cluster backup` saves the rest"
+            )));
+        }
+        writer.finish().map(|_bytes| missing)
+    }
+}
+
+impl fmt::Debug for Backup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Backup({})", self.file_name())
+    }
+}
+
+/// Commits an entry that changes nothing but the state's clock, up to which a restore charges instance time. Everything
+/// that was acknowledged before is then in the state of this node.
+async fn set_clock(app: &App) -> Result<(), ApiError> {
+    let node = app.consensus.node();
+    let store = app.store.identity().store.expect("a node claims its directory before it listens");
+    app.consensus.propose(Command::Nodes(nodes::Command::Claim { node, store })).await??;
+    Ok(())
+}
