@@ -146,6 +146,7 @@ impl Consensus {
                 commit_notices: commit_notices.clone(),
                 peers: peers.clone(),
                 durable: durable.clone(),
+                log: log.clone(),
                 links: links.clone(),
                 lost_entries: LostEntriesDetector::default(),
             };

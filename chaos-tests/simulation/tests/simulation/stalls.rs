@@ -19,6 +19,10 @@ fn check_serves(cluster: &mut Cluster, stall_ms: u64, lead_ms: u64) {
         }
     });
     cluster.pass(lead_ms);
+    // One disk is several entries behind.
+    let leader = cluster.leader();
+    cluster.others(leader).iter().take(1).for_each(|node| cluster.host(*node).disk.set_frozen(true));
+    cluster.pass(40);
     set_frozen(cluster, true);
     cluster.pass(stall_ms);
     for node in &nodes {
@@ -88,10 +92,10 @@ fn a_revocation_is_acknowledged_only_when_it_holds_on_a_node_whose_disk_stalls()
         let (invocation, leader) = (request("f").key(&cluster.account("alice")), cluster.leader());
         let stalled = cluster.others(leader)[0];
         cluster.host(stalled).disk.set_frozen(true);
-        // Its disk holds this entry, so the revocation is not even sent to it.
+        // Its disk holds up this entry, and the next ones.
         cluster.account("bob");
         assert_eq!(cluster.invoke(stalled, invocation.clone()).status, 200);
         cluster.admin(Method::DELETE, "/v1/accounts/alice/grants/*", json!(null));
-        assert_eq!(cluster.invoke(stalled, invocation).status, 503);
+        assert!([403, 503].contains(&cluster.invoke(stalled, invocation).status));
     });
 }

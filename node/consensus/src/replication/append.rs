@@ -11,9 +11,11 @@
 use std::time::Duration;
 
 use muster_core::ids::NodeId;
+use muster_storage::LogStore;
 use openraft::error::{NetworkError, RPCError};
 use openraft::network::RPCOption;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::storage::RaftLogReader;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -50,6 +52,7 @@ pub(crate) struct Appender {
     pub(crate) informed: Option<LogId>,
     /// Whether the follower was found to lack an entry of an earlier leader.
     lacks_inherited: bool,
+    log: Option<LogStore<TypeConfig>>,
 }
 
 #[derive(Debug)]
@@ -66,9 +69,13 @@ struct Batch {
 }
 
 impl Appender {
+    pub(crate) fn new(log: LogStore<TypeConfig>) -> Self {
+        Appender { log: Some(log), ..Appender::default() }
+    }
+
     /// Sends entries, or waits for the batch that is in flight. Sends a heartbeat if the batch needs longer than `wait`.
     /// Returns up to which entry the follower's log matches.
-    pub(crate) async fn append(&mut self, peer: &Peer, request: Request, wait: Duration) -> AppendResult {
+    pub(crate) async fn append(&mut self, peer: &Peer, mut request: Request, wait: Duration) -> AppendResult {
         let heartbeat_limit = RPCOption::new(HEARTBEAT_LIMIT.max(wait * 2));
         let Request { vote, prev_log_id: previous, leader_commit, ref entries } = request;
         let Some(last) = entries.last().map(|entry| entry.log_id) else {
@@ -76,6 +83,9 @@ impl Appender {
         };
         let heartbeat = Request { vote, prev_log_id: previous, leader_commit, entries: Vec::new() };
         let same = self.in_flight.take().filter(|batch| (batch.vote, batch.previous) == (vote, previous));
+        if same.is_none() && self.failures > 0 {
+            request.entries.extend(self.entries_after(last, vote).await);
+        }
         let batch = self.in_flight.insert(same.unwrap_or_else(|| Batch::send(peer, request, self.failures)));
 
         if let Ok(finished) = timeout(wait, &mut batch.response).await {
@@ -110,6 +120,14 @@ impl Appender {
             }
             refused => Ok(refused),
         }
+    }
+
+    /// openraft repeats a batch until it is acknowledged. A follower whose disk stalls also needs the later entries, which it
+    /// applies without its disk, to keep its lease. Only this leader's own entries are sure to continue the batch.
+    async fn entries_after(&mut self, last: LogId, vote: Vote) -> Vec<openraft::Entry<TypeConfig>> {
+        let Some(log) = &mut self.log else { return Vec::new() };
+        let later = log.limited_get_log_entries(last.index + 1, u64::MAX).await.unwrap_or_default();
+        later.into_iter().take_while(|entry| entry.log_id.leader_id == vote.leader_id).collect()
     }
 
     /// The last entry of an earlier leader in the request, if the follower has it. A new leader finds the end of a follower's

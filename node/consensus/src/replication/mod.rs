@@ -20,7 +20,7 @@ pub(crate) mod pacing;
 use std::time::Duration;
 
 use muster_core::ids::NodeId;
-use muster_storage::DurabilityWatch;
+use muster_storage::{DurabilityWatch, LogStore};
 use openraft::Snapshot;
 use openraft::error::{Fatal, NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
@@ -56,6 +56,7 @@ struct Superseded;
 pub(crate) struct NetworkFactory {
     pub(crate) peers: Peers,
     pub(crate) durable: DurabilityWatch<TypeConfig>,
+    pub(crate) log: LogStore<TypeConfig>,
     pub(crate) links: Links,
     pub(crate) newest_vote: NewestVote,
     pub(crate) lost_entries: LostEntriesDetector,
@@ -70,7 +71,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
         MemberNetwork {
             peer: Peer::new(target, node.peer.clone(), self.peers.clone()),
             durability: LeaderDurability::new(self.durable.clone(), self.links.clone()),
-            appender: Appender::default(),
+            appender: Appender::new(self.log.clone()),
             lost_entries: self.lost_entries.clone(),
             pacing: self.pacing.clone(),
             was_held: false,
