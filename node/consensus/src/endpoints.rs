@@ -71,7 +71,7 @@ pub(crate) const INQUIRE: Rpc<u64, Testimony> = rpc("/peer/raft/inquire");
 pub(crate) const WITHDRAW: Rpc<WrongData, ()> = rpc("/peer/raft/withdraw");
 /// From cluster version 13. The state of the receiver's data, and whether its log has these entries.
 pub(crate) const COMPARE_COPY: Rpc<Vec<LogId>, Option<CopyState>> = rpc("/peer/raft/compare-copy");
-/// From cluster version 13. If the receiver's data is an old copy, it may vote again.
+/// From cluster version 13. The voters continue from the longest log, with their old copies.
 pub(crate) const RESUME: Rpc<Resumption, ()> = rpc("/peer/raft/resume");
 /// The receiver responds after a sync. Release 1.0 refuses it.
 pub(crate) const TEST_DISK: Rpc<(), ()> = rpc("/peer/raft/test-disk");

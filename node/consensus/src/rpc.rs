@@ -44,7 +44,7 @@ pub(crate) fn register(router: &mut Router, replica: Replica) {
     });
     router.add(&RESUME, &replica, async |replica, _, (header, resumption)| {
         replica.identities.check_peer(&header).map_err(rpc::Refusal::bad_request)?;
-        replica.integrity.offer(resumption);
+        replica.join_resumption(resumption).await;
         Ok((Seal::default(), ()))
     });
     let mut checked = CheckedRouter { router, replica };

@@ -49,7 +49,7 @@ impl Integrity {
     /// Whether this node may vote for a candidate, itself included, whose log ends with `last`.
     pub(crate) fn may_support(&self, last: Option<LogId>) -> bool {
         self.identities.check_own().is_ok()
-            && last >= self.floor
+            && last >= self.floor.max(self.known.lock().resumption.map(|resumption| resumption.floor))
             && matches!(*self.admission.borrow(), Admission::Admitted { floor } if last >= floor)
     }
 }

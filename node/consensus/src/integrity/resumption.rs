@@ -3,7 +3,8 @@
 //!
 //! A voter that has found its data to be an old copy asks the others before it stops. If one has a quorum, the voter is rebuilt
 //! as usual. If all respond, and the longest log has the last entry of each other one, the old copies are *pardoned*: each
-//! enters a new [era](muster_core::integrity::era), promises to vote for no shorter log, and restarts.
+//! enters a new [era](muster_core::integrity::era), promises to vote for no shorter log, and restarts. The other voters
+//! enter the era too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,14 +18,13 @@ use openraft::storage::{RaftLogReader, RaftLogStorage};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::Integrity;
 use crate::endpoints::{COMPARE_COPY, RESUME};
 use crate::giving_way::vote_for_nobody;
 use crate::replica::Replica;
 use crate::transport::CallError;
 use crate::types::LogId;
 
-/// For how long the voters that may vote get to elect a leader, if they are a majority.
+/// For how long a cluster that was running gets to elect a leader without the old copies, if it has the voters for that.
 const ELECTED_WITHIN: Duration = Duration::from_secs(5);
 /// If no voter responds for this long, they may all be elsewhere by now. Only a rebuild can find them.
 const ALONE_FOR: Duration = Duration::from_secs(60);
@@ -35,6 +35,8 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 pub(crate) struct CopyState {
     finding: Option<WrongData>,
     has_quorum: bool,
+    /// At any time since its start.
+    had_quorum: bool,
     voter_sets: Vec<BTreeSet<NodeId>>,
     term: u64,
     last: Option<LogId>,
@@ -46,24 +48,15 @@ pub(crate) struct CopyState {
 pub(crate) struct Resumption {
     term: u64,
     /// The end of the longest log.
-    floor: LogId,
+    pub(super) floor: LogId,
 }
 
 enum Outlook {
     /// A quorum decides, or the operator.
     Stop,
     Absent(BTreeSet<NodeId>),
-    /// With whether the voters that are no old copies are a majority.
+    /// With whether an election is worth waiting for.
     Complete(Resumption, bool),
-}
-
-impl Integrity {
-    /// Has no effect unless this node's data is an old copy.
-    pub(crate) fn offer(&self, resumption: Resumption) {
-        if *self.identities.finding().borrow() == Some(WrongData::OldCopy) {
-            self.known.lock().resumption.get_or_insert(resumption);
-        }
-    }
 }
 
 pub(super) fn floor_of(stored: Position) -> Option<LogId> {
@@ -71,6 +64,17 @@ pub(super) fn floor_of(stored: Position) -> Option<LogId> {
 }
 
 impl Replica {
+    /// Takes up the decision of another voter. An old copy does the rest in [`seek_pardon`](Self::seek_pardon).
+    pub(crate) async fn join_resumption(&self, resumption: Resumption) {
+        if self.reads.is_confirmed_within(self.integrity.ask_limit()) {
+            return;
+        }
+        self.integrity.known.lock().resumption = Some(resumption);
+        if self.identities.check_own().is_ok() {
+            let _learns_it_in_the_election_otherwise = self.raft.vote(vote_for_nobody(resumption.term)).await;
+        }
+    }
+
     /// `None` if the log cannot be read.
     pub(crate) async fn describe_copy(&self, entries: &[LogId]) -> Option<CopyState> {
         let mut log = self.log.clone();
@@ -86,6 +90,7 @@ impl Replica {
         Some(CopyState {
             finding: *self.identities.finding().borrow(),
             has_quorum: self.reads.is_confirmed_within(self.integrity.ask_limit()),
+            had_quorum: self.reads.is_confirmed_within(Duration::MAX),
             voter_sets: self.roster().voter_sets,
             term: self.durable.vote().unwrap_or_default().leader_id.term,
             last: self.durable.end().max(self.state.load().applied),
@@ -105,12 +110,13 @@ impl Replica {
         loop {
             let outlook = self.compare_copies().await;
             // Another voter may have been faster.
-            let offered = integrity.known.lock().resumption;
+            let term = self.durable.vote().unwrap_or_default().leader_id.term;
+            let offered = integrity.known.lock().resumption.filter(|offered| offered.term > term);
             match (offered, outlook) {
                 (Some(resumption), _) => return self.accept(resumption).await,
                 (None, Outlook::Stop) => return false,
-                (None, Outlook::Complete(resumption, has_majority)) => {
-                    if !has_majority || incomplete_at.elapsed() >= ELECTED_WITHIN {
+                (None, Outlook::Complete(resumption, may_elect)) => {
+                    if !may_elect || incomplete_at.elapsed() >= ELECTED_WITHIN {
                         self.announce(resumption).await;
                         return self.accept(resumption).await;
                     }
@@ -167,7 +173,10 @@ impl Replica {
         let has_majority =
             voter_sets.iter().all(|voters| voters.iter().filter(may_vote).count() * 2 > voters.len());
         let term = next_era(copies.values().map(|copy| copy.term).max().unwrap_or(0));
-        Outlook::Complete(Resumption { term, floor }, has_majority)
+        Outlook::Complete(
+            Resumption { term, floor },
+            has_majority && copies.values().any(|copy| copy.had_quorum),
+        )
     }
 
     async fn ask_copy(&self, voter: NodeId, entries: Vec<LogId>) -> Result<Option<CopyState>, CallError> {
