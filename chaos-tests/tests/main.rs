@@ -50,6 +50,7 @@ mod secrets;
 mod series;
 mod slow;
 mod status;
+mod steady;
 mod tenants;
 mod upgrade;
 mod usage;

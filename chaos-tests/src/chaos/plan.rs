@@ -175,6 +175,8 @@ impl Plan {
                 (20, Role::Minority),
                 (10, Role::All),
             ]);
+            let is_everywhere = faults::by_name(&name).is_some_and(|fault| fault.info().is_everywhere);
+            let role = if is_everywhere { Role::All } else { role };
             // In a short run, a long fault would leave no time for others.
             let most = most.min(end_ms / LONGEST_PART).max(least + 1);
             // Short faults are as useful as long ones, so durations are distributed evenly by order of magnitude.

@@ -27,6 +27,8 @@ pub struct FaultInfo {
     pub restarts: bool,
     /// Whether no other fault overlaps with it.
     pub is_alone: bool,
+    /// Whether it hits all nodes, whatever the plan draws.
+    pub is_everywhere: bool,
     /// Whether its nodes lose their data for good, and must rebuild themselves.
     pub destroys_store: bool,
     /// Messages with which a node may end because of this fault. Any other end is a violation.
@@ -62,6 +64,7 @@ impl FaultInfo {
             takes_majority: true,
             restarts: false,
             is_alone: false,
+            is_everywhere: false,
             destroys_store: false,
             exit_messages: &[],
         }
@@ -84,6 +87,11 @@ impl FaultInfo {
     /// Never overlaps with another fault, so that the cluster's reaction to it can be timed.
     pub const fn alone(self) -> Self {
         FaultInfo { is_alone: true, ..self }
+    }
+
+    /// Such a fault is alone too.
+    pub const fn everywhere(self) -> Self {
+        FaultInfo { is_everywhere: true, ..self.alone() }
     }
 
     /// Such a fault is alone and spares a majority. Otherwise it could destroy all copies of a write.

@@ -41,10 +41,12 @@ mod partial;
 mod partition;
 mod pause;
 mod power_cut;
+mod reboot_all;
 mod saturation;
 mod slow_clients;
 mod slow_disk;
 mod snapshot_kill;
+mod stall_all;
 mod store_loss;
 mod sync_error;
 mod vanishing_clients;
@@ -194,6 +196,7 @@ pub fn all() -> Vec<Box<dyn Fault>> {
     vec![
         // Process.
         Box::new(kill::Kill),
+        Box::new(reboot_all::RebootAll),
         Box::new(pause::Pause),
         Box::new(wipe::Wipe),
         Box::new(power_cut::PowerCut),
@@ -226,6 +229,7 @@ pub fn all() -> Vec<Box<dyn Fault>> {
         Box::new(slow_disk::THROTTLED_DISK),
         Box::new(disk_stays_full::DiskStaysFull),
         Box::new(disk_frozen::DiskFrozen),
+        Box::new(stall_all::StallAll),
         Box::new(StoreLoss::Wiped),
         Box::new(StoreLoss::Vanished),
         Box::new(StoreLoss::RolledBack),

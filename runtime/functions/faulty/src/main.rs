@@ -17,7 +17,7 @@
 //! | `record` | reports each execution to `COLLECTOR`; see [`record`] |
 //! | `job` | reports to `COLLECTOR` while it works; see [`job`] |
 //!
-//! `LOAD_MS` (default 0) delays the start. `WORK_MS` (default 0) delays each response of `echo`.
+//! `LOAD_MS` (default 0) delays the start, and so does `LOAD_CPU_MS` by computing. `WORK_MS` (default 0) delays each response of `echo`.
 
 mod echo;
 mod job;
@@ -37,10 +37,17 @@ const MID_REQUEST_STATUS: i32 = 7;
 /// Short, because a hanging request never finishes.
 const HANG_GRACE: Duration = Duration::from_millis(500);
 
+fn cpu_time_used() -> anyhow::Result<Duration> {
+    let times = std::fs::read_to_string("/proc/self/schedstat")?;
+    Ok(Duration::from_nanos(times.split(' ').next().unwrap_or_default().parse()?))
+}
+
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<ExitCode> {
     let mode = std::env::var("MODE").unwrap_or_else(|_| "echo".to_owned());
     initialize(tokio::time::sleep(duration_ms("LOAD_MS", 0)?)).await?;
+    let cpu_time = duration_ms("LOAD_CPU_MS", 0)?;
+    while !cpu_time.is_zero() && cpu_time_used()? < cpu_time {}
     let server = Server::from_env()?;
     match mode.as_str() {
         "crash" => {
