@@ -24,6 +24,8 @@ fn maintain_both(cluster: &mut Cluster, prepare: fn(&mut Cluster, u64)) {
         assert_within(cluster.until_writes(&[other]), 0..=100);
         restart(cluster, away);
         set_drained(cluster, other, away, false);
+        cluster
+            .until("it responds", |cluster| cluster.services(other).consensus.silent().borrow().is_empty());
         cluster.stop_served(load).iter().for_each(|response| assert_within(response.took_ms(), 0..=100));
     }
     cluster.until("both vote again", |cluster| cluster.voters() == [1, 2]);

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 fn begin(cluster: &mut Cluster, spec: Value) -> (u64, u64) {
     cluster.deploy("f", spec);
     assert_eq!(cluster.invoke(1, request("f")).status, 200);
+    cluster.until("it is ready", |cluster| !cluster.ready("f").is_empty());
     cluster.set_startup(20_000);
     let host = cluster.ready("f")[0];
     let leader = cluster.others(host)[0];
@@ -28,7 +29,7 @@ fn check_kept(spec: Value, fault: fn(&mut Cluster, u64)) {
         assert!(response.status == 200 && response.took_ms() <= 2_000, "{response:?}");
         assert_eq!(cluster.instances("f"), [kept]);
         cluster.until("both requests are billed", |cluster| cluster.billed() == 2);
-        cluster.admin(Method::DELETE, "/v1/functions/f", json!(null));
+        cluster.admin(Method::DELETE, "/v1/functions/f?force=true", json!(null));
         cluster.until("none is left", |cluster| cluster.live("f") == 0);
         let state = cluster.state();
         assert_eq!(conserved(&state), Ok(()));
@@ -66,6 +67,8 @@ fn after_a_crash_that_its_container_survives() {
     check_kept(json!({ "scaling": { "min": 1 } }), |cluster, host| {
         cluster.crash(host);
         cluster.pass(6_000);
+        // For the adoption. The replacement is loading already.
+        cluster.set_startup(1);
         cluster.start(host);
     });
 }
@@ -104,7 +107,7 @@ fn not_if_its_replacement_is_ready() {
 #[test]
 fn not_if_its_function_was_deleted_and_created_again() {
     check_stopped(|cluster| {
-        cluster.admin(Method::DELETE, "/v1/functions/f", json!(null));
+        cluster.admin(Method::DELETE, "/v1/functions/f?force=true", json!(null));
         cluster.put("/v1/functions/f", json!({ "image": "simulated" }));
     });
 }

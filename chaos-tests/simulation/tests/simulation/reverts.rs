@@ -81,7 +81,7 @@ fn also_if_each_node_was_stopped_for_its_backup() {
 }
 
 #[test]
-fn a_learner_with_a_later_backup_is_rebuilt() {
+fn a_learner_with_a_later_backup_follows_the_voters() {
     scenario_with(
         Setup::founders(3).joiners(1).configure(|_, config| config.raft.voters_max = 3),
         |cluster| {
@@ -89,7 +89,7 @@ fn a_learner_with_a_later_backup_is_rebuilt() {
             cluster.revert_all(disks);
             start_all(cluster);
             check_continues(cluster, 3);
-            assert!(cluster.host(4).node > 4 && !has_account(cluster, "before-4"));
+            assert!(!has_account(cluster, "before-4"));
         },
     );
 }

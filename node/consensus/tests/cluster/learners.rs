@@ -92,7 +92,9 @@ async fn a_learner_gets_steady_writes_in_batches_and_checks_in_only_from_version
             sleep(SECOND / 100).await;
             assert!(applied(&cluster, LEARNER) + 55 >= applied(&cluster, 1));
         }
-        let requests = cluster.take_requests(LEARNER);
+        let mut requests = cluster.take_requests(LEARNER);
+        // Without check-ins, all members probe each other.
+        requests.retain(|method| version == Version::FIFTH || method != "applied");
         assert!(requests.len() <= 30, "{requests:?}");
         assert_eq!(requests.iter().any(|method| method == "check-in"), version == Version::FIFTH);
         cluster.converged().await;

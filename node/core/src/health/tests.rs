@@ -47,7 +47,7 @@ fn the_view_of_a_minority_takes_nobody_out() {
 #[test]
 fn a_majority_with_the_same_trouble_is_not_out() {
     check(evidence(3, "", &[(1, DiskFrozen), (2, DiskFull)]), &[(1, DiskFrozen, true), (2, DiskFull, false)]);
-    check(evidence(1, "", &[(1, DiskFrozen)]), &[(1, DiskFrozen, false)]);
+    check(evidence(3, "", &[(1, DiskFrozen), (2, DiskFrozen), (3, DiskFull)]), &[(3, DiskFull, false)]);
     check(evidence(3, "1>2 1>3 2>3 3>2", &[]), &[(2, Unreachable, false), (3, Unreachable, false)]);
 }
 

@@ -226,11 +226,15 @@ fn check_room(state: &ClusterState) {
     }
 }
 
-/// The number of wanted instances never exceeds the maximum of their version.
+/// The number of wanted instances never exceeds the maximum of their version. Those on a node that drains, or may have
+/// drained since their launch, do not count.
 fn check_maximum(state: &ClusterState) {
     let mut wanted: BTreeMap<(&FunctionName, u64, bool), u32> = BTreeMap::new();
     for (_, instance) in state.instances.live() {
-        if instance.phase.is_wanted() {
+        let node = state.nodes.get(instance.node).unwrap();
+        let was_drained =
+            state.version >= muster_core::nodes::RETURNS_SINCE && node.changed_at >= instance.placed_at;
+        if instance.phase.is_wanted() && !was_drained {
             *wanted.entry((&instance.function, instance.version, instance.by_version)).or_default() += 1;
         }
     }

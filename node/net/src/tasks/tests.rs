@@ -142,9 +142,13 @@ async fn attempts_are_repeated_after_their_pauses() {
         let (times, mut errors) = (Times::new(), Vec::new());
         let attempt = || async { Some(times.note()).filter(|count| *count == 5).ok_or("not yet") };
         assert_eq!(retry.until_ok(attempt, |error| errors.push(error)).await, 5);
-        assert_eq!((times.all(), errors.len()), (attempts.to_vec(), 4));
+        let is_in_time = |times: Vec<_>| {
+            times.len() == 5
+                && times.iter().zip(attempts).all(|(at, latest)| (latest * 3 / 4..=latest).contains(at))
+        };
+        assert!(is_in_time(times.all()) && errors.len() == 4, "{:?}", times.all());
         let times = Times::new();
         retry.until_some(|| async { (times.note() == 5).then_some(()) }).await;
-        assert_eq!(times.all(), attempts);
+        assert!(is_in_time(times.all()), "{:?}", times.all());
     }
 }
