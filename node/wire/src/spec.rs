@@ -63,7 +63,7 @@ pub struct FunctionSpec {
     #[cfg_attr(feature = "openapi", schema(default = defaults::timeout_ms))]
     pub timeout_ms: u64,
     /// How long an instance may take from launch to ready, in milliseconds: 1 to 3,600,000 (one hour).
-    /// Time in its host's launch queue does not count.
+    /// Time in which it waits for its turn, a core or its code does not count.
     #[serde(default = "defaults::startup_timeout_ms")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::startup_timeout_ms))]
     pub startup_timeout_ms: u64,

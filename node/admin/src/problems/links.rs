@@ -18,7 +18,7 @@ pub(super) fn problems(app: &App) -> Vec<ClusterProblem> {
     }
     let warning = |(to, from): (NodeId, Vec<String>)| {
         let message = format!(
-            "node {to} gets no requests, or only small ones, from {}: check the firewall and the MTU",
+            "node {to} gets no requests, no new connections or no large packets from {}: check the firewall and the MTU",
             from.join(", ")
         );
         ClusterProblem::warning("link_broken", Some(to.0), message)
