@@ -95,7 +95,9 @@ impl Replica {
             if !self.is_learner() {
                 self.clock.follow(None);
             }
-            if self.uses_check_ins() && self.check_in(&reads).await.is_none() {
+            if !self.uses_check_ins() {
+                self.attendance.silent.send_if_modified(|silent| !std::mem::take(silent).is_empty());
+            } else if self.check_in(&reads).await.is_none() {
                 next = Instant::now() + self.spaced(RETRY_PAUSE).min(every);
             }
             let replaced = server.wait_for(|server| server.current_leader != leader);

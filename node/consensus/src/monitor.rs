@@ -296,11 +296,13 @@ impl Consensus {
     fn adopt_report(&self, reported: &BTreeSet<NodeId>, watched: &BTreeMap<NodeId, String>) {
         let (applied, suspects) = (self.state(), reported | &*self.monitor.silent.borrow());
         for member in suspects.into_iter().filter(|id| !watched.contains_key(id) && *id != self.node()) {
-            let is_member = applied.members.contains(&member);
+            // The report may be that of an earlier leader.
+            let leads = self.replica.leader().is_some_and(|(leader, _)| leader == member);
+            let is_reported_on = applied.members.contains(&member) && !leads;
             self.monitor.set_silent(
                 member,
-                is_member && reported.contains(&member),
-                is_member && self.is_leader(),
+                is_reported_on && reported.contains(&member),
+                is_reported_on && self.is_leader(),
             );
         }
     }
