@@ -30,6 +30,8 @@ const LAG_MAX: Duration = Duration::from_secs(5);
 pub(super) struct MembershipManager {
     controller: Controller,
     standings: Standings,
+    /// Whether the previous check has found nothing to do.
+    is_idle: bool,
     /// The last log index at the previous check, and at the others within [`LAG_MAX`]; the oldest first.
     rounds: VecDeque<(Instant, u64)>,
     refused: BTreeMap<NodeId, Instant>,
@@ -42,6 +44,7 @@ impl MembershipManager {
         MembershipManager {
             controller,
             standings,
+            is_idle: false,
             rounds: VecDeque::new(),
             refused: BTreeMap::new(),
             expelled: BTreeMap::new(),
@@ -55,7 +58,9 @@ impl MembershipManager {
         let limits = Limits { voters_max, lease: millis(lease) };
         every(CHECK_EVERY, async move || {
             // The leader must have a quorum, and have applied all entries of earlier leaders.
-            if consensus.linearize().await.is_err() {
+            // Most checks change nothing, and the reads that renew its lease are enough for them.
+            let is_current = self.is_idle && consensus.had_quorum_within(2 * CHECK_EVERY);
+            if !is_current && consensus.linearize().await.is_err() {
                 return;
             }
             let Some((view, since)) = self.observe(&consensus) else { return };
@@ -64,7 +69,8 @@ impl MembershipManager {
             self.standings.set_preparations(prepare(&self.controller, nominees).await);
             let step = consensus
                 .with_state(|state| membership::next(state, &view, &since, &self.standings, &limits));
-            let Some(step) = step else { return };
+            self.is_idle = step.is_none();
+            let Some(step) = step.filter(|_| !is_current) else { return };
             tracing::info!(?step, "changing the membership");
             match timeout(CHANGE_LIMIT, perform(&consensus, step)).await {
                 Ok(Ok(())) => {}
