@@ -110,7 +110,7 @@ pub struct Http {
     /// address, `localhost`, `dashboard_host`, `api_hosts` and `*.` followed by `apps_domain`.
     #[serde(default)]
     pub cluster_tls_names: Vec<String>,
-    /// Whether `/metrics` requires the key of an auditor, operator or admin. `muster-node install` turns it on.
+    /// Whether `/metrics` requires the key of an auditor, operator or admin. `muster-node install --tls` turns it on.
     #[serde(default)]
     pub metrics_need_key: bool,
     /// The maximum number of client connections. If absent, 10,000. The limit of open files may lower it. When all are

@@ -235,7 +235,8 @@ impl Install {
         }
     }
 
-    /// `credential`: the file with the secret or the token. Only a new installation gets backups and private metrics.
+    /// `credential`: the file with the secret or the token. Only a new installation gets backups, and
+    /// private metrics if a key can travel safely.
     fn config(&self, credential: &Path, data_dir: &Path, is_new: bool) -> anyhow::Result<String> {
         let Install { address, engine, http_port, peer_port, .. } = self;
         let address = address.as_ref().context("give --address")?;
@@ -255,8 +256,11 @@ impl Install {
         let apps = domain.map(|domain| format!("apps_domain = {domain}\n")).unwrap_or_default();
         let tls = if self.tls { "cluster_tls = true\n" } else { "" };
         let (metrics, backup) = match is_new {
-            true => ("metrics_need_key = true\n", format!("[backup]\ndir = \"{STATE}/backups\"\n\n")),
-            false => ("", String::new()),
+            true => (
+                format!("metrics_need_key = {}\n", self.tls),
+                format!("[backup]\ndir = \"{STATE}/backups\"\n\n"),
+            ),
+            false => Default::default(),
         };
         let common = format!(
             "data_dir = {data_dir}\n{labels}\n[secrets]\nkey_file = \"{STATE}/secrets.key\"\n\n[engine]\nkind = {engine:?}\n\n\

@@ -142,10 +142,9 @@ async fn a_repeated_install_leaves_the_configuration_of_an_earlier_release_alone
     let (root, file) = (root.path(), root.path().join(CONFIG));
     let report = install(root, &["--address=127.0.0.1"]);
     assert_says(&report, "ok", "daily backups will be written");
-    assert!(!report.contains("`/metrics`"), "{report}");
     let new = fs::read_to_string(&file).unwrap();
     let earlier = new
-        .replace("metrics_need_key = true\n", "")
+        .replace("metrics_need_key = false\n", "")
         .replace("[backup]\ndir = \"/var/lib/muster/backups\"\n\n", "");
     for config in [new, earlier] {
         fs::write(&file, &config).unwrap();
