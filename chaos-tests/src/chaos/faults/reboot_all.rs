@@ -54,7 +54,7 @@ impl Fault for RebootAll {
                 instances.iter().all(|instance| instance.phase != "failed"),
                 "a start has failed: {instances:?}"
             );
-            cluster.client().delete_function(&name, false).await?;
+            cluster.client().delete_function(&name, true).await?;
         }
         Ok(())
     }

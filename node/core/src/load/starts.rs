@@ -38,7 +38,7 @@ impl Starts {
         let newest = rivals.map(|start| start.since).max().unwrap_or_default();
         claimed < CLAIMS_PER_CORE * self.capacity.max(1)
             || now.0 - newest.0 >= STALL_PER_LAUNCH.0 * claimed.div_ceil(CORE).max(CLAIMS_PER_CORE)
-            || mutant!("starts-ignore-cpu")
+            || ignores_cpu()
     }
 
     /// Until it is measured, a start claims what one thread can use.
@@ -56,7 +56,7 @@ impl Starts {
         // What it waits for beyond its own limit is not the host's doing.
         (start.claim, start.is_measured) = (runnable.min(start.limit).max(used), true);
         let pace = start.claim.max(start.limit.min(CORE));
-        if mutant!("starts-ignore-cpu") { Millis::ZERO } else { Millis(span.0 * (start.claim - used) / pace) }
+        if ignores_cpu() { Millis::ZERO } else { Millis(span.0 * (start.claim - used) / pace) }
     }
 
     /// Whether any program is past its engine.
@@ -67,6 +67,10 @@ impl Starts {
     pub fn end(&mut self, id: InstanceId) {
         self.by_id.remove(&id);
     }
+}
+
+fn ignores_cpu() -> bool {
+    mutant!("starts-ignore-cpu")
 }
 
 #[cfg(test)]
