@@ -5,7 +5,7 @@
 //! cluster accepts each token once, because its use is committed to the log.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -31,6 +31,7 @@ use tokio::time::timeout;
 
 use crate::config::{Config, Join};
 use crate::credentials::save_issued;
+use crate::invitations;
 
 const ENROLL: Endpoint<JoinRequest, JoinResponse> =
     Endpoint::new("/peer/enroll", MESSAGE_MAX, bincode(), bincode());
@@ -85,13 +86,17 @@ pub(crate) struct Enrollment {
     consensus: Consensus,
     /// The validity of their certificates.
     lasts: Duration,
+    /// A file that exists while this node has tokens to commit.
+    invitations: Option<PathBuf>,
     log_limiter: LogLimiter,
     turns: Semaphore,
 }
 
 impl Enrollment {
-    pub(crate) fn new(consensus: Consensus, lasts: Duration, log_limiter: LogLimiter) -> Self {
-        Enrollment { consensus, lasts, log_limiter, turns: Semaphore::new(ENROLLMENTS_MAX) }
+    pub(crate) fn new(consensus: Consensus, config: &Config, log_limiter: LogLimiter) -> Self {
+        let (lasts, invitations) =
+            (config.certificate_lasts(), config.bootstrap.as_ref().map(invitations::path));
+        Enrollment { consensus, lasts, invitations, log_limiter, turns: Semaphore::new(ENROLLMENTS_MAX) }
     }
 
     pub(crate) fn register(self, router: &mut Router) {
@@ -107,7 +112,10 @@ impl Enrollment {
         let Ok(Ok(_turn)) = timeout(ENROLLMENT_WAIT, self.turns.acquire()).await else {
             return Err(Refusal::unavailable("too many nodes ask to join; ask again"));
         };
-        let decision = decide(&self.consensus, self.lasts, request).await;
+        let decision = match self.invitations.as_deref().is_some_and(Path::exists) {
+            true => JoinResponse::NotNow("the cluster is being created".into()),
+            false => decide(&self.consensus, self.lasts, request).await,
+        };
         match &decision {
             JoinResponse::Enrolled { node, .. } => tracing::info!(%node, "a node joined"),
             JoinResponse::Refused(why) | JoinResponse::NotNow(why) => {

@@ -218,8 +218,7 @@ impl Services {
         calls.register(&mut router);
         let preparer = Preparer::new(Duration::from_millis(config.controller.down_after_ms));
         preparer.register(&mut router);
-        Enrollment::new(consensus.clone(), config.certificate_lasts(), peer_warnings.clone())
-            .register(&mut router);
+        Enrollment::new(consensus.clone(), &config, peer_warnings.clone()).register(&mut router);
 
         let replica = consensus.clone();
         let is_member = move |node| replica.with_state(|state| !state.members.is_removed(node));

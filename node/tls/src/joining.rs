@@ -7,10 +7,11 @@ use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::Acceptor;
 use rustls::version::TLS13;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_rustls::{TlsConnector, client};
+use tokio_rustls::{LazyConfigAcceptor, TlsConnector, client};
 
 use crate::certificate::{fingerprint, read_leaf};
 use crate::error::Error;
@@ -47,6 +48,12 @@ impl JoinTls {
         let name = ServerName::try_from(self.authority.domain()).map_err(io::Error::other)?;
         TlsConnector::from(Arc::clone(&self.config)).connect(name, stream).await
     }
+}
+
+/// Whether the other end of `stream` begins a handshake with a particular node. Members do, and nodes that join do not.
+pub async fn asks_for_a_node(stream: impl AsyncRead + AsyncWrite + Unpin) -> bool {
+    let Ok(begun) = LazyConfigAcceptor::new(Acceptor::default(), stream).await else { return false };
+    begun.client_hello().server_name().is_some_and(|name| name.starts_with("node-"))
 }
 
 /// Accepts the certificate of any node whose authority has the right fingerprint.

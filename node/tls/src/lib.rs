@@ -34,7 +34,7 @@ pub use authority::{ApiAuthority, ApiCertificate, Authority, BACKDATED, Validity
 pub use certificate::Chain;
 pub use credentials::{Credentials, NodeKey};
 pub use error::Error;
-pub use joining::JoinTls;
+pub use joining::{JoinTls, asks_for_a_node};
 pub use name::Fingerprint;
 pub use peers::{Certificates, PeerTls};
 pub use public::{HostCertificate, PublicTls};

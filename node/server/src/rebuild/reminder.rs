@@ -22,6 +22,7 @@ use super::member_file::{self, MemberFile};
 use super::{admission, standby};
 use crate::config::Config;
 use crate::credentials::peer_keys;
+use crate::invitations;
 use crate::join::{MESSAGE_MAX, bincode};
 
 const REMIND: Endpoint<Reminder, ()> = Endpoint::new("/peer/remind", MESSAGE_MAX, bincode(), bincode());
@@ -141,13 +142,22 @@ pub(super) async fn receive(config: &Config) -> anyhow::Result<Option<MemberFile
     if is_sought(config, LISTEN_AGAIN).await? { wait(config).await } else { Ok(None) }
 }
 
-/// Whether somebody begins a TLS handshake at the peer port. A check of the port sends nothing.
+/// Whether somebody begins a TLS handshake at the peer port. A check of the port sends nothing. Hosts that this one has
+/// invited may ask to join before it has founded the cluster.
 async fn is_sought(config: &Config, span: Duration) -> anyhow::Result<bool> {
     let listener = listen(config.peer.listen)?;
+    let has_invited =
+        config.bootstrap.as_ref().is_some_and(|bootstrap| invitations::path(bootstrap).exists());
     let listening = async {
         loop {
             let (mut stream, _) = listener.accept().await?;
-            if matches!(timeout(span / 2, stream.read_u8()).await, Ok(Ok(TLS_HANDSHAKE))) {
+            let seeks = async {
+                match has_invited {
+                    true => muster_tls::asks_for_a_node(stream).await,
+                    false => matches!(stream.read_u8().await, Ok(TLS_HANDSHAKE)),
+                }
+            };
+            if timeout(span / 2, seeks).await == Ok(true) {
                 return Ok(true);
             }
         }

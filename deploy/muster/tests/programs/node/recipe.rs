@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 
 use anyhow::{Context, Result, ensure};
 use muster_client::{Client, Key, Options};
@@ -21,14 +21,24 @@ struct Host {
 impl Host {
     /// Runs a command line of `install`, and starts the node. Also returns what the command has printed.
     fn install(root: PathBuf, address: &str, command: &str) -> (Host, String) {
+        let printed = Host::prepare(&root, address, command);
+        (Host::start(root), printed)
+    }
+
+    fn prepare(root: &Path, address: &str, command: &str) -> String {
         let (code, printed) =
-            run(Command::new(PROGRAM).args(command.split_whitespace().skip(1)).arg("--root").arg(&root));
+            run(Command::new(PROGRAM).args(command.split_whitespace().skip(1)).arg("--root").arg(root));
         assert_eq!(code, 0, "{printed}");
         let (file, below) = (root.join("etc/muster/node.toml"), format!("\"{}/", root.display()));
         let config = fs::read_to_string(&file).unwrap().replace("\"/", &below).replace("0.0.0.0", address);
         fs::write(&file, config + "\n[disk]\nkeep_free_mb = 1\n").unwrap();
-        let node = Command::new(PROGRAM).arg("--config").arg(file).stderr(Stdio::null()).spawn().unwrap();
-        (Host { root, node }, printed)
+        printed
+    }
+
+    fn start(root: PathBuf) -> Host {
+        let (file, log) = (root.join("etc/muster/node.toml"), fs::File::create(root.join("log")).unwrap());
+        let node = Command::new(PROGRAM).arg("--config").arg(file).stderr(log).spawn().unwrap();
+        Host { root, node }
     }
 
     fn state(&self, path: &str) -> PathBuf {
@@ -59,6 +69,38 @@ fn muster(home: &Path, arguments: &str) -> Result<String> {
 
 fn printed<'a>(text: &'a str, start: &str) -> Vec<&'a str> {
     text.lines().map(str::trim).filter(|line| line.starts_with(start)).collect()
+}
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn invited_hosts_may_start_before_the_first() {
+    let dir = tempfile::tempdir().unwrap();
+    let (home, (_, http, peer)) = (dir.path(), configure(dir.path(), "", ""));
+    let invited = ["127.0.0.2", "127.0.0.3", "127.0.0.4"];
+    let command = format!(
+        "muster-node install --address 127.0.0.1 --invite {} --engine process --http-port {} --peer-port {}",
+        invited.join(","),
+        http.port(),
+        peer.port()
+    );
+    let text = Host::prepare(&home.join("first"), "127.0.0.1", &command);
+    let join = |(address, command): (&str, &str)| Host::install(home.join(address), address, command).0;
+    let others: Vec<Host> =
+        invited.into_iter().zip(printed(&text, "muster-node install")).map(join).collect();
+    for host in &others {
+        let asks = || async {
+            ensure!(fs::read_to_string(host.root.join("log"))?.contains("could not join yet"));
+            Ok(())
+        };
+        until("the host asks to join", asks).await.unwrap();
+    }
+    let _first = Host::start(home.join("first"));
+    for address in invited {
+        let client =
+            Client::with_options([format!("http://{address}:{}", http.port())], None, Options::default());
+        let client = client.unwrap();
+        until("the host has joined", || async { Ok(client.readyz().await?) }).await.unwrap();
+    }
 }
 
 #[test]
