@@ -103,10 +103,17 @@ impl Consensus {
         peers.iter().filter(|(_, peer)| peer.failing.is_some_and(has_lasted)).map(|(node, _)| *node).collect()
     }
 
-    /// How many more voters may fail before the quorum is lost, if these members have failed. 0 without a quorum.
+    /// How many more voters may fail before the quorum is lost, if these members have failed. A node that is down
+    /// has failed even if it responds, as one with a frozen disk does. 0 without a quorum.
     pub fn failures_tolerated(&self, silent: &BTreeSet<NodeId>) -> usize {
         let membership = self.log_metrics().membership_config;
-        if self.has_quorum() { spare_voters(membership.membership().get_joint_config(), silent) } else { 0 }
+        let mut failed = silent.clone();
+        self.with_state(|state| {
+            failed.extend(
+                state.nodes.iter().filter(|(_, node)| node.condition == Condition::Down).map(|(id, _)| id),
+            );
+        });
+        if self.has_quorum() { spare_voters(membership.membership().get_joint_config(), &failed) } else { 0 }
     }
 }
 
