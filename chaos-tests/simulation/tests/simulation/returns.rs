@@ -24,7 +24,7 @@ fn check_kept(spec: Value, fault: fn(&mut Cluster, u64)) {
         let (host, leader) = begin(cluster, spec);
         let kept @ (_, id) = cluster.instances("f")[0];
         fault(cluster, host);
-        assert_eq!(cluster.state().instances.get(id).unwrap().phase, Phase::Lost);
+        assert_eq!(cluster.state().instances.get(id).expect("it is kept").phase, Phase::Lost);
         let response = cluster.invoke(leader, request("f"));
         assert!(response.status == 200 && response.took_ms() <= 2_000, "{response:?}");
         assert_eq!(cluster.instances("f"), [kept]);
@@ -90,12 +90,13 @@ fn check_stopped(meanwhile: fn(&mut Cluster)) {
         let (_, id) = cluster.instances("f")[0];
         cluster.set_startup(50);
         cluster.isolate(host);
-        cluster
-            .until("it is lost", |cluster| cluster.state().instances.get(id).unwrap().phase == Phase::Lost);
+        cluster.until("it is lost", |cluster| {
+            cluster.state().instances.get(id).expect("it is kept").phase == Phase::Lost
+        });
         meanwhile(cluster);
         cluster.network.repair();
         cluster.until("it has stopped", |cluster| !cluster.host(host).containers.alive().contains(&id));
-        assert_eq!(cluster.state().instances.get(id).unwrap().phase, Phase::Lost);
+        assert_eq!(cluster.state().instances.get(id).expect("it is kept").phase, Phase::Lost);
     });
 }
 
