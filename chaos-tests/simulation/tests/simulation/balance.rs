@@ -98,8 +98,10 @@ fn instances_that_all_fail_still_get_every_request_at_once() {
 fn requests_that_may_begin_a_session_are_spread_even_without_load() {
     scenario(3, |cluster| {
         on_each_node(cluster, json!({ "affinity": { "header": "session" } }));
-        let responses: Vec<Response> = (0..12).map(|_| cluster.invoke(1, request("f?work_ms=5"))).collect();
-        assert_eq!(by_host(&responses), [4; 3]);
+        // Longer than it takes to connect to another node, which would otherwise count as slow.
+        let responses: Vec<Response> = (0..12).map(|_| cluster.invoke(1, request("f?work_ms=50"))).collect();
+        let seen: Vec<_> = responses.iter().map(|response| (response.host, response.took_ms())).collect();
+        assert_eq!(by_host(&responses), [4; 3], "{seen:?}");
     });
 }
 
