@@ -56,7 +56,7 @@ fn check_replaced(code: &'static str, readiness: u16, fault: fn(&mut Cluster, [u
         });
         check_shows(cluster, third, (code, Some(host)), true);
         assert_eq!((readyz(cluster, host), readyz(cluster, third)), (readiness, 200));
-        assert_eq!(status(cluster, third).cluster.failures_tolerated, Some(usize::from(readiness == 200)));
+        assert_eq!(status(cluster, leader).cluster.failures_tolerated, Some(usize::from(readiness == 200)));
 
         cluster.network.repair();
         cluster.host(host).disk.set_frozen(false);
