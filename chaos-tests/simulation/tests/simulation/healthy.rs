@@ -115,6 +115,9 @@ impl Caller {
 /// Runs the workloads beside each other. `MUSTER_SCENARIO_SEED` draws others.
 fn check(numbers: Range<u64>) {
     scenario(3, move |cluster| {
+        // Hosts list their images every 10 s. The first that does would get all instances, which are then moved apart.
+        cluster.deploy("image", json!({}));
+        cluster.pass(11_000);
         let deploy = |number| {
             let (name, mut rng) = (format!("f{number}"), Rng::new(cluster.seed, number));
             let workload = Workload::draw(&mut rng);
