@@ -126,6 +126,19 @@ async fn a_founder_returns_after_its_whole_host_was_wiped_or_rolled_back() {
 
 #[test]
 #[ignore = "left to .ci/full: depends on real leases and failure detection"]
+async fn a_founder_that_is_installed_again_with_invitations_returns_to_its_cluster() {
+    let cluster = grown(Settings::shipped()).await;
+    restart_after(&cluster, 1, || {
+        fs::remove_file(member_file(&cluster, 1))?;
+        fs::remove_file(cluster.dir().join("root.key"))?;
+        fs::write(cluster.dir().join("root.key.invitations"), r#"{"expires_at":0,"tokens":[]}"#)?;
+        cluster.wipe(1)
+    });
+    rebuilt(&cluster, 1, 1, [2, 3, 4]).await;
+}
+
+#[test]
+#[ignore = "left to .ci/full: depends on real leases and failure detection"]
 async fn a_wiped_majority_waits_and_a_removed_node_stays_out() {
     let cluster = start(Settings::shipped()).await;
     for n in [1, 2] {
