@@ -143,7 +143,8 @@ QUESTIONS = (
         "How long does it take to recover from a failure?",
         """Failover is the longest gap between acknowledged writes when the leader stops. Tuned etcd has timers like Muster's, and does
         not wait for a leader lease first. A write starts every 5 ms at a surviving node, so no client's timeout or reconnection counts.
-        etcd gets these writes through its JSON gateway. A replacement lasts from killing a node until the function has all its instances again.""",
+        etcd gets these writes through its JSON gateway. A replacement lasts from killing a node until the function has all its instances again.
+        After a reboot, one host loads instances that each need 3 s of CPU time. Their sum, divided by the cores, is the least possible.""",
         [
             Benchmark(
                 "failover.py --trials 9 --planned-trials 3 --etcd-trials 3",
@@ -152,6 +153,7 @@ QUESTIONS = (
                 rows.failover,
             ),
             Benchmark("replacement.py --trials 1", "", (), rows.replacement),
+            Benchmark("mass_start.py", "--functions 3 --cpu-seconds 0.2", ("sandbox",), rows.mass_start, is_charted=False),
         ],
     ),
     Question(

@@ -142,6 +142,11 @@ def replacement(results: Json) -> Iterator[Row]:
         yield Row(f"Replacing a killed {role}'s instance", f"{seconds:.1f} s")
 
 
+def mass_start(results: Json) -> Iterator[Row]:
+    measure = f"From a reboot until {results['functions']} instances are ready"
+    yield beside(measure, " s", [results["seconds"]], "the least possible", [results["least_seconds"]])
+
+
 def launch_rate(results: Json) -> Iterator[Row]:
     yield Row("Sandboxes launched and removed", f"{number(results['per_second'])}/s")
 
