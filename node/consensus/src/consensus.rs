@@ -567,7 +567,13 @@ impl Consensus {
     /// Searches for members at other addresses whenever this node has no quorum. Never returns. `own` is this node's
     /// address.
     pub async fn find_members(&self, own: &str, hints: &Hints) {
-        discovery::run(&self.replica, &self.reads, own, hints).await;
+        discovery::run(&self.replica, &self.reads, own, hints, self.monitor.client.as_ref()).await;
+    }
+
+    /// The least pause between the requests that this node sends only without a quorum. Zero for a voter. For a learner, it
+    /// grows with the cluster.
+    pub fn pause_without_quorum(&self) -> Duration {
+        self.replica.spaced(Duration::ZERO)
     }
 
     /// Whether this node knows that it was removed from the cluster.

@@ -56,7 +56,7 @@ pub(crate) const ECHO: Endpoint<Vec<u8>, Vec<u8>> =
 #[derive(Debug, Default)]
 pub(crate) struct Monitor {
     /// `None` if the transport has no connections.
-    client: Option<PeerClient>,
+    pub(crate) client: Option<PeerClient>,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     silent: watch::Sender<BTreeSet<NodeId>>,
 }

@@ -23,7 +23,7 @@ use muster_tls::{Fingerprint, JoinTls, PeerTls};
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
@@ -32,6 +32,7 @@ use crate::error::{CallError, SendError};
 use crate::http1::{Connection, Lease, Pool, Request, ResponseBody, send_once};
 use crate::listener::client::ClientConnection;
 use crate::simulated::Network;
+use crate::tasks::jittered;
 
 /// `GET`: a node answers 204 to members of its cluster.
 pub const GREETING_PATH: &str = "/peer/gateway/hello";
@@ -96,6 +97,8 @@ struct Settings {
     /// For TCP, TLS and the greeting together.
     connect_timeout: Duration,
     head_max_bytes: usize,
+    /// See [`PeerClient::pause_after_timeouts`].
+    redial_pause: Arc<Mutex<Duration>>,
 }
 
 /// What is known of one node.
@@ -118,6 +121,8 @@ struct Connections {
     pool: Arc<Pool>,
     /// Whether a connection could not be made since [`PeerClient::take_unconnected`].
     has_failed: AtomicBool,
+    /// When a call or an attempt to connect last timed out.
+    timed_out_at: Mutex<Option<Instant>>,
 }
 
 /// Another node at one of its addresses.
@@ -130,8 +135,15 @@ pub struct Peer {
 impl PeerClient {
     /// `connect_timeout` covers TCP, TLS and the greeting. `head_max_bytes` is the largest head of a response.
     pub fn new(medium: impl Into<Medium>, connect_timeout: Duration, head_max_bytes: usize) -> Self {
-        let settings = Settings { medium: medium.into(), connect_timeout, head_max_bytes };
+        let settings =
+            Settings { medium: medium.into(), connect_timeout, head_max_bytes, redial_pause: Arc::default() };
         PeerClient(Arc::new(Inner { settings, nodes: Mutex::default() }))
+    }
+
+    /// From now on, calls to an address at which something has timed out within `pause` fail unless a connection is open. A
+    /// timeout closes its connection, so the callers of an overloaded node would otherwise add a handshake to each call.
+    pub fn pause_after_timeouts(&self, pause: Duration) {
+        *self.0.settings.redial_pause.lock() = jittered(pause);
     }
 
     /// The cluster's certificate authority.
@@ -198,8 +210,8 @@ impl PeerClient {
         known.connections.retain(|old| !old.pool.is_empty() || Arc::strong_count(old) > 1);
         let (address, settings) = (address.to_owned(), self.0.settings.clone());
         let pool = Pool::new(IDLE_TIMEOUT, settings.head_max_bytes, self.tls().cloned());
-        let connections =
-            Arc::new(Connections { node, address, settings, pool, has_failed: AtomicBool::new(false) });
+        let (has_failed, timed_out_at) = Default::default();
+        let connections = Arc::new(Connections { node, address, settings, pool, has_failed, timed_out_at });
         known.connections.push(Arc::clone(&connections));
         Peer { connections, lost }
     }
@@ -296,7 +308,7 @@ impl Peer {
         let is_sent = AtomicBool::new(false);
         let calling =
             async { read(self.send(&request, body.into(), || is_sent.store(true, Relaxed)).await?).await };
-        match timeout(limit, calling).await {
+        match timeout(limit, calling).await.inspect_err(|_| self.connections.note_timeout()) {
             Ok(Err(CallError::Broken(error))) => {
                 // The node was probably restarted, which ended its other connections too.
                 self.connections.pool.clear();
@@ -347,6 +359,9 @@ impl Peer {
 impl Connections {
     /// Connects in a task of its own. If the caller gives up, the next call uses the connection.
     async fn connect(self: Arc<Self>) -> Result<Connection, SendError> {
+        if self.timed_out_at.lock().is_some_and(|at| at.elapsed() < *self.settings.redial_pause.lock()) {
+            return Err(SendError::Connect(io::ErrorKind::TimedOut.into()));
+        }
         let (connected, waiting) = oneshot::channel();
         tokio::spawn(async move {
             let dialled = self.dial(self.settings.connect_timeout).await;
@@ -370,8 +385,12 @@ impl Connections {
             };
             greet(Connection::to_proxy(socket.map_err(SendError::Connect)?)).await
         };
-        let dialled = timeout(limit, dialling).await;
+        let dialled = timeout(limit, dialling).await.inspect_err(|_| self.note_timeout());
         dialled.unwrap_or_else(|_| Err(SendError::Connect(io::ErrorKind::TimedOut.into())))
+    }
+
+    fn note_timeout(&self) {
+        *self.timed_out_at.lock() = Some(Instant::now());
     }
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_core::ids::NodeId;
+use muster_net::PeerClient;
 use muster_net::tasks::tick_within;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -20,21 +21,32 @@ use crate::transport::CallError;
 
 const SEARCH_EVERY: Duration = Duration::from_secs(1);
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
-/// A learner tries the addresses in its configuration only after this many of its [pauses](Replica::spaced). Each wrong one costs
-/// a member a TLS handshake, and members that do not respond are more often overloaded than moved.
+/// A learner tries the addresses in its configuration only after this many of its [pauses](Replica::spaced), and for one member
+/// in each round. Each wrong one costs a member a TLS handshake, and members that do not respond are more often overloaded than moved.
 const HINTS_AFTER_PAUSES: u32 = 10;
+/// After a timeout, a learner without a quorum makes no new connection to that address for this many pauses.
+const REDIAL_AFTER_PAUSES: u32 = 3;
 /// The first warning comes after this long without a quorum. Elections and the start of a new cluster take less.
 const WARN_AFTER: Duration = Duration::from_secs(5);
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// Searches for the other members whenever this node has no quorum, and logs which addresses were tried. Never returns.
 /// `own` is this node's address.
-pub(crate) async fn run(replica: &Replica, reads: &Reads, own: &str, hints: &Hints) {
+pub(crate) async fn run(
+    replica: &Replica,
+    reads: &Reads,
+    own: &str,
+    hints: &Hints,
+    client: Option<&PeerClient>,
+) {
     let (mut without_quorum_since, mut warned) = (None, None::<Instant>);
     let no_hints = Hints::default();
     for round in 0.. {
         sleep_until(tick_within(replica.spaced(SEARCH_EVERY))).await;
-        if reads.quorum_age().is_some_and(|age| age <= replica.patience()) {
+        let has_quorum = reads.quorum_age().is_some_and(|age| age <= replica.patience());
+        let pause = if has_quorum { Duration::ZERO } else { replica.spaced(Duration::ZERO) };
+        client.inspect(|client| client.pause_after_timeouts(pause * REDIAL_AFTER_PAUSES));
+        if has_quorum {
             if warned.take().is_some() {
                 tracing::info!("this node has a quorum again");
             }
@@ -42,10 +54,11 @@ pub(crate) async fn run(replica: &Replica, reads: &Reads, own: &str, hints: &Hin
             continue;
         }
         let since = *without_quorum_since.get_or_insert_with(Instant::now);
-        let is_early = since.elapsed() < replica.spaced(Duration::ZERO) * HINTS_AFTER_PAUSES;
-        let hints = if is_early { &no_hints } else { hints };
-        let others = replica.contacts(round);
-        let searches = others.iter().map(|(node, member)| replica.find(*node, &member.peer, own, hints));
+        let (is_early, others) = (since.elapsed() < pause * HINTS_AFTER_PAUSES, replica.contacts(round));
+        let searches = others.iter().enumerate().map(|(turn, (node, member))| {
+            let is_hinted = !is_early && (pause.is_zero() || turn == round % others.len());
+            replica.find(*node, &member.peer, own, if is_hinted { hints } else { &no_hints })
+        });
         let results = join_all(searches).await;
         if since.elapsed() < WARN_AFTER || warned.is_some_and(|at| at.elapsed() < WARN_EVERY) {
             continue;

@@ -127,7 +127,9 @@ impl Member {
         let (at, count) = self.asked;
         // Nodes of earlier releases would log each request as an intrusion.
         let may_have_rotated = self.keys.pass().is_some() || self.consensus.version() >= ROTATION_SINCE;
-        if !may_have_rotated || at.elapsed() < ROUND_EVERY / 2 {
+        // Each request costs a handshake.
+        let pause = self.consensus.pause_without_quorum() * u32::try_from(ASKED_MAX).expect("it is small");
+        if !may_have_rotated || at.elapsed() < pause.max(ROUND_EVERY / 2) {
             return Ok(());
         }
         self.asked = (Instant::now(), count + ASKED_MAX);

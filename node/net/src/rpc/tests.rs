@@ -93,6 +93,25 @@ async fn a_handler_gets_the_caller_and_the_request() {
 }
 
 #[tokio::test]
+async fn a_pause_stops_new_connections_only_where_something_has_timed_out() {
+    let (fixture, silent) = (Fixture::start().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let client = PeerClient::new(fixture.tls.clone(), DEADLINE, 16 << 10);
+    let overloaded = client.peer(NodeId(3), &silent.local_addr().unwrap().to_string());
+    let connects = async |limit| {
+        // Without a new connection, the call fails at once. With one, it times out.
+        let began = tokio::time::Instant::now();
+        ADD.call(&overloaded, &1, limit).await.unwrap_err();
+        began.elapsed() >= limit
+    };
+    client.pause_after_timeouts(100 * DEADLINE);
+    assert!(connects(Duration::from_millis(20)).await);
+    assert!(!connects(DEADLINE).await);
+    assert_eq!(ADD.call(&client.peer(NodeId(1), fixture.peer.address()), &40, DEADLINE).await.unwrap(), 42);
+    client.pause_after_timeouts(Duration::ZERO);
+    assert!(connects(Duration::from_millis(20)).await);
+}
+
+#[tokio::test]
 async fn statuses_by_caller_and_request() {
     let fixture = Fixture::start().await;
     let address = fixture.peer.address();
