@@ -88,8 +88,8 @@ fn a_failing_instance_does_not_take_the_queue_of_a_busy_sibling() {
         cluster.pass(500);
         cluster.set_condition(sick, Condition::Failing);
         cluster.pass(20_000);
-        // Five failures, and five trials through each node.
-        assert_within(statuses(&cluster.stop(load))[&500], 5..=20);
+        // Five failures, and five or six trials through each node. The queue has hundreds of requests.
+        assert_within(statuses(&cluster.stop(load))[&500], 5..=30);
     });
 }
 
