@@ -18,6 +18,7 @@ pub fn default_variables(memory_mb: u32, cpu_millis: u32) -> BTreeMap<String, St
         ("PYTHONUNBUFFERED", "1"),
         // OpenBLAS, MKL, numexpr and PyTorch read it too.
         ("OMP_NUM_THREADS", &cores),
+        ("ORT_INTRA_OP_NUM_THREADS", &cores),
         ("RAYON_NUM_THREADS", &cores),
         ("PYTHON_CPU_COUNT", &cores),
         ("GOMAXPROCS", &cores),

@@ -83,6 +83,7 @@ async fn instances_have_their_own_limits_environment_and_folder() {
             "MUSTER_INSTANCE",
             "MUSTER_VERSION",
             "OMP_NUM_THREADS",
+            "ORT_INTRA_OP_NUM_THREADS",
             "PATH",
             "PORT",
             "PYTHONUNBUFFERED",
