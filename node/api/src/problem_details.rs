@@ -28,6 +28,26 @@ pub struct ProblemDetails {
     /// Whether the function may have run. Only in responses to invocations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub invocation_state: Option<InvocationState>,
+    /// The same for the clients of OpenAI's protocol. Only in responses to invocations.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<ErrorSummary>,
+}
+
+/// A problem in the form that the clients of OpenAI's protocol read.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ErrorSummary {
+    /// The problem's `detail`.
+    pub message: String,
+    /// The problem's `code`.
+    pub code: String,
+}
+
+impl ErrorSummary {
+    pub fn of(problem: &ProblemDetails) -> Self {
+        ErrorSummary { message: problem.detail.clone(), code: problem.code.as_str().to_owned() }
+    }
 }
 
 /// What a problem is about. The description of a code names the fields that come with it.
@@ -63,6 +83,7 @@ impl ProblemDetails {
             subject: ProblemSubject::default(),
             invocation_id: None,
             invocation_state: None,
+            error: None,
         }
     }
 

@@ -2,7 +2,7 @@
 
 use http::header::{HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderMap, Response, StatusCode};
-use muster_api::{ErrorCode, InvocationState, ProblemDetails, ProblemSubject};
+use muster_api::{ErrorCode, ErrorSummary, InvocationState, ProblemDetails, ProblemSubject};
 use muster_core::accounts::{Action, Role};
 use muster_core::ids::{AccountName, FunctionName, InstanceId, NodeId};
 use muster_core::private::{Clearance, Private};
@@ -12,6 +12,9 @@ use serde::{Deserialize, Serialize};
 use crate::deps::MeterError;
 use crate::headers::header_value::printable;
 use crate::headers::{COLD_START, INSTANCE, INVOCATION_ID, NODE, VERSION};
+
+/// The clients of OpenAI and Anthropic repeat a request after 5xx, unless this header forbids it.
+const SHOULD_RETRY: &str = "x-should-retry";
 
 /// Why an authenticated caller was refused, in the extensions of a response, for the node's log.
 #[derive(Clone, Debug)]
@@ -248,8 +251,12 @@ impl InvocationError {
         problem.subject = self.cause.map(|cause| cause.1).unwrap_or_default();
         problem.invocation_id = Some(invocation.to_owned());
         problem.invocation_state = Some(self.state);
+        problem.error = Some(ErrorSummary::of(&problem));
         let mut response = problem.to_response().map(Body::from);
         let to = response.headers_mut();
+        if self.state != InvocationState::NotStarted {
+            to.insert(SHOULD_RETRY, HeaderValue::from_static("false"));
+        }
         to.insert(muster_api::headers::INTERNAL, HeaderValue::from_static("gateway"));
         let refusal = (self.kind == ErrorKind::Forbidden).then_some(Refusal(problem.detail));
         if let Ok(id) = HeaderValue::try_from(invocation) {
