@@ -37,6 +37,7 @@ GATED = [
     (8, "POST", "/v1/cluster/rotation/peer-secret", None),
     (10, "PUT", "/v1/functions/released", RELEASE_SPEC),
     (11, "PUT", "/v1/functions/closed", {**NEW_SPEC, "close_old_versions": True}),
+    (14, "PUT", "/v1/functions/counted", {**NEW_SPEC, "units": ["pages"]}),
 ]
 
 

@@ -104,6 +104,11 @@ impl List<()> {
         List { read, ..list(&["plans"], &[]) }
     }
 
+    pub fn full_plans() -> List<api::FullNamedPlan> {
+        let read = |json: &Value| view::read::<Vec<Value>>(json)?.iter().map(plans::read_full_plan).collect();
+        List { read, ..list(&["plans"], &[]) }
+    }
+
     /// Those of one function, or of all that the caller may manage.
     pub fn schedules(function: Option<&str>) -> List<api::ScheduleStatus> {
         match function {
@@ -148,6 +153,24 @@ impl List<()> {
             &["usage"],
             &[("account", account), ("function", function), ("from", from), ("to", to), ("by", by)],
         )
+    }
+
+    /// Like [`usage`](Self::usage), with the units that functions have reported.
+    pub fn full_usage(query: &UsageQuery) -> List<api::FullUsage> {
+        fn row(json: &Value) -> serde_json::Result<api::FullUsage> {
+            Ok(api::FullUsage::new(
+                view::read(json)?,
+                view::read::<Option<_>>(&json["units"])?.unwrap_or_default(),
+            ))
+        }
+        let List { segments, query, .. } = List::usage(query);
+        List {
+            segments,
+            query,
+            read: |json| {
+                json.as_array().map_or_else(|| view::read(json), |rows| rows.iter().map(row).collect())
+            },
+        }
     }
 
     /// All grants that the caller may read, or those that cover one function.

@@ -2,8 +2,8 @@
 
 use http::Method;
 use muster_api::{
-    AccountDetails, AssignPlan, AssignedPlan, Correction, Margin, NamedPlan, NewCorrection, Plan, PlanChange,
-    Reschedule, Statement, view,
+    AccountDetails, AssignPlan, AssignedPlan, Correction, FullNamedPlan, FullPlan, Margin, NamedPlan,
+    NewCorrection, Plan, PlanChange, Reschedule, Statement, view,
 };
 use serde_json::Value;
 
@@ -25,6 +25,21 @@ impl Client {
     /// Creates a plan or changes its prices, which never changes the past.
     pub async fn put_plan(&self, name: &str, plan: &Plan) -> Result<NamedPlan, Error> {
         self.put_response(&["v1", "plans", name], &[], plan).await?.json_with(read_plan)
+    }
+
+    /// Like [`plans`](Self::plans), with the prices of single functions.
+    pub async fn full_plans(&self) -> Result<Vec<FullNamedPlan>, Error> {
+        self.whole(List::full_plans()).await
+    }
+
+    /// Like [`plan`](Self::plan), with the prices of single functions.
+    pub async fn full_plan(&self, name: &str) -> Result<FullNamedPlan, Error> {
+        self.get_response(&["v1", "plans", name], &[]).await?.json_with(read_full_plan)
+    }
+
+    /// Like [`put_plan`](Self::put_plan), with the prices of single functions.
+    pub async fn put_full_plan(&self, name: &str, plan: &FullPlan) -> Result<FullNamedPlan, Error> {
+        self.put_response(&["v1", "plans", name], &[], plan).await?.json_with(read_full_plan)
     }
 
     pub async fn delete_plan(&self, name: &str) -> Result<(), Error> {
@@ -142,10 +157,19 @@ fn with_period<'a>(query: &[(&'a str, &'a str)], period: Option<&'a str>) -> Vec
 }
 
 pub(crate) fn read_plan(json: &Value) -> serde_json::Result<NamedPlan> {
-    let others: Option<Vec<Plan>> = view::read(&json["others"])?;
+    let FullNamedPlan { name, plan, others, .. } = read_full_plan(json)?;
     Ok(NamedPlan {
-        name: view::read(&json["name"])?,
-        plan: view::read(json)?,
-        others: others.unwrap_or_default(),
+        name,
+        plan: plan.into_base(),
+        others: others.into_iter().map(FullPlan::into_base).collect(),
     })
+}
+
+pub(crate) fn read_full_plan(json: &Value) -> serde_json::Result<FullNamedPlan> {
+    let others: Option<Vec<FullPlan>> = view::read(&json["others"])?;
+    Ok(FullNamedPlan::new(
+        view::read::<String>(&json["name"])?,
+        view::read(json)?,
+        others.unwrap_or_default(),
+    ))
 }

@@ -163,7 +163,7 @@ impl World {
                 function: self.functions[*function].clone(),
                 instance: InstanceId(*function as u64),
                 hour: NOW.hour(),
-                usage,
+                usage: usage.clone(),
             };
             let rows = pairs.iter().map(row).collect();
             let (node, incarnation) = (NODE, INCARNATION);

@@ -193,6 +193,7 @@ impl History {
                 memory_mb_ms: 128 * 75 * (1_000 + number),
                 request_bytes: 500 * number,
                 response_bytes: 700 * number,
+                ..Usage::default()
             };
             let of = number % functions;
             let (account, function) = (account(of)?, function(of)?);

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use muster_client::List;
-use muster_client::api::{Model, NamedPlan, Plan};
+use muster_client::api::{FullNamedPlan, FullPlan, Model};
 use serde::Deserialize;
 use toml::de::{DeTable, DeValue};
 
@@ -80,16 +80,16 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let Context { client, output, .. } = context;
     match arguments.command.unwrap_or(Command::List(arguments.paging)) {
         Command::List(paging) => {
-            let plans = paging.read(client, List::plans()).await.doing("list plans")?;
+            let plans = paging.read(client, List::full_plans()).await.doing("list plans")?;
             output.list(&plans, "plans", || table(&plans))
         }
         Command::Show { name } => {
-            let plan = client.plan(&name).await.doing(format_args!("show plan `{name}`"))?;
+            let plan = client.full_plan(&name).await.doing(format_args!("show plan `{name}`"))?;
             output.show(&plan, || as_file(&plan))
         }
         Command::Set { file: path } => {
             let (name, plan) = file::read(&path, parse)?;
-            let set = client.put_plan(&name, &plan).await;
+            let set = client.put_full_plan(&name, &plan).await;
             let plan = set.changing(format_args!("set plan `{name}`"))?;
             output.show(&plan, || table(std::slice::from_ref(&plan)).to_string())
         }
@@ -116,7 +116,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     }
 }
 
-fn table(plans: &[NamedPlan]) -> Table {
+fn table(plans: &[FullNamedPlan]) -> Table {
     let mut table = Table::new(&[
         "NAME",
         "MODEL",
@@ -127,10 +127,11 @@ fn table(plans: &[NamedPlan]) -> Table {
         "?>BURST GIB-SECOND",
         "?>PACKAGE GIB-MONTH",
         "?>MINIMUM",
+        "?FUNCTIONS",
         "SINCE",
         "NEXT CHANGE",
     ]);
-    for named @ NamedPlan { name, plan, .. } in plans {
+    for named @ FullNamedPlan { name, plan, .. } in plans {
         let model = match plan.model {
             Model::InstanceTime => "instance time",
             Model::PerInvocation => "per invocation",
@@ -145,25 +146,29 @@ fn table(plans: &[NamedPlan]) -> Table {
             plan.prices.burst_startup_gib_second.clone(),
             plan.prices.package_gib_month.clone(),
             plan.minimum.clone(),
+            Vec::from_iter(plan.functions.keys().map(String::as_str)).join(", "),
             moment_or_none(plan.from.as_ref()),
             moment_or_none(later(named).next().and_then(|next| next.from.as_ref())),
         ]);
     }
     table.omit_if_empty("SLEEP GIB-SECOND");
+    table.omit_if_empty("FUNCTIONS");
     table.omit_if_empty("NEXT CHANGE");
     table
 }
 
 /// The scheduled prices. Nodes write all times in one format, so they sort as strings.
-fn later(plan: &NamedPlan) -> impl Iterator<Item = &Plan> {
+fn later(plan: &FullNamedPlan) -> impl Iterator<Item = &FullPlan> {
     plan.others.iter().filter(|other| other.from > plan.plan.from)
 }
 
 /// The plan as TOML. `from` and the scheduled prices are comments, so that the edited file changes the prices from now on.
-fn as_file(plan: &NamedPlan) -> String {
-    let as_toml = |plan: &Plan| toml::to_string(plan).expect("a plan consists of texts, numbers and lists");
-    let since = plan.plan.from.clone().unwrap_or_default();
-    let prices = as_toml(&Plan { from: None, ..plan.plan.clone() });
+fn as_file(plan: &FullNamedPlan) -> String {
+    let as_toml =
+        |plan: &FullPlan| toml::to_string(plan).expect("a plan consists of texts, numbers and lists");
+    let mut present = plan.plan.clone();
+    let since = present.from.take().unwrap_or_default();
+    let prices = as_toml(&present);
     let mut text = format!("# These prices hold since {since}.\nname = \"{}\"\n{prices}", plan.name);
     for later in later(plan) {
         text += "\n# Scheduled. Setting this file without a later `from` cancels these prices:\n";
@@ -175,13 +180,13 @@ fn as_file(plan: &NamedPlan) -> String {
 }
 
 /// A plan file. The caller appends the error text to "in FILE".
-pub(super) fn parse(text: &str) -> Result<(String, Plan), String> {
+pub(super) fn parse(text: &str) -> Result<(String, FullPlan), String> {
     #[derive(Deserialize)]
     struct Named {
         name: String,
     }
     let Named { name } = file::from_toml(text, |_| ())?;
-    let mut plan: Plan = file::from_toml(text, |table| {
+    let mut plan: FullPlan = file::from_toml(text, |table| {
         table.remove("name");
         time_as_string(table, "from");
     })?;
@@ -222,12 +227,14 @@ mod tests {
         let text = "name = 'p'\nmodel = 'per_invocation'\ncurrency = 'EUR'\nfrom = 2026-12-01T00:00:00Z\n\
                     [prices]\nmillion_invocations = '0.2'\n[free]\ninvocations = 5\n\
                     [[tiers.million_invocations]]\nabove = 9\nprice = '0.1'\n\
-                    [[memory_sizes]]\nabove_mb = '1GiB'\ngib_second = '0.1'\n";
-        let (name, plan) = parse(text).unwrap();
+                    [[memory_sizes]]\nabove_mb = '1GiB'\ngib_second = '0.1'\n\
+                    [functions.alpha_ms]\nmillion_units = { size_mb = '0.6' }\n";
+        let (name, mut plan) = parse(text).unwrap();
         assert_eq!((name.as_str(), plan.from.as_deref()), ("p", Some("2026-12-01T00:00:00Z")));
         assert_eq!(plan.memory_sizes[0].above_mb, 1024);
-        let shown = as_file(&NamedPlan { name, plan: plan.clone(), others: Vec::new() });
-        assert_eq!(parse(&shown), Ok(("p".to_owned(), Plan { from: None, ..plan })), "{shown}");
+        let shown = as_file(&FullNamedPlan::new(name, plan.clone(), Vec::new()));
+        plan.from = None;
+        assert_eq!(parse(&shown), Ok(("p".to_owned(), plan)), "{shown}");
     }
 
     #[test]

@@ -182,7 +182,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         return output.show(&own, || text(&own));
     }
     let mut all = Vec::new();
-    for plan in client.plans().await.doing("list plans")? {
+    for plan in client.full_plans().await.doing("list plans")? {
         all.push(client.statement(&account, Some(&own.period), Some(&plan.name)).await.doing(&read)?);
     }
     output.show(&all, || comparison(&own, &all))

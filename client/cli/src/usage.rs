@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
-use muster_client::api::{Grain, SetUsageWebhookWithHeaders, Usage, UsageWebhook};
+use muster_client::api::{FullUsage, Grain, SetUsageWebhookWithHeaders, UsageWebhook};
 use muster_client::{List, UsageQuery};
 
 use super::completion;
@@ -103,7 +103,7 @@ async fn list(context: &Context, arguments: ListArguments) -> Result<(), Failure
     };
     let query = UsageQuery { account, function, from, to, by: Some(grain) };
     let usage =
-        paging.read(&context.client, List::usage(&query)).await.doing(format_args!("show usage{of}"))?;
+        paging.read(&context.client, List::full_usage(&query)).await.doing(format_args!("show usage{of}"))?;
     context.output.list(&usage, &format!("usage{of}"), || table(&usage))
 }
 
@@ -147,7 +147,7 @@ fn details(webhook: &UsageWebhook) -> String {
     ])
 }
 
-fn table(usage: &[Usage]) -> Table {
+fn table(usage: &[FullUsage]) -> Table {
     let mut table = Table::new(&[
         "ACCOUNT",
         "FUNCTION",
@@ -163,6 +163,7 @@ fn table(usage: &[Usage]) -> Table {
         ">SLEEP",
         "?>STARTUP",
         "?>BURST",
+        "UNITS",
     ]);
     for one in usage {
         table.row([
@@ -180,9 +181,11 @@ fn table(usage: &[Usage]) -> Table {
             if one.sleep_ms == 0 { String::new() } else { duration(one.sleep_ms) },
             duration(one.startup_ms),
             duration(one.burst_startup_ms),
+            Vec::from_iter(one.units.iter().map(|(unit, count)| format!("{unit}={count}"))).join(" "),
         ]);
     }
     table.omit_if_empty("SLEEP");
+    table.omit_if_empty("UNITS");
     table
 }
 

@@ -130,7 +130,7 @@ fn placement(
     let version = version(function, request.version.as_deref()).ok_or_else(|| {
         ApiError::new(ErrorCode::NoVersion, format!("`{name}` has no such version or alias"))
     })?;
-    if state.is_out_of_budget(&function.owner, app.consensus.now()) {
+    if state.is_out_of_budget_for_tasks(&function.owner, app.consensus.now()) {
         let detail = format!("the budget of the owner of `{name}` is used up");
         return Err(ApiError::new(ErrorCode::BudgetExhausted, detail));
     }

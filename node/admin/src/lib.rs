@@ -20,6 +20,7 @@ mod dry_run;
 mod events;
 mod exec;
 mod extract;
+mod function_prices;
 mod function_settings;
 mod functions;
 mod grants;

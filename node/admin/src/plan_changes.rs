@@ -94,7 +94,10 @@ async fn list_plan_changes(
         let mut change = api::PlanChange::default();
         (change.from, change.plan) = (time(from), plan.to_string());
         change.account = account.map(ToString::to_string);
-        change.terms = terms.map(|(currency, prices)| to_api(currency, from, prices));
+        if let Some((currency, prices)) = terms {
+            let terms = to_api(currency, from, prices);
+            (change.functions, change.terms) = (terms.functions.clone(), Some(terms.into_base()));
+        }
         change
     }))
 }

@@ -19,6 +19,7 @@ use utoipa_axum::routes;
 
 use super::app::App;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
+use super::function_prices::{self, Setter};
 use super::paging::{Page, PageParams, Paged};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
@@ -33,13 +34,13 @@ pub(super) fn routes() -> OpenApiRouter<App> {
     get,
     path = "/v1/plans",
     params(Read, PageParams),
-    responses((status = 200, description = "The plans, by name.", body = [api::NamedPlan]))
+    responses((status = 200, description = "The plans, by name.", body = [api::FullNamedPlan]))
 )]
 async fn list_plans(
     State(app): State<App>,
     _: Caller,
     Paged(params, paging): Paged<Read>,
-) -> Result<Page<api::NamedPlan>, ApiError> {
+) -> Result<Page<api::FullNamedPlan>, ApiError> {
     params.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let now = present(&app, &published.state);
@@ -47,7 +48,7 @@ async fn list_plans(
     Ok(page.map(|(name, plan)| {
         let next = plan.prices.changes_after(now).first();
         let next = next.map(|(from, prices)| to_api(plan.currency, *from, prices));
-        api::NamedPlan { others: Vec::from_iter(next), ..named(name, plan, now) }
+        api::FullNamedPlan::new(name.as_str(), named(name, plan, now).plan, Vec::from_iter(next))
     }))
 }
 
@@ -56,14 +57,14 @@ async fn list_plans(
     get,
     path = "/v1/plans/{name}",
     params(Read),
-    responses((status = 200, description = "The plan.", body = api::NamedPlan), (status = 404))
+    responses((status = 200, description = "The plan.", body = api::FullNamedPlan), (status = 404))
 )]
 async fn get_plan(
     State(app): State<App>,
     _: Caller,
     Path(name): Path<String>,
     Params(params): Params<Read>,
-) -> Result<Json<api::NamedPlan>, ApiError> {
+) -> Result<Json<api::FullNamedPlan>, ApiError> {
     let name = PlanName::new(&name)?;
     params.consistency.wait_for_state(&app).await?;
     read(&app, &name).map(Json)
@@ -76,10 +77,10 @@ async fn get_plan(
 #[utoipa::path(
     put,
     path = "/v1/plans/{name}",
-    request_body = api::Plan,
+    request_body = api::FullPlan,
     responses(
-        (status = 200, description = "The plan existed.", body = api::NamedPlan),
-        (status = 201, description = "The plan is new.", body = api::NamedPlan),
+        (status = 200, description = "The plan existed.", body = api::FullNamedPlan),
+        (status = 201, description = "The plan is new.", body = api::FullNamedPlan),
         (status = 409),
     )
 )]
@@ -88,12 +89,18 @@ async fn put_plan(
     caller: Caller,
     Path(name): Path<String>,
     _: Params<NoParams>,
-    JsonBody(body): JsonBody<api::Plan>,
-) -> Result<(StatusCode, Json<api::NamedPlan>), ApiError> {
+    JsonBody(body): JsonBody<api::FullPlan>,
+) -> Result<(StatusCode, Json<api::FullNamedPlan>), ApiError> {
     caller.must_have(Right::ManageBilling)?;
     let name = PlanName::new(&name)?;
-    let (currency, prices, from) = from_api(&body).map_err(ApiError::BadRequest)?;
-    let known = app.consensus.with_state(|state| state.plans.get(name.as_str()).is_some());
+    if !body.functions.is_empty() {
+        // A function may have been deployed through another node a moment ago.
+        app.consensus.linearize().await?;
+    }
+    let state = app.consensus.cluster_state();
+    let setter = Setter { state: &state, account: &caller.account, plan: &name };
+    let (currency, prices, from) = from_api(&body, setter).map_err(ApiError::BadRequest)?;
+    let known = state.plans.get(name.as_str()).is_some();
     let command = Command::Put { name: name.clone(), currency, prices, from };
     caller.change(&app, Any::Plans(command)).await?;
     let status = if known { StatusCode::OK } else { StatusCode::CREATED };
@@ -158,7 +165,7 @@ async fn assign_plan(
     Ok(Json(api::AssignedPlan { account: name, plan: body.plan, from: time(from) }))
 }
 
-fn read(app: &App, name: &PlanName) -> Result<api::NamedPlan, ApiError> {
+fn read(app: &App, name: &PlanName) -> Result<api::FullNamedPlan, ApiError> {
     let found = app.consensus.with_state(|state| {
         let now = present(app, state);
         Some(named(name, state.plans.get(name.as_str())?, now))
@@ -171,16 +178,16 @@ pub(super) fn present(app: &App, state: &ClusterState) -> Timestamp {
     app.consensus.now().max(state.clock) + Millis(1)
 }
 
-fn named(name: &PlanName, plan: &Plan, now: Timestamp) -> api::NamedPlan {
+fn named(name: &PlanName, plan: &Plan, now: Timestamp) -> api::FullNamedPlan {
     let present = plan.prices.at(now);
-    let mut all: Vec<api::Plan> =
+    let mut all: Vec<api::FullPlan> =
         plan.prices.iter().map(|(from, prices)| to_api(plan.currency, *from, prices)).collect();
     let position = plan.prices.iter().position(|(_, prices)| std::ptr::eq(prices, present));
     let plan = all.remove(position.expect("the present prices are among all"));
-    api::NamedPlan { name: name.to_string(), plan, others: all }
+    api::FullNamedPlan::new(name.as_str(), plan, all)
 }
 
-pub(super) fn to_api(currency: Currency, from: Timestamp, prices: &Prices) -> api::Plan {
+pub(super) fn to_api(currency: Currency, from: Timestamp, prices: &Prices) -> api::FullPlan {
     let tiers = |graded: &TieredPrice| {
         graded
             .tiers
@@ -192,7 +199,7 @@ pub(super) fn to_api(currency: Currency, from: Timestamp, prices: &Prices) -> ap
         above_mb: size.above_mb,
         gib_second: size.gib_second.to_string(),
     };
-    api::Plan {
+    let mut plan = api::FullPlan::from(api::Plan {
         model: match prices.model {
             Model::InstanceTime => api::Model::InstanceTime,
             Model::PerInvocation => api::Model::PerInvocation,
@@ -214,14 +221,19 @@ pub(super) fn to_api(currency: Currency, from: Timestamp, prices: &Prices) -> ap
             million_invocations: tiers(&prices.million_invocations),
         },
         memory_sizes: prices.memory_sizes.iter().map(size).collect(),
-    }
+    });
+    plan.functions = function_prices::to_api(&prices.functions);
+    plan
 }
 
 pub(super) fn parse_from(from: Option<&str>) -> Result<Option<Timestamp>, String> {
     from.map(|text| parse_time("from", text)).transpose()
 }
 
-pub(super) fn from_api(plan: &api::Plan) -> Result<(Currency, Prices, Option<Timestamp>), String> {
+pub(super) fn from_api(
+    plan: &api::FullPlan,
+    setter: Setter<'_>,
+) -> Result<(Currency, Prices, Option<Timestamp>), String> {
     let from = parse_from(plan.from.as_deref())?;
     let currency = Currency::new(&plan.currency)
         .ok_or_else(|| format!("`currency`: `{}` is not a code like EUR", plan.currency))?;
@@ -260,6 +272,7 @@ pub(super) fn from_api(plan: &api::Plan) -> Result<(Currency, Prices, Option<Tim
         memory_sizes: plan.memory_sizes.iter().map(size).collect::<Result<_, String>>()?,
         minimum: decimal("minimum", &plan.minimum)?,
         sleep_gib_second: decimal("prices.sleep_gib_second", sleep_gib_second.as_deref().unwrap_or("0"))?,
+        functions: setter.read(&plan.functions)?,
     };
     prices.validate().map_err(|invalid| invalid.to_string())?;
     Ok((currency, prices, from))
@@ -273,6 +286,10 @@ pub(super) fn decimal(field: &str, text: &str) -> Result<Decimal, String> {
 
 #[cfg(test)]
 mod tests {
+    use muster_core::accounts::KeyHash;
+    use muster_core::ids::{ClusterId, Incarnation, KeyId, NodeId};
+    use muster_core::{Entry, ProposalId};
+
     use super::*;
 
     const PLAN: &str = r#"{ "model": "instance_time", "currency": "EUR", "from": "2026-12-01T00:00:00Z",
@@ -281,11 +298,23 @@ mod tests {
                    "sleep_gib_second": "0.0000005"},
         "free": {"gib_seconds": 400000, "invocations": 1000000}, "minimum": "0",
         "tiers": {"gib_second": [{"above": 1000000, "price": "0.00001"}]},
-        "memory_sizes": [{"above_mb": 1024, "gib_second": "0.00002"}] }"#;
+        "memory_sizes": [{"above_mb": 1024, "gib_second": "0.00002"}],
+        "functions": {"alpha": {"million_invocations": "2", "million_units": {"pages": "0.60"}}} }"#;
+
+    fn from_api(plan: &api::FullPlan) -> Result<(Currency, Prices, Option<Timestamp>), String> {
+        let (mut state, key) = (ClusterState::default(), KeyId(1));
+        let commands = [Any::Bootstrap { cluster: ClusterId(1), key, hash: KeyHash::of("secret") }].into();
+        let proposal = ProposalId { node: NodeId(1), incarnation: Incarnation(1), sequence: 1 };
+        state.apply(&Entry { at: Timestamp(1), proposal, commands });
+        super::from_api(
+            plan,
+            Setter { state: &state, account: &"root".parse().unwrap(), plan: &"p".parse().unwrap() },
+        )
+    }
 
     #[test]
     fn a_converted_plan_converts_back() {
-        let plan: api::Plan = serde_json::from_str(PLAN).unwrap();
+        let plan: api::FullPlan = serde_json::from_str(PLAN).unwrap();
         let (currency, prices, from) = from_api(&plan).unwrap();
         let shown = to_api(currency, from.unwrap(), &prices);
         assert_eq!(shown.prices.million_invocations, "0.2");
@@ -300,6 +329,10 @@ mod tests {
             ("\"0.20\"", "\"-1\"", "`prices.million_invocations`: `-1`"),
             ("\"0.0000166667\"", "\"0.0000000000001\"", "`prices.gib_second`"),
             ("\"0.0000005\"", "\"free\"", "`prices.sleep_gib_second`"),
+            ("\"0.60\"", "\"-1\"", "`functions.alpha.million_units.pages`"),
+            ("pages", "=Pages", "`functions.alpha.million_units`"),
+            ("alpha", "alpha:live", "`functions`"),
+            ("\"million_units\"", "\"owner\": \"nobody\", \"million_units\"", "`functions.alpha.owner`"),
             ("\"EUR\"", "\"eur\"", "`currency`"),
             ("2026-12-01T00:00:00Z", "soon", "`from`"),
             ("1024", "1000", "`memory_sizes`: `above_mb` must be a power of two"),

@@ -147,7 +147,7 @@ fn to_api(statement: &Statement) -> api::Statement {
         item: line.item.name().to_owned(),
         function: line.function.as_ref().map(ToString::to_string),
         quantity: line.quantity(),
-        unit: line.item.unit().to_owned(),
+        unit: line.unit().to_owned(),
         price: line.price(),
         amount: line.amount.to_string(),
         used_in: (line.month != statement.month).then(|| month(line.month)),

@@ -60,7 +60,7 @@ struct UsageParams {
     path = "/v1/usage",
     params(UsageParams, PageParams),
     responses(
-        (status = 200, description = "One row per account, function and period with usage.", body = [api::Usage]),
+        (status = 200, description = "One row per account, function and period with usage.", body = [api::FullUsage]),
         (status = 403),
     )
 )]
@@ -248,7 +248,10 @@ mod tests {
         let found = found
             .iter()
             .map(|(Key(account, function, period), sums)| usage_row(account, function, *period, sums));
-        Ok(found.map(|row| (row.from.unwrap_or_default(), row.period, row.invocations)).collect())
+        Ok(found
+            .map(|row| row.usage)
+            .map(|row| (row.from.unwrap_or_default(), row.period, row.invocations))
+            .collect())
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
-use crate::{Action, FullSpec, FunctionSpec, Limits, Plan, Role};
+use crate::{Action, FullPlan, FullSpec, FunctionSpec, Limits, Plan, Role};
 
 /// `POST /v1/dry-run`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -35,6 +35,7 @@ pub enum Change {
     DeleteFunction {
         name: String,
     },
+    #[serde(skip_deserializing)]
     PutPlan {
         name: String,
         plan: Box<Plan>,
@@ -86,12 +87,23 @@ pub enum Change {
         name: String,
         spec: Box<FullSpec>,
     },
+    #[serde(rename = "put_plan")]
+    #[non_exhaustive]
+    PutFullPlan {
+        name: String,
+        plan: Box<FullPlan>,
+    },
 }
 
 impl Change {
     /// A [`Change::PutFullFunction`].
     pub fn put_function(name: &str, spec: FullSpec) -> Self {
         Change::PutFullFunction { name: name.to_owned(), spec: Box::new(spec) }
+    }
+
+    /// A [`Change::PutFullPlan`].
+    pub fn put_plan(name: &str, plan: FullPlan) -> Self {
+        Change::PutFullPlan { name: name.to_owned(), plan: Box::new(plan) }
     }
 }
 
@@ -101,12 +113,15 @@ impl Serialize for Change {
     }
 }
 
-/// `put_function` is read as [`Change::PutFunction`] if that loses nothing.
+/// `put_function` and `put_plan` are read as [`Change::PutFunction`] and [`Change::PutPlan`] if that loses nothing.
 impl<'de> Deserialize<'de> for Change {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Ok(match Change::deserialize(deserializer)? {
             Change::PutFullFunction { name, spec } if *spec == FullSpec::from(FunctionSpec::clone(&spec)) => {
                 Change::PutFunction { name, spec: Box::new(spec.into_base()) }
+            }
+            Change::PutFullPlan { name, plan } if plan.functions.is_empty() => {
+                Change::PutPlan { name, plan: Box::new(plan.into_base()) }
             }
             change => change,
         })

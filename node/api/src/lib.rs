@@ -21,6 +21,7 @@ mod dry_run;
 mod error_code;
 mod exec;
 mod full_function;
+mod full_plan;
 mod full_spec;
 mod functions;
 mod grants;
@@ -58,6 +59,7 @@ pub use dry_run::*;
 pub use error_code::*;
 pub use exec::*;
 pub use full_function::*;
+pub use full_plan::*;
 pub use full_spec::*;
 pub use functions::*;
 pub use grants::*;
@@ -109,6 +111,8 @@ pub mod headers {
     /// Sent by a function with the value of `MUSTER_CONNECTION_TOKEN`, to declare that its server reads and writes
     /// messages completely, so that connections to it can be reused. It is not passed to callers.
     pub const KEEP_ALIVE: &str = "muster-keep-alive";
+    /// A header or trailer in which a function reports its units, such as `pages=2, words=40`. It is not passed to callers.
+    pub const USAGE: &str = "muster-usage";
     /// Starts an async invocation after a duration, such as `90s`.
     pub const DELAY: &str = "muster-delay";
     /// Starts an async invocation at an RFC 3339 time.

@@ -1,8 +1,10 @@
 //! Scheduled changes of a plan's prices and of an account's plan.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
-use crate::{Account, AssignedPlan, Plan};
+use crate::{Account, AssignedPlan, FunctionPrices, Plan};
 
 /// A change that has not begun. It has either `account` or `terms`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,7 +19,11 @@ pub struct PlanChange {
     pub account: Option<String>,
     /// The plan with its new prices.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<crate::FullPlan>))]
     pub terms: Option<Plan>,
+    /// The new prices of single functions, which `terms` leaves out.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub functions: BTreeMap<String, FunctionPrices>,
 }
 
 /// Chooses scheduled changes to move or cancel. It has either `plan` or `account`.

@@ -67,7 +67,7 @@ impl Default for Prices {
     }
 }
 
-fn zero() -> String {
+pub(crate) fn zero() -> String {
     "0".to_owned()
 }
 
@@ -90,7 +90,7 @@ pub struct Tiers {
 }
 
 impl Tiers {
-    fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.gib_second.is_empty() && self.million_invocations.is_empty()
     }
 }

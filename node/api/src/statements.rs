@@ -27,12 +27,13 @@ pub struct Statement {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct StatementLine {
-    /// `invocations`, `busy_time`, `instance_time`, `sleep`, `burst_startup`, `packages`, `minimum` or `correction`.
+    /// `invocations`, `units`, `busy_time`, `instance_time`, `sleep`, `burst_startup`, `packages`, `minimum` or `correction`.
     pub item: String,
     /// `null` for charges that do not belong to one function.
     pub function: Option<String>,
     pub quantity: String,
-    /// The unit of the quantity: `invocation`, `GiB-second`, `GiB-month`, `month` or `correction`.
+    /// The unit of the quantity: `invocation`, `GiB-second`, `GiB-month`, `month`, `correction`, or the name of one of a
+    /// function's `units`.
     pub unit: String,
     /// The price of one unit.
     pub price: String,

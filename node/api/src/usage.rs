@@ -1,6 +1,7 @@
 //! Usage of functions.
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
 
@@ -47,6 +48,32 @@ pub struct Usage {
     /// The time asleep multiplied by the instances' `memory_mb`. Omitted if zero.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub sleep_memory_mb_ms: u64,
+}
+
+/// The usage of one function by one account in one period, with its units.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct FullUsage {
+    #[serde(flatten)]
+    pub usage: Usage,
+    /// What the function has reported of each of its `units`. Omitted if there is nothing.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub units: BTreeMap<String, u64>,
+}
+
+impl FullUsage {
+    pub fn new(usage: Usage, units: BTreeMap<String, u64>) -> Self {
+        FullUsage { usage, units }
+    }
+}
+
+impl Deref for FullUsage {
+    type Target = Usage;
+
+    fn deref(&self) -> &Usage {
+        &self.usage
+    }
 }
 
 fn is_zero(count: &u64) -> bool {

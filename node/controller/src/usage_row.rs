@@ -10,7 +10,7 @@ pub fn usage_row(
     function: &FunctionName,
     period: Option<Period>,
     sums: &Sums,
-) -> api::Usage {
+) -> api::FullUsage {
     let Sums { usage, time: instances } = sums;
     let grain = match period {
         Some(Period::Hour(_)) => api::Grain::Hour,
@@ -18,7 +18,7 @@ pub fn usage_row(
         Some(Period::Month(_)) => api::Grain::Month,
         None => api::Grain::Total,
     };
-    api::Usage {
+    let row = api::Usage {
         account: account.to_string(),
         function: function.to_string(),
         period: grain,
@@ -37,5 +37,6 @@ pub fn usage_row(
         burst_startup_ms: instances.burst_startup_millis,
         sleep_ms: instances.sleep_millis,
         sleep_memory_mb_ms: instances.sleep_mb_ms,
-    }
+    };
+    api::FullUsage::new(row, usage.units.iter().map(|(name, count)| (name.to_string(), count)).collect())
 }

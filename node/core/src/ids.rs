@@ -217,6 +217,24 @@ fn check_alias_name(kind: &'static str, text: &str) -> Result<(), InvalidId> {
     check_name(kind, &text.to_ascii_lowercase())
 }
 
+/// The longest name of a unit. With it, a batch of usage fits a log record.
+pub const UNIT_NAME_MAX: usize = 32;
+
+fn check_unit_name(kind: &'static str, text: &str) -> Result<(), InvalidId> {
+    let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_';
+    if text.starts_with(|c: char| c.is_ascii_lowercase())
+        && text.len() <= UNIT_NAME_MAX
+        && text.bytes().all(allowed)
+    {
+        return Ok(());
+    }
+    Err(InvalidId {
+        kind,
+        text: text.chars().take(2 * NAME_MAX).collect(),
+        rule: "use 1 to 32 of a-z, 0-9 and `_`, beginning with a letter",
+    })
+}
+
 /// Defines a name that `$check` validates.
 macro_rules! name {
     ($(#[$doc:meta])* $name:ident, $kind:literal) => {
@@ -349,6 +367,10 @@ name!(
 name!(
     /// The name of a plan: the prices for an account's usage.
     PlanName, "plan name"
+);
+name!(
+    /// The name of something that a function counts, such as `completion_tokens`.
+    UnitName, "unit name", check_unit_name
 );
 
 impl AccountName {

@@ -314,6 +314,9 @@ impl ClusterState {
                 if before < *to && *to == crate::billing::TIMES_AWAKE_SINCE {
                     self.date_shares();
                 }
+                if before < *to && *to == crate::ledger::UNITS_SINCE {
+                    self.mark_tasks();
+                }
                 if self.version >= crate::calls::CLAIMS_SINCE {
                     self.calls.track_starts();
                 }

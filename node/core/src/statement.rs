@@ -8,9 +8,9 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use crate::ids::{AccountName, FunctionName, PlanName};
+use crate::ids::{AccountName, FunctionName, PlanName, UnitName};
 use crate::ledger::{Correction, Quantities, Size};
-use crate::plans::{Amount, Currency, Decimal, Model, Prices, TieredPrice, digits};
+use crate::plans::{Amount, Currency, Decimal, Model, Prices, Sale, TieredPrice, digits};
 use crate::units::{Month, Timestamp};
 
 /// Usage by price period, function and size of instances.
@@ -43,6 +43,8 @@ pub struct Statement {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
     pub item: Item,
+    /// Set for [`Item::Units`].
+    pub unit: Option<UnitName>,
     /// `None` for charges that do not belong to one function.
     pub function: Option<FunctionName>,
     /// The month of the usage. Earlier than that of the statement if the usage was recorded too late.
@@ -64,6 +66,8 @@ pub struct Line {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Item {
     Invocations,
+    /// What a function has reported, such as tokens.
+    Units,
     /// The time in which instances served invocations.
     BusyTime,
     /// The time of instances, from launch to end, without their sleep.
@@ -81,6 +85,7 @@ impl Item {
     pub fn name(self) -> &'static str {
         match self {
             Item::Invocations => "invocations",
+            Item::Units => "units",
             Item::BusyTime => "busy_time",
             Item::InstanceTime => "instance_time",
             Item::Sleep => "sleep",
@@ -91,21 +96,10 @@ impl Item {
         }
     }
 
-    /// The unit of [`Line::quantity`].
-    pub fn unit(self) -> &'static str {
-        match self {
-            Item::Invocations => "invocation",
-            Item::BusyTime | Item::InstanceTime | Item::Sleep | Item::BurstStartup => "GiB-second",
-            Item::Packages => "GiB-month",
-            Item::Minimum => "month",
-            Item::Correction => "correction",
-        }
-    }
-
     /// The number of smallest units for which the plan has a price.
     fn priced_units(self) -> u128 {
         match self {
-            Item::Invocations => MILLION,
+            Item::Invocations | Item::Units => MILLION,
             Item::BusyTime | Item::InstanceTime | Item::Sleep | Item::BurstStartup => GIB_SECOND,
             Item::Packages => GIB_MONTH,
             Item::Minimum | Item::Correction => 1,
@@ -117,6 +111,7 @@ impl Line {
     pub(crate) fn correction(month: Month, correction: &Correction) -> Line {
         Line {
             item: Item::Correction,
+            unit: None,
             function: None,
             month,
             units: 1,
@@ -133,10 +128,22 @@ impl Line {
         Decimal::from_trillionths(self.amount.trillionths().unsigned_abs())
     }
 
+    /// The unit of [`Line::quantity`].
+    pub fn unit(&self) -> &str {
+        match self.item {
+            Item::Invocations => "invocation",
+            Item::Units => self.unit.as_ref().map_or("unit", UnitName::as_str),
+            Item::BusyTime | Item::InstanceTime | Item::Sleep | Item::BurstStartup => "GiB-second",
+            Item::Packages => "GiB-month",
+            Item::Minimum => "month",
+            Item::Correction => "correction",
+        }
+    }
+
     /// The exact quantity as a decimal number.
     pub fn quantity(&self) -> String {
         match self.item {
-            Item::Invocations | Item::Minimum | Item::Correction => self.units.to_string(),
+            Item::Invocations | Item::Units | Item::Minimum | Item::Correction => self.units.to_string(),
             // A GiB-second has 2¹³ × 5³ units, so a unit has 13 decimals: 5¹⁰ / 10¹³.
             Item::BusyTime | Item::InstanceTime | Item::Sleep | Item::BurstStartup => {
                 digits(self.units * 5_u128.pow(10), 13)
@@ -148,7 +155,7 @@ impl Line {
     /// The exact price of one unit of the quantity.
     pub fn price(&self) -> String {
         match self.item {
-            Item::Invocations => digits(self.plan_price.trillionths(), 18),
+            Item::Invocations | Item::Units => digits(self.plan_price.trillionths(), 18),
             Item::Correction => self.amount.to_string(),
             _ => self.plan_price.to_string(),
         }
@@ -170,8 +177,8 @@ pub(crate) struct Minimum {
     pub(crate) plan: PlanName,
 }
 
-/// The units and the plan of each line. The key: whether the line has no function, the function, month of the usage, item and price.
-type Sums = BTreeMap<(bool, Option<FunctionName>, Month, Item, Decimal), (u128, PlanName)>;
+/// Whether a line has no function, its function, the month of the usage, the item, the unit and the price.
+type LineKey = (bool, Option<FunctionName>, Month, Item, Option<UnitName>, Decimal);
 
 impl Terms<'_> {
     /// The lines of a statement. Each of the consecutive `minimums` applies to the usage of its own span, so that nothing
@@ -183,7 +190,7 @@ impl Terms<'_> {
             let until_end = || rows.iter().take_while(|((period, ..), _)| *period < span.end);
             let until = match position + 1 == minimums.len() {
                 true => total,
-                false => self.charge(&until_end().map(|(key, used)| (key.clone(), *used)).collect()).1,
+                false => self.charge(&until_end().map(|(key, used)| (key.clone(), used.clone())).collect()).1,
             };
             let (length, whole) = (span.end.since(span.start), month.length());
             let due =
@@ -193,7 +200,7 @@ impl Terms<'_> {
                 let span = Some(span.clone()).filter(|_| length != whole);
                 lines.push(Line {
                     span,
-                    ..line((true, None, month, Item::Minimum, missing), (1, plan.clone()))
+                    ..line((true, None, month, Item::Minimum, None, missing), (1, plan.clone()))
                 });
             }
             before = until;
@@ -203,34 +210,43 @@ impl Terms<'_> {
 
     /// The lines for usage, and their sum.
     pub(crate) fn charge(&self, rows: &Rows) -> (Vec<Line>, Decimal) {
-        let mut sums = Sums::new();
+        let mut sums: BTreeMap<LineKey, (u128, PlanName)> = BTreeMap::new();
         let (mut invocations, mut mb_ms) = (0, 0);
         for ((period, function, size), used) in rows {
             let (plan, prices) = (self.prices)(*period);
-            let mut add = |item, price: Decimal, units: u128| {
+            let mut add_of = |item, unit: Option<&UnitName>, price: Decimal, units: u128| {
                 if units > 0 {
-                    let key = (function.is_none(), function.clone(), period.month(), item, price);
+                    let key =
+                        (function.is_none(), function.clone(), period.month(), item, unit.cloned(), price);
                     sums.entry(key).or_insert_with(|| (0, plan.clone())).0 += units;
                 }
             };
-            let called = u128::from(used.invocations);
+            let mut called = u128::from(used.invocations);
+            for Sale { unit, count, price } in prices.sales(function.as_ref(), used) {
+                add_of(unit.map_or(Item::Invocations, |_| Item::Units), unit, price, count.into());
+                called -= unit.map_or(count.into(), |_| 0);
+            }
+            let mut add = |item, price, units| add_of(item, None, price, units);
             if prices.million_invocations.is_charged() {
                 for (price, units) in prices.million_invocations.split(invocations, called, 1, None) {
                     add(Item::Invocations, price, units);
                 }
             }
             invocations += called;
-            let (item, time) = match prices.model {
-                Model::InstanceTime => (Item::InstanceTime, u128::from(used.instance_mb_ms)),
-                Model::PerInvocation => (Item::BusyTime, u128::from(used.busy_mb_ms)),
+            let (busy, awake) = match prices.model {
+                Model::InstanceTime => (0, used.instance_mb_ms),
+                Model::PerInvocation => (used.busy_mb_ms, used.task_mb_ms),
             };
             let of_size = prices.of_memory(size.above_mb());
-            if is_charged(&prices.gib_second, of_size) {
-                for (price, units) in prices.gib_second.split(mb_ms, time, GIB_SECOND, of_size) {
-                    add(item, price, units);
+            for (item, time) in [(Item::BusyTime, u128::from(busy)), (Item::InstanceTime, u128::from(awake))]
+            {
+                if is_charged(&prices.gib_second, of_size) {
+                    for (price, units) in prices.gib_second.split(mb_ms, time, GIB_SECOND, of_size) {
+                        add(item, price, units);
+                    }
                 }
+                mb_ms += time;
             }
-            mb_ms += time;
             if prices.model == Model::PerInvocation && !prices.burst_startup_gib_second.is_zero() {
                 add(Item::BurstStartup, prices.burst_startup_gib_second, used.burst_mb_ms.into());
             }
@@ -249,6 +265,14 @@ impl Terms<'_> {
         let total = lines.iter().map(Line::charge).sum();
         (lines, total)
     }
+
+    /// What the prices of single functions contribute to the sum.
+    pub(crate) fn sold(&self, rows: &Rows) -> Decimal {
+        let sales = rows.iter().flat_map(|((period, function, _), used)| {
+            (self.prices)(*period).1.sales(function.as_ref(), used)
+        });
+        sales.map(|sale| amount(sale.count.into(), sale.price, MILLION)).sum()
+    }
 }
 
 fn is_charged(price: &TieredPrice, of_size: Option<Decimal>) -> bool {
@@ -261,11 +285,12 @@ fn gib_months(byte_ms: u128, month: Month) -> u128 {
     byte_ms / unit * GIB_MONTH + byte_ms % unit * GIB_MONTH / unit
 }
 
-fn line(key: (bool, Option<FunctionName>, Month, Item, Decimal), (units, plan): (u128, PlanName)) -> Line {
-    let (_, function, month, item, plan_price) = key;
+fn line(key: LineKey, (units, plan): (u128, PlanName)) -> Line {
+    let (_, function, month, item, unit, plan_price) = key;
     let amount = amount(units, plan_price, item.priced_units());
     Line {
         item,
+        unit,
         function,
         month,
         units,

@@ -30,6 +30,7 @@ fn free_allowances_tiers_sizes_and_the_minimum() {
         memory_sizes: vec![crate::plans::MemorySize { above_mb: 1024, gib_second: decimal("5") }],
         minimum: decimal("100"),
         sleep_gib_second: Decimal::ZERO,
+        functions: BTreeMap::new(),
     };
     let name = |name| Some(FunctionName::new(name).unwrap());
     let month = Month(682);

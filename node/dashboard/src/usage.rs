@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::extract::Query;
 use jiff::civil::Date;
 use maud::{Markup, html};
-use muster_api::{Statement, Usage};
+use muster_api::{FullUsage, Statement, Usage};
 use serde::Deserialize;
 
 use crate::failure::Failure;
@@ -48,7 +48,7 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<UsageFilter>) ->
     let (today, yesterday) = (date(0), date(24));
     let day = if filter.day.is_empty() { &today } else { name(&filter.day)? };
     let (from, to) = day_range(day)?;
-    let usage: Vec<Usage> = visitor.get_all(&format!("/v1/usage?by=total&from={from}&to={to}")).await?;
+    let usage: Vec<FullUsage> = visitor.get_all(&format!("/v1/usage?by=total&from={from}&to={to}")).await?;
     // Left out in a cluster with so much usage that reading it would take long.
     let month: Page<Usage> =
         visitor.get_page(&format!("/v1/usage?by=day&from={}", date(24 * 29)), BATCH, "").await?;
@@ -59,10 +59,11 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<UsageFilter>) ->
             *busy += row.busy_ms;
         }
     }
-    let mut users: Vec<&Usage> = usage.iter().collect();
+    let mut users: Vec<&FullUsage> = usage.iter().collect();
     users.sort_by_key(|row| std::cmp::Reverse(row.busy_ms));
     let total: u64 = users.iter().map(|row| row.busy_ms).sum();
-    let row = |row: &&Usage| {
+    let has_units = usage.iter().any(|row| !row.units.is_empty());
+    let row = |row: &&FullUsage| {
         html! {
             th scope="row" { a href={ "/ui/statements?month=" (from.strftime("%Y-%m").to_string()) "&account=" (row.account) } { (row.account) } }
             td { a href={ "/ui/functions/" (row.function) } { (row.function) } }
@@ -70,6 +71,7 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<UsageFilter>) ->
             td.number { (percent(row.failures + row.errors, row.invocations)) }
             td { (meter("Share of busy time", row.busy_ms, total)) " " (duration(row.busy_ms)) }
             td.number { (duration(row.instance_ms)) }
+            @if has_units { td.number { @for (unit, count) in &row.units { div { (number(*count)) " " small { (unit) } } } } }
         }
     };
     let bar = |(day, busy): (&String, &u64)| (day.clone(), *busy, duration(*busy));
@@ -77,7 +79,8 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<UsageFilter>) ->
     let rows = users.iter().skip(filter.skip).take(ROWS).map(row).collect();
     let first = format!("/ui/usage?day={day}");
     let next = Some(filter.skip.saturating_add(ROWS)).filter(|next| *next < users.len());
-    let columns = ["Account", "Function", "Invocations", "Failed", "Busy time", "Instance time"];
+    let mut columns = vec!["Account", "Function", "Invocations", "Failed", "Busy time", "Instance time"];
+    columns.extend(has_units.then_some("Units"));
     let account = account(&visitor, &filter.account).await?;
     let content = html! {
         h1 { "Usage on " (day) }
@@ -108,7 +111,7 @@ fn day_range(day: &str) -> Result<(Date, Date), Failure> {
     range.map_err(|_| Failure::bad_request(format!("`{day}` is not a date like 2026-11-23")))
 }
 
-fn accounts_table(usage: &[&Usage], total_ms: u64, skip: usize) -> Markup {
+fn accounts_table(usage: &[&FullUsage], total_ms: u64, skip: usize) -> Markup {
     let mut sums: BTreeMap<&str, UsageTotals> = BTreeMap::new();
     for row in usage {
         sums.entry(&row.account).or_default().add(row);

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Uri};
-use muster_core::calls::{CallId, CallKind, Command, KeyDigest, NewCall};
+use muster_core::calls::{CallId, CallKind, Command, KeyDigest, NewCall, STARTERS_SINCE};
+use muster_core::ids::FunctionName;
 use muster_core::references::REFERENCES_SINCE;
 use muster_core::units::Timestamp;
 use muster_core::{ClusterState, Command as Any, Rejection, Reply, mutant};
@@ -33,6 +34,7 @@ pub struct Draft {
     /// Where the answer is sent.
     pub(crate) callback: Option<String>,
     pub(crate) not_before: Option<Timestamp>,
+    pub(crate) started_by: Option<FunctionName>,
 }
 
 /// What must be equal in requests with the same idempotency key.
@@ -160,7 +162,7 @@ impl Calls {
 
     /// Stores the request.
     pub(crate) async fn prepare(&self, draft: Draft) -> Result<(NewCall, Option<Arc<FileGuard>>), ApiError> {
-        let Draft { id, request, body, kind, key, order, callback, not_before } = draft;
+        let Draft { id, request, body, kind, key, order, callback, not_before, started_by } = draft;
         let head = RequestHead {
             method: request.method.to_string(),
             target: request.target.to_string(),
@@ -186,6 +188,7 @@ impl Calls {
             order,
             not_before,
             recipient: (self.consensus.version() >= REFERENCES_SINCE).then_some(request.recipient),
+            started_by: started_by.filter(|_| self.consensus.version() >= STARTERS_SINCE),
         };
         Ok((new, held))
     }

@@ -140,6 +140,7 @@ impl Calls {
                 order: None,
                 not_before: None,
                 recipient,
+                started_by: None,
             });
         }
         Ok((new, held))

@@ -13,6 +13,7 @@ use hyper::body::Body as HttpBody;
 use muster_api::{Problem, ProblemDetails, headers};
 use muster_core::calls::{CallId, CallKind};
 use muster_core::functions::Qualifier;
+use muster_core::instance_key::is_instance_key;
 use muster_gateway::CorsRequest;
 use muster_net::Body;
 use muster_problem::ApiError;
@@ -121,6 +122,10 @@ async fn call<B: HttpBody<Data = Bytes> + Unpin>(
         return Err(ApiError::BadRequest(problem.to_owned()).into());
     }
     let qualifier = muster_gateway::called_qualifier(head.uri.path()).and_then(Qualifier::parse);
+    let started_by = muster_gateway::api_key(&head.headers).ok().flatten().filter(|key| is_instance_key(key));
+    let started_by = started_by.and_then(|key| {
+        calls.consensus.with_state(|state| Some(state.calling_instance(&key).ok()?.function.clone()))
+    });
     let admitted = calls.gateway.admit_later(head, remote, &id.to_string()).await;
     let admitted = admitted.map_err(Refusal::Gateway)?;
     let sender = admitted.has_key().then(|| admitted.request.account.clone());
@@ -140,7 +145,7 @@ async fn call<B: HttpBody<Data = Bytes> + Unpin>(
         false => CallKind::Awaited,
     };
     let (account, function) = (request.account.clone(), request.callee.function.clone());
-    let draft = Draft { id, request, body, kind, key, order, callback, not_before };
+    let draft = Draft { id, request, body, kind, key, order, callback, not_before, started_by };
     if is_async {
         let id = calls.accept(draft).await?;
         *is_accepted = true;

@@ -182,6 +182,7 @@ impl Calls {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
         }
         Draft {
+            started_by: None,
             id: self.new_id(),
             request: BackgroundRequest {
                 recipient: state.as_owner(&owner),

@@ -199,6 +199,14 @@ pub struct FunctionSpec {
     pub worker_of: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connector: Option<Connector>,
+    /// Whether the server sees its caller leave before the response has begun, so that it can stop its work. Otherwise the
+    /// connection stays open until the server responds. Not for handlers. Needs cluster version 14.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cancel_on_disconnect: bool,
+    /// What the function reports for each invocation, such as `["prompt_tokens", "completion_tokens"]`, so that a plan can price
+    /// it. At most 8 names of up to 32 of a-z, 0-9 and `_`. Needs cluster version 14.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub units: Vec<String>,
 }
 
 printed! {
@@ -209,7 +217,7 @@ printed! {
         labels, serve_without_quorum, services, egress, placement, disk_mb, body_max_bytes, startup_probe,
         reuse_connections, affinity, anonymous_in_flight, anonymous_requests_per_second, sends_events_to,
         secret_env, release_timeout_ms,
-        close_old_versions, worker_of, connector;
+        close_old_versions, worker_of, connector, cancel_on_disconnect, units;
     hidden: command, env, annotations, release
 }
 

@@ -1,6 +1,6 @@
 //! What the cluster has, as far as the caller may see it.
 
-use muster_client::api::{Account, NamedPlan};
+use muster_client::api::{Account, FullNamedPlan};
 use muster_wire::Function;
 use serde_json::{Value, json};
 
@@ -13,7 +13,7 @@ pub(super) struct Present {
     pub(super) caller: String,
     /// Sorted by name.
     pub(super) functions: Vec<Function>,
-    pub(super) plans: Vec<NamedPlan>,
+    pub(super) plans: Vec<FullNamedPlan>,
     pub(super) accounts: Vec<Account>,
     pub(super) scheduled: Scheduled,
 }
@@ -24,7 +24,7 @@ impl Present {
         let client = context.client.clone().with_consistency(muster_client::Consistency::Linearizable);
         let lists = tokio::try_join!(
             client.wire().functions(),
-            client.plans(),
+            client.full_plans(),
             client.accounts(),
             Scheduled::read(&client)
         );

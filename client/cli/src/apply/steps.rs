@@ -218,7 +218,7 @@ pub(super) async fn send(client: &Client, change: &Change) -> Result<Option<Func
         }
         Change::TakeRoutes { name, routes, .. } => client.take_routes(name, routes).await?,
         Change::DeleteFunction { name } => client.delete_function(name, true).await?,
-        Change::PutPlan { name, plan } => drop(client.put_plan(name, plan).await?),
+        Change::PutFullPlan { name, plan, .. } => drop(client.put_full_plan(name, plan).await?),
         Change::DeletePlan { name } => client.delete_plan(name).await?,
         Change::CreateAccount { name, role } => drop(client.create_account(name, *role).await?),
         Change::SetRole { name, role } => drop(client.set_role(name, *role).await?),

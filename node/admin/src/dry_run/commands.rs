@@ -44,7 +44,10 @@ pub(super) fn of(app: &App, caller: &Caller, change: Change) -> Result<Command, 
         }
         Change::PutPlan { name, plan } => {
             let name = PlanName::new(&name)?;
-            let (currency, prices, from) = crate::plans::from_api(&plan).map_err(ApiError::BadRequest)?;
+            let state = app.consensus.cluster_state();
+            let setter = crate::function_prices::Setter { state: &state, account: &owner, plan: &name };
+            let (currency, prices, from) =
+                crate::plans::from_api(&plan, setter).map_err(ApiError::BadRequest)?;
             Command::Plans(plans::Command::Put { name, currency, prices, from })
         }
         Change::DeletePlan { name } => {

@@ -1,6 +1,6 @@
 //! The body of a dry run.
 
-use muster_api::{Action, AssignedPlan, Limits, Plan, Reschedule, Role};
+use muster_api::{Action, AssignedPlan, FullPlan, Limits, Reschedule, Role};
 use muster_wire::{FunctionSpec, Route};
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +27,7 @@ pub(super) enum Change {
     },
     PutPlan {
         name: String,
-        plan: Box<Plan>,
+        plan: Box<FullPlan>,
     },
     DeletePlan {
         name: String,

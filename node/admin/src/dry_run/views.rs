@@ -64,8 +64,9 @@ fn present(state: &ClusterState) -> Timestamp {
 /// Leaves out the scheduled prices that the plan also has in `other`.
 fn plan(state: &ClusterState, name: &PlanName, other: Option<&ClusterState>) -> Option<Value> {
     let (plan, now) = (state.plans.get(name.as_str())?, present(state));
-    let present = plans::to_api(plan.currency, now, plan.prices.at(now));
-    let mut view = json!(muster_api::Plan { from: None, ..present });
+    let mut present = plans::to_api(plan.currency, now, plan.prices.at(now));
+    present.from = None;
+    let mut view = json!(present);
     let other = other.and_then(|other| other.plans.get(name.as_str()));
     let mut others = other.into_iter().flat_map(|other| other.prices.iter()).peekable();
     let later = plan.prices.iter().filter(|change| {

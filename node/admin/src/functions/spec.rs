@@ -167,7 +167,10 @@ fn traffic_from_api(spec: &wire::FunctionSpec) -> Result<Traffic, InvalidSpec> {
             problem: "give exactly one of `header` and `cookie`".into(),
         }),
     });
+    let units: Result<_, InvalidId> = spec.units.iter().map(|name| name.parse()).collect();
     Ok(Traffic {
+        cancel_on_disconnect: spec.cancel_on_disconnect,
+        units: units.map_err(|error| InvalidSpec { field: "units".into(), problem: error.to_string() })?,
         reuse_connections: spec.reuse_connections.map(|reuse| match reuse {
             wire::ReuseConnections::Auto => ReuseConnections::Auto,
             wire::ReuseConnections::Always => ReuseConnections::Always,
@@ -320,8 +323,14 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
     } = *background;
     let functions::Container { entrypoint, args, working_dir } = *container;
     let functions::Hosting { services, egress, placement, disk_mb, body_max_bytes, skips_probe } = *hosting;
-    let Traffic { reuse_connections, affinity, anonymous_in_flight, anonymous_requests_per_second } =
-        *traffic;
+    let Traffic {
+        reuse_connections,
+        affinity,
+        anonymous_in_flight,
+        anonymous_requests_per_second,
+        cancel_on_disconnect,
+        units,
+    } = *traffic;
     let functions::App { secret_env, release, release_timeout, purpose } = *app;
     let (worker_of, connector) = match purpose {
         Some(Purpose::Worker(app)) => (Some(app.to_string()), None),
@@ -410,6 +419,8 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         sends_events_to: events_to.map(|to| to.to_string()),
         anonymous_in_flight,
         anonymous_requests_per_second,
+        cancel_on_disconnect,
+        units: units.iter().map(ToString::to_string).collect(),
     }
 }
 

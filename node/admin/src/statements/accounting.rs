@@ -30,7 +30,7 @@ pub(super) fn csv(statements: &[HolderStatement]) -> String {
                 from,
                 to,
                 line.quantity(),
-                line.item.unit().to_owned(),
+                as_text(line.unit()),
                 line.price(),
                 line.amount.to_string(),
                 total.take().unwrap_or_default(),

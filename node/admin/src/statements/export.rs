@@ -17,7 +17,7 @@ pub(super) fn csv(statement: &Statement) -> String {
                 line.item.name(),
                 &function(line),
                 &line.quantity(),
-                line.item.unit(),
+                &as_text(line.unit()),
                 &line.price(),
                 &line.amount.to_string(),
             ],
@@ -82,6 +82,7 @@ pub(super) mod tests {
         let december = Month(56 * 12 + 11);
         let line = |item, function: Option<&str>, month, units, price: &str, amount: &str| Line {
             item,
+            unit: None,
             function: function.map(|name| name.parse().unwrap()),
             month,
             units,
@@ -125,6 +126,20 @@ alice,2026-12,team,EUR,minimum,,1,month,4.849922,4.849922
 alice,2026-12,team,EUR,correction,,1,correction,-2.5,-2.5
 ";
         assert_eq!(csv(&statement()), expected);
+    }
+
+    #[test]
+    fn units_have_their_names_and_stay_text() {
+        let mut statement = statement();
+        for (name, cell) in [("completion_tokens", "completion_tokens"), ("true", "'true")] {
+            (statement.lines[0].item, statement.lines[0].unit) = (Item::Units, name.parse().ok());
+            assert!(csv(&statement).contains(&format!("EUR,units,resize,3,{cell},0.00002,0.00006\n")));
+            let focus = focus([&statement], Version::V1_0);
+            assert!(
+                focus.contains(&format!(",3.0,{cell},"))
+                    && focus.contains(&format!("team/units/{name}/0.00002"))
+            );
+        }
     }
 
     #[test]

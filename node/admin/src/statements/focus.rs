@@ -92,7 +92,7 @@ const COLUMNS: [Column; 43] = [
     ("ResourceType", |row| if row.line.function.is_some() { "Function" } else { "" }.to_owned()),
     ("ServiceCategory", |row| service(row)[0].to_owned()),
     ("ServiceName", |row| service(row)[2].to_owned()),
-    ("SkuId", |row| row.line.item.name().to_owned()),
+    ("SkuId", sku),
     ("SkuPriceId", price_id),
     ("SubAccountId", null),
     ("SubAccountName", null),
@@ -117,6 +117,7 @@ const SINCE_1_0: [Column; 4] = [
 fn no_charge(statement: &Statement) -> Line {
     Line {
         item: Item::Invocations,
+        unit: None,
         function: None,
         month: statement.month,
         units: 0,
@@ -145,7 +146,11 @@ fn function(row: &Row<'_>) -> String {
 }
 
 fn description(row: &Row<'_>) -> String {
-    row.line.item.name().replace('_', " ")
+    sku(row).replace(['_', '/'], " ")
+}
+
+fn sku(Row { line, .. }: &Row<'_>) -> String {
+    line.unit.as_ref().map_or(line.item.name().to_owned(), |unit| format!("{}/{unit}", line.item.name()))
 }
 
 fn cost(row: &Row<'_>) -> String {
@@ -163,7 +168,7 @@ fn unit_price(row: &Row<'_>) -> String {
 
 /// It must stand for one price, and a plan may have several for an item.
 fn price_id(row: &Row<'_>) -> String {
-    let id = format!("{}/{}/{}", plan(row.statement, row.line), row.line.item.name(), unit_price(row));
+    let id = format!("{}/{}/{}", plan(row.statement, row.line), sku(row), unit_price(row));
     id.trim_end_matches('/').to_owned()
 }
 
@@ -189,6 +194,7 @@ fn frequency(row: &Row<'_>) -> String {
 fn unit(row: &Row<'_>) -> String {
     let unit = match row.line.item {
         Item::Invocations => "Requests",
+        Item::Units => return as_text(row.line.unit()),
         Item::BusyTime | Item::InstanceTime | Item::Sleep | Item::BurstStartup => "GiB-Seconds",
         Item::Packages => "GiB-Months",
         Item::Minimum => "Months",

@@ -97,7 +97,11 @@ async fn exec_limit(context: &Context, id: InstanceId) -> Failure {
     while running_for(context, id) < TIMEOUT_MAX {
         sleep(BUDGET_CHECK_EVERY).await;
         let (state, now) = (context.consensus.cluster_state(), context.consensus.now());
-        if state.instances.get(id).is_some_and(|instance| state.is_out_of_budget(&instance.owner, now)) {
+        if state
+            .instances
+            .get(id)
+            .is_some_and(|instance| state.is_out_of_budget_for_tasks(&instance.owner, now))
+        {
             return "the budget of the function's owner is used up".into();
         }
     }

@@ -11,6 +11,10 @@ use crate::ids::{AccountName, FunctionName, Incarnation, NodeId, PackageDigest};
 use crate::layout::Since;
 use crate::references::Owner;
 use crate::units::{Millis, Timestamp};
+use crate::version::Version;
+
+/// From this version on, a call names the function that has started it.
+pub const STARTERS_SINCE: Version = Version(14);
 
 /// A request or an answer, as the nodes encode it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,6 +90,9 @@ pub struct NewCall {
     /// The owner of `function` whom the sender has chosen. `None` before cluster version 9.
     #[serde(with = "Since::<9>")]
     pub recipient: Option<Owner>,
+    /// The function whose instance has sent it, and which may read it.
+    #[serde(with = "Since::<14>")]
+    pub started_by: Option<FunctionName>,
 }
 
 /// One start of a node.
@@ -179,6 +186,9 @@ pub struct Call {
     pub recipient: Option<Box<Owner>>,
     #[serde(with = "Since::<10>")]
     pub assignment: Assignment,
+    /// See [`NewCall::started_by`].
+    #[serde(with = "Since::<14>")]
+    pub started_by: Option<FunctionName>,
 }
 
 impl Call {
@@ -207,6 +217,7 @@ impl Call {
             runs_alone: false,
             recipient: new.recipient.clone().map(Box::new),
             assignment: Assignment::Untracked,
+            started_by: new.started_by.clone(),
         }
     }
 

@@ -78,6 +78,7 @@ mod tests {
                 depth: 0,
                 not_before: None,
                 recipient: None,
+                started_by: None,
                 order: (id < 4).then_some(KeyDigest(7)),
             };
             calls.accept(&new, 1, true, now).unwrap();

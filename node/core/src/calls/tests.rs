@@ -18,6 +18,7 @@ fn new(id: u128, function: &str) -> NewCall {
         depth: 0,
         not_before: None,
         recipient: None,
+        started_by: None,
         order: None,
     }
 }
@@ -38,7 +39,7 @@ fn end(calls: &mut Calls, id: u128, attempt: u32, next: NextStep) -> bool {
 /// A queue of a million calls is in every node's memory.
 #[test]
 fn a_waiting_call_takes_little_memory() {
-    assert!(size_of::<Call>() <= 288, "{}", size_of::<Call>());
+    assert!(size_of::<Call>() <= 304, "{}", size_of::<Call>());
     let (mut calls, mut rng) = (Calls::default(), rng(1));
     for number in 0..10_000 {
         let now = Timestamp(1_766_000_000_000 + number / 5);

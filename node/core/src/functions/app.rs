@@ -112,6 +112,7 @@ impl Spec {
         check(self.background.events.is_empty(), "events", problem)?;
         check(self.background.on_success.is_none(), "on_success", problem)?;
         check(self.background.on_failure.is_none(), "on_failure", problem)?;
+        check(self.traffic.units.is_empty(), "units", problem)?;
         check(self.payer == Payer::Owner, "payer", problem)
     }
 }

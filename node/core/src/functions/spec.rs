@@ -380,6 +380,12 @@ impl Spec {
             "\"stdio\" and \"lines\" need a `command`; an `image` must contain a server",
         )?;
         check(
+            !matches!(self.protocol, Protocol::Lines | Protocol::Lambda)
+                || !self.traffic.cancel_on_disconnect,
+            "cancel_on_disconnect",
+            "a handler cannot be interrupted: leave this out if `protocol` is \"lines\" or \"lambda\"",
+        )?;
+        check(
             self.text_bytes() <= SPEC_TEXT_MAX,
             "env",
             "all strings of the spec together must have at most 24 KiB",
@@ -459,7 +465,7 @@ impl Spec {
 
     /// The approximate size of the spec in the memory of every node.
     pub fn weight(&self) -> u64 {
-        let names = self.needed_secrets().count() + self.calls.len();
+        let names = self.needed_secrets().count() + self.calls.len() + self.traffic.units.len();
         let words = self.source.command().map_or(1, <[String]>::len)
             + self.env.len()
             + self.listed_texts().count()
@@ -536,7 +542,7 @@ pub(super) mod tests {
     #[test]
     fn an_error_names_the_first_invalid_field() {
         type Edit = fn(&mut Spec);
-        let rows: [(&str, Edit); 19] = [
+        let rows: [(&str, Edit); 21] = [
             ("image", |s| s.source = Program::Image(String::new()).into()),
             ("image", |s| s.source = Program::Image("a b".into()).into()),
             ("image", |s| s.source = Program::Image("../containers/x/export?x=".into()).into()),
@@ -555,6 +561,10 @@ pub(super) mod tests {
             ("scaling.window_ms", |s| s.scaling.window = Millis(1)),
             ("cors.origins", |s| s.cors.origins = vec!["app.example".into()]),
             ("readiness_path", |s| (s.protocol, s.readiness_path) = (Protocol::H2c, Some("/".into()))),
+            ("units", |s| s.traffic.units = (0..9).map(|n| format!("u{n}").parse().unwrap()).collect()),
+            ("cancel_on_disconnect", |s| {
+                (s.protocol, s.traffic.cancel_on_disconnect) = (Protocol::Lambda, true)
+            }),
             ("protocol", |s| s.protocol = Protocol::Lines),
         ];
         assert_eq!(spec().validate(), Ok(()));

@@ -1,9 +1,14 @@
 //! The part of a spec that says how the gateway passes requests to instances.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::cors::is_token;
 use super::{InvalidSpec, check, within};
+use crate::ids::UnitName;
+use crate::layout::Since;
+use crate::ledger::UNITS_MAX;
 
 /// The highest value of both limits on anonymous requests.
 pub const ANONYMOUS_MAX: u64 = 1_000_000;
@@ -33,6 +38,12 @@ pub struct Traffic {
     pub anonymous_in_flight: Option<u32>,
     /// Per node and client address. `None`: it follows the function's capacity.
     pub anonymous_requests_per_second: Option<u32>,
+    /// Whether the connection to an instance is closed when the caller leaves, even before the response has begun.
+    #[serde(with = "Since::<14>")]
+    pub cancel_on_disconnect: bool,
+    /// What is counted from the function's responses.
+    #[serde(with = "Since::<14>")]
+    pub units: BTreeSet<UnitName>,
 }
 
 /// Whether a connection to an instance is used again after a body or an anonymous request.
@@ -55,6 +66,7 @@ pub enum Affinity {
 impl Traffic {
     pub(super) fn validate(&self) -> Result<(), InvalidSpec> {
         self.affinity.iter().try_for_each(Affinity::validate)?;
+        within("units", self.units.len() as u64, 0, UNITS_MAX as u64)?;
         within("anonymous_in_flight", self.anonymous_in_flight.unwrap_or(1).into(), 1, ANONYMOUS_MAX)?;
         let rate = self.anonymous_requests_per_second.unwrap_or(1);
         within("anonymous_requests_per_second", rate.into(), 1, ANONYMOUS_MAX)

@@ -167,6 +167,9 @@ pub struct Instance {
     pub sleep: Sleep,
     #[serde(with = "Since::<9>")]
     pub sharing: Sharing,
+    /// Whether it runs a command, a release or a worker. It serves no invocations, so every plan charges for its time.
+    #[serde(with = "Since::<14>")]
+    pub is_task: bool,
 }
 
 impl Instance {

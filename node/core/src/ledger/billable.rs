@@ -10,8 +10,10 @@
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use super::UnitCounts;
 use crate::ids::{AccountName, FunctionName};
 use crate::layout::Since;
+use crate::references::Owner;
 use crate::units::{Month, Timestamp};
 
 /// Memory sizes: `Size(n)` has the instances with more than 2ⁿ⁻¹ and at most 2ⁿ MB.
@@ -35,7 +37,7 @@ impl Size {
 pub type Key = (AccountName, Month, Timestamp, Option<FunctionName>, Size);
 
 /// All fields are sums.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quantities {
     pub invocations: u64,
     /// Busy time multiplied by memory.
@@ -49,6 +51,20 @@ pub struct Quantities {
     /// The time asleep multiplied by memory.
     #[serde(with = "Since::<6>")]
     pub sleep_mb_ms: u64,
+    /// The part of `instance_mb_ms` that [tasks](crate::instances::Instance::is_task) took.
+    #[serde(with = "Since::<14>")]
+    pub task_mb_ms: u64,
+    /// Invocations and units, for each owner that the function has had.
+    #[serde(with = "Since::<14>")]
+    pub served: Vec<Served>,
+}
+
+/// What a function has served while it had one owner.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Served {
+    pub owner: Owner,
+    pub invocations: u64,
+    pub units: UnitCounts,
 }
 
 impl Quantities {
@@ -59,6 +75,20 @@ impl Quantities {
         self.burst_mb_ms += other.burst_mb_ms;
         self.package_byte_ms += other.package_byte_ms;
         self.sleep_mb_ms += other.sleep_mb_ms;
+        self.task_mb_ms += other.task_mb_ms;
+        for more in &other.served {
+            match self.served.iter_mut().find(|known| known.owner == more.owner) {
+                Some(known) => {
+                    known.invocations += more.invocations;
+                    known.units.add(&more.units);
+                }
+                None => {
+                    // Nearly all rows have one owner, and are kept for ever.
+                    self.served.reserve_exact(1);
+                    self.served.push(more.clone());
+                }
+            }
+        }
     }
 }
 

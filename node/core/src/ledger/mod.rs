@@ -9,12 +9,13 @@ mod period;
 mod rollup;
 mod rollup_scan;
 mod selection;
+mod unit_counts;
 mod usage;
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-pub use billable::{Billable, Key, Quantities, Size, StoredPackages};
+pub use billable::{Billable, Key, Quantities, Served, Size, StoredPackages};
 pub use closing::{CHARGED_MAX, CLOSING_ON_REQUEST_SINCE, GRACE, closing_step, next_closing};
 pub use corrections::{Correction, Corrections, REASON_MAX};
 pub use export::Export;
@@ -22,6 +23,7 @@ pub use period::{Granularity, Period};
 pub use rollup::{Rollups, SLICES_MAX};
 pub use rollup_scan::{Retention, RollupScan};
 pub use selection::{Selection, UnalignedBound};
+pub use unit_counts::{UNIT_COUNT_MAX, UNITS_MAX, UNITS_SINCE, UnitCounts};
 pub use usage::*;
 
 use crate::ids::{AccountName, ChangeId, FunctionName, Generation, Incarnation, InstanceId, NodeId};
@@ -32,7 +34,7 @@ use crate::units::{Day, Hour, Month, Timestamp};
 /// Ended instances that are listed one by one. Their time stays in the rows when they are dropped from this list.
 pub const INTERVALS_MAX: usize = 1_024;
 /// Rows in one usage batch, which must fit a log record of 64 KiB.
-pub const ROWS_PER_BATCH_MAX: usize = 128;
+pub const ROWS_PER_BATCH_MAX: usize = 96;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
@@ -190,7 +192,7 @@ impl Ledger {
     pub(crate) fn add_usage(&mut self, row: &UsageRow) {
         let (key, sums) = (
             (row.account.clone(), row.function.clone(), row.hour),
-            Sums { usage: row.usage, ..Sums::default() },
+            Sums { usage: row.usage.clone(), ..Sums::default() },
         );
         self.export.add(&key.0, &key.1, Period::Hour(row.hour), &sums);
         match self.rollups.period_of(row.hour) {

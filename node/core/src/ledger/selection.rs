@@ -64,7 +64,7 @@ impl Selection {
         let rollups = ledger.rollups();
         let hours = (Hour::not_before(self.from), Hour::not_before(self.to));
         self.read_rows(ledger.usage(), hours, |account, function, hour, usage| {
-            let sums = Sums { usage: *usage, ..Sums::default() };
+            let sums = Sums { usage: usage.clone(), ..Sums::default() };
             visit(account, function, rollups.period_of(hour), &sums)
         })?;
         self.read_rows(ledger.instance_time(), hours, |account, function, hour, time| {

@@ -2,12 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::UnitCounts;
 use crate::ids::AccountName;
 use crate::layout::Since;
 use crate::units::Hour;
 
 /// The invocations of one ledger row. All fields are sums.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     pub invocations: u64,
     /// Invocations that ended without a response from the function.
@@ -21,6 +22,9 @@ pub struct Usage {
     pub memory_mb_ms: u64,
     pub request_bytes: u64,
     pub response_bytes: u64,
+    /// What the function has reported.
+    #[serde(with = "Since::<14>")]
+    pub units: UnitCounts,
 }
 
 impl Usage {
@@ -33,6 +37,7 @@ impl Usage {
         self.memory_mb_ms += other.memory_mb_ms;
         self.request_bytes += other.request_bytes;
         self.response_bytes += other.response_bytes;
+        self.units.add(&other.units);
     }
 }
 
@@ -68,7 +73,7 @@ impl InstanceTime {
 }
 
 /// Usage and instance time together.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sums {
     pub usage: Usage,
     pub time: InstanceTime,

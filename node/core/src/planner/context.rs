@@ -44,7 +44,7 @@ pub(super) struct Context<'a> {
     /// The instances with `calls` that this plan places or wakes.
     pub placed_callers: u32,
     /// Accounts whose budget was looked up by this plan.
-    pub out_of_budget: BTreeMap<AccountName, bool>,
+    pub out_of_budget: BTreeMap<(AccountName, bool), bool>,
     pub ids: &'a mut dyn FnMut() -> u64,
 }
 
@@ -69,9 +69,12 @@ impl<'a> Context<'a> {
     /// Whether an account that pays for a function's instances has used up its budget.
     pub(super) fn is_out_of_budget(&mut self, name: &FunctionName, function: &Function) -> bool {
         let (state, now) = (self.state, self.now);
+        let is_task = function.current().spec.is_worker();
         let mut is_out = |account: &AccountName| {
-            let known = self.out_of_budget.entry(account.clone());
-            *known.or_insert_with(|| state.is_out_of_budget(account, now))
+            *self.out_of_budget.entry((account.clone(), is_task)).or_insert_with(|| match is_task {
+                true => state.is_out_of_budget_for_tasks(account, now),
+                false => state.is_out_of_budget(account, now),
+            })
         };
         match function.current().spec.payer {
             Payer::Owner => is_out(&function.owner),

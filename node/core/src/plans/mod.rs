@@ -5,11 +5,13 @@
 
 mod currency;
 mod decimal;
+mod function_prices;
 mod prices;
 mod schedule;
 mod tenures;
 mod timeline;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -17,6 +19,8 @@ use serde::{Deserialize, Serialize};
 
 pub use currency::Currency;
 pub use decimal::{Amount, Decimal, InvalidDecimal, digits};
+pub(crate) use function_prices::Sale;
+pub use function_prices::{FunctionPrices, PRICED_FUNCTIONS_MAX};
 pub use prices::{MemorySize, Model, Prices, STEPS_MAX, Tier, TieredPrice};
 pub(crate) use schedule::Edit;
 pub use schedule::{RESCHEDULING_SINCE, Schedule};
@@ -38,6 +42,7 @@ pub const CHANGES_MAX: usize = 1_000;
 pub const DEFAULT_PLAN: &str = "instance-time";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "commands are short-lived")]
 pub enum Command {
     /// Creates a plan, or changes its prices. `from`: `None` for now.
     Put { name: PlanName, currency: Currency, prices: Prices, from: Option<Timestamp> },
@@ -83,6 +88,7 @@ impl Default for Plans {
             memory_sizes: Vec::new(),
             minimum: Decimal::ZERO,
             sleep_gib_second: Decimal::ZERO,
+            functions: BTreeMap::new(),
         };
         let per_invocation = Prices {
             model: Model::PerInvocation,

@@ -1,11 +1,15 @@
 //! What a plan charges.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::Decimal;
+use super::{Decimal, FunctionPrices, PRICED_FUNCTIONS_MAX, Sale};
+use crate::functions::within;
+use crate::ids::FunctionName;
 use crate::layout::Since;
+use crate::ledger::Quantities;
 use crate::rejection::InvalidSpec;
 
 /// Tiers of one price, and prices of memory sizes, in one plan.
@@ -24,7 +28,7 @@ pub enum Model {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Prices {
     pub model: Model,
-    /// The price of a GiB of memory for a second: of instances, or, with [`Model::PerInvocation`], of calls.
+    /// The price of a GiB of memory for a second: of instances, or, with [`Model::PerInvocation`], of calls and tasks.
     pub gib_second: TieredPrice,
     pub million_invocations: TieredPrice,
     /// The start-up of short-lived instances, with [`Model::PerInvocation`] only.
@@ -37,6 +41,8 @@ pub struct Prices {
     /// The price of a GiB of a sleeping instance for a second, with either model.
     #[serde(with = "Since::<6>")]
     pub sleep_gib_second: Decimal,
+    #[serde(with = "Since::<14>")]
+    pub functions: BTreeMap<FunctionName, FunctionPrices>,
 }
 
 /// A price that depends on how much the account has used in the month.
@@ -143,7 +149,7 @@ impl fmt::Display for Prices {
                 write!(f, ", {name} {price}")?;
             }
         }
-        Ok(())
+        self.functions.iter().try_for_each(|(name, prices)| write!(f, "; `{name}` {prices}"))
     }
 }
 
@@ -153,11 +159,27 @@ impl Prices {
     pub fn validate(&self) -> Result<(), InvalidSpec> {
         self.gib_second.validate("tiers.gib_second")?;
         self.million_invocations.validate("tiers.million_invocations")?;
+        within("functions", self.functions.len() as u64, 0, PRICED_FUNCTIONS_MAX as u64)?;
+        self.functions.iter().try_for_each(|(name, prices)| prices.validate(name))?;
         let sizes = &self.memory_sizes;
         let ascending = sizes.windows(2).all(|pair| pair[0].above_mb < pair[1].above_mb);
         check(ascending && sizes.len() <= STEPS_MAX, "memory_sizes", "needs at most 16 sizes, ascending")?;
         let powers = sizes.iter().all(|size| size.above_mb.is_power_of_two());
         check(powers, "memory_sizes", "`above_mb` must be a power of two, such as 1024")
+    }
+
+    /// The part of a function's usage that has prices of its own.
+    pub(crate) fn sales<'a>(
+        &'a self,
+        function: Option<&FunctionName>,
+        used: &'a Quantities,
+    ) -> impl Iterator<Item = Sale<'a>> + use<'a> {
+        let own = function.and_then(|name| self.functions.get(name));
+        own.into_iter().flat_map(|prices| prices.sales(&used.served))
+    }
+
+    pub(crate) fn charges_for_functions(&self) -> bool {
+        self.functions.values().any(FunctionPrices::is_charged)
     }
 
     /// The price of a GiB-second of instances with more than `above_mb` of memory, if it does not depend on the tier.

@@ -106,6 +106,7 @@ mod tests {
 
     fn call(kind: CallKind, attempts: u32) -> Call {
         Call {
+            started_by: None,
             account: "alice".parse().unwrap(),
             function: "f".parse().unwrap(),
             kind,

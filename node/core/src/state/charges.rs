@@ -8,7 +8,7 @@ use crate::billing::{self, TIMES_AWAKE_SINCE};
 use crate::functions::Payer;
 use crate::ids::{AccountName, InstanceId};
 use crate::instances::{CallerActivity, Instance};
-use crate::ledger::{CHARGED_MAX, Charge, Quantities, Size, StoredPackages, UsageRow};
+use crate::ledger::{CHARGED_MAX, Charge, Quantities, Served, Size, StoredPackages, UNITS_SINCE, UsageRow};
 use crate::mutant;
 use crate::rejection::Rejection;
 use crate::statement::Rows;
@@ -37,7 +37,7 @@ impl ClusterState {
         let billable = &self.ledger.billable;
         let mut rows = Rows::new();
         for ((_, _, period, function, size), quantities) in billable.of(account, month) {
-            rows.insert((*period, function.clone(), *size), *quantities);
+            rows.insert((*period, function.clone(), *size), quantities.clone());
         }
         if month < billable.open() {
             return rows;
@@ -87,9 +87,14 @@ impl ClusterState {
         // An hour before the first call is charged at the prices of the first call.
         let to = to.max(Timestamp(from.0 + 1));
         let (memory_mb, is_asleep) = (instance.resources.memory_mb, instance.sleep.is_asleep());
-        self.plans.split(account, from, to, millis).map(move |(period, millis)| match is_asleep {
-            true => (period, Quantities { sleep_mb_ms: millis * memory_mb, ..Quantities::default() }),
-            false => (period, Quantities { instance_mb_ms: millis * memory_mb, ..Quantities::default() }),
+        let is_task = instance.is_task;
+        self.plans.split(account, from, to, millis).map(move |(period, millis)| {
+            let mb_ms = millis * memory_mb;
+            let task_mb_ms = if is_task { mb_ms } else { 0 };
+            match is_asleep {
+                true => (period, Quantities { sleep_mb_ms: mb_ms, ..Quantities::default() }),
+                false => (period, Quantities { instance_mb_ms: mb_ms, task_mb_ms, ..Quantities::default() }),
+            }
         })
     }
 
@@ -204,9 +209,35 @@ impl ClusterState {
         let quantities = Quantities {
             invocations: usage.invocations,
             busy_mb_ms: usage.memory_mb_ms,
+            served: Vec::from_iter(self.served(row)),
             ..Quantities::default()
         };
         self.ledger.billable.add(&row.account, period, Some(&row.function), Size::of(memory_mb), &quantities);
+    }
+
+    /// The owner is that of the instance, because the function's name may have passed to another account since.
+    fn served(&self, row: &UsageRow) -> Option<Served> {
+        let of_instance = self.instances.get(row.instance).map(|instance| self.as_owner(&instance.owner));
+        let owner =
+            of_instance.or_else(|| self.owner_of(&row.function)).filter(|_| self.version >= UNITS_SINCE)?;
+        Some(Served { owner, invocations: row.usage.invocations, units: row.usage.units.clone() })
+    }
+
+    /// At [`UNITS_SINCE`], running tasks are marked. Their time until then keeps its price.
+    pub(super) fn mark_tasks(&mut self) {
+        let is_worker = |instance: &Instance| {
+            let function = self.functions.get(instance.function.as_str());
+            function.and_then(|known| known.version(instance.version)).is_some_and(|it| it.spec.is_worker())
+        };
+        let tasks =
+            self.instances.live().filter(|(_, instance)| instance.is_one_off() || is_worker(instance));
+        let now = self.clock;
+        for (id, instance) in Vec::from_iter(tasks.map(|(id, instance)| (id, Instance::clone(instance)))) {
+            self.charge(&instance, now);
+            let mark =
+                |instance: &mut Instance| (instance.charged_until, instance.is_task) = (Some(now), true);
+            self.instances.update(id, None, mark).expect("it is live");
+        }
     }
 
     /// Charges for packages until now where an account's packages have changed.

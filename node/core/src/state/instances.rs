@@ -13,6 +13,7 @@ use crate::instances::{
     REFUSALS_SINCE, Reason, Sharing, Trigger, truncated,
 };
 use crate::ledger::Interval;
+use crate::ledger::UNITS_SINCE;
 use crate::nodes::{Condition, Resources};
 use crate::rejection::{Rejection, ResourceKind};
 use crate::sleep::Sleep;
@@ -155,6 +156,7 @@ impl ClusterState {
             charged_until: None,
             sleep: Sleep::default(),
             sharing: Sharing::default(),
+            is_task: (cause.trigger.is_one_off() || spec.is_worker()) && self.version >= UNITS_SINCE,
         };
         self.packages.replace_uses(&[], instance.package.as_slice(), self.clock);
         Ok(Reply::Placed { generation: self.instances.place(id, instance) })

@@ -294,6 +294,7 @@ fn later_accounts_and_functions_get_no_calls_of_earlier_ones() {
             depth: 0,
             not_before: None,
             recipient: None,
+            started_by: None,
             order: None,
         };
         world.ok(Command::Calls(calls::Command::Accept(call)));

@@ -7,7 +7,7 @@ use super::{AccountScope, ClusterState};
 use crate::accounts::{Action, AtEnd, Budget};
 use crate::functions::{Function, Payer};
 use crate::ids::{AccountName, FunctionName};
-use crate::ledger::Quantities;
+use crate::ledger::{Quantities, UNITS_SINCE};
 use crate::plans::{Decimal, Model, Prices};
 use crate::quota::{Balance, Limits, Subject};
 use crate::statement::Terms;
@@ -52,7 +52,18 @@ impl ClusterState {
 
     /// Whether instances for which an account pays must stop because its budget is used up.
     pub fn is_out_of_budget(&self, account: &AccountName, now: Timestamp) -> bool {
-        let Some(budget) = self.budget_for_time(account) else { return false };
+        self.budget_for_time(account).is_some_and(|budget| self.is_stopped_by(budget, account, now))
+    }
+
+    /// The same for [tasks](crate::instances::Instance::is_task), which a per-invocation plan charges too.
+    pub fn is_out_of_budget_for_tasks(&self, account: &AccountName, now: Timestamp) -> bool {
+        let own = self.accounts.get(account.as_str()).and_then(|known| known.limits.budget);
+        let charged = own.filter(|_| self.version >= UNITS_SINCE && self.charges_busy_time(account, now));
+        let budget = charged.or_else(|| self.budget_for_time(account));
+        budget.is_some_and(|budget| self.is_stopped_by(budget, account, now))
+    }
+
+    fn is_stopped_by(&self, budget: Budget, account: &AccountName, now: Timestamp) -> bool {
         let balance = || self.balance(&Subject::Owner(account.clone()), now);
         budget.at_end == AtEnd::Stop && balance().is_some_and(|balance| balance.spent > budget.amount)
     }
@@ -91,7 +102,8 @@ impl ClusterState {
             Model::InstanceTime => time_is_charged && self.functions.iter().any(pays_for),
         };
         let pays_for_sleep = !prices.sleep_gib_second.is_zero() && self.functions.iter().any(pays_for);
-        !prices.million_invocations.is_charged() && !pays_for_time && !pays_for_sleep
+        let pays_for_calls = prices.million_invocations.is_charged() || prices.charges_for_functions();
+        !pays_for_calls && !pays_for_time && !pays_for_sleep
     }
 
     /// Whether a call costs an account more if it takes longer.
@@ -131,7 +143,10 @@ impl ClusterState {
         let mut per_call = Some(Decimal::ZERO);
         let known =
             sums.busy_mb_ms.checked_div(sums.invocations).or_else(|| self.busy_per_call(account, month));
-        if calls && known.is_none() && self.charges_busy_time(account, now) {
+        let sold = terms.sold(&rows).trillionths().checked_div(sums.invocations.into());
+        let is_unknown = (known.is_none() && self.charges_busy_time(account, now))
+            || (sold.is_none() && prices(now).1.charges_for_functions());
+        if calls && is_unknown {
             per_call = None;
         } else if calls {
             let busy_mb_ms = known.unwrap_or_default() * SAMPLE;
@@ -143,7 +158,7 @@ impl ClusterState {
             rows.entry(last.unwrap_or((period, None, Default::default()))).or_default().add(&more);
             let (_, with_more) = terms.charge(&rows);
             let price = with_more.minus(spent).trillionths() / u128::from(SAMPLE);
-            per_call = Some(Decimal::from_trillionths(price));
+            per_call = Some(Decimal::from_trillionths(price + sold.unwrap_or_default()));
         }
         let renewed_in = month.next().start().since(now);
         Some(Balance { spent, per_call, recorded: sums.invocations, renewed_in })

@@ -5,6 +5,7 @@ use crate::accounts::Action;
 use crate::calls::{Call, NextStep};
 use crate::functions::Destination;
 use crate::ids::AccountName;
+use crate::instance_key::CallingInstance;
 use crate::references::{Owner, REFERENCES_SINCE};
 
 /// Where the outcome of an async invocation goes.
@@ -88,6 +89,14 @@ impl ClusterState {
             || self.accounts.is_admin(account)
             || self.allows(account, Action::Manage, &call.function)
                 && !(self.is_of_former_account(call) || self.is_for_other_owner(call) || is_left_by_other())
+    }
+
+    /// Whether a call is from an instance's own function, and not from an earlier one with its name or its owner.
+    pub fn has_started(&self, instance: CallingInstance<'_>, call: &Call) -> bool {
+        let function = self.functions.get(instance.function.as_str());
+        call.started_by.as_ref() == Some(instance.function)
+            && self.is_sender(instance.owner, call)
+            && function.is_some_and(|function| function.created_at <= call.accepted_at)
     }
 
     pub(super) fn is_sender(&self, account: &AccountName, call: &Call) -> bool {

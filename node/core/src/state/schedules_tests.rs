@@ -75,6 +75,7 @@ fn run(due: u64, in_order: bool) -> NewCall {
         depth: 0,
         not_before: None,
         recipient: None,
+        started_by: None,
         order: in_order.then_some(KeyDigest(1)),
     }
 }

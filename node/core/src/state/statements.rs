@@ -7,7 +7,7 @@ use super::charges::Shares;
 use crate::ids::{AccountName, PlanName};
 use crate::plans::Tenure;
 use crate::statement::{Line, Minimum, Rows, Statement, Terms};
-use crate::units::{Month, Timestamp};
+use crate::units::{Millis, Month, Timestamp};
 
 /// Selects whose usage a statement includes, because an account may reuse the name of a deleted one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,7 +69,10 @@ impl ClusterState {
         scope: AccountScope,
         now: Timestamp,
     ) -> Option<Statement> {
-        let last = Timestamp(month.next().start().0 - 1).min(self.clock.max(now).max(month.start()));
+        let end = Timestamp(month.next().start().0 - 1);
+        let last = end.min(self.clock.max(now).max(month.start()));
+        // A plan that was just assigned holds from the next millisecond on.
+        let next = end.min(last + Millis(1));
         let compared = match plan {
             Some(plan) => Some((plan.clone(), self.plans.get(plan.as_str())?)),
             None => None,
@@ -80,7 +83,7 @@ impl ClusterState {
             (name, plan.prices.at(at))
         };
         let is_prorated = plan.is_none() && self.plans.is_prorated(month);
-        let (mut lines, mut shown_at) = (Vec::new(), last);
+        let (mut lines, mut shown_at) = (Vec::new(), next);
         for tenure in if is_prorated { self.tenures(account, scope) } else { vec![Tenure::ENDLESS] } {
             let mut own = rows.clone();
             own.retain(|(period, ..), _| {
@@ -96,7 +99,7 @@ impl ClusterState {
                 }],
             };
             if !span.is_empty() || !own.is_empty() {
-                shown_at = last.min(Timestamp(tenure.until.0.saturating_sub(1)));
+                shown_at = next.min(Timestamp(tenure.until.0.saturating_sub(1)));
             }
             lines.extend(Terms { prices: &prices }.charge_at_least(&own, month, &minimums));
         }

@@ -55,6 +55,7 @@ pub(crate) fn command(
             depth: 0,
             not_before: (is_third && id.is_multiple_of(7)).then(|| state.clock + Millis(500)),
             recipient: None,
+            started_by: None,
             order: ordering_key(call),
         }),
         CallAction::Assign => Command::Assign { to: worker, calls: state.startable_calls(state.clock, 5) },

@@ -85,6 +85,7 @@ impl Fed {
             order: key.map(KeyDigest),
             not_before: None,
             recipient: None,
+            started_by: None,
         }));
         assert_eq!(accept.required_version(), MESSAGES_SINCE);
         self.run(accept);

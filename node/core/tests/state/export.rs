@@ -50,8 +50,8 @@ proptest! {
             }
             apply(&mut state, sequence + 2, 10, Export::MakeEvents);
             for (number, key, sums) in state.ledger.export().events() {
-                let first = sent.entry(number).or_insert_with(|| (key.clone(), *sums));
-                prop_assert_eq!(&*first, &(key.clone(), *sums), "event {} has changed", number);
+                let first = sent.entry(number).or_insert_with(|| (key.clone(), sums.clone()));
+                prop_assert_eq!(&*first, &(key.clone(), sums.clone()), "event {} has changed", number);
             }
             let before = state.ledger.export().next() + step.map_or(u64::MAX / 2, |(_, confirmed)| *confirmed);
             apply(&mut state, sequence + 3, 0, Export::Confirm { before });

@@ -590,6 +590,7 @@ pub(crate) fn prices(choice: u8) -> Prices {
             memory_sizes: Vec::new(),
             minimum: price("0"),
             sleep_gib_second: price("0"),
+            functions: BTreeMap::new(),
         };
     }
     let calls = TieredPrice {
@@ -606,6 +607,7 @@ pub(crate) fn prices(choice: u8) -> Prices {
         memory_sizes: vec![MemorySize { above_mb: 128, gib_second: price("0.001") }],
         minimum: price(["0", "0", "0.001", "3"][usize::from(choice)]),
         sleep_gib_second: price(["0", "0.00002", "0.0000001", "0"][usize::from(choice)]),
+        functions: BTreeMap::new(),
     }
 }
 

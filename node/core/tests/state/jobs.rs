@@ -42,6 +42,7 @@ fn job(id: u128, key: Option<u128>) -> NewCall {
         order: key.map(KeyDigest),
         not_before: None,
         recipient: None,
+        started_by: None,
     }
 }
 

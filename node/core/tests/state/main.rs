@@ -19,6 +19,7 @@ mod rollbacks;
 mod rollup;
 mod scheduled;
 mod statements;
+mod units;
 mod world;
 
 use muster_core::{Applied, ClusterState, CommandResult, Entry};

@@ -136,6 +136,7 @@ fn job(World { state, .. }: &World, by: usize, name: usize) -> NewCall {
         order: None,
         not_before: None,
         recipient: state.owner_of(&function(name)).filter(|_| state.version >= references::REFERENCES_SINCE),
+        started_by: None,
     }
 }
 

@@ -253,6 +253,7 @@ fn instances_of_others_do_not_change_what_a_call_costs() {
         memory_sizes: vec![MemorySize { above_mb: 512, gib_second: price("1") }],
         minimum: Decimal::ZERO,
         sleep_gib_second: Decimal::ZERO,
+        functions: BTreeMap::new(),
     };
     let (plan, currency) = (PlanName::new("sized").unwrap(), Currency::new("EUR").unwrap());
     let put = plans::Command::Put { name: plan.clone(), currency, prices, from: None };

@@ -4,7 +4,7 @@ use axum::extract::Path;
 use axum::response::Response;
 use http::Method;
 use maud::{Markup, html};
-use muster_api::{Account, AccountLimits, AtEnd, NamedPlan, Role};
+use muster_api::{Account, AccountLimits, AtEnd, FullNamedPlan, Role};
 use serde_json::json;
 
 use super::path_of;
@@ -19,7 +19,7 @@ const AT_END: [(&str, &str); 3] =
 pub(super) async fn section(
     visitor: &Visitor,
     account: &Account,
-    plans: &[NamedPlan],
+    plans: &[FullNamedPlan],
     role: Role,
 ) -> Result<Markup, Failure> {
     let limits: AccountLimits = visitor.get(&format!("/v1/accounts/{}/limits", account.name)).await?;

@@ -11,7 +11,7 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use http::Method;
 use maud::{Markup, html};
-use muster_api::{Account, NamedPlan, Role};
+use muster_api::{Account, FullNamedPlan, Role};
 use serde_json::json;
 
 use crate::failure::Failure;
@@ -82,7 +82,7 @@ async fn show(visitor: Visitor, Path(account): Path<String>) -> Result<Markup, F
     let account: Account = visitor.get(&format!("/v1/accounts/{}", name(&account)?)).await?;
     let (role, name, path) = (visitor.role().await?, &account.name, path_of(&account.name));
     let keys = keys::section(&visitor, &account, role).await?;
-    let plans: Vec<NamedPlan> = visitor.get_all("/v1/plans").await?;
+    let plans: Vec<FullNamedPlan> = visitor.get_all("/v1/plans").await?;
     let plan = plan::section(&visitor, &account, &plans, role).await?;
     let budget = budget::section(&visitor, &account, &plans, role).await?;
     let content = html! {

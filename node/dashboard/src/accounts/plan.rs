@@ -1,10 +1,12 @@
 //! An account's plan, and the scheduled changes that concern it.
 
+use std::collections::BTreeMap;
+
 use axum::extract::Path;
 use axum::response::Response;
 use http::Method;
 use maud::{Markup, html};
-use muster_api::{Account, AssignedPlan, NamedPlan, Plan, PlanChange, Role};
+use muster_api::{Account, AssignedPlan, FullNamedPlan, FunctionPrices, Plan, PlanChange, Role};
 use serde_json::json;
 
 use super::path_of;
@@ -16,7 +18,7 @@ use crate::visitor::{VerifiedForm, Visitor, name, parse};
 pub(super) async fn section(
     visitor: &Visitor,
     account: &Account,
-    plans: &[NamedPlan],
+    plans: &[FullNamedPlan],
     role: Role,
 ) -> Result<Markup, Failure> {
     let mut changes: Vec<PlanChange> =
@@ -29,7 +31,7 @@ pub(super) async fn section(
         html! {
             th scope="row" { (time(&change.from)) }
             td { (change.plan) }
-            td { @if let Some(terms) = &change.terms { (prices(terms)) } @else { "The account gets this plan" } }
+            td { @if let Some(terms) = &change.terms { (prices(terms)) (function_prices(&change.functions, &terms.currency)) } @else { "The account gets this plan" } }
             td {
                 @if may_change && change.account.is_some() {
                     (button_with_question(visitor, &format!("{path}/cancel"), &[("from", &change.from)], "Cancel", &question))
@@ -73,6 +75,17 @@ fn prices(Plan { prices, minimum, currency, .. }: &Plan) -> Markup {
     html! {
         "New prices"
         @for (price, unit) in all { @if price != "0" { div.quiet { (price) " " (currency) " " (unit) } } }
+    }
+}
+
+fn function_prices(functions: &BTreeMap<String, FunctionPrices>, currency: &str) -> Markup {
+    html! {
+        @for (function, prices) in functions {
+            @let invocations = prices.million_invocations.iter().map(|price| ("invocations", price));
+            @for (unit, price) in invocations.chain(prices.million_units.iter().map(|(unit, price)| (unit.as_str(), price))) {
+                div.quiet { (price) " " (currency) " per million " (unit) " of " (function) }
+            }
+        }
     }
 }
 

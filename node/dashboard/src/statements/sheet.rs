@@ -73,7 +73,7 @@ pub(crate) fn lines(statement: &Statement) -> Markup {
         html! {
             th scope="row" { (line.item.replace('_', " ")) }
             td.text { (details(line)) }
-            td.number { @if is_metered { (grouped(&line.quantity)) " " small { (line.unit) @if line.quantity != "1" { "s" } } } }
+            td.number { @if is_metered { (grouped(&line.quantity)) " " small { (line.unit) @if line.quantity != "1" && line.item != "units" { "s" } } } }
             td.number { @if is_metered { (exact_amount(&line.price)) } }
             td.number { (exact_amount(&line.amount)) }
         }

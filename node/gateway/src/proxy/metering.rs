@@ -246,6 +246,7 @@ impl AttemptMeter {
                     RequestBytes::Streamed(source) => source.bytes(),
                 },
                 response_bytes: self.response_bytes,
+                units: Default::default(),
             },
         }
     }

@@ -15,7 +15,7 @@ impl FunctionPlanner<'_, '_> {
         match self.context.state.release_obstacle(&self.callee.function, self.context.now) {
             Some(ReleaseObstacle::Running(version)) if version == function.current().number => {}
             Some(obstacle) => self.record_hold(known, obstacle.to_string()),
-            None if self.context.state.is_out_of_budget(&function.owner, self.context.now) => {
+            None if self.context.state.is_out_of_budget_for_tasks(&function.owner, self.context.now) => {
                 self.record_hold(known, "the release command waits because the budget is used up");
             }
             None => {

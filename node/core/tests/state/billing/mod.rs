@@ -309,6 +309,7 @@ fn put(plan: Name, price: u64, from: Option<Timestamp>) -> Command {
         sleep_gib_second: price,
         package_gib_month: Decimal::ZERO,
         memory_sizes: Vec::new(),
+        functions: BTreeMap::new(),
         minimum: Decimal::ZERO,
     };
     let (name, currency) = (PlanName::new(plan).unwrap(), Currency::new("EUR").unwrap());

@@ -1,0 +1,251 @@
+//! The prices of functions and their units, and what tasks cost.
+
+use std::collections::BTreeMap;
+
+use muster_core::accounts::{self, AtEnd, Budget, Limits};
+use muster_core::functions::{self, Program, Protocol, Spec};
+use muster_core::ids::{AccountName, ChangeId, FunctionName, Incarnation, InstanceId, NodeId, UnitName};
+use muster_core::instances::{self, LaunchCause, Trigger};
+use muster_core::ledger::{
+    self, ROWS_PER_BATCH_MAX, UNIT_COUNT_MAX, UNITS_MAX, UNITS_SINCE, Usage, UsageRow,
+};
+use muster_core::plans::{self, Currency, FunctionPrices, PRICED_FUNCTIONS_MAX, Prices, TieredPrice};
+use muster_core::quota::Subject;
+use muster_core::state::AccountScope;
+use muster_core::units::{Hour, Timestamp};
+use muster_core::{Command, version};
+
+use crate::generator::{self, FREE};
+use crate::world::{LAUNCH, World, account, without_usage};
+use crate::{bytes, decoded};
+
+fn run(world: &mut World, command: Command) {
+    world.apply(world.state.clock.0 + 1000, command);
+}
+
+fn deploy(world: &mut World, name: &str, owner: &str, protocol: Protocol) {
+    let spec = Spec { memory_mb: 512, protocol, ..Spec::new(Program::Command(vec!["f".into()]).into()) };
+    let (name, owner, change) = (name.parse().unwrap(), account(owner), ChangeId(world.state.clock.0));
+    let put =
+        functions::Command::Put { name, spec, owner, change, image: None, restart: false, if_version: None };
+    run(world, Command::Functions(put));
+}
+
+fn place(world: &mut World, function: &str) -> InstanceId {
+    let version = world.state.functions.get(function).unwrap().current().number;
+    let (instance, function, node) = (InstanceId(world.state.clock.0), function.parse().unwrap(), NodeId(1));
+    let cause = LaunchCause { trigger: Trigger::Minimum, accounts: Vec::new() };
+    run(
+        world,
+        Command::Instances(instances::Command::Place {
+            instance,
+            function,
+            version,
+            node,
+            cause,
+            by_version: false,
+        }),
+    );
+    instance
+}
+
+/// One invocation by Alice.
+fn invoke(world: &mut World, function: &str, instance: InstanceId, tokens: u64) {
+    let names: [UnitName; 2] = ["tokens", "unpriced"].map(|name| name.parse().unwrap());
+    let usage = Usage {
+        invocations: 1,
+        units: names.iter().map(|name| (name, tokens)).collect(),
+        ..Usage::default()
+    };
+    let (hour, batch) = (world.state.clock.hour(), world.state.clock.0);
+    let rows = vec![UsageRow {
+        account: account("alice"),
+        function: function.parse().unwrap(),
+        instance,
+        hour,
+        usage,
+    }];
+    let (node, incarnation) = (NodeId(1), Incarnation(1));
+    run(world, Command::Ledger(ledger::Command::RecordUsage { node, incarnation, batch, rows }));
+}
+
+fn set_plan(world: &mut World, of: &str, prices: Prices) {
+    let (name, currency) = ("p".parse().unwrap(), Currency::new("EUR").unwrap());
+    run(world, Command::Plans(plans::Command::Put { name, currency, prices, from: None }));
+    run(
+        world,
+        Command::Plans(plans::Command::Assign {
+            account: account(of),
+            plan: "p".parse().unwrap(),
+            from: None,
+        }),
+    );
+    run(world, Command::SetPaused { paused: false });
+}
+
+/// An invocation costs 1, but one of `f` costs 2 and `token` for each token.
+fn sell(world: &mut World, token: u32) {
+    let of_f = FunctionPrices {
+        owner: world.state.as_owner(&account("owner")),
+        million_invocations: "2000000".parse().ok(),
+        million_units: BTreeMap::from([(
+            "tokens".parse().unwrap(),
+            (token * 1_000_000).to_string().parse().unwrap(),
+        )]),
+    };
+    let prices = Prices {
+        million_invocations: TieredPrice::flat("1000000".parse().unwrap()),
+        functions: BTreeMap::from([("f".parse().unwrap(), of_f)]),
+        ..generator::prices(FREE + 1)
+    };
+    set_plan(world, "alice", prices);
+}
+
+fn lines(world: &World, of: &str) -> Vec<String> {
+    let now = world.state.clock;
+    let statement =
+        decoded(&bytes(&world.state)).statement(&account(of), now.month(), None, AccountScope::Present, now);
+    let lines = statement.unwrap().lines.into_iter();
+    lines
+        .map(|line| {
+            format!(
+                "{}: {} {} = {}",
+                line.function.as_ref().unwrap(),
+                line.quantity(),
+                line.unit(),
+                line.amount
+            )
+        })
+        .collect()
+}
+
+#[test]
+fn a_function_has_its_own_prices_and_they_never_change_the_past() {
+    let mut world = without_usage().upgraded();
+    deploy(&mut world, "g", "owner", Protocol::Http1);
+    let [f, g] = ["f", "g"].map(|name| place(&mut world, name));
+    invoke(&mut world, "f", f, 1000);
+    sell(&mut world, 3);
+    invoke(&mut world, "f", f, 10);
+    invoke(&mut world, "g", g, 10);
+    sell(&mut world, 5);
+    invoke(&mut world, "f", f, 1);
+    assert_eq!(
+        lines(&world, "alice"),
+        ["f: 2 invocation = 4", "f: 10 tokens = 30", "f: 1 tokens = 5", "g: 1 invocation = 1"]
+    );
+}
+
+#[test]
+fn the_next_owner_of_a_name_cannot_charge_its_prices() {
+    let mut world = without_usage().upgraded();
+    sell(&mut world, 3);
+    let earlier = place(&mut world, "f");
+    run(
+        &mut world,
+        Command::Functions(functions::Command::Delete { name: "f".parse().unwrap(), force: true }),
+    );
+    let generation = world.state.instances.get(earlier).unwrap().generation;
+    run(&mut world, Command::Instances(instances::Command::MarkStopped { instance: earlier, generation }));
+    deploy(&mut world, "f", "bob", Protocol::Http1);
+    let later = place(&mut world, "f");
+    invoke(&mut world, "f", later, UNIT_COUNT_MAX);
+    assert_eq!(lines(&world, "alice"), ["f: 1 invocation = 1"]);
+    invoke(&mut world, "f", earlier, 10);
+    assert_eq!(lines(&world, "alice"), ["f: 1 invocation = 1", "f: 1 invocation = 2", "f: 10 tokens = 30"]);
+}
+
+#[test]
+fn a_budget_expects_the_units_of_the_next_invocation() {
+    let mut world = without_usage().upgraded();
+    sell(&mut world, 3);
+    let balance =
+        |world: &World| world.state.balance(&Subject::Caller(account("alice")), world.state.clock).unwrap();
+    assert_eq!(balance(&world).per_call, None);
+    let instance = place(&mut world, "f");
+    invoke(&mut world, "f", instance, 10);
+    assert_eq!(balance(&world).spent.to_string(), "32");
+    assert!(balance(&world).per_call >= "32".parse().ok());
+}
+
+#[test]
+fn a_per_invocation_plan_charges_workers_from_the_upgrade_on() {
+    let mut world = without_usage();
+    let raise = |world: &mut World| {
+        let to = world.state.version.next();
+        run(world, Command::Version(version::Command::Raise { to }));
+    };
+    while world.state.version < UNITS_SINCE.previous() {
+        raise(&mut world);
+    }
+    let gib_second = TieredPrice::flat("1".parse().unwrap());
+    set_plan(&mut world, "owner", Prices { gib_second, ..generator::prices(FREE + 1) });
+    let budget = Some(Budget { amount: "5".parse().unwrap(), at_end: AtEnd::Stop });
+    let (name, limits) = (account("owner"), Limits { budget, ..Limits::default() });
+    run(&mut world, Command::Accounts(accounts::Command::SetLimits { name, limits }));
+    for (name, protocol) in [("server", Protocol::Http1), ("worker", Protocol::None)] {
+        deploy(&mut world, name, "owner", protocol);
+        place(&mut world, name);
+    }
+    raise(&mut world);
+    assert_eq!(lines(&world, "owner"), [""; 0]);
+    let stops = |world: &World| {
+        let (state, owner) = (&world.state, account("owner"));
+        (state.is_out_of_budget_for_tasks(&owner, state.clock), state.is_out_of_budget(&owner, state.clock))
+    };
+    place(&mut world, "worker");
+    assert_eq!(stops(&world), (false, false));
+    world.apply(world.state.clock.0 + 10_000, Command::SetPaused { paused: false });
+    assert_eq!(lines(&world, "owner"), ["worker: 10.5 GiB-second = 10.5"]);
+    assert_eq!(stops(&world), (true, false), "an idle server costs nothing");
+}
+
+#[test]
+fn a_statement_names_a_plan_in_the_millisecond_of_its_assignment() {
+    let mut world = without_usage().upgraded();
+    let (alice, plan) = (account("alice"), "per-invocation".parse().unwrap());
+    world.apply(LAUNCH, Command::Plans(plans::Command::Assign { account: alice.clone(), plan, from: None }));
+    let now = Timestamp(LAUNCH);
+    let statement = world.state.statement(&alice, now.month(), None, AccountScope::Present, now).unwrap();
+    assert_eq!(statement.plan.as_str(), "per-invocation");
+}
+
+#[test]
+fn the_largest_batch_and_the_largest_plan_fit_a_log_record() {
+    let owner: AccountName = "a".repeat(63).parse().unwrap();
+    let function = |number: usize| format!("{number:064}").parse::<FunctionName>().unwrap();
+    let units =
+        Vec::from_iter((0..UNITS_MAX).map(|number| format!("u{number:031}").parse::<UnitName>().unwrap()));
+    let (most, price) = (u64::MAX, "1000000000".parse().unwrap());
+    let usage = Usage {
+        invocations: most,
+        failures: most,
+        errors: most,
+        cold_starts: most,
+        busy_ms: most,
+        memory_mb_ms: most,
+        request_bytes: most,
+        response_bytes: most,
+        units: units.iter().map(|name| (name, most)).collect(),
+    };
+    let row = UsageRow {
+        account: owner.clone(),
+        function: function(0),
+        instance: InstanceId(most),
+        hour: Hour(u32::MAX),
+        usage,
+    };
+    let of_one = FunctionPrices {
+        owner: muster_core::references::Owner { account: owner, created_at: Timestamp(most) },
+        million_invocations: Some(price),
+        million_units: units.into_iter().map(|name| (name, price)).collect(),
+    };
+    let functions =
+        BTreeMap::from_iter((0..PRICED_FUNCTIONS_MAX).map(|number| (function(number), of_one.clone())));
+    let config = bincode::config::standard();
+    let sizes = [
+        bincode::serde::encode_to_vec(vec![row; ROWS_PER_BATCH_MAX], config),
+        bincode::serde::encode_to_vec(functions, config),
+    ];
+    assert!(sizes.into_iter().all(|encoded| encoded.unwrap().len() < 60 * 1024));
+}
