@@ -14,6 +14,7 @@
 //! | `admission` | decides whether a request may run, and which function and version it invokes |
 //! | `queue` | this node's slots, and one queue for each *callee*: a function, or one version of it |
 //! | `instance` | one instance on this node, the connections to it, and the jobs that it runs |
+//! | `units` | what a function reports about an invocation, such as tokens |
 //! | `metrics` | metrics, traces and the log of recent requests |
 //! | `headers` | what functions and clients learn from the headers |
 //!
@@ -42,6 +43,7 @@ mod queue;
 mod queue_recheck;
 mod refusals;
 mod remote;
+mod units;
 
 use http::Request;
 

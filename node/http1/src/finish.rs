@@ -1,6 +1,8 @@
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use http::response::Parts;
+use http_body::Frame;
 
 use crate::connection::Connection;
 use crate::error::BoxError;
@@ -11,6 +13,11 @@ pub trait Finish<S> {
     /// Called when the head of the answer has arrived, before anything else.
     fn answered(&mut self, head: &Parts) {
         let _ = head;
+    }
+
+    /// Called with each frame of the answer's body, before it is passed on.
+    fn received(&mut self, frame: &Frame<Bytes>) {
+        let _ = frame;
     }
 
     /// Called once, when the answer has ended, failed, or was dropped. Not called if there was no answer and the value

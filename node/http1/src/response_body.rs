@@ -162,6 +162,9 @@ where
                 Err(error) if !matches!(error, Error::Write(_)) => Err(error),
                 _ => ready!(link.incoming.poll_frame(context)),
             };
+            if let (Ok(Some(frame)), Some(finish)) = (&frame, &mut this.finish) {
+                finish.received(frame);
+            }
             match frame {
                 Ok(Some(frame)) if !link.incoming.is_end() => return Poll::Ready(Some(Ok(frame))),
                 Ok(last) => {

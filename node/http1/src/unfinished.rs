@@ -1,7 +1,9 @@
 use std::future::poll_fn;
 use std::io;
 
+use bytes::Bytes;
 use http::response::Parts;
+use http_body::Frame;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 use crate::connection::Connection;
@@ -39,10 +41,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Unfinished<S> {
 
     /// Reads the answer to its end without keeping it. Returns the connection if it can carry another request. After
     /// `max_bytes` of the body the connection is closed, which tells the server to stop. Sets no limit of time.
-    pub async fn wait(mut self, max_bytes: u64) -> Result<Option<Connection<S>>, Error> {
+    pub async fn wait(self, max_bytes: u64) -> Result<Option<Connection<S>>, Error> {
+        self.wait_with(max_bytes, |_| ()).await
+    }
+
+    /// Like [`wait`](Self::wait), and shows each frame to `received`.
+    pub async fn wait_with(
+        mut self,
+        max_bytes: u64,
+        mut received: impl FnMut(&Frame<Bytes>),
+    ) -> Result<Option<Connection<S>>, Error> {
         self.head().await?;
         let end = self.incoming.body_bytes.saturating_add(max_bytes);
-        while poll_fn(|context| self.incoming.poll_frame(context)).await?.is_some() {
+        while let Some(frame) = poll_fn(|context| self.incoming.poll_frame(context)).await? {
+            received(&frame);
             if self.incoming.body_bytes > end {
                 return Ok(None);
             }

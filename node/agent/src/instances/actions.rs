@@ -224,6 +224,7 @@ async fn start(
                 adopted: !instance.phase.is_launching(),
                 maybe_paused: running.is_some_and(|found| found.paused),
                 protocol: spec.as_ref().map_or(Protocol::Http1, |spec| spec.protocol),
+                traffic: spec.as_ref().map(|spec| (*spec.traffic).clone()).unwrap_or_default(),
                 connection_token: token,
             };
             match sleeps {

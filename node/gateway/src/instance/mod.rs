@@ -29,6 +29,7 @@ use crate::instance::jobs::Company;
 use crate::instance::pause::PauseState;
 use crate::instance::sessions::Sessions;
 use crate::limits::Removal;
+use crate::units::Units;
 
 pub(crate) struct Instance {
     pub(crate) id: InstanceId,
@@ -46,7 +47,9 @@ pub(crate) struct Instance {
     /// In place of `connections`, if it speaks HTTP/2.
     pub(crate) h2c: Option<H2cClient>,
     /// Whether the function ends its work when the connection is closed, as with `protocol = "stdio"`.
-    pub(crate) ends_with_connection: bool,
+    pub(crate) cancels_on_disconnect: bool,
+    /// `None` if the function declares none.
+    pub(crate) units: Option<Arc<Units>>,
     pub(crate) connection_token: Option<ConnectionToken>,
     /// Cancelled when the instance is removed. Requests that still run on it get no response.
     pub(crate) removal: Arc<Removal>,

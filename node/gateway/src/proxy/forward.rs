@@ -29,6 +29,7 @@ use crate::instance::h2c::H2cClient;
 use crate::instance::sessions::Session;
 use crate::limits::{Interruption, Limits};
 use crate::proxy::attempt::{Attempt, Message};
+use crate::proxy::counted::CountedRequest;
 use crate::proxy::h2c_response::H2cResponse;
 use crate::proxy::incoming::Incoming;
 use crate::proxy::instance_call::{InstanceCall, InstanceResponse};
@@ -82,6 +83,13 @@ pub(crate) async fn forward(
         // The other node reads at once, and may have to wait beyond the deadline.
         attempt.client = None;
     }
+    let (mut counted, mut tally) = (None, None);
+    if let Some(units) = &instance.units {
+        let prepared = Box::pin(CountedRequest::prepare(units, &mut message, &mut limits)).await;
+        (counted, tally) = Some(prepared.map_err(|error| error.at(location))?).unzip();
+    }
+    let mut message =
+        Message { headers: counted.as_ref().map_or(message.headers, |it| &it.headers), ..message };
     // Before metering starts, so that callers are not billed for it.
     let mut has_woken = !cold_start && attempt.queued_at.is_some_and(|since| instance.woke_since(since));
     if instance.may_be_paused() {
@@ -99,7 +107,7 @@ pub(crate) async fn forward(
     let run = instances.runs.begin(&billing.function, instance.id, attempt.invocation);
     let mut meter =
         Box::new(AttemptMeter::new(Arc::clone(&instances.meter), billing, slot, cold_start, &message.body));
-    (meter.job, meter.run, meter.turn, meter.may_return) = (job, run, turn, may_wait);
+    (meter.job, meter.run, meter.turn, meter.may_return, meter.tally) = (job, run, turn, may_wait, tally);
     let reuse = instance.connections.reuse;
     let is_last = !reuse.allows_request(caller.is_none(), message.body.whole().map(|body| &body[..]));
     let request = InstanceRequest {
@@ -186,6 +194,9 @@ pub(crate) async fn forward(
         Upgrade::write(protocol, &mut head.headers);
         upgrade.connect_instance(upgraded, limits);
         return Ok(Response::from_parts(head, ResponseBody::empty()));
+    }
+    if let Some(counted) = counted {
+        incoming = counted.response(&mut head.headers, incoming, instance, attempt.deadline);
     }
     Ok(Response::from_parts(head, ResponseBody::new(incoming, limits, attempt.client)))
 }
@@ -369,6 +380,7 @@ impl InstanceRequest<'_> {
                 let (mut head, body) = response.into_parts();
                 headers::strip_invalid_length(&mut head.headers);
                 meter.is_error = head.status.is_server_error();
+                meter.read_head(&head);
                 let mut body = H2cResponse::new(body, meter);
                 if body.has_finished() {
                     limits.function_finished();

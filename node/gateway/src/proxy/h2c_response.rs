@@ -34,6 +34,7 @@ impl H2cResponse {
             let frame = ready!(Pin::new(&mut self.body).poll_frame(context)).transpose();
             let frame = frame.inspect_err(|_| self.meter.end_broken_off());
             let frame = frame.map_err(|error| ResponseError::Broken(error.into()))?;
+            frame.iter().for_each(|frame| self.meter.read_frame(frame));
             self.meter.response_bytes +=
                 frame.as_ref().and_then(Frame::data_ref).map_or(0, |data| data.len() as u64);
             // The reader does not poll again after trailers, nor after the last byte of a body of known length.

@@ -9,12 +9,15 @@ use muster_net::http1::ResponseBody as NodeResponse;
 
 use crate::deps::MeterError;
 use crate::error::ResponseError;
+use crate::proxy::counted::CountedResponse;
 use crate::proxy::h2c_response::H2cResponse;
 use crate::proxy::instance_call::InstanceResponse;
 
 pub(crate) enum Incoming {
     Instance(Box<InstanceResponse>),
     H2c(Box<H2cResponse>),
+    /// One of the above, of a function with units.
+    Counted(Box<CountedResponse>),
     Node(NodeResponse),
 }
 
@@ -28,6 +31,7 @@ impl Incoming {
                 Pin::new(body).poll_frame(context).map_err(ResponseError::from_instance)
             }
             Incoming::H2c(response) => response.poll_frame(context),
+            Incoming::Counted(response) => response.poll_frame(context),
             Incoming::Node(response) => {
                 Pin::new(response).poll_frame(context).map_err(|error| ResponseError::Broken(error.into()))
             }
@@ -39,6 +43,7 @@ impl Incoming {
         match self {
             Incoming::Instance(body) => body.finish_mut().is_some_and(|call| call.meter.is_none()),
             Incoming::H2c(response) => response.has_finished(),
+            Incoming::Counted(response) => response.has_finished(),
             Incoming::Node(_) => false,
         }
     }
@@ -47,6 +52,7 @@ impl Incoming {
         match self {
             Incoming::Instance(body) => body.is_end_stream(),
             Incoming::H2c(response) => response.is_end_stream(),
+            Incoming::Counted(response) => response.is_end_stream(),
             Incoming::Node(response) => response.is_end_stream(),
         }
     }
@@ -55,6 +61,7 @@ impl Incoming {
         match self {
             Incoming::Instance(body) => body.size_hint(),
             Incoming::H2c(response) => response.size_hint(),
+            Incoming::Counted(response) => response.size_hint(),
             Incoming::Node(response) => response.size_hint(),
         }
     }
@@ -68,6 +75,7 @@ impl Incoming {
                 }
             }
             Incoming::H2c(response) => response.mark_failed(),
+            Incoming::Counted(response) => response.mark_failed(),
             Incoming::Node(_) => {}
         }
     }

@@ -5,7 +5,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::response::Parts;
+use hyper::body::Frame;
 use muster_core::ids::AccountName;
 use muster_http1::{BoxError, End, Finish, Unfinished};
 use tokio::time::{Instant, timeout_at};
@@ -65,14 +67,18 @@ impl InstanceCall {
         }
         meter.abandon();
         let instance = Arc::clone(&self.instance);
+        let is_awaited = unfinished.is_request_complete() && !instance.cancels_on_disconnect;
+        let awaits_report = is_awaited && !meter.has_response && meter.tally.is_some();
+        if !awaits_report {
+            meter.cut();
+        }
         // The end of a job's response is the only sign that it has stopped.
-        let (until, max_bytes) = match (meter.has_response, meter.job.is_some()) {
+        let (until, max_bytes) = match (meter.has_response, meter.job.is_some() || awaits_report) {
             (true, false) => (Instant::now() + UNWANTED_MAX, UNWANTED_MAX_BYTES),
             (false, false) => (self.deadline + instance.overrun_max, UNWANTED_MAX_BYTES),
             (_, true) => (self.deadline + instance.overrun_max, u64::MAX),
         };
         runtime.spawn(async move {
-            let is_awaited = unfinished.is_request_complete() && !instance.ends_with_connection;
             let finishing = async {
                 // Otherwise the function would wait for the rest of the request, or do work that is discarded.
                 if !is_awaited {
@@ -80,9 +86,11 @@ impl InstanceCall {
                 }
                 if let Some(head) = unfinished.head().await? {
                     instance.note_response(&head.headers);
-                    meter.read_report(&head);
+                    meter.read_head(&head);
+                    // A stream that goes on is ended by closing its connection. Only a job cannot be.
+                    meter.has_response |= meter.job.is_none();
                 }
-                unfinished.wait(max_bytes).await.map(drop)
+                unfinished.wait_with(max_bytes, |frame| meter.read_frame(frame)).await.map(drop)
             };
             let result = tokio::select! {
                 result = timeout_at(until, finishing) => result.ok(),
@@ -109,7 +117,7 @@ impl Finish<InstanceSocket> for InstanceCall {
         self.instance.note_response(&head.headers);
         if let Some(meter) = &mut self.meter {
             meter.is_error = head.status.is_server_error();
-            meter.read_report(head);
+            meter.read_head(head);
         }
         let Instance { connections, connection_token, .. } = &*self.instance;
         self.is_reusable &= connections.reuse.allows_response(head);
@@ -120,6 +128,11 @@ impl Finish<InstanceSocket> for InstanceCall {
         {
             connections.share();
         }
+    }
+
+    #[inline]
+    fn received(&mut self, frame: &Frame<Bytes>) {
+        self.meter.iter_mut().for_each(|meter| meter.read_frame(frame));
     }
 
     fn finish(&mut self, outcome: muster_http1::Outcome<InstanceSocket>) {

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::response::Parts;
+use hyper::body::Frame;
 use muster_core::functions::UsageDurability;
 use muster_core::ids::{AccountName, FunctionName};
-use muster_core::ledger::{Usage, UsageRow};
+use muster_core::ledger::{UnitCounts, Usage, UsageRow};
 use tokio::time::Instant;
 
 use crate::deps::{BoxFuture, Meter, MeterError};
@@ -16,6 +18,7 @@ use crate::instance::jobs::RunningJob;
 use crate::instance::runs::RunGuard;
 use crate::proxy::request_body::{RequestBody, StreamedBody};
 use crate::queue::pool::SlotGuard;
+use crate::units::tally::Tally;
 
 /// How long a slot stays taken after its connection broke. A process that dies may accept connections for a moment after
 /// it has closed others, and the next request would die with it.
@@ -82,6 +85,8 @@ pub(crate) struct AttemptMeter {
     pub(crate) job: Option<Box<RunningJob>>,
     pub(crate) run: Option<RunGuard>,
     pub(crate) turn: Option<Turn>,
+    /// Set if the function has units.
+    pub(crate) tally: Option<Box<Tally>>,
     /// Whether the adapter may return the request, and whether it has.
     pub(crate) may_return: bool,
     is_returned: bool,
@@ -113,6 +118,7 @@ impl AttemptMeter {
             job: None,
             run: None,
             turn: None,
+            tally: None,
             may_return: false,
             is_returned: false,
         }
@@ -123,10 +129,22 @@ impl AttemptMeter {
         if let Some(job) = &mut self.job {
             job.may_go_on = true;
         }
+        self.cut();
     }
 
-    /// Notes what the adapter says about a request that may have waited in the instance.
-    pub(crate) fn read_report(&mut self, response: &Parts) {
+    /// The response will not be read to its end, for a reason that is not the function's.
+    pub(crate) fn cut(&mut self) {
+        self.tally.iter_mut().for_each(|tally| tally.is_cut = true);
+    }
+
+    #[inline]
+    pub(crate) fn read_frame(&mut self, frame: &Frame<Bytes>) {
+        self.tally.iter_mut().for_each(|tally| tally.read_frame(frame));
+    }
+
+    /// Notes the units, and what the adapter says about a request that may have waited in the instance.
+    pub(crate) fn read_head(&mut self, response: &Parts) {
+        self.tally.iter_mut().for_each(|tally| tally.read_head(response));
         let report = self.may_return.then(|| Report::of(response.status, &response.headers)).flatten();
         self.is_returned = report == Some(Report::Returned);
         self.turn.iter_mut().for_each(|turn| turn.report = report);
@@ -181,7 +199,8 @@ impl AttemptMeter {
             return None;
         }
         slot.mark_served();
-        let row = self.row(&slot, outcome, busy);
+        let units = self.tally.take().map(|tally| tally.close(outcome == Outcome::Answered));
+        let row = self.row(&slot, outcome, busy, units.unwrap_or_default());
         let recording = match self.billing.is_result_kept && self.billing.is_forwarded {
             true => self.meter.record_before_result(row, self.billing.durability),
             false => self.meter.record(row, self.billing.durability),
@@ -199,7 +218,9 @@ impl AttemptMeter {
     /// Ends an attempt whose response the instance has not completed.
     pub(crate) fn end_broken_off(&mut self) {
         let is_by_caller = matches!(&self.request, RequestBytes::Streamed(body) if body.error().is_some());
-        if let Some(slot) = self.slot.as_ref().filter(|_| !is_by_caller) {
+        if is_by_caller {
+            self.cut();
+        } else if let Some(slot) = &self.slot {
             slot.instance.health.set_dropped(true);
         }
         self.end_in_background(Outcome::Failed);
@@ -225,7 +246,7 @@ impl AttemptMeter {
         }
     }
 
-    fn row(&self, slot: &SlotGuard, outcome: Outcome, busy: Duration) -> UsageRow {
+    fn row(&self, slot: &SlotGuard, outcome: Outcome, busy: Duration, units: UnitCounts) -> UsageRow {
         // Rounded up: no attempt is free, and a busy instance is never billed as idle.
         let busy_ms = u64::try_from(busy.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
         let invocations = u64::from(outcome != Outcome::Retried);
@@ -246,7 +267,7 @@ impl AttemptMeter {
                     RequestBytes::Streamed(source) => source.bytes(),
                 },
                 response_bytes: self.response_bytes,
-                units: Default::default(),
+                units,
             },
         }
     }

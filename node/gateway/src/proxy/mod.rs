@@ -1,9 +1,10 @@
 //! One attempt on an instance of this node. `forward` sends the request, `instance_call` holds the slot until the
 //! function has finished, `metering` records the usage, and `response_body` streams the response to the client.
-//! `tunnel` carries WebSocket and other protocols.
+//! `tunnel` carries WebSocket and other protocols. `counted` has what a function with units needs in addition.
 
 pub(crate) mod attempt;
 pub(crate) mod coalesce;
+pub(crate) mod counted;
 pub(crate) mod forward;
 pub(crate) mod h2c_response;
 pub(crate) mod incoming;

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use muster_core::authority::ConnectionToken;
 use muster_core::calls::CallId;
-use muster_core::functions::{Callee, Protocol};
+use muster_core::functions::{Callee, Protocol, Traffic};
 use muster_core::ids::{Generation, InstanceId};
 use muster_core::mutant;
 use muster_core::observation::InstanceLoad;
 use muster_net::shards::PerWorker;
 use muster_net::simulated::Network;
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout_at};
 
 use crate::config::Config;
@@ -35,6 +35,10 @@ use crate::metrics::Metrics;
 use crate::metrics::functions::FunctionMetrics;
 use crate::queue::pool::Pool;
 use crate::queue::promised_slots::PromisedSlots;
+use crate::units::Units;
+
+/// Bad usage reports that wait to be logged.
+const COMPLAINTS_MAX: usize = 256;
 
 /// An instance that is ready to serve requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,6 +58,7 @@ pub struct ReadyInstance {
     /// It may still be paused from before a restart of this node. The first request resumes it.
     pub maybe_paused: bool,
     pub protocol: Protocol,
+    pub traffic: Traffic,
     /// What its server sends to have its connections shared by all accounts. Without a token they never are.
     pub connection_token: Option<ConnectionToken>,
 }
@@ -66,6 +71,8 @@ pub struct Instances {
     pub(crate) jobs: Arc<Jobs>,
     pub runs: Runs,
     reloads: Arc<Notify>,
+    complain: mpsc::Sender<(InstanceId, String)>,
+    complaints: tokio::sync::Mutex<mpsc::Receiver<(InstanceId, String)>>,
     pools: RwLock<HashMap<Callee, Arc<Pool>>>,
     /// The pools that each worker has used since the last [`remove_unused_pools`](Self::remove_unused_pools).
     used_pools: PerWorker<HashMap<Callee, Arc<Pool>>>,
@@ -87,7 +94,10 @@ impl Instances {
         metrics: Arc<Metrics>,
         simulated: Option<Arc<dyn Network>>,
     ) -> Self {
+        let (complain, complaints) = mpsc::channel(COMPLAINTS_MAX);
         Instances {
+            complain,
+            complaints: complaints.into(),
             config: config.clone(),
             meter,
             metrics,
@@ -117,6 +127,7 @@ impl Instances {
     pub(super) fn add_as(&self, ready: ReadyInstance, reuse: Reuse, rest: Rest) {
         let pool = self.pool(&ready.callee);
         let upstream = Upstream { address: ready.addr, simulated: self.simulated.clone() };
+        let (is_stdio, units) = (ready.protocol == Protocol::Stdio, ready.traffic.units);
         let instance = Arc::new(Instance {
             id: ready.instance,
             generation: ready.generation,
@@ -129,7 +140,10 @@ impl Instances {
             connections: Connections::new(upstream.clone(), reuse, &self.config),
             h2c: (ready.protocol == Protocol::H2c)
                 .then(|| H2cClient::new(upstream, ready.concurrency, &self.config)),
-            ends_with_connection: ready.protocol == Protocol::Stdio,
+            cancels_on_disconnect: is_stdio || ready.traffic.cancel_on_disconnect,
+            units: (!units.is_empty()).then(|| {
+                Arc::new(Units::new(units, is_stdio, ready.instance, ready.memory_mb, self.complain.clone()))
+            }),
             connection_token: ready.connection_token,
             removal: Arc::default(),
             idle: Notify::new(),
@@ -257,6 +271,11 @@ impl Instances {
     /// Resolves after [`loading`](Self::loading) may have grown. For one waiter.
     pub async fn began_loading(&self) {
         self.reloads.notified().await;
+    }
+
+    /// The next bad usage report of an instance, as a line for its log. For one waiter.
+    pub async fn next_complaint(&self) -> Option<(InstanceId, String)> {
+        self.complaints.lock().await.recv().await
     }
 
     /// `None` if the instance is removed first.

@@ -391,6 +391,7 @@ impl Cluster {
                 adopted: maybe_paused,
                 maybe_paused,
                 protocol: spec.protocol,
+                traffic: (*spec.traffic).clone(),
                 connection_token: Some(connection_token()),
             };
             node.gateway.instances().add_with(ready, self.reuse);

@@ -22,6 +22,7 @@ mod refusals;
 mod request_log;
 mod reuse;
 mod scaling;
+mod units;
 mod unread_data;
 mod usage;
 mod versions;

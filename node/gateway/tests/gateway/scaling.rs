@@ -148,6 +148,7 @@ async fn adding_and_removing_instances_is_idempotent() {
     let known = Arc::clone(cluster.plane.state().instances.get(instance).unwrap());
     let instances = cluster.nodes[0].gateway.instances();
     let ready = muster_gateway::ReadyInstance {
+        traffic: muster_core::functions::Traffic::default(),
         instance,
         generation: known.generation,
         callee: known.callee(),

@@ -31,6 +31,7 @@ fn instances() -> (Instances, Arc<Pool>) {
 
 fn add(instances: &Instances, id: u64, concurrency: u32) {
     instances.add(ReadyInstance {
+        traffic: muster_core::functions::Traffic::default(),
         instance: InstanceId(id),
         generation: Generation(id),
         callee: FunctionName::new("f").unwrap().into(),

@@ -1,0 +1,182 @@
+//! The request and the response of a function with units.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use http::header::{ACCEPT_ENCODING, CONTENT_LENGTH};
+use http::{HeaderMap, HeaderValue};
+use http_body_util::BodyExt;
+use hyper::body::{Frame, SizeHint};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, timeout_at};
+
+use crate::error::{ErrorKind, InvocationError, ResponseError, SOON_S};
+use crate::instance::Instance;
+use crate::limits::{Interruption, Limits};
+use crate::proxy::attempt::Message;
+use crate::proxy::incoming::Incoming;
+use crate::proxy::request_body::RequestBody;
+use crate::units::Units;
+use crate::units::request::ask_for_usage;
+use crate::units::tally::{Tally, is_event_stream, media_type};
+use crate::units::unasked::UsageFilter;
+
+pub(crate) struct CountedRequest {
+    /// In place of those of the message.
+    pub(crate) headers: HeaderMap,
+    hides_usage: bool,
+    /// For a body that was collected.
+    room: Option<OwnedSemaphorePermit>,
+}
+
+impl CountedRequest {
+    /// Changes the message so that the response can be counted.
+    pub(crate) async fn prepare(
+        units: &Arc<Units>,
+        message: &mut Message<'_>,
+        limits: &mut Limits,
+    ) -> Result<(Box<CountedRequest>, Box<Tally>), InvocationError> {
+        let mut request = CountedRequest { headers: message.headers.clone(), hides_usage: false, room: None };
+        request.headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        message.accepts_trailers = true;
+        let must_ask = units.must_ask(&message.method, message.target.path());
+        if must_ask {
+            let mut body =
+                limits.apply(request.collect(units, &mut message.body)).await.map_err(interrupted)??;
+            let asked = ask_for_usage(&body).map_err(|error| {
+                InvocationError::not_started(
+                    ErrorKind::Malformed,
+                    format!("the body must be a JSON object: {error}"),
+                )
+            })?;
+            if let Some(asked) = asked {
+                (body, request.hides_usage) = (asked.body, !asked.is_wanted_by_caller);
+            }
+            message.body = RequestBody::Whole(body);
+        }
+        Ok((Box::new(request), Box::new(Tally::new(Arc::clone(units), must_ask))))
+    }
+
+    async fn collect(&mut self, units: &Units, body: &mut RequestBody) -> Result<Bytes, InvocationError> {
+        let mut collected = Vec::new();
+        while let Some(frame) = body.frame().await {
+            let frame =
+                frame.map_err(|error| InvocationError::not_started(error.kind(), error.to_string()))?;
+            let Some(data) = frame.data_ref() else { continue };
+            let taken =
+                Arc::clone(&units.room).try_acquire_many_owned(data.len().try_into().unwrap_or(u32::MAX));
+            let mut taken = taken.map_err(|_| {
+                let detail = "the instance's requests for completions exceed a quarter of its `memory_mb`";
+                InvocationError::not_started(ErrorKind::NoCapacity, detail).retry_after(SOON_S)
+            })?;
+            self.room.take().into_iter().for_each(|earlier| taken.merge(earlier));
+            self.room = Some(taken);
+            collected.extend_from_slice(data);
+        }
+        Ok(collected.into())
+    }
+
+    pub(crate) fn response(
+        &self,
+        headers: &mut HeaderMap,
+        incoming: Incoming,
+        instance: Arc<Instance>,
+        deadline: Instant,
+    ) -> Incoming {
+        // Such a body is only being sent, so there is no work left to cancel.
+        let is_generated = headers.contains_key(CONTENT_LENGTH) || media_type(headers) == "application/json";
+        let reads_until = (is_generated || !instance.cancels_on_disconnect).then_some(deadline);
+        let filter = (self.hides_usage && is_event_stream(headers)).then(UsageFilter::default);
+        if filter.is_some() {
+            headers.remove(CONTENT_LENGTH);
+        }
+        let incoming = Some(incoming);
+        Incoming::Counted(Box::new(CountedResponse { incoming, instance, reads_until, filter, next: None }))
+    }
+}
+
+fn interrupted(interruption: Interruption) -> InvocationError {
+    let (kind, detail) = match interruption {
+        Interruption::Removed => (ErrorKind::Broken, "the function's instance was removed"),
+        Interruption::Deadline => {
+            (ErrorKind::Deadline, "the request's body did not arrive before the deadline")
+        }
+    };
+    InvocationError::not_started(kind, detail)
+}
+
+type NextFrame = Option<Result<Frame<Bytes>, ResponseError>>;
+
+/// A response that is read to its end even if its caller leaves, because the report comes last.
+pub(crate) struct CountedResponse {
+    /// Taken when this is dropped.
+    incoming: Option<Incoming>,
+    instance: Arc<Instance>,
+    /// `None` if the function is to see its caller leave, or nothing is left to read.
+    reads_until: Option<Instant>,
+    filter: Option<UsageFilter>,
+    /// What follows the last bytes of the filter.
+    next: Option<NextFrame>,
+}
+
+impl CountedResponse {
+    pub(crate) fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<NextFrame> {
+        loop {
+            if let Some(next) = self.next.take() {
+                return Poll::Ready(next);
+            }
+            let Some(incoming) = &mut self.incoming else { return Poll::Ready(None) };
+            let next = ready!(incoming.poll_frame(context));
+            let data = next.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
+            let is_last = data.is_none() || incoming.is_end_stream();
+            self.reads_until.take_if(|_| is_last);
+            let Some(filter) = &mut self.filter else { return Poll::Ready(next) };
+            let passed = match data {
+                Some(data) if is_last => [filter.pass(data), filter.rest()].concat().into(),
+                Some(data) => filter.pass(data),
+                None => {
+                    self.next = Some(next);
+                    filter.rest()
+                }
+            };
+            if !passed.is_empty() {
+                return Poll::Ready(Some(Ok(Frame::data(passed))));
+            }
+        }
+    }
+
+    pub(crate) fn has_finished(&mut self) -> bool {
+        self.incoming.as_mut().is_none_or(Incoming::has_finished)
+    }
+
+    pub(crate) fn is_end_stream(&self) -> bool {
+        self.next.is_none() && self.incoming.as_ref().is_none_or(Incoming::is_end_stream)
+    }
+
+    pub(crate) fn size_hint(&self) -> SizeHint {
+        self.incoming.as_ref().filter(|_| self.filter.is_none()).map(Incoming::size_hint).unwrap_or_default()
+    }
+
+    pub(crate) fn mark_failed(&mut self) {
+        self.reads_until = None;
+        self.incoming.iter_mut().for_each(Incoming::mark_failed);
+    }
+}
+
+impl Drop for CountedResponse {
+    fn drop(&mut self) {
+        let Some((mut incoming, until)) = self.incoming.take().zip(self.reads_until) else { return };
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        if incoming.has_finished() {
+            return;
+        }
+        let instance = Arc::clone(&self.instance);
+        runtime.spawn(async move {
+            let reading =
+                async { while let Some(Ok(_)) = poll_fn(|context| incoming.poll_frame(context)).await {} };
+            instance.removal.token.run_until_cancelled(timeout_at(until, reading)).await;
+        });
+    }
+}

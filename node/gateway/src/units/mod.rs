@@ -1,0 +1,64 @@
+//! Counts the units that a function reports, such as tokens.
+//!
+//! `request` makes sure that a caller cannot keep a report from being sent, `tally` collects the reports of one response, and
+//! `scanner` finds those in its body. `unasked` hides a report that only the gateway has asked for.
+
+pub(crate) mod request;
+mod scanner;
+pub(crate) mod tally;
+pub(crate) mod unasked;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use muster_core::ids::{InstanceId, UnitName};
+use tokio::sync::{Semaphore, mpsc};
+
+/// The bad reports of an instance that are all logged. After them, only one each time their number has doubled.
+const COMPLAINTS_MAX: u64 = 16;
+
+/// What is counted for one instance.
+#[derive(Debug)]
+pub(crate) struct Units {
+    names: BTreeSet<UnitName>,
+    /// Its responses have no type of their own.
+    is_stdio: bool,
+    instance: InstanceId,
+    complaints: mpsc::Sender<(InstanceId, String)>,
+    complained: AtomicU64,
+    /// The bytes of requests that may be in memory to be changed: a quarter of the instance's memory, because each is copied.
+    pub(crate) room: Arc<Semaphore>,
+}
+
+impl Units {
+    pub(crate) fn new(
+        names: BTreeSet<UnitName>,
+        is_stdio: bool,
+        instance: InstanceId,
+        memory_mb: u64,
+        complaints: mpsc::Sender<(InstanceId, String)>,
+    ) -> Self {
+        let room =
+            Arc::new(Semaphore::new(usize::try_from(memory_mb << 18).unwrap_or(Semaphore::MAX_PERMITS)));
+        Units { names, is_stdio, instance, complaints, room, complained: AtomicU64::new(0) }
+    }
+
+    fn complain(&self, problem: &str) {
+        let text = match self.complained.fetch_add(1, Relaxed) + 1 {
+            ..=COMPLAINTS_MAX => format!("bad usage report: {problem}"),
+            count if count.is_power_of_two() => {
+                format!("{count} bad usage reports so far, the last: {problem}")
+            }
+            _ => return,
+        };
+        let _is_full = self.complaints.try_send((self.instance, text));
+    }
+}
+
+#[cfg(test)]
+fn for_test(names: &[&str]) -> (Arc<Units>, mpsc::Receiver<(InstanceId, String)>) {
+    let (complaints, received) = mpsc::channel(64);
+    let names = names.iter().map(|name| name.parse().unwrap()).collect();
+    (Units::new(names, false, InstanceId(1), 128, complaints).into(), received)
+}

@@ -1,0 +1,71 @@
+//! Removes the event with only `usage` from a stream whose caller has not asked for it. Such callers expect each event to have
+//! a choice, and fail at `choices[0]`.
+
+use bytes::{Bytes, BytesMut};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+/// A longer line is no such event, and is passed on before its end.
+const LINE_MAX_BYTES: usize = 32 * 1024;
+
+#[derive(Default)]
+pub(crate) struct UsageFilter {
+    /// The line that has not ended yet.
+    held: BytesMut,
+    /// Whether a part of that line has been passed on.
+    is_passing: bool,
+}
+
+impl UsageFilter {
+    /// What the caller gets now.
+    pub(crate) fn pass(&mut self, bytes: &[u8]) -> Bytes {
+        let mut passed = BytesMut::new();
+        for part in bytes.split_inclusive(|byte| matches!(byte, b'\n' | b'\r')) {
+            self.held.extend_from_slice(part);
+            let has_ended = matches!(part.last(), Some(b'\n' | b'\r'));
+            if has_ended && !self.is_passing && is_only_usage(&self.held) {
+                self.held.clear();
+            } else if has_ended || self.is_passing || self.held.len() > LINE_MAX_BYTES {
+                passed.unsplit(self.held.split());
+                self.is_passing = !has_ended;
+            }
+        }
+        passed.freeze()
+    }
+
+    /// What is left at the end of the body.
+    pub(crate) fn rest(&mut self) -> Bytes {
+        self.held.split().freeze()
+    }
+}
+
+fn is_only_usage(line: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    struct Chunk {
+        choices: Option<Vec<IgnoredAny>>,
+        usage: Option<IgnoredAny>,
+    }
+    let chunk = line.strip_prefix(b"data:").and_then(|data| serde_json::from_slice::<Chunk>(data).ok());
+    chunk.is_some_and(|chunk| chunk.usage.is_some() && chunk.choices.is_none_or(|choices| choices.is_empty()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn everything_else_passes_wherever_it_is_split() {
+        let long = format!("data: {}\n\n", "x".repeat(2 * LINE_MAX_BYTES));
+        let kept =
+            "data: {\"choices\":[{}],\"usage\":{\"a\":1}}\n\ndata: {\"choices\":[],\"usage\":null}\n\n";
+        let stream =
+            format!("{long}{kept}data: {{\"choices\": [], \"usage\": {{\"a\": 2}}}}\n\ndata: [DONE]");
+        for size in [1, 7, 1000, stream.len()] {
+            let mut filter = UsageFilter::default();
+            let mut passed =
+                Vec::from_iter(stream.as_bytes().chunks(size).flat_map(|piece| filter.pass(piece)));
+            passed.extend(filter.rest());
+            assert!(passed == format!("{long}{kept}\ndata: [DONE]").as_bytes(), "in pieces of {size}");
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! Units are counted whatever the caller does, and a server sees its caller leave only if it wants to.
+
+use futures_util::stream;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Frame;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::cluster::*;
+
+const EVENTS: &str = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-type: text/event-stream\r\n\r\n";
+const TOKEN: &str = "data: {\"choices\":[{\"delta\":{\"content\":\"a\"}}]}\n\n";
+const USAGE: &str = "data: {\"choices\":[],\"usage\":{\"prompt_tokens\":3,\"completion_tokens\":9}}\n\n";
+const ALL: &str = "completion_tokens=9 prompt_tokens=3";
+const ASKED: &str = r#"{"stream":true,"stream_options":{"include_usage":true}}"#;
+
+/// An instance on the first of two nodes. The test writes its responses.
+struct Model {
+    cluster: Cluster,
+    listener: TcpListener,
+}
+
+impl Model {
+    async fn start(cancel_on_disconnect: bool) -> Model {
+        let (cluster, listener) = (Cluster::start(2).await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+        cluster.deploy("llm", |spec| {
+            spec.traffic.units =
+                ["prompt_tokens", "completion_tokens"].map(|name| name.parse().unwrap()).into();
+            spec.memory_mb = 4;
+            spec.traffic.cancel_on_disconnect = cancel_on_disconnect;
+        });
+        cluster.run(0, "llm", listener.local_addr().unwrap());
+        Model { cluster, listener }
+    }
+
+    fn url(&self, entry: usize) -> String {
+        self.cluster.url(entry, "llm/v1/chat/completions")
+    }
+
+    async fn accept(&self) -> (TcpStream, String) {
+        let (mut stream, mut request) = (done(self.listener.accept()).await.unwrap().0, Vec::new());
+        while !request.ends_with(&ASKED.as_bytes()[1..]) {
+            assert_ne!(done(stream.read_buf(&mut request)).await.unwrap(), 0);
+        }
+        (stream, String::from_utf8(request).unwrap())
+    }
+
+    /// A caller whose connection closes when it is dropped.
+    async fn caller(&self, entry: usize) -> TcpStream {
+        let mut stream = TcpStream::connect(self.cluster.nodes[entry].public).await.unwrap();
+        let (key, length) = (key("alice"), ASKED.len());
+        let head = format!(
+            "POST /function/llm/completions HTTP/1.1\r\nhost: a\r\nx-muster-key: {key}\r\ncontent-length: {length}"
+        );
+        stream.write_all(format!("{head}\r\n\r\n{ASKED}").as_bytes()).await.unwrap();
+        stream
+    }
+
+    /// The units of the one invocation since the last time.
+    async fn counted(&self) -> String {
+        holds(|| self.cluster.usage().0 == 1 && self.cluster.in_flight() == 0).await;
+        let units = self.cluster.usage().1.units;
+        self.cluster.nodes[0].meter.clear();
+        Vec::from_iter(units.iter().map(|(name, count)| format!("{name}={count}"))).join(" ")
+    }
+}
+
+async fn read_tokens(caller: &mut TcpStream, count: usize) {
+    let mut received = Vec::new();
+    while String::from_utf8_lossy(&received).matches("\"a\"").count() < count {
+        assert_ne!(done(caller.read_buf(&mut received)).await.unwrap(), 0);
+    }
+}
+
+#[tokio::test]
+async fn a_caller_that_does_not_ask_for_usage_pays_and_does_not_see_it() {
+    let model = Model::start(false).await;
+    for entry in [0, 1] {
+        for (body, shown) in [(r#"{"stream":true}"#, "\n"), (ASKED, USAGE)] {
+            for is_chunked in [false, true] {
+                let mut request = request(&model.url(entry), body);
+                request.headers_mut().insert("accept-encoding", "gzip".parse().unwrap());
+                if is_chunked {
+                    *request.body_mut() =
+                        StreamBody::new(stream::iter([Ok(Frame::data(body.into()))])).boxed_unsync();
+                }
+                let response = spawn(request);
+                let (mut server, request) = model.accept().await;
+                assert!(
+                    request.contains("accept-encoding: identity") && !request.contains("gzip"),
+                    "{request}"
+                );
+                server
+                    .write_all([EVENTS, TOKEN, USAGE, "data: [DONE]\n\n"].concat().as_bytes())
+                    .await
+                    .unwrap();
+                drop(server);
+                assert_eq!(
+                    read(response.await.unwrap()).await.1,
+                    [TOKEN, shown, "data: [DONE]\n\n"].concat()
+                );
+                assert_eq!(model.counted().await, ALL);
+            }
+        }
+    }
+    let (head, problem) = problem(call(request(&model.url(0), r#"{"stream":true,"n":NaN}"#)).await).await;
+    assert_eq!(
+        (head.status, head.get("x-should-retry"), model.cluster.usage().0),
+        (400, "", 0),
+        "{problem:?}"
+    );
+}
+
+#[tokio::test]
+async fn requests_are_buffered_only_within_the_memory_of_their_instance() {
+    let model = Model::start(false).await;
+    let prompt = |bytes: usize| format!(r#"{{"prompt":"{}","stream":true}}"#, "a".repeat(bytes));
+    let (head, problem) = problem(call(request(&model.url(0), prompt(1 << 20))).await).await;
+    assert!(head.status == 503 && problem.detail.contains("`memory_mb`"), "{problem:?}");
+    for entry in [0, 1] {
+        let response = spawn(request(&model.url(entry), prompt(900_000)));
+        let (mut server, _) = model.accept().await;
+        server.write_all([EVENTS, USAGE].concat().as_bytes()).await.unwrap();
+        drop(server);
+        read(response.await.unwrap()).await;
+        assert_eq!(model.counted().await, ALL);
+    }
+}
+
+#[tokio::test]
+async fn headers_and_trailers_count_and_stay_inside() {
+    let model = Model::start(false).await;
+    let response = spawn(request(&model.url(1), ASKED));
+    let sent = "HTTP/1.1 200 OK\r\nmuster-usage: prompt_tokens=3, pages=1\r\ntransfer-encoding: chunked\r\n\r\n\
+                1\r\na\r\n0\r\nMuster-Usage: completion_tokens=9\r\n\r\n";
+    let (mut server, _) = model.accept().await;
+    server.write_all(sent.as_bytes()).await.unwrap();
+    let (head, body) = read(response.await.unwrap()).await;
+    assert_eq!((head.get("muster-usage"), &body[..]), ("", &b"a"[..]));
+    assert_eq!(model.counted().await, ALL);
+    let (_, complaint) = done(model.cluster.nodes[0].gateway.instances().next_complaint()).await.unwrap();
+    assert!(complaint.contains("`pages` is not in `units`"), "{complaint}");
+}
+
+#[tokio::test]
+async fn a_caller_that_leaves_pays_for_the_whole_response() {
+    let model = Model::start(false).await;
+    for entry in [0, 1] {
+        for has_begun in [false, true] {
+            let mut caller = model.caller(entry).await;
+            let (mut server, _) = model.accept().await;
+            if has_begun {
+                server.write_all([EVENTS, TOKEN].concat().as_bytes()).await.unwrap();
+                read_tokens(&mut caller, 1).await;
+            }
+            drop(caller);
+            // Far more than is read of a response without units.
+            let rest = [if has_begun { "" } else { EVENTS }, &TOKEN.repeat(30_000), USAGE].concat();
+            done(server.write_all(rest.as_bytes())).await.unwrap();
+            drop(server);
+            assert_eq!(model.counted().await, ALL, "{entry} {has_begun}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn with_cancel_on_disconnect_the_server_sees_its_caller_leave() {
+    let model = Model::start(true).await;
+    for entry in [0, 1] {
+        for (tokens, counted) in [(0, ""), (4, "completion_tokens=4")] {
+            let mut caller = model.caller(entry).await;
+            let (mut server, _) = model.accept().await;
+            if tokens > 0 {
+                server.write_all([EVENTS, &TOKEN.repeat(tokens)].concat().as_bytes()).await.unwrap();
+                read_tokens(&mut caller, tokens).await;
+            }
+            drop(caller);
+            assert_eq!(done(server.read(&mut [0])).await.unwrap(), 0);
+            drop(server);
+            assert_eq!(model.counted().await, counted, "{entry}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_function_that_breaks_off_costs_only_what_it_has_reported() {
+    let model = Model::start(false).await;
+    let head = "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ncontent-length: 9999\r\n\r\n";
+    let mut caller = model.caller(0).await;
+    let (mut server, _) = model.accept().await;
+    server.write_all([head, USAGE, TOKEN].concat().as_bytes()).await.unwrap();
+    read_tokens(&mut caller, 1).await;
+    drop(server);
+    assert_eq!(model.counted().await, ALL);
+
+    let response = spawn(request(&model.url(0), ASKED));
+    drop(model.accept().await);
+    let (head, body) = read(response.await.unwrap()).await;
+    let problem: serde_json::Value = serde_json::from_slice(&body).unwrap();
+    assert_eq!((head.status, head.get("x-should-retry")), (502, "false"));
+    assert_eq!(
+        problem["error"],
+        serde_json::json!({"message": problem["detail"], "code": "function_aborted"})
+    );
+    assert_eq!(model.counted().await, "");
+}
