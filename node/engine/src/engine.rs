@@ -104,6 +104,11 @@ pub trait Engine: Send + Sync + Debug {
         None
     }
 
+    /// Like [`Engine::processes`], if a cgroup limits their memory.
+    async fn limited_processes(&self, instance: InstanceId) -> Option<Processes> {
+        self.processes(instance).await.filter(Processes::is_lasting)
+    }
+
     /// What an instance is doing. `None` if that is unknown.
     async fn activity(&self, instance: InstanceId) -> Option<Activity> {
         Activity::of(self.processes(instance).await?).await
@@ -180,6 +185,9 @@ pub trait Engine: Send + Sync + Debug {
 
     /// The last output of an instance, stdout and stderr together, at most [`OUTPUT_MAX`] bytes.
     async fn output(&self, instance: InstanceId) -> Result<Vec<u8>, EngineError>;
+
+    /// Adds a line of Muster's own to the output of an instance that runs. It may be dropped.
+    fn remark(&self, _instance: InstanceId, _text: String) {}
 
     /// The instances of a function whose output this host has: existing ones, and some that have ended.
     async fn logged(&self, _function: &FunctionName) -> Result<Vec<Origin>, EngineError> {

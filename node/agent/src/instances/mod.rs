@@ -20,6 +20,7 @@ mod one_off;
 mod probe;
 mod reach;
 mod reloads;
+mod remarks;
 mod report;
 mod reuse;
 mod sleep;
@@ -124,6 +125,7 @@ impl Agent {
                     reach::run(Arc::clone(&context)),
                     liveness::run(Arc::clone(&context)),
                     reloads::run(Arc::clone(&context)),
+                    remarks::run(Arc::clone(&context)),
                     idle_pause::run(Arc::clone(&context))
                 )
             };

@@ -14,6 +14,7 @@ pub mod chains;
 pub mod cpu;
 pub mod launches;
 pub mod probes;
+pub mod rereads;
 pub mod running;
 pub mod starts;
 

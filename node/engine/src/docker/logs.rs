@@ -78,7 +78,11 @@ impl DockerEngine {
             Ok(next.transpose().map_err(failed)?.map(|frame| (frame, output)))
         });
         let lines = output.try_filter_map(|frame| future::ok(line(&frame)));
-        lines.try_filter(move |line| future::ready(line.at > read.after)).boxed()
+        self.remarks.merge(
+            name,
+            read.after,
+            lines.try_filter(move |line| future::ready(line.at > read.after)).boxed(),
+        )
     }
 
     /// Copies the output of a container that has ended and is about to be removed. An error does not stop the removal.
@@ -88,6 +92,7 @@ impl DockerEngine {
             Ok(copied) => copied,
             Err(_elapsed) => Err(EngineError::Deadline { operation: READ }),
         };
+        self.remarks.forget(name);
         match copied {
             Err(error) if docker_status(&error) == Some(404) => {}
             Err(error) => tracing::warn!(name, "output of a container is lost: {}", error.reason()),

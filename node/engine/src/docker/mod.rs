@@ -28,6 +28,7 @@ mod pacing;
 mod pause_image;
 mod pausing;
 mod pull;
+mod remarks;
 mod stopping;
 mod users;
 
@@ -93,6 +94,7 @@ pub struct DockerEngine {
     node: NodeId,
     /// Keeps the output of removed containers.
     logs: Store,
+    remarks: remarks::Remarks,
     /// The host's platform. Images for other platforms are rejected.
     platform: Platform,
     /// The program of pause containers, if there is one for the host's architecture.
@@ -156,6 +158,7 @@ impl DockerEngine {
             cluster,
             node,
             logs,
+            remarks: remarks::Remarks::default(),
             pause_program: version.arch.as_deref().and_then(pause_image::program_for),
             platform: Platform::new(version.os, version.arch),
             has_init,
@@ -410,6 +413,10 @@ impl Engine for DockerEngine {
             Err(error) if docker_status(&error) == Some(404) => Err(EngineError::NoSuchInstance { instance }),
             tail => Ok(tail?.to_vec()),
         }
+    }
+
+    fn remark(&self, instance: InstanceId, text: String) {
+        self.remarks.add(container::name(self.cluster, instance), text);
     }
 
     async fn logged(&self, function: &FunctionName) -> Result<Vec<Origin>, EngineError> {

@@ -69,6 +69,11 @@ enum Job {
         origin: Arc<Origin>,
         lines: Vec<Line>,
     },
+    /// Like `Append`, unless the output has ended meanwhile.
+    Remark {
+        origin: Origin,
+        line: Line,
+    },
     End {
         origin: Arc<Origin>,
         done: oneshot::Sender<()>,
@@ -122,6 +127,12 @@ impl Store {
     pub(crate) async fn resume(&self, origin: Origin) -> Writer {
         let _ended = self.jobs.send(Job::Resume { origin: origin.clone() }).await;
         self.begin(origin)
+    }
+
+    /// Adds a line of Muster's own, if the queue has room.
+    pub(crate) fn remark(&self, origin: Origin, text: String) {
+        let line = Line { at: Nanos::now(), stream: Stream::Muster, text: text.into_bytes() };
+        let _is_full = self.jobs.try_send(Job::Remark { origin, line });
     }
 
     /// Like [`Store::list`], with those of the `running` instances that have no output yet.
@@ -232,6 +243,10 @@ impl WriterThread {
         while let Some(job) = queue.blocking_recv() {
             match job {
                 Job::Append { origin, lines } => self.append(&origin, &lines),
+                Job::Remark { origin, line } if self.shared.is_open(origin.instance) => {
+                    self.append(&origin, &[line])
+                }
+                Job::Remark { .. } => {}
                 Job::End { origin, done } => {
                     self.files.remove(&origin.instance);
                     self.dropped.remove(&origin.instance);

@@ -6,6 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use muster_core::load::cpu::{CpuTimes, ThreadTimes};
+use muster_core::load::rereads::Shortage;
+use nix::unistd::{SysconfVar, sysconf};
 
 use super::{Processes, number};
 use crate::procfs::{CLOCK_TICK, Stat};
@@ -56,6 +58,23 @@ impl Processes {
             None => Processes::in_cgroup(cgroup.clone())?.cpu(),
         };
         Some(Usage { memory_bytes: working_set(cgroup)?, cpu })
+    }
+
+    /// Blocks. `None` without a cgroup, or if the kernel does not count refaults.
+    pub fn shortage(&self) -> Option<Shortage> {
+        let cgroup = self.cgroup.as_deref()?;
+        let stat = read(cgroup, "memory.stat")?;
+        // Before Linux 5.9, the counter has no suffix.
+        let names = ["total_workingset_refault_file ", "workingset_refault_file ", "workingset_refault "];
+        let pages = names.iter().find_map(|name| number(&stat, name))?;
+        // With a limit that includes swap, version 1 counts only that one.
+        let counts = ["memory.failcnt", "memory.memsw.failcnt"].into_iter();
+        let of_v1 =
+            || counts.filter_map(|file| number(&read(cgroup, file)?, "")).reduce(|sum, hits| sum + hits);
+        let limit_hits =
+            read(cgroup, "memory.events").and_then(|events| number(&events, "max ")).or_else(of_v1)?;
+        let page_bytes = u64::try_from(sysconf(SysconfVar::PAGE_SIZE).ok()??).ok()?;
+        Some(Shortage { refaulted_bytes: pages * page_bytes, limit_hits })
     }
 
     /// Blocks. `None` if the cgroup is gone.
@@ -112,6 +131,26 @@ fn read(directory: &Path, file: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_shortage_is_read_from_either_version_of_cgroups() {
+        for files in [
+            [
+                ("memory.stat", "workingset_refault_anon 9\nworkingset_refault_file 2\n"),
+                ("memory.events", "high 0\nmax 7\n"),
+            ],
+            [("memory.stat", "total_workingset_refault_file 2\n"), ("memory.memsw.failcnt", "7\n")],
+        ] {
+            let cgroup = tempfile::tempdir().unwrap();
+            for (name, text) in files.into_iter().chain([("memory.failcnt", "0\n")]) {
+                fs::write(cgroup.path().join(name), text).unwrap();
+            }
+            let found =
+                Processes { pids: Vec::new(), cgroup: Some(cgroup.path().to_owned()) }.shortage().unwrap();
+            let page_bytes = sysconf(SysconfVar::PAGE_SIZE).unwrap().unwrap().unsigned_abs();
+            assert_eq!(found, Shortage { refaulted_bytes: 2 * page_bytes, limit_hits: 7 });
+        }
+    }
 
     #[test]
     fn cpu_time_includes_children_whatever_the_name() {

@@ -326,6 +326,16 @@ impl Engine for ProcessEngine {
         Ok(child.output())
     }
 
+    fn remark(&self, instance: InstanceId, text: String) {
+        if let Some(child) = self.table.get(instance) {
+            self.table.logs.remark(child.origin.clone(), text);
+        }
+    }
+
+    async fn limited_processes(&self, _instance: InstanceId) -> Option<Processes> {
+        None
+    }
+
     async fn logged(&self, function: &FunctionName) -> Result<Vec<Origin>, EngineError> {
         let running = self.table.children.lock().values().map(|child| child.origin.clone()).collect();
         Ok(self.table.logs.list_with(function, running).await)

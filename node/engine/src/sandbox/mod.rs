@@ -429,6 +429,12 @@ impl Engine for SandboxEngine {
         Ok(self.inner.get(instance).ok_or(EngineError::NoSuchInstance { instance })?.output())
     }
 
+    fn remark(&self, instance: InstanceId, text: String) {
+        if let Some(running) = self.inner.get(instance) {
+            self.inner.logs.remark(running.occupant.origin.clone(), text);
+        }
+    }
+
     async fn logged(&self, function: &FunctionName) -> Result<Vec<Origin>, EngineError> {
         let running =
             self.inner.instances.lock().values().map(|instance| instance.occupant.origin.clone()).collect();
