@@ -5,21 +5,17 @@ use std::sync::Arc;
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
-use axum::response::IntoResponse;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use muster_api as api;
-use muster_api::ErrorCode;
 use muster_core::accounts::Right;
-use muster_core::calls::{Call, CallId, CallKind, Command, NOT_YET, Phase, WebhookSecret};
+use muster_core::calls::{Call, CallId, Command, WebhookSecret};
 use muster_core::ids::{AccountName, FunctionName};
 use muster_core::rejection::{Rejection, ResourceKind};
 use muster_core::{ClusterState, Command as Any};
-use muster_jobs::response;
-use muster_jobs::{missing_answer_reason, reveal};
+use muster_jobs::{parse_wait, reveal, state_of, status};
 use muster_problem::ApiError;
 use muster_util::random;
-use muster_util::time::time;
 use serde::Deserialize;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -137,6 +133,17 @@ async fn get_request(
     Ok(response)
 }
 
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields, default)]
+#[into_params(parameter_in = Query)]
+struct ResultParams {
+    /// How long to wait for the invocation to end, such as `30s`. At most 5 minutes.
+    wait: Option<String>,
+    /// `linearizable` confirms the read with a quorum; `local` returns this node's state, which may be stale.
+    #[param(inline)]
+    consistency: Consistency,
+}
+
 /// The function's response: its status, headers and body.
 ///
 /// Returns 202 with the invocation's state until it has ended. Responses are kept for a day, and those of dead letters
@@ -144,7 +151,7 @@ async fn get_request(
 #[utoipa::path(
     get,
     path = "/v1/invocations/{id}/result",
-    params(Read),
+    params(ResultParams),
     responses(
         (status = 200, description = "The function's response, with its own status."),
         (status = 202, description = "The invocation has not ended.", body = api::InvocationStatus),
@@ -154,31 +161,18 @@ async fn get_request(
 async fn get_result(
     State(app): State<App>,
     caller: Caller,
-    Path(id): Path<String>,
-    Params(read): Params<Read>,
+    Path(text): Path<String>,
+    Params(params): Params<ResultParams>,
 ) -> Result<Response<Body>, ApiError> {
-    let (id, call) = find(&app, &caller, &id, read).await?;
-    if !call.phase.is_ended() {
-        return Ok(not_ended(Json(status(&app.consensus.cluster_state(), id, &call)).into_response()));
+    let (wait, read) = (parse_wait(params.wait.as_deref())?, Read { consistency: params.consistency });
+    let (id, call) = find(&app, &caller, &text, read).await?;
+    if wait.is_zero() || call.phase.is_ended() {
+        return app.calls.result(id, &call, &caller.account).await;
     }
-    match app.calls.answer(&call, &caller.account).await? {
-        Some(answer) => match answer.too_large() {
-            Some(why) => {
-                Err(ApiError::new(ErrorCode::NoResult, format!("the invocation {id} has no response: {why}")))
-            }
-            None => {
-                let mut response = response(answer).map(Body::new);
-                // The response to a callback is stored without headers, and must not pass for an error of Muster.
-                let id = id.to_string().try_into().expect("an id is printable ASCII");
-                response.headers_mut().entry(muster_api::headers::INVOCATION_ID).or_insert(id);
-                Ok(response)
-            }
-        },
-        None => Err(ApiError::new(
-            ErrorCode::NoResult,
-            format!("the invocation {id} has no response: {}", missing_answer_reason(&call)),
-        )),
-    }
+    app.stopping.run_until_cancelled(app.calls.await_end(id, wait)).await;
+    let (_, call) = find(&app, &caller, &text, read).await?;
+    caller.must_still_have_key(&app)?;
+    app.calls.result(id, &call, &caller.account).await
 }
 
 /// Redrives an invocation that has ended, with all its retries. Has no effect on one that has not ended.
@@ -284,60 +278,4 @@ pub(super) async fn find(
 
 fn missing(id: CallId) -> ApiError {
     Rejection::NotFound { kind: ResourceKind::Invocation, name: id.to_string() }.into()
-}
-
-pub(super) fn state_of(call: &Call) -> api::CallState {
-    match call.phase {
-        Phase::Waiting { .. } if call.tries() == 0 => api::CallState::Queued,
-        Phase::Waiting { .. } => api::CallState::Retrying,
-        Phase::Running { .. } if call.is_ahead() && call.tries() == 1 => api::CallState::Queued,
-        Phase::Running { .. } if call.is_ahead() => api::CallState::Retrying,
-        Phase::Running { .. } => api::CallState::Running,
-        Phase::Succeeded => api::CallState::Succeeded,
-        Phase::Dead if call.is_dead_letter() => api::CallState::Dead,
-        Phase::Dead => api::CallState::Failed,
-        Phase::Cancelled => api::CallState::Cancelled,
-    }
-}
-
-pub(super) fn status(state: &ClusterState, id: CallId, call: &Call) -> api::InvocationStatus {
-    let abandoned = state.calls.abandoned().get(id);
-    // So that the sender learns it before the invocation is due.
-    let foreseen = matches!(call.phase, Phase::Waiting { .. }).then(|| state.never_runs(call)).flatten();
-    let last = call.last.as_ref();
-    api::InvocationStatus {
-        id: id.to_string(),
-        function: call.function.to_string(),
-        account: call.account.to_string(),
-        state: state_of(call),
-        cause: match call.kind {
-            CallKind::Request | CallKind::Qualified(_) | CallKind::Awaited => "request",
-            CallKind::Callback => "callback",
-            CallKind::Destination => "destination",
-            CallKind::Schedule { .. } => "schedule",
-            CallKind::Event | CallKind::Message(_) => "event",
-        }
-        .to_owned(),
-        method: None,
-        path: None,
-        attempts: call.attempts - call.refused - u32::from(call.is_ahead()),
-        run_ms: call.run_time.0,
-        accepted_at: time(call.accepted_at),
-        next_attempt_at: match call.phase {
-            Phase::Waiting { due } if due != NOT_YET => Some(time(due)),
-            _ => None,
-        },
-        ended_at: call.phase.is_ended().then(|| time(call.ended_at)),
-        status: last.and_then(|last| last.status),
-        problem: foreseen.or_else(|| last?.problem.clone()),
-        deliveries: call.follow_ups.iter().map(ToString::to_string).collect(),
-        stopping_on: abandoned.into_iter().flat_map(|attempt| &attempt.hosts).map(|host| host.0).collect(),
-    }
-}
-
-/// The answer while a call has not ended.
-fn not_ended(mut response: Response<Body>) -> Response<Body> {
-    *response.status_mut() = StatusCode::ACCEPTED;
-    response.headers_mut().insert(http::header::RETRY_AFTER, HeaderValue::from_static("1"));
-    response
 }

@@ -14,13 +14,13 @@ use muster_core::ids::FunctionName;
 use muster_core::units::Timestamp;
 use muster_core::{ClusterState, Command as Any};
 use muster_jobs::CronSchedule;
+use muster_jobs::{state_of, status};
 use muster_problem::ApiError;
 use muster_util::time::time;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::app::App;
-use super::calls::{state_of, status};
 use super::extract::{Caller, NoParams, Params, Path, Read};
 use super::functions::forbidden;
 use super::paging::{Page, PageParams, Paged, unknown_position};

@@ -6,6 +6,7 @@
 //! * `dispatcher` runs on the leader: it proposes which node runs a waiting call, and gives the calls of lost nodes to others.
 //! * `worker` runs the calls that the state gives to this node. `ending` decides what happens after an attempt.
 //!   `start` records that it has begun. `results` commits its end and claims as many jobs as `pace` suggests.
+//! * `reading` shows the state of a call, and waits for its result.
 //! * `scheduler` runs on the leader too: it proposes the runs of schedules when `cron` says that they are due.
 //! * `memory` limits the bodies that an account has in a node's memory.
 //! * `contents` keeps requests and answers, in the format of `message`.
@@ -33,6 +34,7 @@ mod message;
 mod pace;
 mod public_address;
 mod publish;
+mod reading;
 mod results;
 mod scheduler;
 mod slack;
@@ -73,6 +75,7 @@ pub use entry::{answer_call, is_call, redirect_cancel, response, web_url};
 pub use error::ContentError;
 pub use instance_events::answer_instance_events;
 pub use message::{AnswerHead, RequestHead};
+pub use reading::{INVOCATIONS_PATH, parse_wait, state_of, status};
 pub use usage_events::secret_headers;
 pub use webhook::reveal;
 

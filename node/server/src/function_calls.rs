@@ -1,4 +1,4 @@
-//! How instances invoke other functions: a listener that serves invocations and events and nothing else,
+//! How instances invoke other functions: a listener that serves invocations, events and their own jobs, and nothing else,
 //! at an address that only the instances of this host can reach.
 
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use http::{Method, Request};
 use hyper::body::Incoming;
 use muster_engine::Engine;
 use muster_jobs::Calls;
-use muster_jobs::{answer_call, answer_instance_events, is_call};
+use muster_jobs::{INVOCATIONS_PATH, answer_call, answer_instance_events, is_call};
 use muster_net::socket::listen;
 use muster_net::tasks::Tasks;
 use muster_net::{Body, Caller, Limits, ListenerTls};
@@ -82,6 +82,10 @@ impl FunctionCalls {
                 if request.method() == Method::POST && request.uri().path() == "/events" {
                     let request = muster_net::with_lingering_close(request).map(axum::body::Body::new);
                     return Box::pin(answer_instance_events(&calls, request)).await;
+                }
+                if request.method() == Method::GET && request.uri().path().starts_with(INVOCATIONS_PATH) {
+                    let (head, _) = request.into_parts();
+                    return Box::pin(calls.answer_starter(&head)).await.into_response().map(Body::stream);
                 }
                 let refusal = ApiError::no_such_path(request.uri()).into_response();
                 refusal.map(Body::stream)
