@@ -16,6 +16,7 @@ mod htaccess;
 mod imports;
 mod jar;
 mod migrations;
+mod models;
 mod node;
 mod old_pins;
 mod php;
@@ -167,6 +168,7 @@ fn by_kind(tree: &Tree) -> Found {
     variables::apply(tree, &mut found);
     old_pins::apply(tree, &mut found);
     servers::fit(tree, &mut found);
+    models::apply(tree, &mut found);
     sleep::apply(tree, &mut found);
     Ok(Some(found))
 }

@@ -29,6 +29,22 @@ fn contains(text: &str, parts: &[&str]) {
 }
 
 #[test]
+fn a_model_server_gets_time_and_memory_for_its_weights() {
+    let (app, weights) = (("main.py", "app = FastAPI()"), "w".repeat(1 << 20));
+    let parts =
+        ["memory_mb = 1026", "concurrency = 4\n", "\ntimeout_ms = \"10m\"", "cancel_on_disconnect = true"];
+    check(&[app, ("requirements.txt", "onnxruntime"), ("weights/model.onnx", &weights)], &parts);
+    check(
+        &[app, ("requirements.txt", "transformers\ngradio")],
+        &["concurrency = 100", "timeout_ms = \"1h\""],
+    );
+    check(
+        &[app, ("requirements.txt", "numpy")],
+        &["concurrency = 32", "!timeout_ms", "!cancel_on_disconnect"],
+    );
+}
+
+#[test]
 fn python_applications_and_their_factories() {
     for (path, source, part) in [
         ("main.py", "app = FastAPI()", "uvicorn main:app --host $MUSTER_BIND_ADDRESS --port $PORT"),

@@ -1,0 +1,32 @@
+//! Settings for a server that runs a model: it loads slowly, answers slowly, and needs memory for its weights.
+
+use super::settings::{Detected, Server};
+use super::tree::Tree;
+
+const LIBRARIES: &str = "@huggingface/transformers @xenova/transformers ctranslate2 diffusers fastembed faster-whisper \
+    llama-cpp-python node-llama-cpp onnxruntime onnxruntime-node openai-whisper sentence-transformers transformers vllm";
+const WEIGHTS: &str = r"\.(safetensors|gguf|onnx|pth?)$|model\.bin$";
+/// Requests share the instance's cores, so more at once only make each of them slower.
+const CONCURRENCY_MAX: u32 = 4;
+const LIMIT: &str = "10m";
+
+pub(super) fn apply(tree: &Tree, found: &mut Detected) {
+    let Some(library) = tree.needs(LIBRARIES).filter(|_| found.server != Server::Files) else { return };
+    let sizes = tree.paths(WEIGHTS).into_iter().filter_map(|path| tree.dir.join(path).metadata().ok());
+    // Weights are often converted to a wider type, or copied, while they load.
+    let weights_mb = (2 * sizes.map(|file| file.len()).sum::<u64>()) >> 20;
+    found.memory_mb = found.memory_mb.max(1024).saturating_add(weights_mb.try_into().unwrap_or(u32::MAX));
+    if found.server == Server::Worker {
+        return;
+    }
+    found.set("startup_timeout_ms", LIMIT);
+    found.set("cancel_on_disconnect", true);
+    // Otherwise it has WebSockets, which need their slots and their time.
+    if !found.more.contains_key("timeout_ms") {
+        found.set("timeout_ms", LIMIT);
+        found.concurrency = found.concurrency.min(CONCURRENCY_MAX);
+    }
+    found.notes.push(format!(
+        "the settings are for a model, because the project uses {library}; raise `cpu_millis` to give it more than one core"
+    ));
+}
