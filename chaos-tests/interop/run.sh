@@ -7,6 +7,8 @@ cd chaos-tests/interop
 venv=${MUSTER_INTEROP_VENV:-$HOME/.cache/muster-ci/interop}
 [ -x "$venv/bin/pip" ] || python3 -m venv "$venv"
 "$venv/bin/pip" install --quiet --disable-pip-version-check -r requirements.txt
+"$venv/bin/pip" download --quiet --disable-pip-version-check --dest "$venv/wheels" flit_core
+"$venv/bin/pip" install --quiet --disable-pip-version-check ../../client/python
 # What the tests pack into functions. The tests themselves download nothing.
 "$venv/bin/pip" download --quiet --disable-pip-version-check --dest "$venv/wheels" functions-framework==3.10.2
 "$venv/bin/pip" download --quiet --disable-pip-version-check --dest "$venv/wheels" -r ../../runtime/connectors/requirements.txt
