@@ -1,0 +1,25 @@
+//! Stores large directories so that equal content is sent and kept once.
+//!
+//! A directory is a tar, divided between its entries into *parts*. A [`Cutter`] divides each part into *pieces* at places that
+//! depend on the content. A piece is compressed, and is named by the SHA-256 of the result. A [`Manifest`] lists the pieces,
+//! a [`Reader`] joins them, and a [`Tally`] says what each manifest adds to others.
+//!
+//! **Invariant.** This crate opens no file, so the CLI and the node can both use it.
+
+mod content;
+mod manifest;
+mod tally;
+
+use muster_core::ids::PackageDigest;
+use sha2::{Digest, Sha256};
+
+pub use self::content::{Cutter, Reader, compress};
+pub use self::manifest::{InvalidManifest, MANIFEST_BYTES_MAX, Manifest, PIECE_BYTES_MAX, Piece};
+pub use self::tally::Tally;
+
+/// The most content of a manifest, or of an archive: a gzip of a gigabyte can contain a terabyte of zeros.
+pub const UNPACKED_BYTES_MAX: u64 = 8 << 30;
+
+pub fn digest_of(bytes: &[u8]) -> PackageDigest {
+    PackageDigest(Sha256::digest(bytes).into())
+}

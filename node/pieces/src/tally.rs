@@ -1,0 +1,66 @@
+//! Divides pieces among the packages that list them, so that each counts once.
+
+use std::collections::BTreeMap;
+
+use muster_core::ids::PackageDigest;
+use muster_core::packages::Sizes;
+
+use crate::Manifest;
+
+/// The pieces of some manifests, each with the most times that one of them lists it.
+#[derive(Debug, Default)]
+pub struct Tally(BTreeMap<(PackageDigest, u64), u32>);
+
+impl Tally {
+    /// Returns what a manifest of `manifest_bytes` adds. A piece that it repeats is stored once, but unpacked each time.
+    pub fn add(&mut self, manifest: &Manifest, manifest_bytes: u64) -> Sizes {
+        let (mut added, mut listed) = (Sizes { bytes: manifest_bytes, unpacked_bytes: 0 }, BTreeMap::new());
+        for piece in manifest.pieces() {
+            // With its size, or a manifest that understates it would make the piece cheap for others.
+            let key = (piece.digest, piece.unpacked_bytes);
+            let (times, before): (&mut u32, _) =
+                (listed.entry(key).or_default(), self.0.entry(key).or_default());
+            *times += 1;
+            if *times > *before {
+                added.bytes += if *before == 0 { piece.bytes } else { 0 };
+                added.unpacked_bytes += piece.unpacked_bytes;
+                *before = *times;
+            }
+        }
+        added
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+    use crate::Piece;
+
+    fn shares<'a>(manifests: impl Iterator<Item = &'a Vec<u8>>) -> Vec<(u64, u64)> {
+        let piece = |byte: &u8| Piece { digest: PackageDigest([*byte; 32]), bytes: 10, unpacked_bytes: 100 };
+        let mut tally = Tally::default();
+        let added = manifests
+            .map(|bytes| tally.add(&Manifest::new(None, vec![bytes.iter().map(piece).collect()]), 1));
+        added.map(|sizes| (sizes.bytes, sizes.unpacked_bytes)).collect()
+    }
+
+    #[test]
+    fn a_piece_counts_for_the_first_manifest_that_lists_it() {
+        let manifests = [vec![1, 2], vec![2, 3], vec![3, 1], vec![1, 1, 1]];
+        assert_eq!(shares(manifests.iter()), [(21, 200), (11, 100), (1, 0), (1, 200)]);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn the_sum_does_not_depend_on_the_order(manifests in vec(vec(0u8..6, 1..8), 1..6)) {
+            let sum = |shares: Vec<(u64, u64)>| shares.iter().fold((0, 0), |sum, share| (sum.0 + share.0, sum.1 + share.1));
+            prop_assert_eq!(sum(shares(manifests.iter())), sum(shares(manifests.iter().rev())));
+        }
+    }
+}
