@@ -1,17 +1,18 @@
 //! Measures packages, unpacks them to folders, and dates their files.
 
+pub(crate) mod parts;
 pub(crate) mod repair;
 
 use std::fs::{self, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::path::{Component, Path};
+use std::path::{Component, Path, PathBuf};
 
 pub use muster_image::measure;
-pub use muster_image::package::{StoredPackage, dependencies};
+pub use muster_image::package::{Pieces, StoredPackage, dependencies};
 use muster_image::package::{TIME_MIN, file_time};
 pub use muster_image::tarball::{ENTRIES_MAX, PackageError, UNPACKED_BYTES_MAX, UnpackedSize};
-use muster_image::tarball::{each_entry, open, unpacked_max};
+use muster_image::tarball::{SizeCappedReader, each_entry};
 use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
@@ -44,9 +45,9 @@ impl<R: Read> Read for DiskCheckingReader<'_, R> {
 }
 
 /// Unpacks the package `from` to the empty folder `to` on `disk`. After an error, `to` may have a part of the package.
-/// Nothing is ever written outside of it.
+/// Nothing is ever written outside of it. Its symbolic links may lead anywhere, until [`check_links`] has passed.
 pub fn unpack(from: &StoredPackage, to: &Path, disk: &Disk) -> Result<(), PackageError> {
-    unpack_within(from, to, disk, ENTRIES_MAX, unpacked_max(&from.file)?)
+    unpack_within(from, to, disk, ENTRIES_MAX, from.bytes_max()?)
 }
 
 fn unpack_within(
@@ -56,8 +57,8 @@ fn unpack_within(
     entries_max: usize,
     bytes_max: u64,
 ) -> Result<(), PackageError> {
-    let packed = open(&from.file, bytes_max)?;
-    let (mut links, mut bytes, mut count) = (Vec::new(), 0u64, 0);
+    let packed = SizeCappedReader::new(from.open()?, bytes_max);
+    let (mut bytes, mut count) = (0u64, 0);
     each_entry(DiskCheckingReader { inner: packed, disk, unchecked: CHECK_EVERY_BYTES }, |entry| {
         count += 1;
         if count > entries_max {
@@ -77,8 +78,7 @@ fn unpack_within(
             return refuse("is not a path within the package");
         }
         match kind {
-            EntryType::Regular | EntryType::Continuous | EntryType::Directory => {}
-            EntryType::Symlink => links.push(path.clone()),
+            EntryType::Regular | EntryType::Continuous | EntryType::Directory | EntryType::Symlink => {}
             EntryType::Link => {
                 let target = entry.link_name()?.unwrap_or_default();
                 if !target.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir)) {
@@ -95,21 +95,32 @@ fn unpack_within(
             set_time(&to.join(&path), file_time(entry.header(), from.time))?;
         }
         Ok(())
-    })?;
-    // Links are checked last, since their targets may come later in the tar.
-    let root = fs::canonicalize(to)?;
-    for path in links {
-        let target = fs::canonicalize(to.join(&path));
-        if !target.is_ok_and(|target| target.starts_with(&root)) {
-            let problem = "is a link to a missing file or out of the package";
-            return Err(PackageError::Refused { path: path.display().to_string(), problem });
+    })
+}
+
+/// Refuses a package with a symbolic link that leads neither into its folder nor into that of its dependencies.
+pub(crate) fn check_links(folder: &Path, dependencies: Option<&Path>) -> Result<(), PackageError> {
+    let roots =
+        dependencies.into_iter().chain([folder]).map(fs::canonicalize).collect::<io::Result<Vec<_>>>()?;
+    let mut unread = vec![PathBuf::new()];
+    while let Some(parent) = unread.pop() {
+        for entry in fs::read_dir(folder.join(&parent))? {
+            let entry = entry?;
+            let (path, kind) = (parent.join(entry.file_name()), entry.file_type()?);
+            let is_within = |target: PathBuf| roots.iter().any(|root| target.starts_with(root));
+            if kind.is_dir() {
+                unread.push(path);
+            } else if kind.is_symlink() && !fs::canonicalize(entry.path()).is_ok_and(is_within) {
+                let problem = "is a link to a missing file or out of the package";
+                return Err(PackageError::Refused { path: path.display().to_string(), problem });
+            }
         }
     }
     Ok(())
 }
 
-/// Gives a later time to those files of an unpacked package that have no time of their own. They have the time of its folder.
-/// So after a rollback, too, a cache does not take a file for the one that it has.
+/// Gives a later time to those files of an unpacked package that have no time of their own. They have the time of its folder,
+/// or that of a later version that shares them. So after a rollback, too, a cache does not take a file for the one that it has.
 pub(crate) async fn date(folder: &Path, time: u64) -> io::Result<()> {
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     if time_of(&folder.metadata()?) >= time {
@@ -127,12 +138,14 @@ pub(crate) async fn date(folder: &Path, time: u64) -> io::Result<()> {
     dating.await?
 }
 
-fn change_times(folder: &Path, from: u64, to: u64) -> io::Result<()> {
+pub(crate) fn change_times(folder: &Path, from: u64, to: u64) -> io::Result<()> {
     fs::read_dir(folder)?.try_for_each(|entry| {
         let entry = entry?;
         match entry.metadata()? {
             found if found.is_dir() => change_times(&entry.path(), from, to),
-            found if time_of(&found) == from || time_of(&found) <= TIME_MIN => set_time(&entry.path(), to),
+            found if (from..to).contains(&time_of(&found)) || time_of(&found) <= TIME_MIN => {
+                set_time(&entry.path(), to)
+            }
             _ => Ok(()),
         }
     })
@@ -238,9 +251,11 @@ mod tests {
             entries,
             bytes,
         );
-        let result = result.map_err(|error| match std::error::Error::source(&error) {
-            Some(source) => format!("{error}: {source}"),
-            None => error.to_string(),
+        let result = result.and_then(|()| check_links(&to, None)).map_err(|error| {
+            match std::error::Error::source(&error) {
+                Some(source) => format!("{error}: {source}"),
+                None => error.to_string(),
+            }
         });
         (dir, result)
     }

@@ -9,6 +9,7 @@ use muster_files::environment::{Environment, FILE, Layout};
 use parking_lot::Mutex;
 
 use crate::host_runtime::{self, HostProgram};
+use crate::package::StoredPackage;
 use crate::program_image::FOLDER;
 use crate::tarball::{self, PackageError};
 
@@ -49,9 +50,9 @@ pub fn keep_paths(of_image: &BTreeMap<String, String>, variables: &mut BTreeMap<
     }
 }
 
-pub(crate) fn of_archive(file: &Path) -> Result<Environment, PackageError> {
+pub(crate) fn of_stored(package: &StoredPackage) -> Result<Environment, PackageError> {
     let mut found = Environment::default();
-    tarball::each_entry(tarball::open(file, tarball::unpacked_max(file)?)?, |entry| {
+    tarball::each_entry(package.open()?, |entry| {
         if Path::new(".").join(entry.path()?) == Path::new(".").join(FILE) {
             found = Environment::read(entry)?;
         }

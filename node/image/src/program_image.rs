@@ -89,7 +89,7 @@ impl ProgramImage {
         if !adapter.is_file() {
             return Err(io::Error::other(adapter::missing(adapter)).into());
         }
-        let described = environment::of_archive(&package.file)?;
+        let described = environment::of_stored(package)?;
         let (runtime, provided) = HostRuntime::collect(program, &described, (adapter, ADAPTER))?;
         let layout = described.layout(Path::new(environment::ROOT), Path::new(FOLDER), &provided);
         let dependencies = package.dependencies.iter().map(|(_, dependencies)| &**dependencies);
@@ -179,7 +179,7 @@ fn write_layout(layout: &Layout, layer: &mut LayerWriter<impl Write>) -> io::Res
 /// Writes the package as a layer. The rules are those of the engines' `package::unpack`; links cannot lead out
 /// of the container.
 fn write_package(package: &StoredPackage, mut layer: LayerWriter<impl Write>) -> Result<(), PackageError> {
-    let packed = tarball::open(&package.file, tarball::unpacked_max(&package.file)?)?;
+    let packed = package.open()?;
     layer.folder(Path::new(FOLDER))?;
     // Functions for AWS Lambda expect their files there.
     layer.link(Path::new("/var/task"), EntryType::Symlink, Path::new(FOLDER))?;

@@ -8,12 +8,11 @@ use std::path::Path;
 use std::rc::Rc;
 
 use flate2::read::GzDecoder;
+pub use muster_pieces::UNPACKED_BYTES_MAX;
 use tar::{Archive, Entry, EntryType};
 
 /// The most entries in a package. Each takes an inode on every host.
 pub const ENTRIES_MAX: usize = 100_000;
-/// The most bytes of an unpacked package. A gzip of a gigabyte can contain a terabyte of zeros.
-pub const UNPACKED_BYTES_MAX: u64 = 8 << 30;
 
 /// The most bytes that a package may unpack to for each of its own bytes. Texts have a ratio of some tens, zeros of a
 /// thousand.

@@ -9,7 +9,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
-use muster_image::tarball::{each_entry, open, unpacked_max};
+use muster_image::tarball::each_entry;
 use sha2::{Digest, Sha256};
 use tar::EntryType;
 
@@ -30,7 +30,7 @@ enum Content {
 pub(crate) fn is_intact(stored: &StoredPackage, folder: &Path) -> Result<bool, PackageError> {
     // A later entry replaces an earlier one.
     let mut differs = BTreeSet::new();
-    each_entry(open(&stored.file, unpacked_max(&stored.file)?)?, |entry| {
+    each_entry(stored.open()?, |entry| {
         let path: PathBuf =
             entry.path()?.components().filter(|part| matches!(part, Component::Normal(_))).collect();
         let is_executable = entry.header().mode().is_ok_and(|mode| mode & 0o111 != 0);
@@ -58,7 +58,7 @@ pub(crate) fn is_intact(stored: &StoredPackage, folder: &Path) -> Result<bool, P
 
 /// The package with the time that [`date`](super::date) has given to its folder.
 pub(crate) fn dated_like(stored: &StoredPackage, folder: &Path) -> StoredPackage {
-    StoredPackage::new(&stored.file, folder.metadata().map_or(stored.time, |found| time_of(&found)))
+    StoredPackage { time: folder.metadata().map_or(stored.time, |found| time_of(&found)), ..stored.clone() }
 }
 
 /// Moves from `fresh` to `damaged` whatever is missing or different there. Returns the number of moves.

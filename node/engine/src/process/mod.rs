@@ -29,7 +29,8 @@ use crate::error::EngineError;
 use crate::instance::{Launch, LocalInstance, RunState};
 use crate::listening::ListeningPorts;
 use crate::logs::{LogRead, LogStream, Origin, Store};
-use crate::package::{self, PackageError, StoredPackage};
+use crate::package::parts::Parts;
+use crate::package::{self, ENTRIES_MAX, PackageError, StoredPackage};
 use crate::paging::Processes;
 use crate::secrets;
 use crate::waking::Waking;
@@ -43,6 +44,7 @@ pub(crate) const PROCESSES_MAX: usize = EngineKind::Process.instances_max().expe
 const QUEUE_MAX: usize = 64;
 /// The folder for unpacked packages, in the engine's folder.
 const PACKAGES_DIR: &str = "packages";
+const PARTS_DIR: &str = "parts";
 /// The suffix of folders that are incomplete or being removed.
 const PARTIAL: &str = ".partial";
 /// A process that has not ended this long after SIGKILL hangs in the kernel.
@@ -75,6 +77,7 @@ struct Table {
     changes: Arc<Notify>,
     /// The dependencies of each unpacked package that has some. Locked while packages are unpacked or removed.
     unpacking: Mutex<BTreeMap<PackageDigest, PackageDigest>>,
+    parts: Parts,
     secrets: secrets::Folders,
     /// The program that serves HTTP for functions without a server.
     adapter: OnceLock<PathBuf>,
@@ -111,7 +114,8 @@ impl ProcessEngine {
         logs: Store,
     ) -> Result<ProcessEngine, EngineError> {
         let work_dir = work_dir.into();
-        prepare(&work_dir).map_err(|error| EngineError::Refused {
+        let parts = prepare(&work_dir).and_then(|()| Parts::open(work_dir.join(PARTS_DIR), false));
+        let parts = parts.map_err(|error| EngineError::Refused {
             operation: "prepare the directory of the process engine",
             source: error.into(),
         })?;
@@ -123,6 +127,7 @@ impl ProcessEngine {
             directories: Mutex::default(),
             changes: Arc::new(Notify::new()),
             unpacking: Mutex::default(),
+            parts,
             adapter: OnceLock::new(),
             ended: strays::start(),
         };
@@ -258,7 +263,7 @@ impl Engine for ProcessEngine {
         let unpacking = tokio::task::spawn_blocking(move || {
             // One at a time, so that two calls cannot unpack the same package.
             let mut dependencies = table.unpacking.lock();
-            unpack(&table, package, &stored)?;
+            unpack(&table, package, &stored, false)?;
             dependencies.extend(stored.dependencies.map(|(digest, _)| (package, digest)));
             Ok(())
         });
@@ -314,7 +319,7 @@ impl Engine for ProcessEngine {
                 drop(children);
                 package::remove(&removed)?;
             }
-            io::Result::Ok(())
+            table.parts.retain(|package| table.package(package).is_dir())
         });
         let removed = removing.await.unwrap_or_else(|panicked| Err(io::Error::other(panicked)));
         let operation = "remove the directory of a package";
@@ -357,29 +362,41 @@ impl Engine for ProcessEngine {
 }
 
 /// Unpacks a package to a partial folder and renames this when it is complete.
-fn unpack(table: &Table, package: PackageDigest, stored: &StoredPackage) -> Result<(), PackageError> {
+fn unpack(
+    table: &Table,
+    package: PackageDigest,
+    stored: &StoredPackage,
+    is_dependency: bool,
+) -> Result<(), PackageError> {
     let folder = table.package(package);
     if folder.is_dir() {
         return Ok(());
     }
     if let Some((digest, dependencies)) = &stored.dependencies {
-        unpack(table, *digest, dependencies)?;
+        unpack(table, *digest, dependencies, true)?;
     }
     let partial = table.packages_dir().join(format!("{}{PARTIAL}", package.hex()));
     if partial.exists() {
         package::remove(&partial)?;
     }
     std::fs::create_dir_all(&partial)?;
-    let unpacked = package::unpack(stored, &partial, &table.logs.disk().of(&partial));
-    let complete = || {
-        stored
-            .dependencies
-            .iter()
-            .try_for_each(|(digest, _)| link_missing(&partial, &Path::new("..").join(digest.hex())))?;
+    let (disk, shared) =
+        (table.logs.disk().of(&partial), stored.dependencies.as_ref().map(|(digest, _)| *digest));
+    let fill = || {
+        let unpack = |stored: &StoredPackage, to: &Path| package::unpack(stored, to, &disk);
+        match stored.parts() {
+            None => unpack(stored, &partial)?,
+            Some(parts) => table.parts.assemble(package, &parts, &partial, ENTRIES_MAX as u64, unpack)?,
+        }
+        if stored.pieces.is_some() && !is_dependency {
+            package::change_times(&partial, 0, stored.time)?;
+        }
+        shared.iter().try_for_each(|digest| link_missing(&partial, &Path::new("..").join(digest.hex())))?;
+        package::check_links(&partial, shared.map(|digest| table.package(digest)).as_deref())?;
         package::protect(&partial)?;
-        package::set_time(&partial, stored.time)
+        Ok(package::set_time(&partial, stored.time)?)
     };
-    match unpacked.and_then(|()| Ok(complete()?)) {
+    match fill() {
         Ok(()) => Ok(std::fs::rename(&partial, &folder)?),
         Err(error) => {
             // Return the first error. The next attempt or start removes what remains.

@@ -28,7 +28,8 @@ impl Table {
         }
         let restored = repair::restore(fresh.path(), &folder)?;
         package::protect(&folder)?;
-        // It may have the same damage.
+        // They may have the same damage.
+        self.parts.distrust(package)?;
         drop(Directory::take_spare(&folder));
         Ok(restored)
     }

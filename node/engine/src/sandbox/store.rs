@@ -1,20 +1,20 @@
 //! Images and packages on this host. Each layer is kept once, in a folder with the name of its digest.
 //!
-//! **Invariant.** A layer gets its name from the bytes that were unpacked. So an image can neither replace a layer of another
+//! **Invariant.** A layer gets its name from the bytes that were unpacked, or one that no bytes have. So an image can neither replace a layer of another
 //! image, nor get it by naming its digest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use muster_core::functions::{ImageDigest, Source};
 use muster_core::ids::PackageDigest;
-use muster_image::image_archive::{Config, ImageArchive, Settings};
-use muster_image::tarball::{self, PackageError, SizeCappedReader, UNPACKED_BYTES_MAX, UnpackedSize};
+use muster_image::image_archive::{Config, FILES_MAX, ImageArchive, Settings};
+use muster_image::tarball::{PackageError, SizeCappedReader, UNPACKED_BYTES_MAX, UnpackedSize};
 use muster_registry::{Downloads, Throttles};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -26,13 +26,16 @@ use super::layer::{Owners, Unpacker};
 use crate::disk::Disk;
 use crate::error::EngineError;
 use crate::instance::Launch;
-use crate::package::{StoredPackage, repair};
+use crate::package::parts::Parts;
+use crate::package::{StoredPackage, change_times, repair, set_time};
 
 /// The file with the id of the host's boot and all [`Image`]s. The number is the version of its format.
 const INDEX: &str = "index-1.json";
 /// What pulls leave for later pulls. Both are beside the store's folder.
 const DOWNLOADS: &str = "downloads";
 const THROTTLES: &str = "throttles-1.json";
+/// Beside the store's folder.
+const PARTS: &str = "parts";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Key {
@@ -89,6 +92,7 @@ pub(super) struct ImageStore {
     pub(super) disk: Disk,
     pub(super) downloads: Downloads,
     pub(super) throttles: Throttles,
+    parts: Parts,
     keeps_owners: bool,
     boot: String,
     images: Mutex<BTreeMap<Key, Arc<Image>>>,
@@ -111,6 +115,7 @@ impl ImageStore {
             disk: disk.of(&folder),
             downloads: Downloads::open(folder.with_file_name(DOWNLOADS), disk)?,
             throttles: Throttles::open(folder.with_file_name(THROTTLES)),
+            parts: Parts::open(folder.with_file_name(PARTS), is_same_boot)?,
             folder,
             keeps_owners,
             boot,
@@ -153,7 +158,7 @@ impl ImageStore {
         let wanted = source.package.zip(Key::of_package(source)).filter(|(_, key)| self.get(key).is_none());
         let Some((package, key)) = wanted else { return Ok(()) };
         let _arriving = self.arriving.blocking_read();
-        self.unpack(package, key, source.image(), stored).map(drop)
+        self.unpack(package, key, source.image(), stored, false).map(drop)
     }
 
     /// Repairs the layer of a package with a program. Returns how many files were restored.
@@ -171,10 +176,46 @@ impl ImageStore {
         }
         let _arriving = self.arriving.blocking_read();
         let fresh = tempfile::tempdir_in(&self.folder)?;
-        let (total, time) = (&mut UnpackedSize::default(), Some(repair::dated_like(stored, &folder).time));
-        Unpacker { root: fresh.path(), disk: &self.disk, total, time, owners: self.owners(true) }
-            .unpack(tarball::open(&stored.file, tarball::unpacked_max(&stored.file)?)?)?;
+        self.unpack_files(&repair::dated_like(stored, &folder), fresh.path())?;
+        self.parts.distrust(package)?;
         Ok(repair::restore(fresh.path(), &folder)?)
+    }
+
+    fn unpack_files(&self, stored: &StoredPackage, root: &Path) -> Result<(), PackageError> {
+        let (total, time) = (&mut UnpackedSize::default(), Some(stored.time));
+        Unpacker { root, disk: &self.disk, total, time, owners: self.owners(true) }.unpack(stored.open()?)
+    }
+
+    /// Makes the layer of a package with a program.
+    fn add_program(
+        &self,
+        package: PackageDigest,
+        stored: &StoredPackage,
+        is_dependency: bool,
+    ) -> Result<ImageDigest, PackageError> {
+        let Some(parts) = stored.parts() else {
+            return self.add_dated(stored.open()?, None, Some(stored.time), &mut UnpackedSize::default());
+        };
+        let (layer, partial) = (layer_of_parts(package), tempfile::tempdir_in(&self.folder)?);
+        let root = partial.path();
+        self.parts.assemble(package, &parts, root, FILES_MAX, |part, to| self.unpack_files(part, to))?;
+        if !is_dependency {
+            change_times(root, 0, stored.time)?;
+        }
+        fs::set_permissions(root, Permissions::from_mode(0o755))
+            .and_then(|()| set_time(root, stored.time))?;
+        self.rename_to(root, layer)?;
+        Ok(layer)
+    }
+
+    /// The layer may have arrived for another image meanwhile.
+    fn rename_to(&self, partial: &Path, layer: ImageDigest) -> io::Result<()> {
+        let path = self.path(layer);
+        if path.exists() {
+            Ok(())
+        } else {
+            fs::rename(partial, &path).or_else(|error| path.exists().then_some(()).ok_or(error))
+        }
     }
 
     /// Returns the layers. The caller holds `arriving`.
@@ -184,6 +225,7 @@ impl ImageStore {
         key: Key,
         image: Option<&str>,
         stored: &StoredPackage,
+        is_dependency: bool,
     ) -> Result<Vec<ImageDigest>, EngineError> {
         if let Some(known) = self.get(&key) {
             return Ok(known.layers.clone());
@@ -194,18 +236,16 @@ impl ImageStore {
         let image = match image {
             None => {
                 let mut layers = match &stored.dependencies {
-                    Some((digest, stored)) => {
-                        self.unpack(*digest, Key::Packaged { package: *digest, image: None }, None, stored)?
-                    }
+                    Some((digest, stored)) => self.unpack(
+                        *digest,
+                        Key::Packaged { package: *digest, image: None },
+                        None,
+                        stored,
+                        true,
+                    )?,
                     None => Vec::new(),
                 };
-                let tar = tarball::unpacked_max(file)
-                    .and_then(|max| tarball::open(file, max))
-                    .map_err(PackageError::from);
-                layers.push(
-                    tar.and_then(|tar| self.add_dated(tar, None, Some(stored.time), &mut total))
-                        .map_err(bad)?,
-                );
+                layers.push(self.add_program(package, stored, is_dependency).map_err(bad)?);
                 Image { key, layers, settings: Settings::default() }
             }
             Some(name) => {
@@ -273,10 +313,8 @@ impl ImageStore {
         if let Some(expected) = expected.filter(|expected| *expected != digest) {
             return Err(PackageError::Malformed(format!("the layer {expected} has the digest {digest}")));
         }
-        // The layer may have arrived for another image meanwhile.
-        if is_new && !self.path(digest).exists() {
-            fs::rename(partial.path(), self.path(digest))
-                .or_else(|error| self.path(digest).exists().then_some(()).ok_or(error))?;
+        if is_new {
+            self.rename_to(partial.path(), digest)?;
         }
         Ok(digest)
     }
@@ -312,6 +350,7 @@ impl ImageStore {
                 fs::rename(path, &removed).and_then(|()| fs::remove_dir_all(removed))?;
             }
         }
+        self.parts.retain(|package| needed.contains(&self.path(layer_of_parts(package))))?;
         self.downloads.sweep(0, SystemTime::now())
     }
 
@@ -320,6 +359,11 @@ impl ImageStore {
         fs::write(&partial, json!([self.boot, Vec::from_iter(images.values())]).to_string())?;
         fs::rename(partial, self.folder.join(INDEX))
     }
+}
+
+/// Not the package's digest, which an image could name with the text of the manifest as a layer.
+fn layer_of_parts(package: PackageDigest) -> ImageDigest {
+    ImageDigest(package.0.map(|byte| !byte))
 }
 
 struct DigestReader<R> {
