@@ -222,7 +222,7 @@ fn describe(report: &Report) -> String {
     let Summary { metadata: about, state_bytes, packages } = &report.summary;
     let counts = &about.counts;
     let all_packages = report.inventory.as_ref().map_or(counts.packages, |inventory| inventory.packages);
-    let package_bytes = packages.iter().map(|package| package.bytes).sum();
+    let package_bytes = packages.iter().map(|package| package.bytes).sum::<u64>() + report.piece_bytes;
     Table::of_fields(&[
         ("Cluster", about.cluster.clone()),
         ("Log entry", format!("{} of term {}", about.index, about.term)),

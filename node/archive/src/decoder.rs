@@ -59,6 +59,7 @@ pub enum Part<'a> {
 /// What a file in an archive is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FileKind {
+    /// A package, or a piece of one.
     Package,
     /// Requests and results of async invocations.
     Bodies,
@@ -173,9 +174,9 @@ impl Decoder {
         }
         match self.head {
             Some(MetadataFrame { metadata, inventory }) if self.ended => {
-                let Files { packages, bodies, body_bytes, .. } = self.files;
+                let Files { packages, bodies, body_bytes, piece_bytes, .. } = self.files;
                 let summary = Summary { metadata, state_bytes: self.state_bytes, packages };
-                Ok(Report { summary, inventory, bodies, body_bytes })
+                Ok(Report { summary, inventory, bodies, body_bytes, piece_bytes })
             }
             _ => Err(Damage::CutOff { at }),
         }
@@ -269,9 +270,10 @@ struct Files {
     packages: Vec<Package>,
     bodies: u64,
     body_bytes: u64,
+    piece_bytes: u64,
     /// The digest in the last package frame.
     digest: String,
-    is_bundle: bool,
+    has_bodies: bool,
     /// The files of the bundle that have not begun.
     waiting: VecDeque<Package>,
     /// The bytes that the current file still lacks.
@@ -285,11 +287,11 @@ impl Files {
             return Err(Damage::TooManyPackages);
         }
         self.frames += 1;
-        let PackageFrame { package, bodies } = frame;
-        (self.digest, self.is_bundle) = (package.digest.clone(), !bodies.is_empty());
-        if self.is_bundle {
-            let total = bodies.iter().try_fold(0, |sum: u64, body| sum.checked_add(body.bytes));
-            self.waiting = bodies.into();
+        let PackageFrame { package, bodies, pieces } = frame;
+        (self.digest, self.has_bodies) = (package.digest.clone(), !bodies.is_empty());
+        self.waiting = if self.has_bodies { bodies } else { pieces }.into();
+        if !self.waiting.is_empty() {
+            let total = self.waiting.iter().try_fold(0, |sum: u64, file| sum.checked_add(file.bytes));
             return if total == Some(package.bytes) { Ok(()) } else { Err(self.wrong_length()) };
         }
         self.left = package.bytes;
@@ -299,14 +301,15 @@ impl Files {
     }
 
     fn take(&mut self, mut data: &[u8], content: &mut impl FnMut(Piece<'_>)) -> Result<(), Damage> {
-        let kind = if self.is_bundle { FileKind::Bodies } else { FileKind::Package };
+        let kind = if self.has_bodies { FileKind::Bodies } else { FileKind::Package };
         while !data.is_empty() {
             if self.left == 0 {
-                let body = self.waiting.pop_front().ok_or_else(|| self.wrong_length())?;
-                content(Piece::File(kind, &body));
-                self.left = body.bytes;
-                self.bodies += 1;
-                self.body_bytes = self.body_bytes.saturating_add(body.bytes);
+                let file = self.waiting.pop_front().ok_or_else(|| self.wrong_length())?;
+                content(Piece::File(kind, &file));
+                self.left = file.bytes;
+                self.bodies += u64::from(self.has_bodies);
+                let sum = if self.has_bodies { &mut self.body_bytes } else { &mut self.piece_bytes };
+                *sum = sum.saturating_add(file.bytes);
             }
             let (now, later) = data.split_at(data.len().min(self.left.try_into().unwrap_or(usize::MAX)));
             content(Piece::Data(kind, now));

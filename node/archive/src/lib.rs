@@ -22,7 +22,7 @@
 //!
 //! The files with the bodies of async invocations follow the packages. They are concatenated into *bundles*, so that any
 //! number fits [`PACKAGES_MAX`]. A bundle is a package whose frame also lists the files in it as `bodies`. A reader that does
-//! not know this field sees a valid package.
+//! not know this field sees a valid package. The pieces of packages precede the packages, in bundles that list them as `pieces`.
 
 mod decoder;
 mod metadata;

@@ -85,6 +85,9 @@ pub struct Report {
     /// The number of files with bodies.
     pub bodies: u64,
     pub body_bytes: u64,
+    /// The size of the pieces that the manifests among the packages list.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub piece_bytes: u64,
 }
 
 impl Report {
@@ -126,4 +129,7 @@ pub(crate) struct PackageFrame {
     /// The files that a bundle consists of, in order. Empty for a package.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) bodies: Vec<Package>,
+    /// The same for a bundle of pieces.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) pieces: Vec<Package>,
 }

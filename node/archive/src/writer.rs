@@ -49,8 +49,20 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// Errors of `out`, and if the list is too long for a frame.
     pub fn begin_bundle(&mut self, bundle: Package, bodies: Vec<Package>) -> io::Result<()> {
+        self.begin(&PackageFrame { package: bundle, bodies, pieces: Vec::new() })
+    }
+
+    /// Like [`begin_bundle`](Writer::begin_bundle), for the pieces of packages.
+    ///
+    /// # Errors
+    /// Errors of `out`, and if the list is too long for a frame.
+    pub fn begin_pieces(&mut self, bundle: Package, pieces: Vec<Package>) -> io::Result<()> {
+        self.begin(&PackageFrame { package: bundle, bodies: Vec::new(), pieces })
+    }
+
+    fn begin(&mut self, frame: &PackageFrame) -> io::Result<()> {
         self.write_chunk()?;
-        self.frame(FrameKind::Package, &serde_json::to_vec(&PackageFrame { package: bundle, bodies })?)
+        self.frame(FrameKind::Package, &serde_json::to_vec(frame)?)
     }
 
     /// Writes the remaining content and the end frame, and flushes `out`. Returns the number of content bytes.
