@@ -244,7 +244,7 @@ async fn stuck_instances_and_clients_are_ended() {
 async fn packages_callbacks_and_anonymous_callers_are_limited() {
     let cluster = Cluster::start(Settings::shipped().patient().nodes(1)).await.unwrap();
     let upload = format!("PUT /v1/packages/sha256:{}", "0".repeat(64));
-    let status = status_without_body(&cluster, &upload, (2048 << 20) + 1).await;
+    let status = status_without_body(&cluster, &upload, (8192 << 20) + 1).await;
     assert!(status.starts_with("HTTP/1.1 413"), "{status}");
 
     deploy(&cluster, "echo", functions::faulty("echo")).await;

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::Stream;
+use futures_util::{Stream, stream};
 use http::Method;
 use http::header::{CONTENT_LENGTH, HeaderMap, HeaderValue};
-use muster_api::Package;
+use muster_api::{Package, Upload};
 
 use crate::client::{admin, route};
-use crate::transport::{Call, RetryRule};
+use crate::transport::{Call, Response, RetryRule};
 use crate::{Body, Client, Error, ResponseBody};
 
 /// Time for a node to store a package: it may have gigabytes, which are copied to a second node and synced.
@@ -31,7 +31,7 @@ impl Client {
         }
     }
 
-    /// The file of a package, as it was uploaded. Read a large one with [`ResponseBody::chunk`]. Each node is tried at most
+    /// The file of a package, as it was uploaded, or a tar with gzip if it has pieces. Read a large one with [`ResponseBody::chunk`]. Each node is tried at most
     /// once, and only until one starts to respond.
     ///
     /// # Errors
@@ -58,7 +58,7 @@ impl Client {
         bytes: u64,
         content: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
     ) -> Result<Package, Error> {
-        self.upload(digest, bytes, Body::stream(content)).await
+        self.upload(&["v1", "packages", digest], bytes, Body::stream(content)).await?.json()
     }
 
     /// Like [`put_package`](Self::put_package), but starts again on the next node if one fails or its disk is full. `open`
@@ -72,17 +72,33 @@ impl Client {
     where
         S: Stream<Item = io::Result<Bytes>> + Send + 'static,
     {
-        self.upload(digest, bytes, Body::reopened(open)).await
+        self.upload(&["v1", "packages", digest], bytes, Body::reopened(open)).await?.json()
     }
 
-    async fn upload(&self, digest: &str, bytes: u64, body: Body) -> Result<Package, Error> {
+    /// Stores a package that consists of pieces, unless the result lists missing ones. Then upload those with
+    /// [`put_piece`](Self::put_piece), and call this again. Each node is tried at most once.
+    pub async fn put_manifest(&self, digest: &str, manifest: Bytes) -> Result<Upload, Error> {
+        self.upload_bytes(&["v1", "packages", digest, "manifest"], manifest).await?.json()
+    }
+
+    /// Uploads a piece of a package. Each node is tried at most once.
+    pub async fn put_piece(&self, digest: &str, piece: Bytes) -> Result<(), Error> {
+        self.upload_bytes(&["v1", "pieces", digest], piece).await.map(drop)
+    }
+
+    async fn upload_bytes(&self, path: &[&str], content: Bytes) -> Result<Response, Error> {
+        let bytes = content.len() as u64;
+        self.upload(path, bytes, Body::reopened(move || stream::iter([Ok(content.clone())]))).await
+    }
+
+    async fn upload(&self, path: &[&str], bytes: u64, body: Body) -> Result<Response, Error> {
         // Otherwise gigabytes could be sent over and over for an hour.
         let wait_and_retry = !body.is_repeatable();
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_LENGTH, HeaderValue::from(bytes));
         let call = Call {
             method: Method::PUT,
-            path: route(&["v1", "packages", digest], &[])?,
+            path: route(path, &[])?,
             headers,
             body,
             repeat: RetryRule::Harmless,
@@ -93,6 +109,6 @@ impl Client {
             streams: false,
             invocation: false,
         };
-        Arc::clone(&self.transport).send(&call).await?.json()
+        Arc::clone(&self.transport).send(&call).await
     }
 }

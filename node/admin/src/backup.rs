@@ -4,33 +4,20 @@ mod files;
 mod source;
 mod usage;
 
-use std::io::{self, Write};
-use std::time::Duration;
-
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
-use futures_util::stream;
 use http::{HeaderMap, header};
 use muster_core::accounts::Right;
 use muster_net::while_allowed;
 use muster_problem::{ApiError, limit_error};
 use serde::Deserialize;
-use tokio::runtime::Handle;
-use tokio::sync::mpsc;
-use tokio::time::timeout;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 pub use self::source::Backup;
 use super::app::App;
 use super::extract::{Caller, Consistency, Params};
-
-/// Chunks that are buffered for the client. Each is at most a frame of the archive.
-const BUFFERED_CHUNKS: usize = 4;
-/// The backup is aborted if the client reads nothing for this long.
-const STALL_LIMIT: Duration = Duration::from_secs(60);
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(get_backup))
@@ -85,21 +72,13 @@ async fn get_backup(
     let permit = app.pools.backups.take(&caller.account).map_err(|full| limit_error("backups", full))?;
     let backup = Backup::read(&app, params.consistency, params.packages).await?;
     let name = backup.file_name();
-    let (chunks, receiver) = mpsc::channel(BUFFERED_CHUNKS);
-    let out = ChunkWriter { chunks: chunks.clone(), runtime: Handle::current() };
     let is_lenient = is_lenient(&request_headers);
-    tokio::task::spawn_blocking(move || {
+    let body = super::blocking_body::written_by(move |out| {
         let _held_until_written = permit;
-        let written = backup.write(out, is_lenient);
-        if let Err(error) = written {
-            tracing::warn!(%error, "a backup was aborted");
-            // Breaks the connection, so that the client does not take the answer for complete.
-            let _client_has_gone = Handle::current().block_on(timeout(STALL_LIMIT, chunks.send(Err(error))));
-        }
-    });
-    let body = stream::unfold(receiver, |mut receiver| async {
-        let chunk: io::Result<Bytes> = receiver.recv().await?;
-        Some((chunk, receiver))
+        backup
+            .write(out, is_lenient)
+            .map(drop)
+            .inspect_err(|error| tracing::warn!(%error, "a backup was aborted"))
     });
     let headers = [
         (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
@@ -111,7 +90,7 @@ async fn get_backup(
         Consistency::Linearizable => caller.must_still_have(Right::ManageCluster, &app).is_ok(),
         Consistency::Local => caller.has_locally(Right::ManageCluster, &app),
     };
-    let body = while_allowed(muster_net::Body::from_chunks(body), still_allowed);
+    let body = while_allowed(body, still_allowed);
     Ok((headers, Body::new(body)).into_response())
 }
 
@@ -119,27 +98,4 @@ async fn get_backup(
 fn is_lenient(headers: &HeaderMap) -> bool {
     let values = headers.get_all("prefer").into_iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).any(|wish| wish.trim().eq_ignore_ascii_case("handling=lenient"))
-}
-
-/// Sends what is written to the client. Blocks while the buffer is full.
-struct ChunkWriter {
-    chunks: mpsc::Sender<io::Result<Bytes>>,
-    runtime: Handle,
-}
-
-impl Write for ChunkWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let sending = timeout(STALL_LIMIT, self.chunks.send(Ok(Bytes::copy_from_slice(bytes))));
-        match self.runtime.block_on(sending) {
-            Ok(Ok(())) => Ok(bytes.len()),
-            Ok(Err(_gone)) => {
-                Err(io::Error::new(io::ErrorKind::BrokenPipe, "the client closed the connection"))
-            }
-            Err(_elapsed) => Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading")),
-        }
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }

@@ -83,7 +83,7 @@ async fn put_function(
     app.disk.room_for_change()?;
     launchable::check_secret_env(&app, &name, &spec, &caller.account).await?;
     let looked_up = app.images.look_up(&name, &spec, &caller.account).await;
-    let source = spec.source.clone();
+    let deployed = spec.clone();
     let events = spec.background.events_to.iter().map(|to| ("sends_events_to", to.clone()));
     let calls: Vec<_> = spec.calls.iter().map(|called| ("calls", called.clone())).chain(events).collect();
     let command = Command::Put {
@@ -111,8 +111,10 @@ async fn put_function(
     if app.consensus.with_state(|state| was_public(state, &name)) {
         app.consensus.wait_for_revocations().await;
     }
-    let warning =
-        looked_up.warning.or(app.packages.check_usable(&source).await).or_else(|| ignored_by_worker(&given));
+    let warning = looked_up
+        .warning
+        .or(app.packages.check_usable(&deployed).await)
+        .or_else(|| ignored_by_worker(&given));
     let published = app.consensus.state();
     let mut function =
         find(&published.state, &caller, &name, app.consensus.now()).unwrap_or_else(|_deleted| {

@@ -12,6 +12,7 @@ mod app_hosts;
 mod applied;
 mod audit;
 mod backup;
+mod blocking_body;
 mod calls;
 mod cluster;
 mod decisions;
@@ -35,6 +36,7 @@ mod metrics;
 mod nodes;
 mod openapi;
 mod package_content;
+mod package_pieces;
 mod packages;
 mod paging;
 mod plan_changes;
@@ -106,6 +108,7 @@ const ADMIN: &[Resource] = &[
     margin::routes,
     nodes::routes,
     package_content::routes,
+    package_pieces::routes,
     packages::routes,
     plans::routes,
     plan_changes::routes,

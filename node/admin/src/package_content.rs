@@ -1,15 +1,19 @@
 //! Downloads of packages.
 
+use std::io::{self, Write};
+
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use http::header;
 use muster_api::ErrorCode;
 use muster_core::ClusterState;
 use muster_core::accounts::Action;
 use muster_core::ids::PackageDigest;
 use muster_net::while_allowed;
-use muster_problem::ApiError;
+use muster_problem::{ApiError, limit_error};
 use tokio_util::io::ReaderStream;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -24,7 +28,7 @@ pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(download_package))
 }
 
-/// The file of a package, as it was uploaded.
+/// The file of a package, as it was uploaded. For a manifest, its files as a tar with gzip, which has another digest.
 ///
 /// For admins, accounts that have uploaded it, and accounts that manage a function with a version that needs it.
 #[utoipa::path(
@@ -44,19 +48,31 @@ async fn download_package(
     if !may_read(&app.consensus.state().state, &caller, package) {
         return Err(ApiError::new(ErrorCode::NoPackage, format!("the account has no package `{package}`")));
     }
-    let held = app.packages.obtain(package).await.map_err(ApiError::unavailable)?;
-    let file = tokio::fs::File::open(held.path()).await.map_err(|error| {
-        tracing::warn!(%package, %error, "a package could not be read");
-        ApiError::Unavailable("this node cannot read the package: see its log".into())
-    })?;
-    let body = muster_net::Body::from_chunks(ReaderStream::with_capacity(file, CHUNK_BYTES));
+    let (held, stored) = app.packages.obtain_whole(package).await.map_err(ApiError::unavailable)?;
+    let body = if stored.pieces.is_some() {
+        let permit = app
+            .pools
+            .downloads
+            .take(&caller.account)
+            .map_err(|full| limit_error("downloads of packages", full))?;
+        super::blocking_body::written_by(move |out| {
+            let (_held_until_written, mut out) = (permit, GzEncoder::new(out, Compression::fast()));
+            io::copy(&mut stored.open()?, &mut out).and_then(|_| out.finish()?.flush())
+        })
+    } else {
+        let file = tokio::fs::File::open(held.path()).await.map_err(|error| {
+            tracing::warn!(%package, %error, "a package could not be read");
+            ApiError::Unavailable("this node cannot read the package: see its log".into())
+        })?;
+        muster_net::Body::from_chunks(ReaderStream::with_capacity(file, CHUNK_BYTES))
+    };
     let body = while_allowed(body, move || caller.must_still_have_key(&app).is_ok());
     Ok(([(header::CONTENT_TYPE, BYTES), (header::CACHE_CONTROL, "no-store")], Body::new(body))
         .into_response())
 }
 
 /// Whoever manages a function can read its files anyway, by deploying a command that prints them.
-fn may_read(state: &ClusterState, caller: &Caller, package: PackageDigest) -> bool {
+pub(super) fn may_read(state: &ClusterState, caller: &Caller, package: PackageDigest) -> bool {
     let Some(known) = state.packages.get(package) else { return false };
     caller.admin
         || known.owners.contains(&caller.account)

@@ -5,17 +5,17 @@ use std::io;
 use std::time::Duration;
 
 use axum::Json;
-use axum::body::Body;
 use axum::extract::{Request, State};
 use futures_util::StreamExt;
 use http::{HeaderMap, StatusCode, header};
 use muster_api as api;
 use muster_api::ErrorCode;
 use muster_core::accounts::Right;
-use muster_core::ids::{FunctionName, PackageDigest};
+use muster_core::ids::{AccountName, FunctionName, PackageDigest};
 use muster_core::packages::{Command, Package, Sizes};
 use muster_core::{ClusterState, Command as Any};
 use muster_engine::package::PackageError;
+use muster_pieces::{MANIFEST_BYTES_MAX, Manifest};
 use muster_problem::{ApiError, limit_error};
 use muster_storage::blobs::{FileGuard, Files, ReceiveError};
 use muster_util::time::time;
@@ -70,11 +70,22 @@ async fn put_package(
     must_deploy(&app, &caller).await?;
     let packages = &app.packages;
     let owner = caller.account.clone();
-    let owned = app.consensus.with_state(|state| state.packages.is_owned_by(package, &owner));
+    let state = app.consensus.cluster_state();
+    let owned = state.packages.is_owned_by(package, &owner);
+    // Its download has another digest, so it could not be uploaded again.
+    if let Some(known) = state.packages.get(package).filter(|known| known.has_pieces())
+        && super::package_content::may_read(&state, &caller, package)
+    {
+        if !owned {
+            super::package_pieces::adopt(&app, &caller, package, known).await?;
+        }
+        return Ok((StatusCode::OK, Json(stored(&app, package, &owner, known.sizes))));
+    }
+    drop(state);
     // After a restore the cluster may know the package while no node has its file. Then the file is taken again.
     if owned && let Ok(held) = packages.obtain(package).await {
         drop(held);
-        return Ok((StatusCode::OK, Json(stored(&app, package, Sizes::default()))));
+        return Ok((StatusCode::OK, Json(stored(&app, package, &owner, Sizes::default()))));
     }
     let sizes = Sizes::default();
     app.consensus.check(&Any::Packages(Command::Store {
@@ -82,6 +93,7 @@ async fn put_package(
         sizes,
         owner: owner.clone(),
         dependencies: None,
+        share: None,
     }))?;
     let _permit = packages.uploads.take(&owner).map_err(|full| limit_error("uploads of packages", full))?;
     let announced = content_length(request.headers());
@@ -97,15 +109,21 @@ async fn put_package(
     check_room(announced.unwrap_or(0))?;
     let files = packages.files().map_err(ApiError::unavailable)?;
     files.room_for(announced.unwrap_or(0))?;
-    let (held, bytes) = receive(&app, &caller, package, request.into_body()).await?;
+    let (held, bytes) = receive(&app, &caller, package, request, packages.bytes_max).await?;
+    if bytes <= MANIFEST_BYTES_MAX && Manifest::parse(&read_small(&held).await?).is_ok() {
+        let why = format!("the file is a manifest: upload it with `PUT /v1/packages/{package}/manifest`");
+        return Err(ApiError::new(ErrorCode::InvalidPackage, why));
+    }
     let (sizes, dependencies) = measure(files, package, bytes).await?;
     check_room(sizes.counted())?;
     // Before the upload is acknowledged, so that the loss of this node does not lose the package.
     packages.copy_to_another(package, bytes).await.map_err(ApiError::unavailable)?;
-    caller.change(&app, Any::Packages(Command::Store { package, sizes, owner, dependencies })).await?;
+    caller
+        .change(&app, Any::Packages(Command::Store { package, sizes, owner, dependencies, share: None }))
+        .await?;
     drop(held);
     tracing::info!(%package, bytes, account = %caller.account, "a package was stored");
-    Ok((StatusCode::CREATED, Json(stored(&app, package, sizes))))
+    Ok((StatusCode::CREATED, Json(stored(&app, package, &caller.account, sizes))))
 }
 
 /// A package that the caller has uploaded.
@@ -136,14 +154,14 @@ async fn get_package(
             format!("the account has not uploaded the package `{digest}`"),
         ));
     };
-    if !app.packages.is_stored(digest, known.sizes.bytes).await {
+    if !app.packages.is_stored(digest, known).await {
         return Err(ApiError::new(
             ErrorCode::NoPackage,
             format!("no node has the file of the package `{digest}`: upload it again"),
         ));
     }
     let mut functions = functions_by_package(state, |name| may_see(state, &caller, name));
-    Ok(Json(package(digest, known, functions.remove(&digest))))
+    Ok(Json(package(digest, known, &caller.account, functions.remove(&digest))))
 }
 
 /// The packages that the caller has uploaded.
@@ -172,7 +190,7 @@ async fn list_packages(
         .filter(|(_, package)| caller.has(Right::ReadFunctions) || package.owners.contains(&caller.account));
     Ok(paging
         .by_key(visible, |(digest, _)| *digest)?
-        .map(|(digest, known)| package(digest, known, functions.remove(&digest))))
+        .map(|(digest, known)| package(digest, known, &caller.account, functions.remove(&digest))))
 }
 
 /// The visible functions that have a version made from each package.
@@ -195,20 +213,25 @@ fn functions_by_package(
     by_package
 }
 
-fn package(digest: PackageDigest, known: &Package, functions: Option<Vec<String>>) -> api::Package {
+fn package(
+    digest: PackageDigest,
+    known: &Package,
+    caller: &AccountName,
+    functions: Option<Vec<String>>,
+) -> api::Package {
     api::Package {
         digest: digest.to_string(),
-        bytes: known.sizes.bytes,
+        bytes: known.share(Some(caller)).bytes,
         unpacked_bytes: known.sizes.unpacked_bytes,
         stored_at: time(known.stored_at),
         functions: functions.unwrap_or_default(),
     }
 }
 
-fn stored(app: &App, package: PackageDigest, sizes: Sizes) -> api::Package {
+fn stored(app: &App, package: PackageDigest, caller: &AccountName, sizes: Sizes) -> api::Package {
     let published = app.consensus.state();
     match published.state.packages.get(package) {
-        Some(known) => self::package(package, known, None),
+        Some(known) => self::package(package, known, caller, None),
         // The cluster has removed the package since. It was stored, so the answer is not "not found".
         None => api::Package {
             digest: package.to_string(),
@@ -224,7 +247,7 @@ fn content_length(headers: &HeaderMap) -> Option<u64> {
     headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
-fn too_large(bytes_max: u64) -> ApiError {
+pub(super) fn too_large(bytes_max: u64) -> ApiError {
     ApiError::TooLarge { max_bytes: usize::try_from(bytes_max).unwrap_or(usize::MAX) }
 }
 
@@ -252,13 +275,25 @@ async fn measure(
     }
 }
 
-async fn receive(
+pub(super) async fn read_small(file: &FileGuard) -> Result<Vec<u8>, ApiError> {
+    let read = tokio::fs::read(file.path()).await;
+    read.map_err(|error| {
+        ApiError::Unavailable(format!("this node cannot read the file that it stored: {error}"))
+    })
+}
+
+/// Stores the body of a request as the file with this digest. Returns its size too.
+pub(super) async fn receive(
     app: &App,
     caller: &Caller,
     package: PackageDigest,
-    body: Body,
+    request: Request,
+    bytes_max: u64,
 ) -> Result<(FileGuard, u64), ApiError> {
-    let (files, bytes_max) = (app.packages.files().map_err(ApiError::unavailable)?, app.packages.bytes_max);
+    let files = app.packages.files().map_err(ApiError::unavailable)?;
+    if content_length(request.headers()).is_some_and(|bytes| bytes > bytes_max) {
+        return Err(too_large(bytes_max));
+    }
     let cannot_write = |error: io::Error| {
         tracing::warn!(%package, %error, "a package could not be written");
         match files.room_for(0) {
@@ -267,7 +302,7 @@ async fn receive(
         }
     };
     let mut partial = files.begin(package).map_err(cannot_write)?;
-    let mut chunks = body.into_data_stream();
+    let mut chunks = request.into_body().into_data_stream();
     let (mut due, mut due_bytes) = (Instant::now() + STALL_LIMIT, PROGRESS_BYTES);
     loop {
         if partial.bytes() >= due_bytes {
@@ -301,7 +336,7 @@ async fn receive(
 }
 
 /// Accounts that may create or change some function may upload packages.
-async fn must_deploy(app: &App, caller: &Caller) -> Result<(), ApiError> {
+pub(super) async fn must_deploy(app: &App, caller: &Caller) -> Result<(), ApiError> {
     let allowed = || app.consensus.with_state(|state| state.may_deploy(&caller.account));
     if allowed() {
         return Ok(());

@@ -36,11 +36,14 @@ pub(super) fn routes() -> OpenApiRouter<super::App> {
     path = "/v1/platform",
     responses((status = 200, description = "The platform.", body = api::PlatformDetails))
 )]
-async fn get_platform(State(app): State<super::App>, _caller: Caller) -> Json<api::PlatformDetails> {
+async fn get_platform(State(app): State<super::App>, caller: Caller) -> Json<api::PlatformDetails> {
     let mut details = of_host().await;
     details.platform.shares_dependencies = app.consensus.version() >= Version::FOURTH;
     details.creates_environments = app.consensus.version() >= ENVIRONMENTS_SINCE;
     details.cluster_version = Some(app.consensus.version().0);
+    details.package_bytes_max = Some(app.packages.bytes_max);
+    details.account_package_bytes =
+        app.consensus.with_state(|state| state.limits_of(&caller.account).package_bytes);
     Json(details)
 }
 

@@ -15,6 +15,8 @@ pub struct Pools {
     pub(crate) conversions: Turns,
     /// Each takes a thread, and keeps an old state in memory for as long as its client reads.
     pub(crate) backups: Shares,
+    /// Downloads of packages with pieces. Each takes a thread.
+    pub(crate) downloads: Shares,
 }
 
 impl Default for Pools {
@@ -25,6 +27,7 @@ impl Default for Pools {
             scans: Turns::new(16, 4),
             conversions: Turns::new(2, 1),
             backups: Shares::new(3, 2),
+            downloads: Shares::new(8, 4),
         }
     }
 }

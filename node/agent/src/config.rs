@@ -182,7 +182,7 @@ impl Logs {
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Packages {
-    /// The largest package that this node accepts. A larger upload returns 413.
+    /// The largest package that this node accepts, after compression. A larger upload returns 413.
     pub max_mb: u64,
     /// How long a package is kept once no function uses it. The leader's setting applies.
     pub keep_unused_seconds: u64,
@@ -190,7 +190,7 @@ pub struct Packages {
 
 impl Default for Packages {
     fn default() -> Self {
-        Packages { max_mb: 2048, keep_unused_seconds: 3600 }
+        Packages { max_mb: 8192, keep_unused_seconds: 3600 }
     }
 }
 

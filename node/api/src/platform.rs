@@ -38,4 +38,10 @@ pub struct PlatformDetails {
     /// The cluster version, which decides what a spec may set. Nodes of release 1.0 and earlier omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_version: Option<u16>,
+    /// The largest package that the node accepts, after compression. Nodes of release 1.0 and earlier omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub package_bytes_max: Option<u64>,
+    /// The caller's limit `package_bytes`, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account_package_bytes: Option<u64>,
 }

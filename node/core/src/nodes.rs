@@ -138,6 +138,13 @@ impl Node {
     pub fn has_engine_for(&self, spec: &Spec) -> bool {
         self.engine_for(&spec.source).is_some_and(|engine| spec.hosting.is_offered_by(engine))
     }
+
+    /// Whether an instance could run here if the node were ready and empty.
+    pub fn may_host(&self, spec: &Spec) -> bool {
+        self.has_engine_for(spec)
+            && spec.hosting.is_placed_at(&self.profile.labels)
+            && spec.resources().fits(&self.profile.capacity)
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

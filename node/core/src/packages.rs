@@ -3,8 +3,11 @@
 //!
 //! A package may name another one as its *dependencies*, which many versions then share. These are in use while the package
 //! is, and no package outlives its dependencies.
+//!
+//! A package's file is an archive, or a manifest that lists *pieces*. The state does not know the pieces. It has each owner's
+//! *share* of the package: what the package adds to that owner's others.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
@@ -18,7 +21,8 @@ use crate::version::Version;
 
 /// Packages in the cluster. Each is a row in the state and may be a file on every node.
 pub const PACKAGES_MAX: usize = 100_000;
-/// Packages in one [`Command::Forget`].
+pub const PIECES_SINCE: Version = Version(14);
+/// Packages in one [`Command::Forget`] or [`Command::Recount`].
 pub const FORGOTTEN_MAX: usize = 64;
 /// If this is the first entry of a package, it contains the digest of its dependencies.
 pub const DEPENDENCIES_FILE: &str = ".muster/dependencies";
@@ -33,10 +37,15 @@ pub enum Command {
         owner: AccountName,
         #[serde(with = "Since::<4>")]
         dependencies: Option<PackageDigest>,
+        /// Set if the file is a manifest.
+        #[serde(with = "Since::<14>")]
+        share: Option<Sizes>,
     },
     /// Removes packages that have been unused since exactly the given time, and ignores the others. The proposer
     /// decides how long unused packages are kept.
     Forget { packages: Vec<(PackageDigest, Timestamp)> },
+    /// Corrects the shares of an owner, and ignores packages in which it has none.
+    Recount { owner: AccountName, shares: Vec<(PackageDigest, Sizes)> },
 }
 
 /// The size of a package on a node's disk.
@@ -68,9 +77,31 @@ pub struct Package {
     /// A package without dependencies of its own.
     #[serde(with = "Since::<4>")]
     pub dependencies: Option<PackageDigest>,
+    /// `None` for an archive.
+    #[serde(with = "Since::<14>")]
+    shares: Option<BTreeMap<AccountName, Sizes>>,
 }
 
 impl Package {
+    pub fn has_pieces(&self) -> bool {
+        self.shares.is_some()
+    }
+
+    /// What it counts as for an owner. For anybody else, and for the cluster, that is the largest share.
+    pub fn share(&self, owner: Option<&AccountName>) -> Sizes {
+        let Some(shares) = &self.shares else { return self.sizes };
+        let largest = || shares.values().max_by_key(|share| share.counted());
+        owner.and_then(|owner| shares.get(owner)).or_else(largest).copied().unwrap_or_default()
+    }
+
+    fn add_owner(&mut self, owner: &AccountName, share: Sizes) {
+        if self.owners.insert(owner.clone())
+            && let Some(shares) = &mut self.shares
+        {
+            shares.insert(owner.clone(), share);
+        }
+    }
+
     /// The time since which nothing uses it; `None` while it is used.
     pub fn unused_since(&self) -> Option<Timestamp> {
         (self.uses == 0).then_some(self.unused_since)
@@ -120,10 +151,10 @@ struct Totals {
 }
 
 impl Totals {
-    fn count(&mut self, package: &Package, add: bool) {
+    fn count(&mut self, package: &Package, owner: Option<&AccountName>, add: bool) {
         let step = |total: u64, by| if add { total.wrapping_add(by) } else { total.wrapping_sub(by) };
         for sum in [Some(&mut self.all), (package.uses > 0).then_some(&mut self.used)].into_iter().flatten() {
-            *sum = Sum { count: step(sum.count, 1), bytes: step(sum.bytes, package.sizes.counted()) };
+            *sum = Sum { count: step(sum.count, 1), bytes: step(sum.bytes, package.share(owner).counted()) };
         }
     }
 }
@@ -204,7 +235,7 @@ impl Packages {
     }
 
     fn count(&mut self, digest: PackageDigest, package: &Package, add: bool) {
-        self.totals.count(package, add);
+        self.totals.count(package, None, add);
         match package.dependencies {
             Some(dependencies) if add => drop(self.dependents.insert((dependencies, digest))),
             Some(dependencies) => drop(self.dependents.remove(&(dependencies, digest))),
@@ -212,7 +243,7 @@ impl Packages {
         }
         for owner in &package.owners {
             let totals = self.by_owner.entry(owner.clone()).or_default();
-            totals.count(package, add);
+            totals.count(package, Some(owner), add);
             if totals.all.count == 0 {
                 self.by_owner.remove(owner);
             }
@@ -288,6 +319,7 @@ impl Packages {
     fn take_from(&mut self, digest: PackageDigest, owner: &AccountName) {
         let Some(mut package) = self.remove(digest) else { return };
         package.owners.remove(owner);
+        package.shares.iter_mut().for_each(|shares| _ = shares.remove(owner));
         if !package.owners.is_empty() || package.uses > 0 {
             self.insert(digest, package);
         } else {
@@ -352,13 +384,18 @@ impl Packages {
     pub(crate) fn store(
         &mut self,
         package: PackageDigest,
-        sizes: Sizes,
+        (sizes, share): (Sizes, Option<Sizes>),
         owner: &AccountName,
         limits: &Limits,
         version: Version,
         now: Timestamp,
     ) -> Result<(), Rejection> {
-        let bytes = sizes.counted();
+        // Otherwise whoever has only the text of a manifest could upload it as an archive, and own its pieces.
+        if self.get(package).is_some_and(|known| known.has_pieces() != share.is_some()) {
+            return Err(Rejection::Conflict(format!("`{package}` cannot be both a manifest and an archive")));
+        }
+        let (shares, share) = (share.map(|_| BTreeMap::new()), share.unwrap_or(sizes));
+        let bytes = share.counted();
         if !self.is_owned_by(package, owner) {
             self.check_share(owner, bytes, limits, version)?;
             if let Some(room) = Room::of_account(limits, version) {
@@ -367,19 +404,29 @@ impl Packages {
         }
         if self.get(package).is_some() {
             self.update(package, |known| {
-                known.owners.insert(owner.clone());
+                known.add_owner(owner, share);
                 known.unused_since = now;
             });
             return Ok(());
         }
         self.check_room(bytes, version)?;
         self.make_room(bytes, Room::of_cluster(version));
-        let owners = BTreeSet::from([owner.clone()]);
-        self.insert(
-            package,
-            Package { sizes, owners, stored_at: now, uses: 0, unused_since: now, dependencies: None },
-        );
+        let owners = BTreeSet::new();
+        let mut new =
+            Package { sizes, owners, stored_at: now, uses: 0, unused_since: now, dependencies: None, shares };
+        new.add_owner(owner, share);
+        self.insert(package, new);
         Ok(())
+    }
+
+    pub(crate) fn recount(&mut self, owner: &AccountName, shares: &[(PackageDigest, Sizes)]) {
+        for (digest, share) in shares {
+            if self.is_owned_by(*digest, owner) {
+                self.update(*digest, |known| {
+                    known.shares.iter_mut().for_each(|all| _ = all.insert(owner.clone(), *share))
+                });
+            }
+        }
     }
 
     /// Calls `store` for a package that has dependencies, which are not removed to make room for it.
@@ -425,9 +472,7 @@ impl Packages {
     /// Adds an owner to packages, when the owner of a function that uses them changes.
     pub(crate) fn give(&mut self, packages: &[PackageDigest], owner: &AccountName) {
         for digest in packages.iter().flat_map(|digest| self.with_dependencies(*digest)).collect::<Vec<_>>() {
-            self.update(digest, |package| {
-                package.owners.insert(owner.clone());
-            });
+            self.update(digest, |package| package.add_owner(owner, package.share(None)));
         }
     }
 

@@ -13,7 +13,14 @@ fn account(name: &str) -> AccountName {
 
 fn store(packages: &mut Packages, byte: u8, bytes: u64, at: u64) -> Result<(), Rejection> {
     let sizes = Sizes { bytes, unpacked_bytes: 0 };
-    packages.store(digest(byte), sizes, &account("root"), &Limits::default(), Version::FIRST, Timestamp(at))
+    packages.store(
+        digest(byte),
+        (sizes, None),
+        &account("root"),
+        &Limits::default(),
+        Version::FIRST,
+        Timestamp(at),
+    )
 }
 
 #[test]
@@ -29,8 +36,14 @@ fn only_accounts_that_uploaded_a_package_may_use_it() {
         (2, "alice", false),
         (1, "bob", true),
     ] {
-        let stored_now =
-            packages.store(digest(byte), sizes, &account(owner), &limits, Version::FIRST, Timestamp(1));
+        let stored_now = packages.store(
+            digest(byte),
+            (sizes, None),
+            &account(owner),
+            &limits,
+            Version::FIRST,
+            Timestamp(1),
+        );
         assert_eq!(stored_now.is_ok(), stored, "{byte} by {owner}: {stored_now:?}");
         if packages.get(digest(1)).is_some_and(|known| known.unused_since().is_some()) {
             packages.replace_uses(&[], &[digest(1)], Timestamp(1));
@@ -53,7 +66,14 @@ fn an_upload_at_the_limit_removes_the_accounts_own_unused_packages() {
     let limits = Limits { package_bytes: Some(1000), ..Limits::default() };
     for (byte, owner) in [(1, "alice"), (2, "bob"), (3, "alice"), (4, "alice")] {
         packages
-            .store(digest(byte), sizes, &account(owner), &limits, Version::FIRST, Timestamp(byte.into()))
+            .store(
+                digest(byte),
+                (sizes, None),
+                &account(owner),
+                &limits,
+                Version::FIRST,
+                Timestamp(byte.into()),
+            )
             .unwrap();
     }
     let here: Vec<u8> = packages.iter().map(|(digest, _)| digest.0[0]).collect();
@@ -145,7 +165,7 @@ fn the_number_of_packages_is_bounded() {
         let sizes = Sizes { bytes: 1, unpacked_bytes: 0 };
         packages.store(
             numbered(n),
-            sizes,
+            (sizes, None),
             &account("root"),
             &Limits::default(),
             Version::FIRST,
@@ -177,7 +197,9 @@ fn twenty_thousand_packages_fit_and_the_totals_survive_a_snapshot() {
     for number in 0..20_000_usize {
         let mut digest = PackageDigest([0; 32]);
         digest.0[..8].copy_from_slice(&(number as u64).to_be_bytes());
-        packages.store(digest, sizes, &owners[number % 2], &limits, Version::THIRD, Timestamp(1)).unwrap();
+        packages
+            .store(digest, (sizes, None), &owners[number % 2], &limits, Version::THIRD, Timestamp(1))
+            .unwrap();
         packages.replace_uses(&[], &[digest], Timestamp(1));
         match number % 7 {
             0 => packages.give(&[digest], &owners[0]),
@@ -192,4 +214,32 @@ fn twenty_thousand_packages_fit_and_the_totals_survive_a_snapshot() {
     let (read, _): (Packages, _) =
         bincode::serde::decode_from_slice(&bytes, bincode::config::standard()).unwrap();
     assert!(read == packages);
+}
+
+#[test]
+fn a_package_with_pieces_counts_as_each_owners_share() {
+    let sized = |bytes| Sizes { bytes, unpacked_bytes: bytes };
+    let (mut packages, limits) =
+        (Packages::default(), Limits { package_bytes: Some(100), ..Limits::default() });
+    let mut store = |byte, owner, share: Option<u64>| {
+        let sizes = (Sizes { bytes: 1, unpacked_bytes: 90 }, share.map(sized));
+        packages.store(digest(byte), sizes, &account(owner), &limits, PIECES_SINCE, Timestamp(1))
+    };
+    for (byte, owner, share) in [(1, "ann", 90), (2, "ann", 5), (2, "ann", 0), (2, "bob", 90)] {
+        store(byte, owner, Some(share)).unwrap();
+    }
+    assert!(store(1, "eve", None).unwrap_err().to_string().contains("both a manifest and an archive"));
+    let owned =
+        |packages: &Packages| ["ann", "bob", "eve"].map(|owner| packages.owned_bytes(&account(owner)));
+    assert_eq!(owned(&packages), [95, 90, 0]);
+
+    packages.forget(&[(digest(1), Timestamp(1))]);
+    for owner in ["ann", "eve"] {
+        packages.recount(&account(owner), &[(digest(1), sized(7)), (digest(2), sized(89))]);
+    }
+    assert_eq!(owned(&packages), [89, 90, 0]);
+    packages.disown(&account("bob"));
+    packages.give(&[digest(2)], &account("eve"));
+    assert_eq!((owned(&packages), packages.total_bytes()), ([89, 0, 89], 89));
+    assert_eq!(Packages::from(Stored::from(packages.clone())), packages);
 }

@@ -10,6 +10,8 @@ const BYTES_PER_SECOND: u64 = 256 << 10;
 const FILE_MIN_BYTES: u64 = 32 << 10;
 /// Enough for ten seconds, so that an idle node wakes rarely.
 const BATCH_BYTES: u64 = 10 * BYTES_PER_SECOND;
+pub const BATCH_FILES_MAX: usize = 80;
+const _: () = assert!(BATCH_FILES_MAX as u64 * FILE_MIN_BYTES >= BATCH_BYTES);
 const BETWEEN_PASSES_MIN: Millis = Millis::from_secs(30);
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -65,6 +65,10 @@ impl Files {
         self.0.disk.room_for(bytes)
     }
 
+    pub fn folder(&self) -> &Path {
+        &self.0.dir
+    }
+
     pub fn path(&self, package: PackageDigest) -> PathBuf {
         path_in(&self.0.dir, package)
     }

@@ -1,7 +1,8 @@
 //! Adds the files that the state refers to to a backup. Each is checked, and is fetched from another node if this one has no
 //! intact copy. Everything here blocks.
 
-use std::fs::File;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
 use std::io::{self, Write};
 
 use bytes::Bytes;
@@ -10,6 +11,7 @@ use muster_archive::{PACKAGES_MAX, Package, Writer};
 use muster_core::ClusterState;
 use muster_core::ids::PackageDigest;
 use muster_jobs::{ContentError, Contents};
+use muster_pieces::Piece;
 use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
 
@@ -17,6 +19,10 @@ use tokio::runtime::Handle;
 const BUNDLES_MAX: usize = PACKAGES_MAX - muster_core::packages::PACKAGES_MAX;
 /// How often the other nodes are asked for a file.
 const ROUNDS: usize = 2;
+/// Their list fits a frame.
+const PIECES_PER_BUNDLE: usize = 2_000;
+/// The client gets nothing while a bundle is checked.
+const BUNDLE_BYTES: u64 = 512 << 20;
 
 /// Adds all packages, including unused ones. Returns how many are missing.
 pub(super) fn add_packages(
@@ -24,8 +30,10 @@ pub(super) fn add_packages(
     packages: &Packages,
     state: &ClusterState,
 ) -> io::Result<usize> {
-    let mut missing = 0;
-    for (digest, package) in state.packages.iter() {
+    // A package without all of its pieces is left out, so that every reader sees that it is missing.
+    let incomplete = add_pieces(writer, packages, state)?;
+    let mut missing = incomplete.len();
+    for (digest, package) in state.packages.iter().filter(|(digest, _)| !incomplete.contains(digest)) {
         let bytes = package.sizes.bytes;
         match Handle::current().block_on(packages.obtain_sized(digest, Some(bytes))) {
             Ok(held) => {
@@ -40,6 +48,55 @@ pub(super) fn add_packages(
         }
     }
     Ok(missing)
+}
+
+/// Adds each piece once. Returns the packages that lack some.
+fn add_pieces(
+    writer: &mut Writer<impl Write>,
+    packages: &Packages,
+    state: &ClusterState,
+) -> io::Result<BTreeSet<PackageDigest>> {
+    let (runtime, mut incomplete, mut manifests) = (Handle::current(), BTreeSet::new(), Vec::new());
+    for (digest, known) in state.packages.iter().filter(|(_, known)| known.has_pieces()) {
+        match runtime.block_on(packages.manifest(digest, known)) {
+            Ok(manifest) => manifests.push((digest, manifest)),
+            Err(_) => _ = incomplete.insert(digest),
+        }
+    }
+    let mut pieces = BTreeMap::new();
+    pieces.extend(
+        manifests.iter().flat_map(|(_, manifest)| manifest.pieces()).map(|piece| (piece.digest, *piece)),
+    );
+    let (mut pieces, mut lost) = (pieces.into_values().peekable(), BTreeSet::new());
+    let mut frames_left = muster_core::packages::PACKAGES_MAX - state.packages.len();
+    while pieces.peek().is_some() {
+        let (mut hash, mut bytes, mut listed, mut files) = (Sha256::new(), 0, Vec::new(), Vec::new());
+        while let Some(Piece { digest, bytes: size, .. }) =
+            pieces.next_if(|_| bytes < BUNDLE_BYTES && files.len() < PIECES_PER_BUNDLE)
+        {
+            let Ok(held) = runtime.block_on(packages.obtain_sized(digest, Some(size))) else {
+                lost.insert(digest);
+                continue;
+            };
+            hash.update(fs::read(held.path())?);
+            bytes += size;
+            listed.push(Package { digest: digest.to_string(), bytes: size });
+            files.push(held);
+        }
+        if !files.is_empty() {
+            frames_left =
+                frames_left.checked_sub(1).ok_or_else(|| io::Error::other("there are too many packages"))?;
+            writer.begin_pieces(
+                Package { digest: PackageDigest(hash.finalize().into()).to_string(), bytes },
+                listed,
+            )?;
+            files.iter().try_for_each(|held| writer.write_all(&fs::read(held.path())?))?;
+        }
+    }
+    manifests.retain(|(_, manifest)| manifest.pieces().any(|piece| lost.contains(&piece.digest)));
+    incomplete.extend(manifests.into_iter().map(|(digest, _)| digest));
+    incomplete.iter().for_each(|package| tracing::warn!(%package, "a package is missing in a backup"));
+    Ok(incomplete)
 }
 
 /// Adds the files with the requests and results of async invocations. Returns how many are missing.

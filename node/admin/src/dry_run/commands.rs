@@ -16,8 +16,10 @@ pub(super) fn of(app: &App, caller: &Caller, change: Change) -> Result<Command, 
         Change::PutPackage { digest, bytes } => {
             // Sizes are added up, and real ones are far from an overflow.
             let sizes = packages::Sizes { bytes: bytes.min(1 << 40), unpacked_bytes: 0 };
-            let store =
-                packages::Command::Store { package: digest.parse()?, sizes, owner, dependencies: None };
+            let package = digest.parse()?;
+            let known = app.consensus.with_state(|state| Some(state.packages.get(package)?.has_pieces()));
+            let share = (known == Some(true)).then_some(sizes);
+            let store = packages::Command::Store { package, sizes, owner, dependencies: None, share };
             Command::Packages(store)
         }
         Change::PutFunction { name, spec } => {

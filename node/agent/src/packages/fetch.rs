@@ -9,10 +9,11 @@ use futures_util::{StreamExt, stream};
 use http::StatusCode;
 use muster_core::ids::{NodeId, PackageDigest};
 use muster_core::nodes::{Condition, Node};
+use muster_core::packages::Package;
 use muster_core::{membership, with_causes, zones};
 use muster_net::rpc::{Codec, Endpoint, Refusal, Router, Streamed};
 use muster_net::{Body, CallError};
-use muster_storage::blobs::{QUICK_CHECK_MAX_BYTES, ReceiveError};
+use muster_storage::blobs::ReceiveError;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio::time::{sleep, timeout};
@@ -29,7 +30,7 @@ const OPEN_LIMIT: Duration = Duration::from_secs(5);
 /// A fetch is interrupted if the other node sends nothing for this long.
 const STALL: Duration = Duration::from_secs(15);
 /// How many nodes are asked at the same time whether they have a package.
-const ASKED_AT_ONCE: usize = 8;
+pub(super) const ASKED_AT_ONCE: usize = 8;
 /// How many times all nodes are asked.
 const ROUNDS: u32 = 3;
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
@@ -66,6 +67,7 @@ fn decode(body: &[u8]) -> Result<(PackageDigest, u64), String> {
 impl Packages {
     /// Adds the endpoints at which other nodes read and copy packages.
     pub fn register(&self, router: &mut Router) {
+        self.register_uploads(router);
         router.add_stream(&READ, self, async |packages, _, (package, offset)| {
             let file = packages.answer_read(package, offset).await.map_err(Refusal::unavailable)?;
             file.ok_or_else(|| Refusal::not_found("the package is not here"))
@@ -86,14 +88,25 @@ impl Packages {
         others
     }
 
-    fn is_working(&self, node: NodeId) -> bool {
+    pub(super) fn is_working(&self, node: NodeId) -> bool {
         self.consensus.with_state(|state| state.nodes.get(node).is_some_and(Node::is_working))
     }
 
-    /// Whether this node or another one that can be reached has an intact file of a package.
-    pub async fn is_stored(&self, package: PackageDigest, bytes: u64) -> bool {
+    /// Whether the nodes that can be reached have the files of a package. Large ones are not read.
+    pub async fn is_stored(&self, package: PackageDigest, known: &Package) -> bool {
+        if !self.is_file_stored(package, known.sizes.bytes).await {
+            return false;
+        }
+        if !known.has_pieces() {
+            return true;
+        }
+        let Ok(manifest) = self.manifest(package, known).await else { return false };
+        self.has_pieces(&manifest).await
+    }
+
+    async fn is_file_stored(&self, package: PackageDigest, bytes: u64) -> bool {
         if let Ok(files) = self.files()
-            && files.has_intact(package).await
+            && files.seems_intact(package, bytes).await
         {
             return true;
         }
@@ -143,7 +156,10 @@ impl Packages {
                 let done = tokio::task::spawn_blocking(move || partial.finish()).await;
                 match done? {
                     Ok(held) => {
-                        tracing::info!(%package, bytes, from = %node, "a package was fetched");
+                        // Not for pieces, of which there are thousands.
+                        if self.consensus.with_state(|state| state.packages.get(package).is_some()) {
+                            tracing::info!(%package, bytes, from = %node, "a package was fetched");
+                        }
                         return Ok(held);
                     }
                     Err(ReceiveError::Io(error)) => return Err(PackageError::Write(error)),
@@ -242,11 +258,8 @@ impl Packages {
         let permit = std::sync::Arc::clone(&self.readers).try_acquire_owned();
         let permit = permit.map_err(|_| PackageError::TooManyReaders)?;
         let Ok(metadata) = tokio::fs::metadata(files.path(package)).await else { return Ok(None) };
-        // A reader cannot wait for the check of a large file, and checks what it gets. But one that only asks whether the file is
-        // here gets nothing.
-        let is_checked =
-            offset >= metadata.len() || metadata.len() <= QUICK_CHECK_MAX_BYTES || files.is_damaged(package);
-        if is_checked && !files.has_intact(package).await {
+        // A reader cannot wait for the check of a large file, and checks what it gets.
+        if offset > metadata.len() || !files.seems_intact(package, metadata.len()).await {
             return Ok(None);
         }
         let opened = tokio::fs::File::open(files.path(package)).await;

@@ -5,14 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use muster_core::Command;
 use muster_core::functions::{Functions, Source};
 use muster_core::ids::PackageDigest;
+use muster_core::nodes::Node;
 use muster_core::packages;
 use muster_core::units::Timestamp;
+use muster_core::{ClusterState, Command};
 use muster_net::tasks::{Next, Retry, Tasks, every, on_change};
 use tokio::time::{Instant, sleep};
 
+use super::shares::Counted;
 use super::{FETCHES_MAX, Packages};
 
 /// After a change of the state, more changes are awaited for this long, or for ten times as long as a check took.
@@ -43,13 +45,17 @@ impl Packages {
         let (mut taken, mut checked) = (BTreeSet::new(), None);
         on_change(self.consensus.changes(), async move || {
             // Most changes of the state leave the functions as they are, and there may be very many.
-            let functions = self.consensus.with_state(|state| state.functions.clone());
-            if failed.is_empty() && checked.as_ref().is_some_and(|checked| functions.is_clone_of(checked)) {
+            let (functions, host) = self
+                .consensus
+                .with_state(|state| (state.functions.clone(), state.nodes.get(self.node).cloned()));
+            let is_same =
+                |checked: &(Functions, Option<Node>)| functions.is_clone_of(&checked.0) && host == checked.1;
+            if failed.is_empty() && checked.as_ref().is_some_and(is_same) {
                 return Next::Debounced { within: CHECK_EVERY, delay: CHECK_PAUSE };
             }
             let began = Instant::now();
-            let wanted = self.wanted(&functions);
-            checked = self.engines.get().map(|_| functions);
+            let wanted = self.wanted(&functions, host.as_ref());
+            checked = self.engines.get().map(|_| (functions, host));
             taken.retain(|key| wanted.contains_key(key));
             let digests: BTreeSet<PackageDigest> = wanted.keys().map(|(package, _)| *package).collect();
             failed.retain(|package, _| digests.contains(package));
@@ -85,14 +91,14 @@ impl Packages {
         .await;
     }
 
-    /// The sources with a package that an engine of this host can run.
-    fn wanted(&self, functions: &Functions) -> BTreeMap<SourceKey, Source> {
+    /// The sources with a package that this host may run.
+    fn wanted(&self, functions: &Functions, host: Option<&Node>) -> BTreeMap<SourceKey, Source> {
         let mut wanted = BTreeMap::new();
-        let Some(engines) = self.engines.get() else { return wanted };
+        let Some(host) = host.filter(|_| self.engines.get().is_some()) else { return wanted };
         for version in functions.iter().flat_map(|(_, function)| function.served_versions()) {
             let source = &version.spec.source;
             if let Some(package) = source.package
-                && source.engine_on(|kind| engines.contains_key(&kind)).is_some()
+                && host.may_host(&version.spec)
             {
                 wanted.insert((package, source.image().map(str::to_owned)), source.clone());
             }
@@ -102,9 +108,11 @@ impl Packages {
 
     async fn remove_unused(self) {
         let mut unknown: BTreeMap<PackageDigest, Instant> = BTreeMap::new();
+        let mut counted = Counted::new();
         let pause = REMOVE_EVERY.min(self.keep_unused.max(Duration::from_millis(100)));
         every(pause, async move || {
             self.propose_removals().await;
+            self.recount(&mut counted).await;
             // A replica that has not caught up does not know new packages, which must stay. With a lease it lags by less than
             // they are kept, unless that is set very short.
             let is_recent =
@@ -112,9 +120,9 @@ impl Packages {
             if !is_recent && self.consensus.linearize().await.is_err() {
                 return;
             }
-            let known: BTreeSet<PackageDigest> =
-                self.consensus.with_state(|state| state.packages.iter().map(|(digest, _)| digest).collect());
-            self.remove_all_but(&known, &mut unknown);
+            let state = self.consensus.cluster_state();
+            let known: BTreeSet<PackageDigest> = state.packages.iter().map(|(digest, _)| digest).collect();
+            self.remove_unknown(&state, &mut unknown).await;
             for engine in self.engines.get().into_iter().flat_map(|engines| engines.values()) {
                 if let Err(error) = engine.retain_packages(&known).await {
                     tracing::warn!("unused packages could not be removed: {}", error.reason());
@@ -124,27 +132,36 @@ impl Packages {
         .await;
     }
 
-    fn remove_all_but(
-        &self,
-        known: &BTreeSet<PackageDigest>,
-        unknown: &mut BTreeMap<PackageDigest, Instant>,
-    ) {
+    async fn remove_unknown(&self, state: &ClusterState, unknown: &mut BTreeMap<PackageDigest, Instant>) {
         let Some(files) = &self.files else { return };
-        let present = match files.list() {
-            Ok(present) => present,
+        let mut strays = match files.list() {
+            Ok(present) => BTreeSet::from_iter(present),
             Err(error) => return tracing::warn!(%error, "the package directory cannot be read"),
         };
-        unknown.retain(|package, _| present.contains(package) && !known.contains(package));
-        for package in present.into_iter().filter(|package| !known.contains(package)) {
+        self.prune_index();
+        let uploaded = self.received.lock().still_needed(self.keep_unused);
+        strays.retain(|file| state.packages.get(*file).is_none() && !uploaded.contains(file));
+        if !strays.is_empty() {
+            // A manifest that cannot be fetched now may list any of them.
+            let Ok(pieces) = self.needed_pieces(state).await else { return };
+            strays.retain(|file| !pieces.contains_key(file));
+        }
+        unknown.retain(|package, _| strays.contains(package));
+        let mut removed = 0;
+        for package in strays {
             let since = *unknown.entry(package).or_insert_with(Instant::now);
             if since.elapsed() < KEEP_UNKNOWN.min(self.keep_unused) {
                 continue;
             }
             match files.remove(package) {
-                Ok(true) => tracing::info!(%package, "an unused package was removed"),
-                Ok(false) => {}
+                Ok(is_gone) => removed += usize::from(is_gone),
                 Err(error) => tracing::warn!(%package, %error, "a package could not be removed"),
             }
+            // There may be thousands.
+            tokio::task::yield_now().await;
+        }
+        if removed > 0 {
+            tracing::info!(files = removed, "unused packages were removed");
         }
     }
 

@@ -1,23 +1,27 @@
 //! Packages: uploaded files from which functions are deployed, identified by their digest.
 //!
-//! The replicated state lists the packages, but not which nodes have their files. [`files`] manages the files on this
+//! The replicated state lists the packages, but not which nodes have their files. [`Files`] manages the files on this
 //! node. A node fetches a missing file from others ([`fetch`]): ahead of need for functions in the state ([`keeper`]),
 //! or when a launch waits for it. [`unpacked`] repairs the folders from which instances run.
+//!
+//! A large package consists of [`pieces`], which arrive as [`uploads`] and count as [`shares`].
 
 mod error;
 mod fetch;
 mod keeper;
+mod pieces;
+mod shares;
 mod unpacked;
+mod uploads;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use muster_consensus::Consensus;
-use muster_core::functions::Source;
+use muster_core::functions::{Source, Spec};
 use muster_core::ids::{NodeId, PackageDigest};
 use muster_engine::Engine;
-use muster_engine::package::StoredPackage;
 use muster_net::PeerClient;
 use muster_util::shares::Shares;
 use parking_lot::Mutex;
@@ -25,6 +29,9 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 pub use self::error::PackageError;
+pub use self::pieces::PieceSizes;
+pub use self::shares::Added;
+pub use self::uploads::Search;
 use crate::engines::Engines;
 use crate::images::ProvisionError;
 use muster_storage::blobs::{FileGuard, Files, PartialFile};
@@ -41,6 +48,8 @@ const CHECK_LIMIT: Duration = Duration::from_secs(5);
 const UPLOADS_MAX: usize = 16;
 /// The most uploads of one account at the same time.
 const UPLOADS_PER_ACCOUNT_MAX: usize = 4;
+/// How many pieces each upload may send at the same time.
+const PIECES_PER_UPLOAD: usize = 4;
 
 /// Clones share the same state.
 #[derive(Clone, Debug)]
@@ -57,7 +66,10 @@ pub struct Packages {
     fetches: Arc<Semaphore>,
     readers: Arc<Semaphore>,
     unpacked: Arc<Mutex<unpacked::Checks>>,
+    index: Arc<Mutex<pieces::Index>>,
+    received: Arc<Mutex<uploads::Received>>,
     pub uploads: Shares,
+    pub piece_uploads: Shares,
     pub bytes_max: u64,
     keep_unused: Duration,
 }
@@ -73,6 +85,8 @@ impl Packages {
             node: consensus.node(),
             consensus,
             peers,
+            index: Arc::default(),
+            received: Arc::new(Mutex::new(files.as_ref().map(uploads::Received::open).unwrap_or_default())),
             files,
             engines: Arc::default(),
             locks: Arc::default(),
@@ -80,6 +94,10 @@ impl Packages {
             fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
             readers: Arc::new(Semaphore::new(READERS_MAX)),
             uploads: Shares::new(UPLOADS_MAX, UPLOADS_PER_ACCOUNT_MAX),
+            piece_uploads: Shares::new(
+                PIECES_PER_UPLOAD * UPLOADS_MAX,
+                PIECES_PER_UPLOAD * UPLOADS_PER_ACCOUNT_MAX,
+            ),
             bytes_max: settings.max_mb.saturating_mul(1 << 20),
             keep_unused: Duration::from_secs(settings.keep_unused_seconds),
         }
@@ -96,33 +114,37 @@ impl Packages {
     /// The number of packages on this node's disk, and their bytes.
     pub fn disk_usage(&self) -> (u64, u64) {
         let here = self.files.as_ref().and_then(|files| files.list().ok()).unwrap_or_default();
-        let known = self.consensus.state();
-        let bytes =
-            here.iter().filter_map(|package| known.state.packages.get(*package)).map(|p| p.sizes.bytes);
-        (here.len() as u64, bytes.sum())
+        let (state, pieces) = (self.consensus.cluster_state(), self.known_pieces());
+        let size =
+            |file| state.packages.get(file).map(|known| known.sizes.bytes).or(pieces.get(&file).copied());
+        let is_package = |file: &&PackageDigest| !pieces.contains_key(file);
+        (here.iter().filter(is_package).count() as u64, here.iter().copied().filter_map(size).sum())
     }
 
-    /// Fetches the file of a package, unless this node has an intact copy.
+    /// Fetches the file of a package or a piece, unless this node has an intact copy.
     pub async fn obtain(&self, package: PackageDigest) -> Result<FileGuard, PackageError> {
         let known = self.consensus.with_state(|state| state.packages.get(package).map(|p| p.sizes.bytes));
-        self.obtain_sized(package, known).await
+        self.obtain_sized(package, known.or_else(|| self.known_pieces().get(&package).copied())).await
     }
 
     /// Fetches the packages that this node lacks, including unused ones. Tries all of them, and returns the first problem.
     pub async fn fetch_missing(&self) -> Result<(), PackageError> {
         let Some(files) = self.files.clone() else { return Ok(()) };
         let state = self.consensus.cluster_state();
-        let missing = move || {
-            state
-                .packages
-                .iter()
-                .map(|(digest, _)| digest)
-                .filter(|digest| !files.has(*digest))
-                .collect::<Vec<_>>()
-        };
+        let packages =
+            self.restore_all(&files, state.packages.iter().map(|(digest, _)| digest).collect()).await;
+        let manifests = self.needed_pieces(&state).await.map(drop);
+        packages
+            .and(manifests)
+            .and(self.restore_all(&files, self.known_pieces().keys().copied().collect()).await)
+    }
+
+    async fn restore_all(&self, files: &Files, digests: Vec<PackageDigest>) -> Result<(), PackageError> {
+        let files = files.clone();
+        let missing = move || Vec::from_iter(digests.into_iter().filter(|digest| !files.has(*digest)));
         let mut result = Ok(());
-        for package in tokio::task::spawn_blocking(missing).await? {
-            result = result.and(self.restore(package).await);
+        for digest in tokio::task::spawn_blocking(missing).await? {
+            result = result.and(self.restore(digest).await);
         }
         result
     }
@@ -172,40 +194,38 @@ impl Packages {
         }
         let files = self.files().map_err(|error| later(error.to_string()))?;
         let state = self.consensus.cluster_state();
-        let known = |package| state.packages.get(package);
-        let (mut held, mut bytes) = (Vec::new(), 0);
+        let (mut held, mut layers, mut bytes) = (Vec::new(), Vec::new(), 0);
         for needed in state.packages.with_dependencies(package) {
+            let known =
+                state.packages.get(needed).ok_or_else(|| later(PackageError::Unknown(needed).to_string()))?;
             let alone = Source { package: Some(needed), ..source.clone() };
-            if needed == package
-                || !engine.has_package(&alone).await.map_err(|error| later(error.reason()))?
-            {
-                held.push(self.obtain(needed).await.map_err(|error| later(error.to_string()))?);
-                bytes += known(needed).map_or(0, |known| known.sizes.counted());
+            if needed != package && engine.has_package(&alone).await.map_err(|error| later(error.reason()))? {
+                layers.push((needed, Box::new(pieces::stored(files, needed, known))));
+                continue;
             }
+            let (guard, stored) =
+                self.obtain_whole(needed).await.map_err(|error| later(error.to_string()))?;
+            held.push(guard);
+            layers.push((needed, Box::new(stored)));
+            bytes += known.share(None).counted();
         }
         // A small file may unpack to gigabytes. The Docker engine itself checks the space for the copy that it needs.
         files.room_for(bytes).map_err(|full| later(full.to_string()))?;
-        let stored = |package| {
-            StoredPackage::new(
-                &files.path(package),
-                known(package).map_or(0, |known| known.stored_at.0 / 1000),
-            )
-        };
-        let dependencies =
-            known(package).ok_or_else(|| later(PackageError::Unknown(package).to_string()))?.dependencies;
-        let dependencies = dependencies.map(|digest| (digest, Box::new(stored(digest))));
+        let (_, mut stored) = layers.remove(0);
+        stored.dependencies = layers.pop();
         let lock = self.lock_of(package);
         let _alone = lock.lock().await;
-        let taken = engine.take_package(source, &StoredPackage { dependencies, ..stored(package) }).await;
+        let taken = engine.take_package(source, &stored).await;
         taken.map_err(|error| ProvisionError { why: error.reason(), may_retry: error.may_retry() })
     }
 
     /// Why a function's package cannot be used, for the answer to its deployment. `None` if it can be used, if that is
-    /// not known within [`CHECK_LIMIT`], or if this host does not have the function's engine.
-    pub async fn check_usable(&self, source: &Source) -> Option<String> {
-        source.package?;
-        self.engine_of(source)?;
-        let (packages, source) = (self.clone(), source.clone());
+    /// not known within [`CHECK_LIMIT`], or if this host may not run the function.
+    pub async fn check_usable(&self, spec: &Spec) -> Option<String> {
+        spec.source.package?;
+        self.engine_of(&spec.source)?;
+        self.consensus.with_state(|state| state.nodes.get(self.node)?.may_host(spec).then_some(()))?;
+        let (packages, source) = (self.clone(), spec.source.clone());
         // In a separate task, which continues after the limit: a launch will need the package soon.
         let providing = tokio::spawn(async move { packages.provide(&source).await });
         match timeout(CHECK_LIMIT, providing).await {

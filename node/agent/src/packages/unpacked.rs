@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use muster_core::ids::PackageDigest;
-use muster_engine::package::StoredPackage;
 use tokio::time::{Instant, timeout};
 
 use super::Packages;
@@ -27,17 +26,14 @@ impl Packages {
     /// Restores the files of a package that have changed since it was unpacked. That needs an intact archive on this node.
     pub async fn repair_unpacked(&self, package: PackageDigest) {
         let (Some(files), Some(engines)) = (&self.files, self.engines.get()) else { return };
-        let stored_at = self.consensus.with_state(|state| Some(state.packages.get(package)?.stored_at));
-        let Some(stored_at) = stored_at else { return };
         for engine in engines.values().filter(|engine| engine.can_repair_package(package)) {
             if files.with_integrity(|known| known.lost.contains(&package)) {
                 return;
             }
-            let Ok(held) = self.obtain(package).await else { return };
+            let Ok((_held, stored)) = self.obtain_whole(package).await else { return };
             let lock = self.lock_of(package);
             let _alone = lock.lock().await;
-            match engine.repair_package(package, &StoredPackage::new(&held.path(), stored_at.0 / 1000)).await
-            {
+            match engine.repair_package(package, &stored).await {
                 Ok(0) => {}
                 Ok(files) => {
                     tracing::warn!(%package, files, "an unpacked package was damaged, and was repaired");

@@ -85,13 +85,9 @@ impl<'a> Hosts<'a> {
 
     /// Whether a node that is not impaired could run this spec, if it had room.
     pub(super) fn has_sound_host_for(&self, spec: &Spec) -> bool {
-        self.by_id.values().any(|Host { node, latest, .. }| {
-            node.takes_work()
-                && latest.is_some()
-                && node.has_engine_for(spec)
-                && spec.hosting.is_placed_at(&node.profile.labels)
-                && spec.resources().fits(&node.profile.capacity)
-        })
+        self.by_id
+            .values()
+            .any(|Host { node, latest, .. }| node.takes_work() && latest.is_some() && node.may_host(spec))
     }
 
     /// Whether every live node has been reporting for at least `span`.

@@ -19,13 +19,13 @@ impl ClusterState {
 
     pub(super) fn packages_command(&mut self, command: &Command) -> CommandResult {
         match command {
-            Command::Store { package, sizes, owner, dependencies } => {
+            Command::Store { package, sizes, owner, dependencies, share } => {
                 if self.accounts.get(owner.as_str()).is_none() {
                     return Err(Rejection::missing(ResourceKind::Account, owner));
                 }
                 let limits = self.limits_of(owner);
                 let store = |packages: &mut Packages| {
-                    packages.store(*package, *sizes, owner, &limits, self.version, self.clock)
+                    packages.store(*package, (*sizes, *share), owner, &limits, self.version, self.clock)
                 };
                 match *dependencies {
                     Some(dependencies) => {
@@ -36,6 +36,7 @@ impl ClusterState {
                 }
             }
             Command::Forget { packages } => self.packages.forget(packages),
+            Command::Recount { owner, shares } => self.packages.recount(owner, shares),
         }
         self.charge_packages();
         Ok(Reply::Done)

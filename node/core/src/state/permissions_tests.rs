@@ -324,6 +324,7 @@ fn packages_can_be_used_by_their_account_and_by_a_new_owner_of_the_function() {
         sizes,
         owner: account("mallory"),
         dependencies: None,
+        share: None,
     }));
     let stolen = world.apply(put("team-a-1", "alice", packaged.clone()).by(caller("alice", 3)));
     assert!(matches!(stolen, Err(Rejection::Conflict(_))), "{stolen:?}");

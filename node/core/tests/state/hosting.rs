@@ -39,7 +39,13 @@ fn store(world: &mut World, package: u8, dependencies: Option<u8>) -> CommandRes
     let (package, dependencies) = (digest(package), dependencies.map(digest));
     run(
         world,
-        Command::Packages(packages::Command::Store { package, sizes, owner: account("alice"), dependencies }),
+        Command::Packages(packages::Command::Store {
+            package,
+            sizes,
+            owner: account("alice"),
+            dependencies,
+            share: None,
+        }),
     )
 }
 

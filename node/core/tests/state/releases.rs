@@ -21,7 +21,8 @@ fn run(world: &mut World, command: Command) -> CommandResult {
 
 fn deploy(world: &mut World, package: u8, has_release: bool) {
     let (package, sizes) = (PackageDigest([package; 32]), Sizes::default());
-    let store = packages::Command::Store { package, sizes, owner: account("owner"), dependencies: None };
+    let store =
+        packages::Command::Store { package, sizes, owner: account("owner"), dependencies: None, share: None };
     run(world, Command::Packages(store)).unwrap();
     let mut spec = Spec::clone(&function(world).current().spec);
     spec.source.package = Some(package);

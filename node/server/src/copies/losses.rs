@@ -1,8 +1,11 @@
 //! Puts the files of which no working node has an intact copy into the cluster's status.
 
+use std::collections::BTreeSet;
+
 use muster_api::ClusterProblem;
 use muster_controller::Controller;
 use muster_core::ClusterState;
+use muster_core::ids::PackageDigest;
 use muster_storage::blobs::Files;
 
 use super::Copies;
@@ -13,11 +16,11 @@ const BODY_LOST: &str = "body_lost";
 impl Copies {
     /// Every voter finds the same losses, so only the leader reports them.
     pub(super) fn report_losses(&self, controller: &Controller) {
-        let (Ok(packages), Ok(bodies)) = (self.packages.files(), self.contents.files()) else { return };
+        let Ok(bodies) = self.contents.files() else { return };
         let state = self.consensus.cluster_state();
-        packages.retain_lost(|package| state.packages.get(package).is_some());
         bodies.retain_lost(|body| state.calls.needs_file(body));
-        for (code, problem) in [(PACKAGE_LOST, of_packages(packages, &state)), (BODY_LOST, of_bodies(bodies))]
+        for (code, problem) in
+            [(PACKAGE_LOST, of_packages(&self.packages.lost(), &state)), (BODY_LOST, of_bodies(bodies))]
         {
             match problem.filter(|_| self.consensus.is_leader()) {
                 Some(problem) => controller.health().raise(problem),
@@ -28,8 +31,7 @@ impl Copies {
 }
 
 /// A failure if a version that gets requests needs one of them. Every account reads the status, so it names none.
-fn of_packages(files: &Files, state: &ClusterState) -> Option<ClusterProblem> {
-    let lost = files.with_integrity(|known| known.lost.clone());
+fn of_packages(lost: &BTreeSet<PackageDigest>, state: &ClusterState) -> Option<ClusterProblem> {
     lost.first()?;
     let served = state.functions.iter().flat_map(|(_, function)| function.served_versions());
     let needed = served

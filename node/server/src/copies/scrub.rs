@@ -1,5 +1,6 @@
 //! Reads all copies again and again, at the pace of [`muster_core::scrub`]. [`Copies::keep`] replaces the damaged ones.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -46,8 +47,9 @@ impl Copies {
         loop {
             sleep_until(tick_within(pause)).await;
             let (state, files) = (self.consensus.cluster_state(), files.clone());
+            let pieces = self.packages.known_pieces();
             let checking = spawn_blocking(move || {
-                let batch = position.advance(|first| subject.batch(&state, &files, first));
+                let batch = position.advance(|first| subject.batch(&state, &pieces, &files, first));
                 for digest in batch.files.iter().filter(|_| subject != Subject::Unpacked) {
                     if from_disk {
                         files.evict(*digest);
@@ -73,10 +75,22 @@ impl Copies {
 }
 
 impl Subject {
-    fn batch(self, state: &ClusterState, files: &Files, first: PackageDigest) -> Batch {
+    fn batch(
+        self,
+        state: &ClusterState,
+        pieces: &BTreeMap<PackageDigest, u64>,
+        files: &Files,
+        first: PackageDigest,
+    ) -> Batch {
         let (packages, sized) = (state.packages.iter_from(first), |digest| (digest, files.size(digest)));
         match self {
-            Subject::Packages => scrub::next_batch(packages.map(|(digest, _)| sized(digest))),
+            Subject::Packages => {
+                let (packages, pieces) =
+                    (packages.map(|(digest, _)| digest), pieces.range(first..).map(|(digest, _)| *digest));
+                let next =
+                    packages.take(scrub::BATCH_FILES_MAX + 1).chain(pieces.take(scrub::BATCH_FILES_MAX + 1));
+                scrub::next_batch(BTreeSet::from_iter(next).into_iter().map(sized))
+            }
             Subject::Bodies => scrub::next_batch(state.calls.files_from(first).map(sized)),
             Subject::Unpacked => {
                 let used = packages.filter(|(_, package)| package.unused_since().is_none());

@@ -37,12 +37,21 @@ impl BackupFile {
         let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
         let invalid = || format!("{} is not a valid backup", path.display());
         let decoded = read_archive(BufReader::new(&file)).with_context(invalid)?;
-        let (report, intact) = check_files(&file).with_context(invalid)?;
-        let lacking = Missing::of(decoded.state(), |kind, digest| intact.contains(&(kind, digest)));
-        let elsewhere = find_elsewhere(&lacking, other_dirs)?;
-        let missing = Missing::of(decoded.state(), |kind, digest| {
-            intact.contains(&(kind, digest)) || elsewhere.contains_key(&(kind, digest))
-        });
+        let Checked { report, intact, manifests } =
+            check_files(&file, decoded.state()).with_context(invalid)?;
+        let missing_with = |elsewhere: &BTreeMap<FileId, PathBuf>| {
+            let is_present =
+                |kind, digest| intact.contains(&(kind, digest)) || elsewhere.contains_key(&(kind, digest));
+            let read = |digest| match elsewhere.get(&(FileKind::Package, digest)) {
+                Some(path) => fs::read(path).ok(),
+                None => manifests.get(&digest).cloned(),
+            };
+            Missing::of(decoded.state(), is_present, read)
+        };
+        let mut elsewhere = find_elsewhere(&missing_with(&BTreeMap::new()), other_dirs)?;
+        // The manifests among them list more files.
+        elsewhere.append(&mut find_elsewhere(&missing_with(&elsewhere), other_dirs)?);
+        let missing = missing_with(&elsewhere);
         if !other_dirs.is_empty() && elsewhere.is_empty() && missing.has_used_packages(decoded.state()) {
             bail!(
                 "--packages names no directory with a file that the backup lacks{}",
@@ -83,7 +92,7 @@ impl BackupFile {
             state.calls.len(),
             packages.len(),
             state.packages.len(),
-            packages.iter().map(|package| package.bytes).sum::<u64>(),
+            packages.iter().map(|package| package.bytes).sum::<u64>() + self.report.piece_bytes,
             self.report.bodies,
             state.calls.files().count(),
             self.report.body_bytes,
@@ -150,25 +159,39 @@ fn read_again(mut file: &File, content: impl FnMut(Piece<'_>)) -> anyhow::Result
     Ok(muster_archive::read_all(file, content)?)
 }
 
+struct Checked {
+    report: Report,
+    intact: BTreeSet<FileId>,
+    manifests: BTreeMap<PackageDigest, Vec<u8>>,
+}
+
 /// Finds the files of a backup that match their digests. The archive's own checksums do not cover a file that was damaged
 /// before it was added.
-fn check_files(archive: &File) -> anyhow::Result<(Report, BTreeSet<FileId>)> {
-    let mut intact = BTreeSet::new();
-    let mut finish = |file: Option<(FileKind, String, Sha256)>| {
-        let Some((kind, announced, hash)) = file else { return };
+fn check_files(archive: &File, state: &ClusterState) -> anyhow::Result<Checked> {
+    let (mut intact, mut manifests) = (BTreeSet::new(), BTreeMap::new());
+    let mut finish = |file: Option<(FileKind, String, Sha256, Option<Vec<u8>>)>| {
+        let Some((kind, announced, hash, manifest)) = file else { return };
         let digest = PackageDigest(hash.finalize().into());
         if digest.to_string() == announced {
             intact.insert((kind, digest));
+            manifests.extend(manifest.map(|text| (digest, text)));
         }
     };
     let mut current = None;
     let report = read_again(archive, |piece| match piece {
-        Piece::File(kind, file) => finish(current.replace((kind, file.digest.clone(), Sha256::new()))),
-        Piece::Data(_, data) => current.iter_mut().for_each(|(_, _, hash)| hash.update(data)),
+        Piece::File(kind, file) => {
+            let known = file.digest.parse().ok().and_then(|digest| state.packages.get(digest));
+            let manifest = known.filter(|known| known.has_pieces()).map(|_| Vec::new());
+            finish(current.replace((kind, file.digest.clone(), Sha256::new(), manifest)));
+        }
+        Piece::Data(_, data) => current.iter_mut().for_each(|(_, _, hash, manifest)| {
+            hash.update(data);
+            manifest.iter_mut().for_each(|text| text.extend_from_slice(data));
+        }),
         _ => {}
     })?;
     finish(current);
-    Ok((report, intact))
+    Ok(Checked { report, intact, manifests })
 }
 
 /// Looks for intact copies of the files in `dirs`, which are only read.

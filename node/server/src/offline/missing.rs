@@ -6,6 +6,7 @@ use muster_archive::FileKind;
 use muster_core::ClusterState;
 use muster_core::ids::{PackageDigest, SealingKeyId};
 use muster_identity::secrets::configured_key_ids;
+use muster_pieces::Manifest;
 
 use crate::config::Config;
 
@@ -14,21 +15,38 @@ const LISTED_MAX: usize = 1_000;
 
 /// The files that are missing.
 pub(super) struct Missing {
+    /// Those that lack any file.
     pub(super) packages: BTreeSet<PackageDigest>,
+    /// Archives, manifests, and the pieces of manifests that are present.
+    package_files: BTreeSet<PackageDigest>,
     pub(super) bodies: BTreeSet<PackageDigest>,
 }
 
 impl Missing {
-    pub(super) fn of(state: &ClusterState, is_present: impl Fn(FileKind, PackageDigest) -> bool) -> Missing {
-        let packages = state.packages.iter().map(|(digest, _)| digest);
+    /// `read` returns a manifest that is present.
+    pub(super) fn of(
+        state: &ClusterState,
+        is_present: impl Fn(FileKind, PackageDigest) -> bool,
+        read: impl Fn(PackageDigest) -> Option<Vec<u8>>,
+    ) -> Missing {
+        let (mut packages, mut package_files) = (BTreeSet::new(), BTreeSet::new());
+        for (package, known) in state.packages.iter() {
+            let manifest = known.has_pieces().then(|| Manifest::parse(&read(package)?).ok()).flatten();
+            let pieces = manifest.iter().flat_map(Manifest::pieces).map(|piece| piece.digest);
+            for file in pieces.chain([package]).filter(|file| !is_present(FileKind::Package, *file)) {
+                packages.insert(package);
+                package_files.insert(file);
+            }
+        }
         Missing {
-            packages: packages.filter(|digest| !is_present(FileKind::Package, *digest)).collect(),
+            packages,
+            package_files,
             bodies: state.calls.files().filter(|digest| !is_present(FileKind::Bodies, *digest)).collect(),
         }
     }
 
     pub(super) fn files(&self) -> impl Iterator<Item = (FileKind, PackageDigest)> {
-        let packages = self.packages.iter().map(|digest| (FileKind::Package, *digest));
+        let packages = self.package_files.iter().map(|digest| (FileKind::Package, *digest));
         packages.chain(self.bodies.iter().map(|digest| (FileKind::Bodies, *digest)))
     }
 
@@ -43,7 +61,7 @@ impl Missing {
         if !self.packages.is_empty() {
             text += &format!(
                 "\n{place} does not contain these packages, so their functions or versions will not start:{}\n\
-                 `muster deploy` with the same --image-archive or --package uploads a file again",
+                 `muster deploy` with the same --image-archive or --package uploads a file again, and so does `muster up`",
                 list(self.package_lines(state).into_iter())
             );
         }
@@ -72,7 +90,7 @@ impl Missing {
         let line = |user: &str, digest: PackageDigest| {
             format!(
                 "{user}: {digest}, {} bytes",
-                state.packages.get(digest).map_or(0, |known| known.sizes.bytes)
+                state.packages.get(digest).map_or(0, |known| known.share(None).bytes)
             )
         };
         let (mut lines, mut unused) = (Vec::new(), self.packages.clone());

@@ -77,8 +77,9 @@ async fn recover_store(
 /// The files and keys that only other nodes had. Empty if there are none.
 fn describe_missing(data: &SurvivingData, stopped: &StoppedNode) -> String {
     let state = data.state();
-    let missing =
-        Missing::of(&state, |kind, digest| path_in(&files_dir(&stopped.data_dir, kind), digest).is_file());
+    let path = |kind, digest| path_in(&files_dir(&stopped.data_dir, kind), digest);
+    let read = |manifest| std::fs::read(path(muster_archive::FileKind::Package, manifest)).ok();
+    let missing = Missing::of(&state, |kind, digest| path(kind, digest).is_file(), read);
     let mut text = missing.describe(&state, "This node");
     if !text.is_empty() {
         text += "\nIf the disk of another node can be read, copy the files in its `packages` and `calls` directories to this node's";

@@ -70,6 +70,8 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("GET", "/v1/series/totals", "", ALL),
     ("GET", "/v1/packages", "", "operator developer auditor admin"),
     ("PUT", PACKAGE, "x", "developer admin"),
+    ("PUT", MANIFEST, "x", "developer admin"),
+    ("PUT", PIECE, "x", "developer admin"),
     ("GET", "/v1/accounts", "", ALL),
     ("POST", "/v1/accounts", r#"{"name":"new"}"#, "admin"),
     ("GET", "/v1/accounts/root", "", "billing auditor admin"),
@@ -162,6 +164,9 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
 const INVOCATION: &str = "/v1/invocations/0000000000000001";
 const FUNCTION: &str = r#"{"command":["/bin/false"],"timeout_ms":500}"#;
 const PACKAGE: &str = "/v1/packages/sha256:0000000000000000000000000000000000000000000000000000000000000000";
+const MANIFEST: &str =
+    "/v1/packages/sha256:0000000000000000000000000000000000000000000000000000000000000000/manifest";
+const PIECE: &str = "/v1/pieces/sha256:0000000000000000000000000000000000000000000000000000000000000000";
 const PACKAGE_CONTENT: &str =
     "/v1/packages/sha256:0000000000000000000000000000000000000000000000000000000000000000/content";
 

@@ -39,6 +39,12 @@ impl Files {
         tokio::task::spawn_blocking(check).await.unwrap_or(false)
     }
 
+    /// Like [`has_intact`](Self::has_intact), but a large file that has its size is taken to be intact until it is read.
+    pub async fn seems_intact(&self, digest: PackageDigest, bytes: u64) -> bool {
+        bytes > QUICK_CHECK_MAX_BYTES && self.has(digest) && self.size(digest) == bytes
+            || self.has_intact(digest).await
+    }
+
     /// Reads a file, and returns whether it is intact. Blocks.
     pub fn check(&self, digest: PackageDigest) -> bool {
         let read = |file| Ok((digest_of_stream(file)?, ()));

@@ -87,13 +87,14 @@ pub(super) fn reference(command: &references::Command) -> Facts<'_> {
 
 pub(super) fn package(command: &packages::Command) -> Facts<'_> {
     match command {
-        packages::Command::Store { package, sizes, owner, .. } => {
+        packages::Command::Store { package, sizes, owner, share, .. } => {
             let permission = when(|state, caller| caller.account == *owner && state.may_deploy(owner));
             audited(FIRST, permission, Nothing, move |_| {
-                Change::new("package.store", package, format_args!("{} bytes", sizes.bytes))
+                Change::new("package.store", package, format_args!("{} bytes", share.unwrap_or(*sizes).bytes))
             })
         }
         packages::Command::Forget { .. } => unaudited(FIRST, Admins, Nothing),
+        packages::Command::Recount { .. } => unaudited(packages::PIECES_SINCE, Admins, Nothing),
     }
 }
 

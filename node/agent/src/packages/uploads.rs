@@ -1,0 +1,275 @@
+//! Uploads of pieces, which may go to any nodes, be interrupted, and end with a manifest at another node.
+//!
+//! **Invariant.** A piece is missing for an account unless one of its packages lists it, or the account has sent it to some
+//! node. So a digest alone neither reveals nor yields what others have stored.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use muster_core::ClusterState;
+use muster_core::ids::{AccountName, PackageDigest};
+use muster_net::rpc::{Codec, Endpoint, Refusal, Router};
+use muster_pieces::{Manifest, Piece};
+use muster_storage::blobs::{FileGuard, Files};
+use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+
+use super::fetch::ASKED_AT_ONCE;
+use super::{PackageError, Packages};
+
+/// Asks a node which pieces it has, and which of them an account has sent to it.
+const FIND: Endpoint<Question, Vec<Found>> =
+    Endpoint::new("/peer/packages/1/find", 1 << 20, Codec::json(), Codec::json());
+const PIECES_PER_QUESTION: usize = 4_096;
+const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+const COPIES_AT_ONCE: usize = 4;
+/// Beside the packages. It has a directory for each uploader, with an empty file for each piece.
+const FOLDER: &str = "uploads";
+/// The least that a file takes on a disk.
+const BLOCK_BYTES: u64 = 4 << 10;
+
+/// Identifies an account, but not a later one with the same name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct Uploader(PackageDigest);
+
+impl Uploader {
+    fn of(state: &ClusterState, account: &AccountName) -> Self {
+        let created_at = state.accounts.get(account.as_str()).map_or(0, |known| known.created_at.0);
+        Uploader(muster_pieces::digest_of(format!("{created_at} {account}").as_bytes()))
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Question {
+    uploader: Option<Uploader>,
+    pieces: Vec<Piece>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+enum Found {
+    Absent,
+    Present,
+    Sent,
+}
+
+/// The pieces that accounts have sent to this node, and that may not be in a package yet.
+#[derive(Debug, Default)]
+pub(super) struct Received {
+    folder: PathBuf,
+    by_uploader: BTreeMap<Uploader, Upload>,
+}
+
+#[derive(Debug)]
+struct Upload {
+    pieces: BTreeMap<PackageDigest, u64>,
+    last: Instant,
+}
+
+impl Received {
+    /// What cannot be read is uploaded again.
+    pub(super) fn open(files: &Files) -> Self {
+        fn named(folder: &Path) -> impl Iterator<Item = PackageDigest> + use<> {
+            let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+            entries.filter_map(|entry| PackageDigest::from_hex(entry.file_name().to_str()?))
+        }
+        let folder = files.folder().join(FOLDER);
+        let upload = |uploader: PackageDigest| {
+            let pieces =
+                named(&folder.join(uploader.hex())).map(|piece| (piece, files.size(piece))).collect();
+            (Uploader(uploader), Upload { pieces, last: Instant::now() })
+        };
+        Received { by_uploader: named(&folder).map(upload).collect(), folder }
+    }
+
+    /// Beyond `bytes_max`, the account's earlier uploads are given up, so that abandoned ones cannot fill the disk.
+    fn add(
+        &mut self,
+        uploader: Uploader,
+        piece: PackageDigest,
+        bytes: u64,
+        bytes_max: u64,
+    ) -> io::Result<()> {
+        let sum = |upload: &Upload| upload.pieces.values().map(|bytes| BLOCK_BYTES.max(*bytes)).sum::<u64>();
+        if self.by_uploader.get(&uploader).is_some_and(|upload| sum(upload) > bytes_max) {
+            self.give_up(uploader);
+        }
+        let folder = self.folder.join(uploader.0.hex());
+        fs::create_dir_all(&folder).and_then(|()| File::create(folder.join(piece.hex())))?;
+        let last = Instant::now();
+        let upload = self.by_uploader.entry(uploader).or_insert(Upload { pieces: BTreeMap::new(), last });
+        upload.pieces.insert(piece, bytes);
+        upload.last = last;
+        Ok(())
+    }
+
+    fn remove(&mut self, uploader: Uploader, pieces: impl Iterator<Item = PackageDigest>) {
+        let Some(upload) = self.by_uploader.get_mut(&uploader) else { return };
+        for piece in pieces.filter(|piece| upload.pieces.remove(piece).is_some()) {
+            let _expires_otherwise = fs::remove_file(self.folder.join(uploader.0.hex()).join(piece.hex()));
+        }
+    }
+
+    fn give_up(&mut self, uploader: Uploader) {
+        self.by_uploader.remove(&uploader);
+        let _expires_after_the_next_start = fs::remove_dir_all(self.folder.join(uploader.0.hex()));
+    }
+
+    /// Gives up the uploads that have been idle for `keep`, and returns the pieces of the others.
+    pub(super) fn still_needed(&mut self, keep: Duration) -> BTreeSet<PackageDigest> {
+        let idle = self.by_uploader.iter().filter(|(_, upload)| upload.last.elapsed() > keep);
+        Vec::from_iter(idle.map(|(uploader, _)| *uploader)).into_iter().for_each(|it| self.give_up(it));
+        self.by_uploader.values().flat_map(|upload| upload.pieces.keys().copied()).collect()
+    }
+}
+
+/// Where the pieces of a manifest are, for one account.
+#[derive(Debug, Default)]
+pub struct Search {
+    /// The account must send these.
+    pub missing: Vec<Piece>,
+    /// These may be on one node only.
+    pub sent: Vec<Piece>,
+}
+
+impl Packages {
+    pub(super) fn register_uploads(&self, router: &mut Router) {
+        router.add(&FIND, self, async |packages, _, question| {
+            packages.find_here(question).await.map_err(Refusal::unavailable)
+        });
+    }
+
+    /// Remembers that an account has sent a piece that is here now.
+    pub async fn note_sent(
+        &self,
+        account: &AccountName,
+        piece: PackageDigest,
+        bytes: u64,
+    ) -> Result<(), PackageError> {
+        let (uploader, limit) = self
+            .consensus
+            .with_state(|state| (Uploader::of(state, account), state.limits_of(account).package_bytes));
+        let (packages, bytes_max) = (self.clone(), limit.map_or(u64::MAX, |limit| limit.saturating_mul(2)));
+        let add = move || packages.received.lock().add(uploader, piece, bytes, bytes_max);
+        spawn_blocking(add).await?.map_err(PackageError::Write)
+    }
+
+    /// Call it once a package of the account lists these pieces.
+    pub async fn end_upload(&self, account: &AccountName, pieces: Vec<Piece>) {
+        let (packages, uploader) =
+            (self.clone(), self.consensus.with_state(|state| Uploader::of(state, account)));
+        let remove =
+            move || packages.received.lock().remove(uploader, pieces.iter().map(|piece| piece.digest));
+        let _expires_otherwise = spawn_blocking(remove).await;
+    }
+
+    pub async fn search_for(
+        &self,
+        account: &AccountName,
+        manifest: &Manifest,
+    ) -> Result<Search, PackageError> {
+        let state = self.consensus.cluster_state();
+        let mut strange = manifest.distinct();
+        for own in self.manifests(state.packages.owned_by(account).collect()).await?.values() {
+            own.pieces().for_each(|piece| _ = strange.remove(&piece.digest));
+        }
+        self.search(Some(Uploader::of(&state, account)), manifest, |piece| !strange.contains_key(&piece))
+            .await
+    }
+
+    /// Whether each piece is on some working node.
+    pub async fn has_pieces(&self, manifest: &Manifest) -> bool {
+        self.search(None, manifest, |_| true).await.is_ok_and(|search| search.missing.is_empty())
+    }
+
+    async fn search(
+        &self,
+        uploader: Option<Uploader>,
+        manifest: &Manifest,
+        may_use: impl Fn(PackageDigest) -> bool,
+    ) -> Result<Search, PackageError> {
+        let mut search = Search::default();
+        for pieces in Vec::from_iter(manifest.distinct().into_values()).chunks(PIECES_PER_QUESTION) {
+            let question = || Question { uploader, pieces: pieces.to_vec() };
+            let is_usable = |(piece, found): (&Piece, &Found)| {
+                *found == Found::Sent || *found == Found::Present && may_use(piece.digest)
+            };
+            let mut best = self.find_here(question()).await?;
+            let mut others = self.other_nodes(pieces[0].digest);
+            others.retain(|node| self.is_working(*node));
+            let asked = &question();
+            let ask = |node| async move {
+                let address =
+                    self.consensus.with_state(|state| Some(state.nodes.get(node)?.profile.peer.clone()))?;
+                FIND.call(&self.peers.peer(node, &address), asked, ANSWER_LIMIT).await.ok()
+            };
+            let mut answers = stream::iter(others).map(ask).buffer_unordered(ASKED_AT_ONCE);
+            while !pieces.iter().zip(&best).all(is_usable)
+                && let Some(answer) = answers.next().await
+            {
+                best.iter_mut()
+                    .zip(answer.unwrap_or_default())
+                    .for_each(|(best, found)| *best = found.max(*best));
+            }
+            for (piece, found) in pieces.iter().zip(&best) {
+                search.missing.extend((!is_usable((piece, found))).then_some(piece));
+                search.sent.extend((*found == Found::Sent).then_some(piece));
+            }
+        }
+        Ok(search)
+    }
+
+    async fn find_here(&self, Question { uploader, pieces }: Question) -> Result<Vec<Found>, PackageError> {
+        let (packages, files) = (self.clone(), self.files()?.clone());
+        let find = move |piece: &Piece| {
+            if files.is_damaged(piece.digest) || files.size(piece.digest) != piece.bytes {
+                return Found::Absent;
+            }
+            let received = packages.received.lock();
+            let upload = uploader.and_then(|uploader| received.by_uploader.get(&uploader));
+            if upload.is_some_and(|it| it.pieces.contains_key(&piece.digest)) {
+                Found::Sent
+            } else {
+                Found::Present
+            }
+        };
+        Ok(spawn_blocking(move || pieces.iter().map(find).collect()).await?)
+    }
+
+    /// Brings each piece to this node and to another one.
+    pub async fn copy_pieces(&self, pieces: Vec<Piece>) -> Result<Vec<FileGuard>, PackageError> {
+        let copy = |Piece { digest, bytes, .. }| async move {
+            let held = self.obtain_sized(digest, Some(bytes)).await?;
+            self.copy_to_another(digest, bytes).await.map(|_| held)
+        };
+        stream::iter(pieces).map(copy).buffer_unordered(COPIES_AT_ONCE).try_collect().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_util::disk::{Disk, Reserve};
+
+    use super::*;
+
+    #[test]
+    fn uploads_outlast_a_restart_until_they_are_stored_too_large_or_idle() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = Files::open(dir.path().into(), &Disk::new(dir.path(), Reserve::default())).unwrap();
+        let (digest, mut received) = (|byte| PackageDigest([byte; 32]), Received::open(&files));
+        let after_restart =
+            || Vec::from_iter(Received::open(&files).still_needed(Duration::MAX).iter().map(|it| it.0[0]));
+        for (uploader, piece) in [(1, 1), (1, 2), (2, 3), (2, 4)] {
+            received.add(Uploader(digest(uploader)), digest(piece), 1, BLOCK_BYTES).unwrap();
+        }
+        received.remove(Uploader(digest(2)), [1, 4].map(digest).into_iter());
+        assert_eq!(after_restart(), [1, 2, 3]);
+        received.add(Uploader(digest(1)), digest(5), 1, BLOCK_BYTES).unwrap();
+        assert_eq!(after_restart(), [3, 5]);
+        assert!(received.still_needed(Duration::ZERO).is_empty() && after_restart().is_empty());
+    }
+}
