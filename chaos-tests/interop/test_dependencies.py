@@ -181,7 +181,7 @@ def test_a_member_of_an_npm_workspace_gets_the_members_that_it_needs(desk):
     })
     run(tool("npm"), "install", "--offline", "--package-lock-only", "--ignore-scripts", cwd=desk.folder)
     assert desk.up("a; node -r @shop/a/main -e 0; grep -rl 's[e]same' node_modules/", {}) == ["from b", "from b"]
-    assert "files of dependencies" in desk.said
+    assert "stored the dependencies" in desk.said
 
 
 @pytest.mark.slow

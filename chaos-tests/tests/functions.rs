@@ -9,6 +9,7 @@ pub(crate) mod guides;
 mod hosting;
 mod kinds;
 mod links;
+mod pieces;
 mod projects;
 mod reloads;
 mod reuse;

@@ -57,6 +57,7 @@ mod paging;
 mod pin;
 mod plans;
 mod private;
+mod progress;
 mod project;
 mod purpose;
 mod redact;

@@ -1,8 +1,10 @@
 //! `muster packages`, and the upload of packages for `muster deploy`.
 
+mod pieces;
+
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, BufReader, IsTerminal, Read, Seek, Write};
+use std::io::{self, BufReader, Read, Seek};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -21,6 +23,8 @@ use super::human::{bytes, moment};
 use super::nouns;
 use super::output::{Table, note};
 use super::paging::Paging;
+use super::progress::Progress;
+use super::project::layer::Pieced;
 
 const PIECE_BYTES: usize = 128 << 10;
 const MANIFEST: &str = "manifest.json";
@@ -98,18 +102,43 @@ pub(super) async fn upload(client: &Client, path: &Path) -> Result<String, Failu
 
 /// The file from its beginning. Each stream keeps its own position, because that of a failed attempt may still be read.
 fn content(file: Arc<Mutex<File>>, bytes: u64) -> impl Stream<Item = io::Result<Bytes>> {
-    let progress = Progress { total: bytes, sent: 0, percent: None, shown: io::stderr().is_terminal() };
-    stream::try_unfold((file, progress), |(shared, mut progress)| async move {
+    stream::try_unfold((file, 0, Progress::new("uploading", bytes)), |(shared, sent, progress)| async move {
         let mut piece = vec![0; PIECE_BYTES];
         // Blocking, but the file is in the page cache since its digest was computed.
         let mut file = shared.lock().await;
-        file.seek(io::SeekFrom::Start(progress.sent))?;
+        file.seek(io::SeekFrom::Start(sent))?;
         let count = file.read(&mut piece)?;
         drop(file);
         piece.truncate(count);
-        progress.add(count);
-        Ok((count > 0).then(|| (Bytes::from(piece), (shared, progress))))
+        progress.add(count as u64);
+        Ok((count > 0).then(|| (Bytes::from(piece), (shared, sent + count as u64, progress))))
     })
+}
+
+/// A package that is ready for its upload.
+pub(super) enum Upload {
+    File(PackageFile),
+    Pieces(Pieced),
+}
+
+impl Upload {
+    /// The digest and the size of the archive or the manifest.
+    pub(super) fn measure(&mut self) -> Result<(String, u64), Failure> {
+        match self {
+            Upload::File(file) => file.measure(),
+            Upload::Pieces(package) => {
+                let manifest = package.parts.manifest.to_bytes();
+                Ok((muster_pieces::digest_of(&manifest).to_string(), manifest.len() as u64))
+            }
+        }
+    }
+
+    pub(super) async fn upload(self, client: &Client) -> Result<(), Failure> {
+        match self {
+            Upload::File(file) => file.upload(client).await.map(drop),
+            Upload::Pieces(package) => pieces::upload(client, package).await,
+        }
+    }
 }
 
 /// A package in a file on this machine.
@@ -139,20 +168,15 @@ impl PackageFile {
         Ok(PackageFile { file, shown, digest: None })
     }
 
-    /// `file` must be at its beginning.
     pub(super) fn new(file: File, shown: String) -> Self {
         PackageFile { file, shown, digest: None }
-    }
-
-    pub(super) fn known_as(self, digest: String, shown: &str) -> Self {
-        PackageFile { shown: shown.to_owned(), digest: Some(digest), ..self }
     }
 
     /// The digest and the size of the file.
     pub(super) fn measure(&mut self) -> Result<(String, u64), Failure> {
         let measured = match self.digest.take() {
             Some(digest) => self.file.metadata().map(|found| (digest, found.len())),
-            None => digest_of(&mut self.file),
+            None => self.file.rewind().and_then(|()| digest_of(&mut self.file)),
         };
         let (digest, bytes) = measured.map_err(|error| unreadable(&self.shown, &error))?;
         self.digest = Some(digest.clone());
@@ -163,13 +187,13 @@ impl PackageFile {
     pub(super) async fn upload(mut self, client: &Client) -> Result<String, Failure> {
         let (digest, bytes) = self.measure()?;
         let shown = &self.shown;
-        if client.package(&digest).await.doing(format_args!("look for the package {shown}"))?.is_some() {
+        if client.package(&digest).await.doing(format_args!("look for {shown}"))?.is_some() {
             note(&format!("the cluster already has {shown}"));
             return Ok(digest);
         }
         let file = Arc::new(Mutex::new(self.file));
         let stored = client.put_package_with(&digest, bytes, move || content(Arc::clone(&file), bytes)).await;
-        stored.changing(format_args!("store the package {shown}"))?;
+        stored.changing(format_args!("store {shown}"))?;
         note(&format!("stored {shown}, {bytes} bytes, as {digest}"));
         Ok(digest)
     }
@@ -202,7 +226,7 @@ fn unreadable(shown: &str, error: &io::Error) -> Failure {
     Failure::Usage(format!("cannot read {shown}: {error}"))
 }
 
-pub(super) fn digest_of(file: &mut File) -> io::Result<(String, u64)> {
+fn digest_of(file: &mut File) -> io::Result<(String, u64)> {
     let (mut hash, mut bytes, mut piece) = (Sha256::new(), 0, vec![0; PIECE_BYTES]);
     loop {
         let count = file.read(&mut piece)?;
@@ -214,27 +238,6 @@ pub(super) fn digest_of(file: &mut File) -> io::Result<(String, u64)> {
     }
     let digits: String = hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
     Ok((format!("sha256:{digits}"), bytes))
-}
-
-/// Shows the progress of an upload on a terminal.
-struct Progress {
-    total: u64,
-    sent: u64,
-    percent: Option<u64>,
-    shown: bool,
-}
-
-impl Progress {
-    fn add(&mut self, bytes: usize) {
-        self.sent += bytes as u64;
-        let percent = (self.sent.saturating_mul(100)).checked_div(self.total).unwrap_or(100);
-        if self.shown && self.percent != Some(percent) {
-            self.percent = Some(percent);
-            let end = if bytes == 0 { "\n" } else { "" };
-            // If standard error is closed, the upload continues.
-            let _ = write!(io::stderr(), "\ruploading: {percent} %{end}");
-        }
-    }
 }
 
 fn entry(file: &mut File, name: &str) -> io::Result<Option<Vec<u8>>> {

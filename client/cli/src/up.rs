@@ -9,8 +9,6 @@ mod targets;
 pub(super) mod workers;
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -26,7 +24,7 @@ use super::failure::{ErrorContext, Failure};
 use super::function_file::{self, FunctionFile};
 use super::output::note;
 use super::ownership::Owners;
-use super::packages::PackageFile;
+use super::packages::{PackageFile, Upload};
 use super::project::{self, Project};
 use super::purpose::Fields;
 use super::ticket::Ticket;
@@ -81,7 +79,7 @@ pub(super) struct Packed {
     /// The command of each worker.
     pub(super) workers: BTreeMap<String, Vec<String>>,
     /// In the order of their upload.
-    pub(super) packages: Vec<PackageFile>,
+    pub(super) packages: Vec<Upload>,
     pub(super) fields: Fields,
 }
 
@@ -195,43 +193,28 @@ pub(super) async fn platform(client: &Client) -> Result<PlatformDetails, Failure
 
 async fn pack_file(context: &Context, dir: &Path, mut file: FunctionFile) -> Result<Packed, Failure> {
     let nodes = platform(&context.client).await?;
-    let (shares_dependencies, fields) = (nodes.platform.shares_dependencies, Fields::of(&nodes));
+    let fields = Fields::of(&nodes);
     file.spec = fields.fit(file.spec);
-    let project = Project::build_file(dir, file, Some(nodes)).await?;
+    let project = Project::build_file(dir, file, Some(nodes.clone())).await?;
     project.warn();
-    let Project { name, mut spec, mut files, workers, .. } = project;
-    let mut packages = Vec::new();
-    if let Some(files) = files.as_mut().filter(|_| shares_dependencies) {
-        packages.extend(project::layer::split_off(files).await?);
-    }
-    if let Some(package) = package(dir, &spec, files.as_ref()).await? {
-        let mut package = PackageFile::new(package, dir.display().to_string());
-        spec.package = Some(package.measure()?.0);
-        packages.push(package);
+    let Project { name, mut spec, files, workers, .. } = project;
+    let mut packages = match (files, &spec.image) {
+        (Some(files), _) => project::layer::pack(files, &nodes)?,
+        (None, Some(image)) if dir.join("Dockerfile").is_file() => vec![save_image(dir, image).await?],
+        (None, _) => Vec::new(),
+    };
+    if let Some(last) = packages.last_mut() {
+        spec.package = Some(last.measure()?.0);
     }
     Ok(Packed { name, spec, workers, packages, fields })
 }
 
-/// The file to store in the cluster. `None` if the function needs none.
-async fn package(
-    dir: &Path,
-    spec: &FunctionSpec,
-    files: Option<&project::Files>,
-) -> Result<Option<File>, Failure> {
+async fn save_image(dir: &Path, image: &str) -> Result<Upload, Failure> {
     let cannot = |why: std::io::Error| Failure::failed(format!("cannot write a temporary file: {why}"));
-    let mut package = tempfile::tempfile().map_err(cannot)?;
-    match (files, &spec.image) {
-        (Some(files), _) => files.pack(&package)?,
-        (None, Some(image)) if dir.join("Dockerfile").is_file() => {
-            let mut docker = Command::new("docker");
-            docker.args(["save", image]).stdout(package.try_clone().map_err(cannot)?).kill_on_drop(true);
-            let saved = docker.status().await;
-            if !saved.is_ok_and(|status| status.success()) {
-                return Err(Failure::failed(format!("`docker save {image}` failed")));
-            }
-        }
-        (None, _) => return Ok(None),
+    let (archive, mut docker) = (tempfile::tempfile().map_err(cannot)?, Command::new("docker"));
+    docker.args(["save", image]).stdout(archive.try_clone().map_err(cannot)?).kill_on_drop(true);
+    if !docker.status().await.is_ok_and(|status| status.success()) {
+        return Err(Failure::failed(format!("`docker save {image}` failed")));
     }
-    package.seek(SeekFrom::Start(0)).map_err(cannot)?;
-    Ok(Some(package))
+    Ok(Upload::File(PackageFile::new(archive, dir.display().to_string())))
 }

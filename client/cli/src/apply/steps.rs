@@ -16,7 +16,7 @@ use super::directory::{Content, Directory, Resource};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;
-use crate::packages::PackageFile;
+use crate::packages::Upload;
 use crate::purpose::Fields;
 use crate::up::{self, Packed};
 use crate::{deploy, project};
@@ -98,7 +98,7 @@ impl Builds {
     }
 
     /// The packages that a step must upload.
-    pub(super) fn take_packages(&mut self, step: &Step) -> Vec<PackageFile> {
+    pub(super) fn take_packages(&mut self, step: &Step) -> Vec<Upload> {
         let built = self.by_name.get_mut(&step.name).filter(|_| step.uploads);
         built.map(|built| std::mem::take(&mut built.packages)).unwrap_or_default()
     }
@@ -152,7 +152,7 @@ impl Step {
     pub(super) fn put_function(
         &mut self,
         mut spec: FunctionSpec,
-        packages: &mut [PackageFile],
+        packages: &mut [Upload],
         present: &Present,
     ) -> Result<(), Failure> {
         let known = present.function(self);

@@ -1,16 +1,10 @@
 //! The files of a function's package.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
 use std::path::{Path, PathBuf};
 
-use flate2::Compression;
-use flate2::write::GzEncoder;
-use muster_core::packages::DEPENDENCIES_FILE;
-use tar::{Builder, EntryType, Header};
-
 use super::super::failure::Failure;
-use super::platform;
+use super::entry::Entry;
 use super::tools::Built;
 use super::walk::{self, IGNORE_FILE};
 
@@ -20,19 +14,20 @@ pub(in super::super) struct Files {
     pub(super) dir: PathBuf,
     /// Relative to `dir`, sorted.
     pub(super) own: Vec<PathBuf>,
+    /// Folders that are left out, although the function may need them.
+    pub(super) caches: Vec<PathBuf>,
     pub(super) built: Built,
-    /// The digest of the [layer](super::layer) that has the other files.
-    pub(super) layer: Option<String>,
 }
 
 impl Files {
     /// Lists the [`walk::sources`] of a folder, without those that the output of tools replaces.
     pub(super) fn list(dir: &Path, built: Built) -> Result<Files, Failure> {
-        let mut own = walk::sources(dir, &Vec::from_iter(built.folders.keys().copied()))?;
+        let (mut own, caches) =
+            walk::sources_and_caches(dir, &Vec::from_iter(built.folders.keys().copied()))?;
         own.retain(|path| {
             !built.files.contains_key(path) && !built.left_out.iter().any(|folder| path.starts_with(folder))
         });
-        let files = Files { dir: dir.to_owned(), own, built, layer: None };
+        let files = Files { dir: dir.to_owned(), own, caches, built };
         files.own.iter().try_for_each(|path| files.check_link(path))?;
         Ok(files)
     }
@@ -66,22 +61,21 @@ impl Files {
         )))
     }
 
-    /// Writes the package as a compressed tar. The same files always give the same bytes.
-    pub(in super::super) fn pack(&self, to: impl Write) -> Result<(), Failure> {
-        let mut tar = Builder::new(GzEncoder::new(to, Compression::default()));
-        if let Some(digest) = &self.layer {
-            let mut header = Header::new_gnu();
-            header.set_mode(0o644);
-            header.set_size(digest.len() as u64);
-            tar.append_data(&mut header, DEPENDENCIES_FILE, digest.as_bytes())
-                .map_err(|why| cannot_pack(&why))?;
-        }
-        let mut entries: Vec<_> = self.single_files().map(|(path, from)| (path.clone(), from)).collect();
+    pub(super) fn entries(&self) -> Result<Vec<Entry>, Failure> {
+        let single = self.single_files().map(|(path, from)| Entry::new(path.clone(), from));
+        let mut entries = single.collect::<Result<Vec<_>, _>>()?;
         for (name, folder) in &self.built.folders {
-            let paths = walk::files(folder, |_, _| true)?.into_iter();
-            entries.extend(paths.map(|path| (Path::new(name).join(&path), folder.join(path))));
+            for path in walk::files(folder, |_, _| true)? {
+                entries.push(Entry::new(Path::new(name).join(&path), folder.join(path))?);
+            }
         }
-        finish(tar, entries)
+        Ok(entries)
+    }
+
+    /// Writes all files as one compressed tar.
+    #[cfg(target_os = "linux")]
+    pub(in super::super) fn pack(&self, to: impl std::io::Write) -> Result<(), Failure> {
+        super::entry::write_archive(&self.entries()?, flate2::Compression::default(), to)
     }
 
     /// When the last of the project's own files was changed, in seconds.
@@ -97,30 +91,13 @@ impl Files {
 
     /// Copies the files to an empty folder. Folders that tools have made are linked, since they may be large.
     #[cfg(target_os = "linux")]
-    pub(in super::super) fn copy(&self, to: &Path) -> io::Result<()> {
-        self.single_files().try_for_each(|(path, from)| platform::copy(&from, &to.join(path)))?;
+    pub(in super::super) fn copy(&self, to: &Path) -> std::io::Result<()> {
+        self.single_files().try_for_each(|(path, from)| super::platform::copy(&from, &to.join(path)))?;
         self.built
             .folders
             .iter()
             .try_for_each(|(name, folder)| std::os::unix::fs::symlink(folder, to.join(name)))
     }
-}
-
-/// Writes a large package, for which speed counts more than size. `entries`: the paths in it, and on this machine.
-pub(super) fn pack_quickly(entries: Vec<(PathBuf, PathBuf)>, to: impl Write) -> Result<(), Failure> {
-    finish(Builder::new(GzEncoder::new(to, Compression::fast())), entries)
-}
-
-fn finish(mut tar: Builder<GzEncoder<impl Write>>, entries: Vec<(PathBuf, PathBuf)>) -> Result<(), Failure> {
-    entries.into_iter().try_for_each(|(path, from)| append(&mut tar, &path, &from))?;
-    tar.into_inner()
-        .and_then(GzEncoder::finish)
-        .and_then(|mut to| to.flush())
-        .map_err(|why| cannot_pack(&why))
-}
-
-fn cannot_pack(why: &io::Error) -> Failure {
-    Failure::failed(format!("cannot write the package: {why}"))
 }
 
 /// The path, size and modification time of each file.
@@ -137,30 +114,6 @@ pub(in super::super) fn state(dir: &Path) -> State {
         (path, size, changed)
     };
     walk::sources(dir, &[]).unwrap_or_default().into_iter().map(stat).collect()
-}
-
-fn append(tar: &mut Builder<impl Write>, path: &Path, from: &Path) -> Result<(), Failure> {
-    let mut add = || {
-        let found = fs::symlink_metadata(from)?;
-        let mut header = Header::new_gnu();
-        if found.is_symlink() {
-            header.set_entry_type(EntryType::Symlink);
-            header.set_mode(0o777);
-            header.set_size(0);
-            return tar.append_link(&mut header, path, fs::read_link(from)?);
-        }
-        if !found.is_file() {
-            return Err(io::Error::other("it is not a file, a directory or a link"));
-        }
-        let mut file = File::open(from)?;
-        let mode = platform::mode(&mut file)?;
-        let usual = if mode & 0o111 != 0 { 0o755 } else { 0o644 };
-        // Some programs refuse a private key that others may read.
-        header.set_mode(if mode & 0o077 == 0 { usual & 0o700 } else { usual });
-        header.set_size(found.len());
-        tar.append_data(&mut header, path, file)
-    };
-    add().map_err(|why| Failure::failed(format!("cannot pack {}: {why}", from.display())))
 }
 
 #[cfg(all(test, target_os = "linux"))]

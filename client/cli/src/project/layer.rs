@@ -1,79 +1,124 @@
-//! Packs the installed dependencies of a project, and its large files, into a package of their own. It is packed, uploaded and
-//! unpacked once, and shared by all versions until one of them changes.
+//! Makes the packages of a project. Its installed dependencies and its large files form a layer, which versions share. Its other
+//! files are a package that names that layer.
 
-use std::fs::{self, File};
-use std::io::BufWriter;
+use std::fs;
 use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
 
-use super::super::failure::Failure;
-use super::super::output::note;
-use super::super::packages::{PackageFile, digest_of};
-use super::files::{self, Files};
-use super::tools::{self, cannot_write};
-use super::walk;
+use flate2::Compression;
+use muster_client::api::PlatformDetails;
+use muster_core::ids::PackageDigest;
+use muster_core::packages::{DEPENDENCIES_FILE, PIECES_SINCE};
 
-const PACKAGE: &str = "package.tar.gz";
-/// Has the digest of the package. It is missing if the dependencies cannot be packed alone.
-const DIGEST: &str = "digest";
+use super::entry::{self, Entry, cannot_pack, total_bytes};
+use super::files::Files;
+use super::parts::{Cache, Parts};
+use super::sizes;
+use super::walk::BUILD_DIR;
+use crate::failure::Failure;
+use crate::human::bytes;
+use crate::packages::{PackageFile, Upload};
+
 /// A file of this size is rather a model or a data set than code, and rarely changes.
 const LARGE_BYTES: u64 = 16 << 20;
+/// Up to this size, a package is one archive, because it would have hardly more than one piece.
+const ARCHIVE_BYTES_MAX: u64 = 2 << 20;
+const CACHE: &str = "pieces/digests.json";
+/// Where release 1.0 keeps the layer as an archive.
+const OLD_CACHE: &str = "dependencies";
 
-/// Takes the layer out of a project's files. `None` if it would be empty, or if links connect the dependencies with the
-/// project's own files, as in a workspace.
-pub(in super::super) async fn split_off(files: &mut Files) -> Result<Option<PackageFile>, Failure> {
-    let links: Vec<PathBuf> =
-        files.own.iter().filter_map(|path| target(path, &files.dir.join(path))?).collect();
-    let is_linked = |path: &Path| links.iter().any(|link| path.starts_with(link) || link.starts_with(path));
-    let large = files.own.iter().filter_map(|path| {
-        let found =
-            files.dir.join(path).symlink_metadata().ok().filter(|found| found.len() >= LARGE_BYTES)?;
-        (!is_linked(path)).then(|| (path.clone(), found.len(), found.modified().ok()))
-    });
-    let (large, installed) = (Vec::from_iter(large), &files.built.dependencies);
-    if installed.is_empty() && large.is_empty() || installed.keys().any(|name| is_linked(Path::new(name))) {
-        return Ok(None);
-    }
-    let wanted = format!("{installed:?} {large:?}").into_bytes();
-    let large: Vec<PathBuf> = large.into_iter().map(|(path, ..)| path).collect();
-    let to = files.built.lock(&files.dir).await?.join("dependencies");
-    if !tools::is_current(&to, &wanted) {
-        tools::begin(&to)?;
-        pack(files, &large, &to)?;
-        tools::finish(&to, &wanted)?;
-    }
-    let Ok(digest) = fs::read_to_string(to.join(DIGEST)) else { return Ok(None) };
-    files.own.retain(|path| !large.contains(path));
-    files.built.folders.retain(|name, _| !files.built.dependencies.contains_key(name));
-    files.layer = Some(digest.clone());
-    Ok(Some(PackageFile::open(&to.join(PACKAGE))?.known_as(digest, "the dependencies")))
+/// A package that is uploaded in pieces.
+#[derive(Debug)]
+pub(crate) struct Pieced {
+    pub(crate) parts: Parts,
+    /// For messages.
+    pub(crate) shown: String,
+    /// It has temporary files, and keeps other commands from changing the dependencies.
+    project: Option<Arc<Files>>,
 }
 
-fn pack(files: &Files, large: &[PathBuf], to: &Path) -> Result<(), Failure> {
-    let mut entries: Vec<(PathBuf, PathBuf)> =
-        large.iter().map(|path| (path.clone(), files.dir.join(path))).collect();
-    for name in files.built.dependencies.keys() {
-        let folder = &files.built.folders[name];
-        for path in walk::files(folder, |_, _| true)? {
-            if target(&path, &folder.join(&path)) == Some(None) {
-                return Ok(());
-            }
-            entries.push((Path::new(name).join(&path), folder.join(path)));
+impl Pieced {
+    pub(crate) fn advice(&self) -> String {
+        sizes::advice(self.parts.entries.iter())
+    }
+}
+
+/// The packages in the order of their upload. A spec names the last one.
+pub(crate) fn pack(mut files: Files, nodes: &PlatformDetails) -> Result<Vec<Upload>, Failure> {
+    let has_pieces = nodes.cluster_version.is_some_and(|version| version >= PIECES_SINCE.0);
+    let (layer, mut own) = match nodes.platform.shares_dependencies {
+        true => split(&files, has_pieces)?,
+        false => (Vec::new(), files.entries()?),
+    };
+    sizes::check([&layer, &own], nodes)?;
+    let (build, bytes_max) = (files.dir.join(BUILD_DIR), nodes.package_bytes_max.unwrap_or(u64::MAX));
+    let _may_not_exist = fs::remove_dir_all(build.join(OLD_CACHE));
+    let mut cache = Cache::open(build.join(CACHE));
+    let mut pack = |entries: &[Entry], dependencies: Option<PackageDigest>, shown: String| {
+        let is_small = total_bytes(entries) <= ARCHIVE_BYTES_MAX;
+        if is_small || !has_pieces {
+            let file = tempfile::tempfile().map_err(|why| cannot_pack(&why))?;
+            entry::write_archive(
+                entries,
+                if is_small { Compression::default() } else { Compression::fast() },
+                &file,
+            )?;
+            return Ok(Upload::File(PackageFile::new(file, shown)));
+        }
+        let parts = Parts::pack(entries, dependencies, bytes_max, &mut cache)?.ok_or_else(|| {
+            let why = format!(
+                "the node accepts packages of {} after compression (`packages.max_mb`)",
+                bytes(bytes_max)
+            );
+            sizes::too_large(&why, entries.iter())
+        })?;
+        Ok::<_, Failure>(Upload::Pieces(Pieced { parts, shown, project: None }))
+    };
+    let (mut packages, mut dependencies) = (Vec::new(), None);
+    if !layer.is_empty() {
+        let shown = if files.built.dependencies.is_empty() { "the large files" } else { "the dependencies" };
+        packages.push(pack(&layer, None, shown.to_owned())?);
+        let (digest, path) = (packages[0].measure()?.0, Path::new(DEPENDENCIES_FILE));
+        files.built.add_file(path, digest.as_bytes())?;
+        own.insert(0, Entry::new(path.to_owned(), files.built.files[path].clone())?);
+        dependencies = digest.parse().ok();
+    }
+    packages.push(pack(&own, dependencies, files.dir.display().to_string())?);
+    cache.save();
+    let project = Arc::new(files);
+    for package in &mut packages {
+        if let Upload::Pieces(pieced) = package {
+            pieced.project = Some(Arc::clone(&project));
         }
     }
-    if entries.is_empty() {
-        return Ok(());
-    }
-    note(&format!("packing {} files of dependencies", entries.len()));
-    let cannot = |why| cannot_write(to, &why);
-    files::pack_quickly(entries, BufWriter::new(File::create(to.join(PACKAGE)).map_err(cannot)?))?;
-    let (digest, _) =
-        File::open(to.join(PACKAGE)).and_then(|mut file| digest_of(&mut file)).map_err(cannot)?;
-    fs::write(to.join(DIGEST), digest).map_err(cannot)
+    Ok(packages)
 }
 
-/// Where the link at `path` in a folder leads in it, or `Some(None)` if it leads out. `None` if `file` is no link.
-fn target(path: &Path, file: &Path) -> Option<Option<PathBuf>> {
-    let (link, mut target) = (fs::read_link(file).ok()?, path.parent()?.to_owned());
+/// The files of the layer, and the others. No link leads out of the layer, so the dependencies stay with the others if they are
+/// connected with them, as in a workspace. Before cluster version 14, no link may lead into it either.
+fn split(files: &Files, may_link_in: bool) -> Result<(Vec<Entry>, Vec<Entry>), Failure> {
+    let entries = files.entries()?;
+    let folder_of =
+        |path: &Path| files.built.dependencies.iter().find(|name| path.starts_with(name)).copied();
+    let (mut linked, mut stands_alone) = (Vec::new(), true);
+    for link in entries.iter().filter(|entry| entry.is_link) {
+        let (folder, target) = (folder_of(&link.path), target(link));
+        if folder.is_none() || folder != target.as_deref().and_then(folder_of) {
+            stands_alone &= folder.is_none();
+            linked.extend(target.filter(|_| !may_link_in));
+        }
+    }
+    let is_linked = |path: &Path| linked.iter().any(|link| path.starts_with(link) || link.starts_with(path));
+    stands_alone &= !files.built.dependencies.iter().any(|name| is_linked(Path::new(name)));
+    Ok(entries.into_iter().partition(|entry| match folder_of(&entry.path) {
+        Some(_) => stands_alone,
+        None => entry.bytes >= LARGE_BYTES && files.own.contains(&entry.path) && !is_linked(&entry.path),
+    }))
+}
+
+/// Where a link leads in the package. `None` if it leads out.
+fn target(entry: &Entry) -> Option<PathBuf> {
+    let (link, mut target) = (fs::read_link(&entry.from).ok()?, entry.path.parent()?.to_owned());
     let is_within = link.components().all(|part| match part {
         Component::Normal(name) => {
             target.push(name);
@@ -83,7 +128,7 @@ fn target(path: &Path, file: &Path) -> Option<Option<PathBuf>> {
         Component::ParentDir => target.pop(),
         Component::RootDir | Component::Prefix(_) => false,
     });
-    Some(is_within.then_some(target))
+    is_within.then_some(target)
 }
 
 #[cfg(test)]
@@ -95,39 +140,23 @@ mod tests {
     use super::super::tools::Built;
     use super::*;
 
-    async fn split(project: &Path, installed: &Path, stamp: u8) -> Files {
-        let mut built = Built::default();
-        built.add_dependencies("node_modules", installed.to_owned(), vec![stamp]);
-        let mut files = Files::list(project, built).unwrap();
-        split_off(&mut files).await.unwrap();
-        files
-    }
-
-    #[tokio::test]
-    async fn dependencies_are_packed_once_and_only_if_they_stand_alone() {
-        let (project, installed) = (folder(&[("app.js", "")]), folder(&[("a/cli.js", "1"), (".bin/x", "")]));
-        let digest = async |stamp| split(project.path(), installed.path(), stamp).await.layer;
-        symlink("../a/cli.js", installed.path().join(".bin/a")).unwrap();
-        let first = digest(1).await.unwrap();
-        fs::write(installed.path().join("a/cli.js"), "2").unwrap();
-        assert_eq!(digest(1).await.unwrap(), first, "they are not read again");
-        assert_ne!(digest(2).await.unwrap(), first);
-        symlink("../lib", installed.path().join("lib")).unwrap();
-        assert_eq!(digest(3).await, None);
-    }
-
-    #[tokio::test]
-    async fn a_large_file_belongs_to_the_layer_unless_a_link_needs_it() {
-        let (project, installed) = (folder(&[("model/a.json", "")]), folder(&[]));
-        let resize =
-            |bytes| File::create(project.path().join("model/a.bin")).unwrap().set_len(bytes).unwrap();
-        resize(LARGE_BYTES);
-        let first = split(project.path(), installed.path(), 1).await;
-        assert_eq!(first.own, [Path::new("model/a.json")]);
-        let first = { first }.layer;
-        resize(LARGE_BYTES + 1);
-        assert_ne!(split(project.path(), installed.path(), 1).await.layer, first);
+    #[test]
+    fn the_layer_has_large_files_and_the_dependencies_that_stand_alone() {
+        let (project, installed) =
+            (folder(&[("lib/a.js", ""), ("model/a.json", "")]), folder(&[("a/cli.js", "")]));
+        fs::File::create(project.path().join("model/a.bin")).unwrap().set_len(LARGE_BYTES).unwrap();
+        let layer = |may_link_in| {
+            let mut built = Built::default();
+            built.add_dependencies("node_modules", installed.path().to_owned());
+            let (layer, _) = split(&Files::list(project.path(), built).unwrap(), may_link_in).unwrap();
+            Vec::from_iter(layer.iter().map(|entry| entry.path.display().to_string())).join(" ")
+        };
+        symlink("a/cli.js", installed.path().join("b")).unwrap();
+        let all = "model/a.bin node_modules/a/cli.js node_modules/b";
+        assert_eq!([layer(true), layer(false)], [all, all]);
         symlink("model", project.path().join("latest")).unwrap();
-        assert_eq!(split(project.path(), installed.path(), 1).await.own.len(), 3);
+        assert_eq!([layer(true), layer(false)], [all, "node_modules/a/cli.js node_modules/b"]);
+        symlink("../lib", installed.path().join("lib")).unwrap();
+        assert_eq!([layer(true), layer(false)], ["model/a.bin", ""]);
     }
 }

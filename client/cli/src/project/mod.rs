@@ -1,8 +1,8 @@
 //! A function's folder: its `function.toml`, its files, and its build output.
 //!
 //! [`detect`] writes a missing `function.toml`. [`python`], [`node`] and [`compiled`] run the [`tools`] of each language for
-//! the nodes' [`platform`], if their [`inputs`] have changed. [`files`] packs what [`walk`] lists, [`layer`] packs the
-//! dependencies apart, and [`warnings`] names what is probably a mistake. [`interpreters`] chooses Python and Node, and
+//! the nodes' [`platform`], if their [`inputs`] have changed. [`files`] has an [`entry`] for what [`walk`] lists. [`layer`] checks
+//! their [`sizes`] and packs the dependencies apart, large packages in [`parts`]. [`warnings`] names what is probably a mistake. [`interpreters`] chooses Python and Node, and
 //! [`credentials`] keeps the logins of indexes out of the package. [`site`] checks what a static site would publish.
 
 mod commands;
@@ -10,11 +10,13 @@ mod compiled;
 mod credentials;
 mod detect;
 mod document;
+mod entry;
 mod files;
 mod inputs;
 mod interpreters;
 pub(super) mod layer;
 mod node;
+mod parts;
 mod php;
 mod platform;
 mod python;
@@ -22,6 +24,7 @@ mod range;
 mod ruby;
 mod rustflags;
 mod site;
+mod sizes;
 mod tools;
 mod walk;
 mod warnings;

@@ -236,7 +236,7 @@ async fn install_modules(
             walk::files(&copy, |path, _| !managers_own.iter().any(|name| path == Path::new(name)))?;
         built.files.extend(generated.into_iter().map(|path| (path.clone(), copy.join(path))));
     }
-    built.add_dependencies(MODULES, copy.join(MODULES), wanted);
+    built.add_dependencies(MODULES, copy.join(MODULES));
     Ok(())
 }
 

@@ -59,7 +59,7 @@ pub(super) async fn install(dir: &Path, spec: &FunctionSpec, built: &mut Built) 
         check(composer, MANIFEST).await?;
         tools::finish(&to, &wanted)?;
     }
-    built.add_dependencies(VENDOR, copy.join(VENDOR), wanted);
+    built.add_dependencies(VENDOR, copy.join(VENDOR));
     built.environment.add_path("PATH", "vendor/bin");
     Ok(())
 }

@@ -66,7 +66,7 @@ pub(super) async fn install(
         let home = format!("{GEMS}/ruby/{}", abi.file_name().display());
         built.environment.add_path("GEM_HOME", &home);
         built.environment.add_path("PATH", &format!("{home}/bin"));
-        built.add_dependencies(GEMS, copy.join(GEMS), wanted);
+        built.add_dependencies(GEMS, copy.join(GEMS));
     }
     compile_assets(dir, &copy, spec).await
 }

@@ -1,7 +1,7 @@
 //! Runs the tools that install and compile. Their output is in a folder of its own, so that they change nothing in the user's
 //! files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,8 +26,8 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 pub(super) struct Built {
     /// By their names in the package.
     pub(super) folders: BTreeMap<&'static str, PathBuf>,
-    /// Those of `folders` that have installed dependencies, each with a hash of what they were installed from.
-    pub(super) dependencies: BTreeMap<&'static str, Vec<u8>>,
+    /// Those of `folders` that have installed dependencies.
+    pub(super) dependencies: BTreeSet<&'static str>,
     /// By their paths in the package.
     pub(super) files: BTreeMap<PathBuf, PathBuf>,
     /// The folders in which dependencies have programs: one of `folders`, and a name in it.
@@ -45,9 +45,9 @@ pub(super) struct Built {
 }
 
 impl Built {
-    pub(super) fn add_dependencies(&mut self, name: &'static str, folder: PathBuf, hash: Vec<u8>) {
+    pub(super) fn add_dependencies(&mut self, name: &'static str, folder: PathBuf) {
         self.folders.insert(name, folder);
-        self.dependencies.insert(name, hash);
+        self.dependencies.insert(name);
     }
 
     /// Adds a file to the package, in place of the project's own.

@@ -80,22 +80,49 @@ pub(super) fn files(
 /// The files that belong into a package. Left out are those in `.musterignore`, version control, caches and virtual
 /// environments of Python, and the top-level names in `without`.
 pub(super) fn sources(dir: &Path, without: &[&str]) -> Result<Vec<PathBuf>, Failure> {
-    let mut rules = Rules::new(dir, IGNORE_FILE);
-    files(dir, |path, kind| {
+    sources_and_caches(dir, without).map(|(files, _)| files)
+}
+
+/// With the folders that are left out only because they are marked as caches, and that no common tool has made.
+pub(super) fn sources_and_caches(
+    dir: &Path,
+    without: &[&str],
+) -> Result<(Vec<PathBuf>, Vec<PathBuf>), Failure> {
+    let (mut rules, mut caches) = (Rules::new(dir, IGNORE_FILE), Vec::new());
+    let files = files(dir, |path, kind| {
         let absolute = dir.join(path);
-        !(without.iter().any(|name| path == Path::new(name))
+        let rule = rules.matched(&absolute, kind.is_dir());
+        if without.iter().any(|name| path == Path::new(name))
             || is_left_out(&absolute, kind)
-            || rules.matched(&absolute, kind.is_dir()).is_ignore())
-    })
+            || rule.is_ignore()
+        {
+            return false;
+        }
+        let is_kept = !kind.is_dir() || !is_cache(&absolute) || rule.is_whitelist() && !is_of_a_tool(path);
+        caches.extend((!is_kept && !is_of_a_tool(path)).then(|| path.to_owned()));
+        is_kept
+    })?;
+    Ok((files, caches))
 }
 
 fn is_left_out(path: &Path, kind: FileType) -> bool {
     let name = path.file_name().unwrap_or_default();
     // Emacs marks each unsaved file by a link that leads nowhere.
     let is_lock = kind.is_symlink() && name.as_encoded_bytes().starts_with(b".#");
-    // Caches are marked by a file (https://bford.info/cachedir), and so are Python's environments.
-    let is_marked = || ["CACHEDIR.TAG", "pyvenv.cfg"].iter().any(|mark| path.join(mark).is_file());
     // Python's own bytecode depends on modification times, which a package does not keep.
-    let is_cache = ["__pycache__", ".git", BUILD_DIR].iter().any(|cache| name == *cache);
-    name == IGNORE_FILE || is_lock || kind.is_dir() && (is_cache || is_marked())
+    let is_named = ["__pycache__", ".git", BUILD_DIR].iter().any(|known| name == *known);
+    name == IGNORE_FILE || is_lock || kind.is_dir() && (is_named || path.join("pyvenv.cfg").is_file())
+}
+
+/// Caches are marked by a file (<https://bford.info/cachedir>). So are the models that Hugging Face has downloaded.
+fn is_cache(folder: &Path) -> bool {
+    let is_model =
+        |path: PathBuf| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"models--"));
+    folder.join("CACHEDIR.TAG").is_file() && !entries(folder).any(is_model)
+}
+
+fn is_of_a_tool(cache: &Path) -> bool {
+    let names =
+        [".cache/huggingface", ".mypy_cache", ".nox", ".pytest_cache", ".ruff_cache", ".tox", "target"];
+    names.iter().any(|name| cache.ends_with(name))
 }

@@ -11,6 +11,8 @@ use super::Files;
 use super::walk::{IGNORE_FILE, Rules};
 
 const SHOWN_MAX: usize = 8;
+/// How the file begins that Git has in place of a large one.
+const LFS_POINTER: &[u8] = b"version https://git-lfs.";
 
 pub(super) fn of_package(files: &Files, command: &[String]) {
     let private = private_files(&files.dir, &files.own, &Gitignore::global().0);
@@ -24,12 +26,30 @@ pub(super) fn of_package(files: &Files, command: &[String]) {
             names.join(", ")
         ));
     }
+    absent(files).iter().take(SHOWN_MAX).for_each(|message| note(message));
     for (name, problem) in broken_programs(&files.dir, command) {
         note(&format!("warning: `{name}` may not run, because {problem}"));
     }
 }
 
-/// `.env` and what Git ignores, unless `.musterignore` includes it by name. A folder stands for its files.
+/// What the package lacks, although the directory seems to have it.
+fn absent(files: &Files) -> Vec<String> {
+    let caches = files.caches.iter().map(|path| {
+        let path = path.display();
+        format!("warning: leaving out {path}, which is marked as a cache: add `!{path}` to {IGNORE_FILE} if the function needs it")
+    });
+    let is_pointer = |path: &&PathBuf| {
+        let file = files.dir.join(path);
+        file.metadata().is_ok_and(|found| (120..150).contains(&found.len()))
+            && std::fs::read(file).is_ok_and(|text| text.starts_with(LFS_POINTER))
+    };
+    let pointers = files.own.iter().filter(is_pointer);
+    let pointers = pointers
+        .map(|path| format!("warning: {} is only a pointer of Git LFS: run `git lfs pull`", path.display()));
+    caches.chain(pointers).collect()
+}
+
+/// `.env`, the login of Hugging Face and what Git ignores, unless `.musterignore` includes it by name. A folder stands for its files.
 fn private_files(dir: &Path, files: &[PathBuf], global: &Gitignore) -> BTreeSet<PathBuf> {
     let repository = dir.ancestors().find(|folder| folder.join(".git").exists()).unwrap_or(dir);
     let mut git = [".gitignore", ".git/info/exclude"].map(|name| Rules::new(repository, name));
@@ -44,7 +64,12 @@ fn private_files(dir: &Path, files: &[PathBuf], global: &Gitignore) -> BTreeSet<
                 break;
             }
             let [listed, excluded] = git.each_mut().map(|rules| rules.matched(&absolute, is_dir));
-            if listed.or(excluded).or(global.matched(&path, is_dir).map(drop)).is_ignore() || part == ".env" {
+            let is_login =
+                (part == "token" || part == "stored_tokens") && absolute.with_file_name("hub").is_dir();
+            if is_login
+                || listed.or(excluded).or(global.matched(&path, is_dir).map(drop)).is_ignore()
+                || part == ".env"
+            {
                 found.insert(path);
                 break;
             }
@@ -86,6 +111,9 @@ mod tests {
             ("f/data/a", ""),
             ("f/data/b", ""),
             ("f/dist/app.js", ""),
+            ("f/hf/hub/a", ""),
+            ("f/hf/token", ""),
+            ("f/lib/token", ""),
             ("f/lib/.env", ""),
             ("f/lib/data/a", ""),
             ("f/notes.txt", ""),
@@ -94,7 +122,31 @@ mod tests {
         ]);
         let dir = repository.path().join("f");
         let found = private_files(&dir, &walk::sources(&dir, &[]).unwrap(), &Gitignore::empty());
-        assert_eq!(found, ["data", "lib/.env", "notes.txt", "private.key"].map(PathBuf::from).into());
+        assert_eq!(
+            found,
+            ["data", "hf/token", "lib/.env", "notes.txt", "private.key"].map(PathBuf::from).into()
+        );
+    }
+
+    #[test]
+    fn what_a_function_may_need_is_packed_or_named() {
+        let pointer =
+            format!("version https://git-lfs.github.com/spec/v1\noid sha256:{}\nsize 9000\n", "0".repeat(64));
+        let dir = folder(&[
+            (".musterignore", "!wanted\nunwanted"),
+            ("hub/CACHEDIR.TAG", ""),
+            ("hub/models--a--b/blobs/c", ""),
+            ("model.bin", &pointer),
+            ("other/CACHEDIR.TAG", ""),
+            ("target/CACHEDIR.TAG", ""),
+            ("unwanted/CACHEDIR.TAG", ""),
+            ("wanted/CACHEDIR.TAG", ""),
+        ]);
+        let files = Files::list(dir.path(), super::super::Built::default()).unwrap();
+        let packed = ["hub/CACHEDIR.TAG", "hub/models--a--b/blobs/c", "model.bin", "wanted/CACHEDIR.TAG"];
+        assert_eq!(files.own, packed.map(PathBuf::from));
+        let [cache, pointer] = &absent(&files)[..] else { panic!("{:?}", absent(&files)) };
+        assert!(cache.contains("add `!other` to") && pointer.contains("model.bin is only a pointer"));
     }
 
     #[test]

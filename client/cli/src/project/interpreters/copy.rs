@@ -58,7 +58,7 @@ impl Installation {
         if target.is_native() && !self.libraries(vec![program]).await.is_empty() {
             built.environment.add_path("LD_LIBRARY_PATH", &format!("{}/lib", self.packed_as()));
         }
-        built.add_dependencies(self.packed_as(), copy, wanted);
+        built.add_dependencies(self.packed_as(), copy);
         built.left_out.extend(self.dir.strip_prefix(dir).ok().map(Path::to_owned));
         Ok(())
     }

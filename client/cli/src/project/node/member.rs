@@ -92,7 +92,7 @@ pub(super) async fn install(
             walk::files(&copy, |path, _| !path.ends_with(MODULES) && !sources.contains(&member.join(path)))?;
         built.files.extend(generated.into_iter().map(|path| (path.clone(), copy.join(path))));
     }
-    built.add_dependencies(MODULES, modules, wanted);
+    built.add_dependencies(MODULES, modules);
     Ok(())
 }
 

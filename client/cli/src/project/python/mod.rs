@@ -104,9 +104,8 @@ async fn install_for(
         needs.ceilings = ceilings::of(dir, &needs);
         let name = if dir.join("packages").exists() { "python_packages" } else { "packages" };
         let mut packages = build.join("python").join(name);
-        let wanted =
-            fill(&packages, &Installer { dir, needs: &needs, interpreter: &interpreter }, words).await?;
-        built.add_dependencies(name, packages.clone(), wanted);
+        fill(&packages, &Installer { dir, needs: &needs, interpreter: &interpreter }, words).await?;
+        built.add_dependencies(name, packages.clone());
         built.environment.site_packages = Some(name.to_owned());
         add_scripts(built, name, &packages);
         // An interpreter that is started by its path knows no virtual environment.
@@ -130,8 +129,8 @@ async fn install_for(
     Ok(interpreter)
 }
 
-/// Installs the dependencies, unless they are there. Returns a hash of what they were installed from.
-async fn fill(packages: &Path, installer: &Installer<'_>, words: &Words) -> Result<Vec<u8>, Failure> {
+/// Installs the dependencies, unless they are there.
+async fn fill(packages: &Path, installer: &Installer<'_>, words: &Words) -> Result<(), Failure> {
     let Installer { needs, interpreter, .. } = installer;
     let (to, name) = packages.parent().zip(packages.file_name()).expect("it is in the build directory");
     let servers = Vec::from_iter(implied::servers(words).filter(|server| !needs.has(server)));
@@ -147,7 +146,7 @@ async fn fill(packages: &Path, installer: &Installer<'_>, words: &Words) -> Resu
     );
     let wanted = inputs::hash(&format!("{settings:?} {}", interpreter.describe().await), &needs.local)?;
     if tools::is_current(to, &wanted) {
-        return Ok(wanted);
+        return Ok(());
     }
     let cannot = |why| cannot_write(packages, &why);
     tools::begin(to)?;
@@ -156,11 +155,8 @@ async fn fill(packages: &Path, installer: &Installer<'_>, words: &Words) -> Resu
     let is_complete = implied::install(installer, &servers, packages).await?;
     site::complete(packages).and_then(|()| site::add_hook(packages)).map_err(cannot)?;
     bytecode::compile_folder(to, &name.to_string_lossy(), interpreter).await;
-    if !is_complete {
-        // The next run tries again.
-        return Ok([&wanted[..], b"incomplete"].concat());
-    }
-    tools::finish(to, &wanted).map(|()| wanted)
+    // Otherwise the next run tries again.
+    if is_complete { tools::finish(to, &wanted) } else { Ok(()) }
 }
 
 /// `folder` is a site directory that is called `name` in the package.
