@@ -199,8 +199,8 @@ pub struct FunctionSpec {
     pub worker_of: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connector: Option<Connector>,
-    /// Whether the server sees its caller leave before the response has begun, so that it can stop its work. Otherwise the
-    /// connection stays open until the server responds. Not for handlers. Needs cluster version 14.
+    /// Whether the server sees at once that its caller has left, so that it can stop its work. Otherwise the connection stays
+    /// open until the server responds, and with `units` until the response ends. Not for handlers. Needs cluster version 14.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cancel_on_disconnect: bool,
     /// What the function reports for each invocation, such as `["prompt_tokens", "completion_tokens"]`, so that a plan can price

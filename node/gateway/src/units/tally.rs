@@ -30,8 +30,10 @@ pub(crate) struct Tally {
     found: Counts,
     is_header_bad: bool,
     is_body_bad: bool,
-    /// The events with text since generated tokens were last reported.
+    /// The events with text that were passed on since generated tokens were last reported.
     unreported: u64,
+    /// The unit as which they count. A server with several protocols has both names.
+    generated: Option<UnitName>,
     /// Whether the gateway has asked for a report, and the response has succeeded.
     expects_report: bool,
     /// Whether the gateway has stopped waiting for the response, because of its caller or its deadline.
@@ -39,8 +41,10 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    pub(crate) fn new(units: Arc<Units>, expects_report: bool) -> Self {
+    pub(crate) fn new(units: Arc<Units>, is_completion: bool) -> Self {
+        let mut declared = GENERATED.iter().filter_map(|name| units.names.get(*name).cloned());
         Tally {
+            generated: if is_completion { declared.next() } else { declared.next_back() },
             units,
             scanner: None,
             stated: Counts::new(),
@@ -48,7 +52,7 @@ impl Tally {
             is_header_bad: false,
             is_body_bad: false,
             unreported: 0,
-            expects_report,
+            expects_report: is_completion,
             is_cut: false,
         }
     }
@@ -83,8 +87,8 @@ impl Tally {
             self.found.clear();
         } else if self.is_cut {
             // Otherwise a caller would get its text for nothing by leaving before the report. An event has at least one token.
-            for name in GENERATED.iter().filter_map(|name| self.units.names.get(*name)) {
-                *self.found.entry(name.clone()).or_default() += self.unreported;
+            if let Some(name) = self.generated {
+                *self.found.entry(name).or_default() += self.unreported;
             }
         } else if is_complete && self.expects_report && self.found.is_empty() && self.stated.is_empty() {
             self.units
@@ -128,7 +132,7 @@ impl Tally {
     }
 
     fn read_value(&mut self, Value { usage, has_text }: Value) {
-        self.unreported += u64::from(has_text);
+        self.unreported += u64::from(has_text && !self.is_cut);
         let Some(usage) = usage.filter(|_| !self.is_body_bad) else { return };
         match self.parse_object(&usage) {
             Ok(mut counts) => {
@@ -234,6 +238,22 @@ mod tests {
             (&[JSON], "{}", "", 0),
         ] {
             assert_eq!(tally(headers, body, false), (counts.to_owned(), complaints), "{headers:?} {body}");
+        }
+    }
+
+    #[test]
+    fn text_counts_as_one_unit_and_only_until_the_stream_is_cut() {
+        for (is_completion, name) in [(true, "completion_tokens"), (false, "output_tokens")] {
+            let mut tally = Tally::new(super::super::for_test(&GENERATED).0, is_completion);
+            tally.read_head(&Response::builder().header(EVENTS.0, EVENTS.1).body(()).unwrap().into_parts().0);
+            for is_cut in [false, false, true] {
+                tally.is_cut = is_cut;
+                tally.read_frame(&Frame::data(TEXT.into()));
+            }
+            assert_eq!(
+                Vec::from_iter(tally.close(false).iter().map(|(name, count)| (name.as_str(), count))),
+                [(name, 2)]
+            );
         }
     }
 

@@ -176,6 +176,8 @@ async fn with_cancel_on_disconnect_the_server_sees_its_caller_leave() {
             }
             drop(caller);
             assert_eq!(done(server.read(&mut [0])).await.unwrap(), 0);
+            // What a slow server still writes has reached nobody.
+            let _may_be_closed = server.write_all(TOKEN.repeat(tokens).as_bytes()).await;
             drop(server);
             assert_eq!(model.counted().await, counted, "{entry}");
         }
