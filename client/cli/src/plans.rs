@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use muster_client::List;
-use muster_client::api::{FullNamedPlan, FullPlan, Model};
+use muster_client::api::{FullNamedPlan, FullPlan, FunctionPrices, Model};
 use serde::Deserialize;
 use toml::de::{DeTable, DeValue};
 
@@ -91,6 +91,16 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             let (name, plan) = file::read(&path, parse)?;
             let set = client.put_full_plan(&name, &plan).await;
             let plan = set.changing(format_args!("set plan `{name}`"))?;
+            for (function, prices) in &plan.plan.functions {
+                let found = match client.wire().function(function).await {
+                    Ok(found) => Some((found.owner, found.spec.units)),
+                    Err(error) if error.status() == Some(404) => None,
+                    Err(_may_not_be_seen) => continue,
+                };
+                if let Some(why) = why_unused(prices, found) {
+                    note(&format!("warning: a price of `{function}` has no effect now: {why}"));
+                }
+            }
             output.show(&plan, || table(std::slice::from_ref(&plan)).to_string())
         }
         Command::Assign { account, plan, from } => {
@@ -112,6 +122,23 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             client.delete_plan(&name).await.changing(format_args!("delete plan `{name}`"))?;
             note(&format!("plan `{name}` deleted"));
             Ok(())
+        }
+    }
+}
+
+/// `function`: its owner and its units, if it exists.
+fn why_unused(prices: &FunctionPrices, function: Option<(String, Vec<String>)>) -> Option<String> {
+    let meant = prices.owner.as_deref().unwrap_or_default();
+    match function {
+        None => Some(format!(
+            "there is no such function; it applies once `{meant}` owns one, or else set `owner`"
+        )),
+        Some((owner, _)) if owner != meant => {
+            Some(format!("it is for the owner `{meant}`; set `owner = \"{owner}\"`"))
+        }
+        Some((_, units)) => {
+            let undeclared = prices.million_units.keys().find(|unit| !units.contains(unit))?;
+            Some(format!("`{undeclared}` is not in the function's `units`"))
         }
     }
 }
@@ -221,6 +248,22 @@ pub(super) fn time_as_string(table: &mut DeTable<'_>, key: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_price_without_effect_is_explained() {
+        let prices = toml::from_str("owner = 'ann'\nmillion_units = { pages = '1' }").unwrap();
+        let why = |function: Option<(&str, &str)>| {
+            why_unused(&prices, function.map(|(owner, unit)| (owner.into(), vec![unit.into()])))
+        };
+        assert_eq!(why(Some(("ann", "pages"))), None);
+        for (function, part) in [
+            (None, "once `ann` owns"),
+            (Some(("bob", "pages")), "owner = \"bob\""),
+            (Some(("ann", "words")), "`pages` is not"),
+        ] {
+            assert!(why(function).unwrap().contains(part), "{part}");
+        }
+    }
 
     #[test]
     fn a_shown_plan_can_be_set_again() {

@@ -175,7 +175,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     if own.lines.is_empty() && output.is_for_people() {
         note(
             "nothing was charged. If a plan charges for the time of instances, their function's owner pays, unless the \
-             function sets `payer = \"callers\"`",
+             function sets `payer = \"callers\"`. Units are free unless the plan prices them for the function's present owner",
         );
     }
     if !compare {
