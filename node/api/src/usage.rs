@@ -52,7 +52,6 @@ pub struct Usage {
 
 /// The usage of one function by one account in one period, with its units.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct FullUsage {
     #[serde(flatten)]
@@ -65,6 +64,38 @@ pub struct FullUsage {
 impl FullUsage {
     pub fn new(usage: Usage, units: BTreeMap<String, u64>) -> Self {
         FullUsage { usage, units }
+    }
+}
+
+#[cfg(feature = "openapi")]
+mod schema {
+    use std::borrow::Cow;
+    use std::collections::BTreeMap;
+
+    use utoipa::openapi::{RefOr, Schema};
+    use utoipa::{PartialSchema, ToSchema};
+
+    use super::{FullUsage, Usage};
+
+    /// The released schema with one more property, because generated clients use its name.
+    impl PartialSchema for FullUsage {
+        fn schema() -> RefOr<Schema> {
+            let mut schema = Usage::schema();
+            if let RefOr::T(Schema::Object(object)) = &mut schema {
+                object.properties.insert("units".to_owned(), BTreeMap::<String, u64>::schema());
+            }
+            schema
+        }
+    }
+
+    impl ToSchema for FullUsage {
+        fn name() -> Cow<'static, str> {
+            Usage::name()
+        }
+
+        fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
+            Usage::schemas(schemas);
+        }
     }
 }
 
