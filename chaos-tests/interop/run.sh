@@ -26,6 +26,12 @@ if [[ $* == *slow* && ! -x $MUSTER_TEST_INTERPRETERS/node/bin/node ]] && command
     micromamba create --yes --quiet --prefix "$MUSTER_TEST_INTERPRETERS/node" --channel conda-forge nodejs=22
 fi
 ./focus-validators.sh "$venv" "$([[ $* == *slow* ]] && echo all)"
+if [[ $* == *slow* || $* == *models* ]] && [ ! -e "$venv/models/complete" ]; then
+    example=$PWD/../../runtime/examples/models
+    "$venv/bin/pip" download --quiet --disable-pip-version-check --dest "$venv/models/wheels" -r "$example/requirements.txt"
+    "$venv/bin/pip" install --quiet --disable-pip-version-check --find-links "$venv/models/wheels" huggingface_hub
+    (cd "$venv/models" && "$venv/bin/python" "$example/download.py" && touch complete)
+fi
 (cd rust && cargo fetch --quiet --locked)
 [ -n "${MUSTER_BIN_DIR:-}" ] || (cd ../.. && cargo build --workspace)
 check pytest env PYTHONDONTWRITEBYTECODE=1 "$venv/bin/pytest" -p no:cacheprovider -p kit.skips -q -rfEs -m 'not slow' "$@"

@@ -32,6 +32,8 @@ const PAGES: [Page; 11] = [
 const FROM_LAMBDA: Page = ("docs/guides/from-lambda.md", &[r#"{"got": {"name": "Ada"}}"#]);
 /// It needs a broker, so its test is in `chaos-tests/interop/test_connectors.py`.
 const CONNECTORS: &str = "docs/guides/connectors.md";
+/// It needs real models, so its test is in `chaos-tests/interop/test_models.py`.
+const MODELS: &str = "docs/guides/models.md";
 const FIRST_WEEK: &str = "docs/guides/first-week.md";
 /// It starts a cluster of its own, so its test is in `local_cluster`.
 pub(crate) const LOCAL_CLUSTER: &str = "docs/guides/local-cluster.md";
@@ -47,7 +49,7 @@ fn every_guide_has_a_test() {
     let guides = files.map(|file| format!("docs/guides/{}", file.unwrap().file_name().display()));
     let pages: BTreeSet<String> = guides.chain(["README.md".to_owned()]).collect();
     let tested =
-        PAGES.iter().map(|page| page.0).chain([FROM_LAMBDA.0, FIRST_WEEK, LOCAL_CLUSTER, CONNECTORS]);
+        PAGES.iter().map(|page| page.0).chain([FROM_LAMBDA.0, FIRST_WEEK, LOCAL_CLUSTER, CONNECTORS, MODELS]);
     assert_eq!(pages, tested.map(str::to_owned).collect());
 }
 
