@@ -27,11 +27,13 @@ QUESTION = json.dumps({"messages": [{"role": "user", "content": "Hello"}], "max_
 
 def up(cluster: Muster, folder: Path) -> dict[str, float]:
     """`accepted` is the time until the cluster has the new version."""
-    api, env = cluster.api(1), {**os.environ, "MUSTER_URL": f"http://{cluster.http[1]}", "MUSTER_KEY": str(cluster.key)}
+    env = {**os.environ, "MUSTER_URL": f"http://{cluster.http[1]}", "MUSTER_KEY": str(cluster.key)}
 
     def state() -> tuple[int, int]:
-        versions = [function["version"] for function in api.json("GET", "/v1/functions")]
-        return max(versions, default=0), sum(package["bytes"] for package in api.json("GET", "/v1/packages"))
+        # A connection would time out while the instance starts.
+        with closing(cluster.api(1)) as api:
+            versions = [function["version"] for function in api.json("GET", "/v1/functions")]
+            return max(versions, default=0), sum(package["bytes"] for package in api.json("GET", "/v1/packages"))
 
     (version, stored), began, accepted, memory = state(), time.monotonic(), 0.0, 0.0
     with subprocess.Popen([binary("muster"), "up", folder], env=env, stdout=subprocess.DEVNULL) as cli:
