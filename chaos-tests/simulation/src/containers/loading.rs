@@ -1,11 +1,10 @@
 //! The core that the programs of a host share while they load. A program needs the milliseconds in its variable [`LOAD_CPU_MS`].
 
 use std::collections::BTreeMap;
+use std::time::UNIX_EPOCH;
 
 use muster_core::ids::InstanceId;
 use muster_core::load::cpu::ThreadTimes;
-
-use crate::host::wall_ms;
 
 pub const LOAD_CPU_MS: &str = "LOAD_CPU_MS";
 
@@ -13,7 +12,7 @@ pub const LOAD_CPU_MS: &str = "LOAD_CPU_MS";
 pub(super) struct Loading {
     /// With the microseconds that each still needs.
     programs: BTreeMap<InstanceId, (u64, ThreadTimes)>,
-    at_ms: u64,
+    at_ms: u128,
 }
 
 impl Loading {
@@ -35,7 +34,8 @@ impl Loading {
     }
 
     fn advance(&mut self) {
-        let now_ms = wall_ms();
+        // `wall_ms` stands still on a host whose clock was set back to before the start of the simulation.
+        let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
         while self.at_ms < now_ms && !self.programs.is_empty() {
             let share_us = 1_000 / self.programs.len() as u64;
             self.programs.retain(|_, (needed_us, times)| {
