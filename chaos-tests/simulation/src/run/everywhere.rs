@@ -7,6 +7,7 @@
 use muster_chaos::chaos::rng::Rng;
 use muster_core::ids::NodeId;
 use muster_core::instances::Phase;
+use muster_core::nodes::{Condition, Node};
 
 use super::{ALIVE_LIMIT_MS, CONVERGED_LIMIT_MS, World};
 use crate::host::Host;
@@ -81,6 +82,12 @@ impl World {
 
     fn stall_all(&mut self, rng: &mut Rng, workload: &mut Workload) -> Result<(), String> {
         let all: Vec<u64> = self.hosts.iter().map(|host| host.id).collect();
+        self.until(CONVERGED_LIMIT_MS, "all nodes have returned from the previous fault", |world| {
+            let Some(services) = world.hosts[0].services() else { return false };
+            let works = |node: &Node| node.impairment.is_none() && node.condition != Condition::Down;
+            let nodes = &services.consensus.cluster_state().nodes;
+            world.hosts.iter().all(|host| nodes.get(NodeId(host.node)).is_some_and(works))
+        })?;
         let standing = |world: &World| {
             let consensus = &world.hosts[0].services()?.consensus;
             let changes: Vec<_> =
