@@ -69,7 +69,7 @@ def first_token(address: str, prefix: str, key: str = "") -> tuple[float, bool]:
 
 def after_sleep(cluster: Muster) -> float:
     wait_for("it sleeps", lambda: [it.get("sleeping") for it in cluster.instances("models")] == [True], 300, 0.2)
-    # Its memory is paged out meanwhile.
+    # With swap, its memory is paged out meanwhile.
     time.sleep(10)
     began = time.monotonic()
     arrived, has_woken = first_token(str(cluster.http[1]), "/function/models", str(cluster.key))
