@@ -4,6 +4,7 @@ use super::{ClusterState, CommandResult, Reply};
 use crate::ids::NodeId;
 use crate::instances::Instance;
 use crate::nodes::{Command, Condition, Node, RETURNS_SINCE};
+use crate::rejection::Rejection;
 
 impl ClusterState {
     /// The instances of such a node do not count towards `scaling.max`, so that their replacements can start first.
@@ -56,8 +57,10 @@ impl ClusterState {
                         && known.condition == Condition::Down
                         && *condition != Condition::Down
                 };
-                let condition =
-                    &self.nodes.get(*node).filter(returns).map_or(*condition, Node::condition_when_up);
+                let ordered = self.nodes.get(*node).filter(returns).map(Node::condition_when_up);
+                if ordered.is_some_and(|ordered| ordered != *condition) {
+                    return Err(Rejection::Stale(format!("the order for node {node} has changed")));
+                }
                 if *condition == Condition::Ready {
                     self.members.check_stays(*node)?;
                 }
