@@ -14,7 +14,9 @@ use muster_core::ids::PackageDigest;
 use sha2::{Digest, Sha256};
 
 pub use self::content::{Cutter, Reader, compress};
-pub use self::manifest::{InvalidManifest, MANIFEST_BYTES_MAX, Manifest, PIECE_BYTES_MAX, Piece};
+pub use self::manifest::{
+    CONTENT_BYTES_MAX, InvalidManifest, MANIFEST_BYTES_MAX, Manifest, PIECE_BYTES_MAX, Piece,
+};
 pub use self::tally::Tally;
 
 /// The most content of a manifest, or of an archive: a gzip of a gigabyte can contain a terabyte of zeros.

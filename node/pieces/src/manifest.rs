@@ -11,7 +11,7 @@ const FORMAT: u32 = 1;
 /// Enough for 65,000 pieces.
 pub const MANIFEST_BYTES_MAX: u64 = 8 << 20;
 /// The most content in one piece.
-pub(crate) const CONTENT_BYTES_MAX: usize = 4 << 20;
+pub const CONTENT_BYTES_MAX: usize = 4 << 20;
 /// The largest file of a piece. Content that cannot be compressed grows a little.
 pub const PIECE_BYTES_MAX: u64 = CONTENT_BYTES_MAX as u64 + (64 << 10);
 
@@ -60,6 +60,19 @@ impl Manifest {
     /// # Errors
     /// If the text is malformed, or beyond a limit.
     pub fn parse(text: &[u8]) -> Result<Self, InvalidManifest> {
+        let manifest = Manifest::parse_stored(text)?;
+        if manifest.unpacked_bytes() > UNPACKED_BYTES_MAX {
+            Err(InvalidManifest::TooLarge)
+        } else {
+            Ok(manifest)
+        }
+    }
+
+    /// For a manifest that the cluster has accepted. That of a volume's snapshot may be larger than a package.
+    ///
+    /// # Errors
+    /// If the text is malformed.
+    pub fn parse_stored(text: &[u8]) -> Result<Self, InvalidManifest> {
         let manifest: Manifest = serde_json::from_slice(text).map_err(InvalidManifest::Malformed)?;
         if manifest.format != FORMAT {
             return Err(InvalidManifest::Format(manifest.format));
@@ -76,11 +89,7 @@ impl Manifest {
         if let Some(piece) = manifest.pieces().find(|piece| !fits(piece)) {
             return Err(InvalidManifest::Piece(piece.digest));
         }
-        if manifest.unpacked_bytes() > UNPACKED_BYTES_MAX {
-            Err(InvalidManifest::TooLarge)
-        } else {
-            Ok(manifest)
-        }
+        Ok(manifest)
     }
 
     pub fn to_bytes(&self) -> Vec<u8> {
