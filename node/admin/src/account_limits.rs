@@ -97,7 +97,7 @@ fn present(app: &App, name: &AccountName) -> Result<Json<api::AccountLimits>, Ap
             instances: Some(taken.instances),
             memory_mb: Some(taken.resources.memory_mb),
             cpu_millis: Some(taken.resources.cpu_millis),
-            package_bytes: Some(state.packages.owned_bytes(name)),
+            package_bytes: Some(state.packages.owned_bytes(name) + state.volumes.owned_bytes(name)),
             changes_per_minute: Some(state.accounts.changes(name, now)),
             requests_per_second: None,
             in_flight: None,

@@ -134,7 +134,7 @@ fn placement(
         let detail = format!("the budget of the owner of `{name}` is used up");
         return Err(ApiError::new(ErrorCode::BudgetExhausted, detail));
     }
-    let node = state.node_for_exec(name, &version.spec, &app.silent.borrow());
+    let node = state.node_for_exec(name, version, &app.silent.borrow());
     let node = node
         .map_err(|why| ApiError::new(ErrorCode::NoCapacity, format!("no node can run the command: {why}")))?;
     // By mistake, the first word may be a whole shell line or an assignment, with a password in it.

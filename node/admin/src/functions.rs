@@ -391,7 +391,7 @@ fn function(
         changed_at: time(current.created_at),
         spec: spec::to_api(&current.spec, clearance),
         instances,
-        health: match (health.is_crash_loop(), failing) {
+        health: match (health.is_crash_loop() || function.has_given_way(), failing) {
             _ if current.release.has_failed() => "release_failed".to_owned(),
             (true, _) => "crash_loop".to_owned(),
             (false, true) => "failing".to_owned(),
@@ -400,7 +400,7 @@ fn function(
         last_failure: failing
             .then(|| health.last_reason.shown(clearance, health.last_observed.as_deref()))
             .or_else(|| super::release::failure(state, caller, name)),
-        retry_at: failing.then(|| time(health.retry_at())),
+        retry_at: (failing && !function.has_given_way()).then(|| time(health.retry_at())),
         blocked: None,
         fallback_version: state.serving_fallback(name),
         warning: (state.first_target_problem(name).into_iter())

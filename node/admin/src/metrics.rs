@@ -158,7 +158,11 @@ fn write_node_metrics(app: &App, out: &mut MetricWriter<'_>) -> fmt::Result {
     out.gauge("muster_functions", "Functions in the cluster.", state.functions.len() as u64)?;
     let readers = app.logs.readers.taken() as u64;
     out.gauge("muster_log_readers", "Requests for function logs that this node is serving.", readers)?;
-    out.gauge("muster_packages", "Packages that the cluster keeps.", state.packages.len() as u64)?;
+    out.gauge(
+        "muster_packages",
+        "Packages and snapshots of volumes that the cluster keeps.",
+        state.packages.len() as u64,
+    )?;
     out.gauge("muster_packages_here", "Packages on this node's disk.", packages)?;
     out.gauge("muster_packages_here_bytes", "Bytes of packages on this node's disk.", package_bytes)?;
     let live = state.instances.live().count() as u64;

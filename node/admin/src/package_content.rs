@@ -73,7 +73,7 @@ async fn download_package(
 
 /// Whoever manages a function can read its files anyway, by deploying a command that prints them.
 pub(super) fn may_read(state: &ClusterState, caller: &Caller, package: PackageDigest) -> bool {
-    let Some(known) = state.packages.get(package) else { return false };
+    let Some(known) = state.packages.get(package).filter(|known| !known.is_snapshot) else { return false };
     caller.admin
         || known.owners.contains(&caller.account)
         || state.functions.iter().any(|(name, function)| {

@@ -134,7 +134,12 @@ async fn checked_store(
     let owner = &caller.account;
     let added = app.packages.added_by(owner, manifest, bytes).await.map_err(ApiError::unavailable)?;
     app.consensus.with_state(|state| {
-        state.packages.check_share(owner, added.to_used.counted(), &state.limits_of(owner), state.version)
+        state.packages.check_share(
+            owner,
+            added.to_used.counted(),
+            &state.limits_for_packages(owner),
+            state.version,
+        )
     })?;
     let store = Any::Packages(Command::Store {
         package,

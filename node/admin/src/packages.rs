@@ -103,7 +103,9 @@ async fn put_package(
     let check_room = |bytes| {
         app.consensus.with_state(|state| match owned {
             true => Ok(()),
-            false => state.packages.check_share(&owner, bytes, &state.limits_of(&owner), state.version),
+            false => {
+                state.packages.check_share(&owner, bytes, &state.limits_for_packages(&owner), state.version)
+            }
         })
     };
     check_room(announced.unwrap_or(0))?;
@@ -147,7 +149,8 @@ async fn get_package(
     must_deploy(&app, &caller).await?;
     let published = app.consensus.state();
     let state = &published.state;
-    let visible = |package: &&Package| caller.admin || package.owners.contains(&caller.account);
+    let visible =
+        |package: &&Package| caller.admin && !package.is_snapshot || package.owners.contains(&caller.account);
     let Some(known) = state.packages.get(digest).filter(visible) else {
         return Err(ApiError::new(
             ErrorCode::NoPackage,
@@ -185,7 +188,7 @@ async fn list_packages(
     let published = app.consensus.state();
     let state = &published.state;
     let mut functions = functions_by_package(state, |name| may_see(state, &caller, name));
-    let packages = state.packages.iter();
+    let packages = state.packages.iter().filter(|(_, package)| !package.is_snapshot);
     let visible = packages
         .filter(|(_, package)| caller.has(Right::ReadFunctions) || package.owners.contains(&caller.account));
     Ok(paging

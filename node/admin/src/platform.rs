@@ -43,7 +43,7 @@ async fn get_platform(State(app): State<super::App>, caller: Caller) -> Json<api
     details.cluster_version = Some(app.consensus.version().0);
     details.package_bytes_max = Some(app.packages.bytes_max);
     details.account_package_bytes =
-        app.consensus.with_state(|state| state.limits_of(&caller.account).package_bytes);
+        app.consensus.with_state(|state| state.limits_for_packages(&caller.account).package_bytes);
     Json(details)
 }
 

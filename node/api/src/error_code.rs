@@ -65,6 +65,7 @@ error_codes! {
     404 NoSecret "no_secret" "The secret does not exist.",
     404 NoPlan "no_plan" "The plan does not exist.",
     404 NoService "no_service" "The service does not exist.",
+    404 NoVolume "no_volume" "The volume does not exist, or belongs to another account.",
     404 NoInvocation "no_invocation" "The invocation does not exist, or is no longer kept.",
     404 NoResult "no_result" "The invocation has ended without a stored response.",
     405 MethodNotAllowed "method_not_allowed" "The path does not accept the method. See `Allow`.",
@@ -112,6 +113,7 @@ error_codes! {
     503 OutcomeUnknown "outcome_unknown" "The change was not confirmed in time, and may still take effect.",
     503 NoLease "no_lease" "The node has no permission lease.",
     503 NoCapacity "no_capacity" "No node has room for the instance or the request.",
+    503 VolumeStranded "volume_stranded" "The app waits for the host that has the latest writes to its volume.",
     503 UsageNotRecorded "usage_not_recorded" "The usage of the invocation could not be recorded.",
     503 ShuttingDown "shutting_down" "The node is shutting down. A change may have taken effect.",
     503 ConnectionClosing "connection_closing"

@@ -48,6 +48,7 @@ mod traffic;
 mod usage;
 mod uses;
 mod versions;
+mod volumes;
 
 pub use accounts::*;
 pub use audit::*;
@@ -86,6 +87,7 @@ pub use traffic::*;
 pub use usage::*;
 pub use uses::*;
 pub use versions::*;
+pub use volumes::*;
 
 /// The only namespace that clients of OpenFaaS see. They append it to the names of functions, after a dot.
 pub const OPENFAAS_NAMESPACE: &str = "openfaas-fn";

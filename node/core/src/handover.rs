@@ -7,6 +7,7 @@ use crate::ids::NodeId;
 use crate::instances::{Instance, Phase};
 use crate::nodes::Condition;
 use crate::version::Version;
+use crate::volumes::Volume;
 
 /// The cluster version that allows [`Stop`](crate::nodes::Command::Stop).
 pub const HANDOVER_SINCE: Version = Version(8);
@@ -24,7 +25,7 @@ pub struct Handover<'a> {
 pub enum Progress {
     /// Waiting gains nothing: no instance that is awake serves here, or no other node is left.
     Over,
-    /// A replacement is starting.
+    /// A replacement is starting, or a volume is being saved.
     Launching,
     /// This many instances serve here, and none is being replaced. Either the leader has yet to act, or there is no room.
     Unplaced(usize),
@@ -44,6 +45,7 @@ impl Handover<'_> {
         };
         let keeps_instances = !has_requests
             && state.background_calls_on(node) == 0
+            && state.volumes.open_on(node).next().is_none()
             && state.instances.count_on(node) > 0
             && state.instances.on_node(node).all(|(_, instance)| may_stay(instance));
         self.is_possible() && !keeps_instances
@@ -54,7 +56,10 @@ impl Handover<'_> {
             self.state.instances.on_node(self.node).map(|(_, instance)| instance).filter(|i| !i.is_one_off());
         let serving: Vec<_> =
             here.filter(|instance| instance.phase == Phase::Ready && !instance.sleep.is_asleep()).collect();
-        if serving.is_empty() || !self.is_possible() {
+        let is_left = |volume: &Volume| self.state.users_of(volume).all(|(_, user)| !user.phase.is_wanted());
+        if self.is_possible() && self.state.volumes.open_on(self.node).any(|(_, volume)| is_left(volume)) {
+            Progress::Launching
+        } else if serving.is_empty() || !self.is_possible() {
             Progress::Over
         } else if serving.iter().any(|instance| self.has_sibling(instance, Phase::is_launching)) {
             Progress::Launching

@@ -121,6 +121,14 @@ random_id!(
     ChangeId, "v-", "`v-` and ", "change id"
 );
 random_id!(
+    /// A volume. Its name is unique only while its app exists.
+    VolumeId, "vol-", "`vol-` and ", "volume id"
+);
+random_id!(
+    /// One copy of a volume's files on a disk. Chosen at random by the host that makes it.
+    CopyId, "", "", "copy id"
+);
+random_id!(
     /// A key that encrypts secrets: a fingerprint of it.
     SealingKeyId, "", "", "key id"
 );
@@ -364,6 +372,10 @@ name!(
     AccountName, "account name"
 );
 
+name!(
+    /// The name of a volume among those of its app.
+    VolumeName, "volume name"
+);
 name!(
     /// The name of a plan: the prices for an account's usage.
     PlanName, "plan name"

@@ -4,7 +4,7 @@
 //! Read [`state`] first: it shows what is replicated and how it changes. The modules are:
 //!
 //! * the parts of the state: [`functions`], [`packages`], [`secrets`], [`accounts`], [`nodes`], [`members`], [`instances`],
-//!   [`ledger`], [`calls`], [`certificates`], [`idle_histogram`] and [`audit`];
+//!   [`volumes`], [`ledger`], [`calls`], [`certificates`], [`idle_histogram`] and [`audit`];
 //! * scaling: [`planner`] computes the leader's next commands, with [`autoscaler`] (how many instances), [`scheduler`] (on
 //!   which node) and [`window`] (utilization) from the [`observation`]s that nodes report; [`sleep`] has the rules for idle
 //!   instances that are frozen, and [`load`] those for admission, balancing and sick instances;
@@ -70,10 +70,11 @@ pub mod statement;
 pub mod tickets;
 pub mod units;
 pub mod version;
+pub mod volumes;
 pub mod window;
 pub mod zones;
 
 pub use accounts::Caller;
 pub use error_text::with_causes;
 pub use rejection::Rejection;
-pub use state::{Applied, ClusterState, Command, CommandResult, Entry, ProposalId, Reply};
+pub use state::{Applied, ClusterState, Command, CommandResult, Entry, ProposalId, Reply, VolumeObstacle};

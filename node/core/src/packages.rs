@@ -18,6 +18,7 @@ use crate::layout::Since;
 use crate::rejection::Rejection;
 use crate::units::Timestamp;
 use crate::version::Version;
+use crate::volumes::Content;
 
 /// Packages in the cluster. Each is a row in the state and may be a file on every node.
 pub const PACKAGES_MAX: usize = 100_000;
@@ -80,6 +81,10 @@ pub struct Package {
     /// `None` for an archive.
     #[serde(with = "Since::<14>")]
     shares: Option<BTreeMap<AccountName, Sizes>>,
+    /// Whether it is the snapshot of a [volume](crate::volumes). It is stored, copied and backed up like a package, but has
+    /// no owner, and nothing can be deployed from it.
+    #[serde(with = "Since::<15>")]
+    pub is_snapshot: bool,
 }
 
 impl Package {
@@ -230,6 +235,11 @@ impl Packages {
         self.totals_of(account).all.bytes
     }
 
+    /// The size of those that are in use.
+    pub(crate) fn used_bytes(&self, account: &AccountName) -> u64 {
+        self.totals_of(account).used.bytes
+    }
+
     fn totals_of(&self, account: &AccountName) -> Totals {
         self.by_owner.get(account).copied().unwrap_or_default()
     }
@@ -371,7 +381,9 @@ impl Packages {
         account: &AccountName,
         is_admin: bool,
     ) -> Result<(), Rejection> {
-        match self.is_owned_by(package, account) || (is_admin && self.get(package).is_some()) {
+        match self.is_owned_by(package, account)
+            || (is_admin && self.get(package).is_some_and(|known| !known.is_snapshot))
+        {
             true => Ok(()),
             false => Err(Rejection::Conflict(format!(
                 "the account `{account}` has not uploaded the package `{package}`: upload it first with \
@@ -394,6 +406,9 @@ impl Packages {
         if self.get(package).is_some_and(|known| known.has_pieces() != share.is_some()) {
             return Err(Rejection::Conflict(format!("`{package}` cannot be both a manifest and an archive")));
         }
+        if self.get(package).is_some_and(|known| known.is_snapshot) {
+            return Err(Rejection::Conflict(format!("`{package}` is no package")));
+        }
         let (shares, share) = (share.map(|_| BTreeMap::new()), share.unwrap_or(sizes));
         let bytes = share.counted();
         if !self.is_owned_by(package, owner) {
@@ -412,8 +427,16 @@ impl Packages {
         self.check_room(bytes, version)?;
         self.make_room(bytes, Room::of_cluster(version));
         let owners = BTreeSet::new();
-        let mut new =
-            Package { sizes, owners, stored_at: now, uses: 0, unused_since: now, dependencies: None, shares };
+        let mut new = Package {
+            sizes,
+            owners,
+            stored_at: now,
+            uses: 0,
+            unused_since: now,
+            dependencies: None,
+            shares,
+            is_snapshot: false,
+        };
         new.add_owner(owner, share);
         self.insert(package, new);
         Ok(())
@@ -484,6 +507,48 @@ impl Packages {
         }
         after.iter().for_each(|digest| self.add_use(*digest));
         before.iter().for_each(|digest| self.end_use(*digest, now));
+    }
+
+    /// Like [`replace_uses`](Self::replace_uses), for the snapshots of a volume. Each is listed only while it is in use.
+    pub(crate) fn replace_snapshots(
+        &mut self,
+        before: &[Content],
+        after: &[Content],
+        version: Version,
+        now: Timestamp,
+    ) -> Result<(), Rejection> {
+        if before == after {
+            return Ok(());
+        }
+        let mut next = self.clone();
+        for &Content { manifest, manifest_bytes: bytes, .. } in after {
+            match next.get(manifest) {
+                Some(known) if known.is_snapshot => {}
+                Some(_) => return Err(Rejection::Conflict(format!("`{manifest}` is no snapshot"))),
+                None => {
+                    next.check_room(0, version)?;
+                    next.make_room(0, Room::of_cluster(version));
+                    let new = Package {
+                        sizes: Sizes { bytes, unpacked_bytes: 0 },
+                        owners: BTreeSet::new(),
+                        stored_at: now,
+                        uses: 0,
+                        unused_since: now,
+                        dependencies: None,
+                        shares: Some(BTreeMap::new()),
+                        is_snapshot: true,
+                    };
+                    next.insert(manifest, new);
+                }
+            }
+            next.add_use(manifest);
+        }
+        for content in before {
+            next.end_use(content.manifest, now);
+            next.forget(&[(content.manifest, now)]);
+        }
+        *self = next;
+        Ok(())
     }
 
     fn add_use(&mut self, digest: PackageDigest) {

@@ -19,6 +19,7 @@ pub enum ResourceKind {
     Invocation,
     Plan,
     Service,
+    Volume,
 }
 
 impl std::fmt::Display for ResourceKind {
@@ -35,6 +36,7 @@ impl std::fmt::Display for ResourceKind {
             ResourceKind::Invocation => "invocation",
             ResourceKind::Plan => "plan",
             ResourceKind::Service => "service",
+            ResourceKind::Volume => "volume",
         })
     }
 }

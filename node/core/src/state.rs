@@ -54,6 +54,8 @@ mod statements;
 mod tickets;
 mod uses;
 mod versions;
+mod volume_use;
+mod volumes;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -92,6 +94,8 @@ pub use month_end::HolderStatement;
 pub(crate) use one_offs::ReleaseObstacle;
 pub use recipients::Delivery;
 pub use statements::AccountScope;
+pub use volume_use::{Stranding, VolumeObstacle};
+pub(crate) use volumes::fails_over;
 
 /// One entry of the replicated log: a proposal of one node. It contains the time and all ids, so every replica applies it
 /// with the same result.
@@ -168,6 +172,7 @@ pub enum Command {
     Tickets(crate::tickets::Command),
     /// Clears [`ClusterState::reverted_to`].
     DismissRevert,
+    Volumes(crate::volumes::Command),
 }
 
 /// The result of a command that was accepted.
@@ -258,6 +263,8 @@ pub struct ClusterState {
     /// The time of the last write before the voters continued from old copies of their data. Later writes may be lost.
     #[serde(with = "Since::<13>")]
     pub reverted_to: Option<Timestamp>,
+    #[serde(with = "Since::<15>")]
+    pub volumes: crate::volumes::Volumes,
 }
 
 impl ClusterState {
@@ -330,6 +337,7 @@ impl ClusterState {
             Command::Secrets(command) => self.secrets_command(command),
             Command::Calls(command) => self.calls_command(command),
             Command::Services(command) => self.services_command(command),
+            Command::Volumes(command) => self.volumes_command(command),
             Command::Rotation(command) => self.rotation_command(command),
             Command::References(command) => self.references_command(command),
             Command::Plans(command) => self.plans_command(command),

@@ -75,6 +75,8 @@ pub enum Item {
     Sleep,
     BurstStartup,
     Packages,
+    /// At the price of packages.
+    Volumes,
     /// The difference to the plan's minimum.
     Minimum,
     /// A manual charge or credit.
@@ -91,6 +93,7 @@ impl Item {
             Item::Sleep => "sleep",
             Item::BurstStartup => "burst_startup",
             Item::Packages => "packages",
+            Item::Volumes => "volumes",
             Item::Minimum => "minimum",
             Item::Correction => "correction",
         }
@@ -101,7 +104,7 @@ impl Item {
         match self {
             Item::Invocations | Item::Units => MILLION,
             Item::BusyTime | Item::InstanceTime | Item::Sleep | Item::BurstStartup => GIB_SECOND,
-            Item::Packages => GIB_MONTH,
+            Item::Packages | Item::Volumes => GIB_MONTH,
             Item::Minimum | Item::Correction => 1,
         }
     }
@@ -134,7 +137,7 @@ impl Line {
             Item::Invocations => "invocation",
             Item::Units => self.unit.as_ref().map_or("unit", UnitName::as_str),
             Item::BusyTime | Item::InstanceTime | Item::Sleep | Item::BurstStartup => "GiB-second",
-            Item::Packages => "GiB-month",
+            Item::Packages | Item::Volumes => "GiB-month",
             Item::Minimum => "month",
             Item::Correction => "correction",
         }
@@ -148,7 +151,7 @@ impl Line {
             Item::BusyTime | Item::InstanceTime | Item::Sleep | Item::BurstStartup => {
                 digits(self.units * 5_u128.pow(10), 13)
             }
-            Item::Packages => digits(self.units, MONTH_DECIMALS),
+            Item::Packages | Item::Volumes => digits(self.units, MONTH_DECIMALS),
         }
     }
 
@@ -254,11 +257,11 @@ impl Terms<'_> {
                 add(Item::Sleep, prices.sleep_gib_second, used.sleep_mb_ms.into());
             }
             if !prices.package_gib_month.is_zero() {
-                add(
-                    Item::Packages,
-                    prices.package_gib_month,
-                    gib_months(used.package_byte_ms, period.month()),
-                );
+                for (item, byte_ms) in
+                    [(Item::Packages, used.package_byte_ms), (Item::Volumes, used.volume_byte_ms)]
+                {
+                    add(item, prices.package_gib_month, gib_months(byte_ms, period.month()));
+                }
             }
         }
         let lines: Vec<Line> = sums.into_iter().map(|(key, units)| line(key, units)).collect();

@@ -16,7 +16,7 @@ use crate::error::{ErrorKind, InvocationError};
 use crate::gateway::Gateway;
 use crate::metrics::functions::name_most_used;
 use crate::queue::pool::Pool;
-use crate::queue::unserved::never_fits;
+use crate::queue::unserved::{lacks_volumes, never_fits};
 use crate::remote::polling::{nodes_with_instances, start_polling};
 
 const TICK: Duration = Duration::from_millis(250);
@@ -151,7 +151,7 @@ fn unservable(
     if let Some(error) = crash_loop(state, callee, now) {
         return Some(error);
     }
-    if let Some(error) = never_fits(state, callee, now) {
+    if let Some(error) = never_fits(state, callee, now).or_else(|| lacks_volumes(state, callee, now)) {
         return Some(error);
     }
     let is_reachable = |node| gateway.remote.avoided_until(node).is_none();

@@ -205,6 +205,7 @@ fn code_of(rejection: &Rejection) -> ErrorCode {
             ResourceKind::Invocation => ErrorCode::NoInvocation,
             ResourceKind::Plan => ErrorCode::NoPlan,
             ResourceKind::Service => ErrorCode::NoService,
+            ResourceKind::Volume => ErrorCode::NoVolume,
             ResourceKind::Key | ResourceKind::Grant | ResourceKind::Instance => ErrorCode::NotFound,
         },
         Rejection::NoVersion { .. } => ErrorCode::NoVersion,

@@ -16,6 +16,7 @@ mod requests;
 mod scaling;
 mod settings;
 mod spec;
+mod volume;
 
 pub use background::*;
 pub use function::*;
@@ -24,3 +25,4 @@ pub use requests::*;
 pub use scaling::*;
 pub use settings::*;
 pub use spec::*;
+pub use volume::*;

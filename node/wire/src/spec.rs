@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::printed::{Printed, printed};
 use crate::{
     Affinity, Background, Connector, Cors, EventFilter, Queue, Rate, Retry, ReuseConnections, Route, Scaling,
-    Schedule, Webhook,
+    Schedule, VolumeSpec, Webhook,
 };
 
 /// The specification of a function. It must have either `image` or `command`. All of its strings together may take at
@@ -207,6 +207,10 @@ pub struct FunctionSpec {
     /// it. At most 8 names of up to 32 of a-z, 0-9 and `_`. Needs cluster version 14.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub units: Vec<String>,
+    /// Directories that outlive instances, at most 8. Unless all are `shared`, the instances run on one host, and the old version
+    /// stops before the new one starts. A worker gets the volumes of its app that it lists. Needs cluster version 15.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<VolumeSpec>,
 }
 
 printed! {
@@ -217,7 +221,7 @@ printed! {
         labels, serve_without_quorum, services, egress, placement, disk_mb, body_max_bytes, startup_probe,
         reuse_connections, affinity, anonymous_in_flight, anonymous_requests_per_second, sends_events_to,
         secret_env, release_timeout_ms,
-        close_old_versions, worker_of, connector, cancel_on_disconnect, units;
+        close_old_versions, worker_of, connector, cancel_on_disconnect, units, volumes;
     hidden: command, env, annotations, release
 }
 

@@ -10,6 +10,7 @@ use muster_core::functions::{
 use muster_core::ids::{InvalidId, PackageDigest};
 use muster_core::private::Clearance;
 use muster_core::units::Millis;
+use muster_core::volumes::{Failover, VolumeSpec};
 use muster_jobs::CronSchedule;
 use muster_wire as wire;
 use serde_json::Value;
@@ -152,10 +153,30 @@ fn unchecked_from_api(spec: wire::FunctionSpec) -> Result<Spec, InvalidSpec> {
             disk_mb: spec.disk_mb,
             body_max_bytes: spec.body_max_bytes,
             skips_probe: !spec.startup_probe,
+            volumes: spec.volumes.into_iter().enumerate().map(volume_from_api).collect::<Result<_, _>>()?,
         }),
         traffic,
         app,
     })
+}
+
+fn volume_from_api((at, volume): (usize, wire::VolumeSpec)) -> Result<VolumeSpec, InvalidSpec> {
+    let wire::VolumeSpec { name, path, size_mb, failover, shared } = volume;
+    let invalid =
+        |error: InvalidId| InvalidSpec { field: format!("volumes[{at}].name"), problem: error.to_string() };
+    let failover = match failover {
+        wire::Failover::Wait => Failover::Wait,
+        wire::Failover::Snapshot => Failover::Snapshot,
+    };
+    Ok(VolumeSpec { name: name.parse().map_err(invalid)?, path, size_mb, failover, shared })
+}
+
+fn volume_to_api(VolumeSpec { name, path, size_mb, failover, shared }: VolumeSpec) -> wire::VolumeSpec {
+    let failover = match failover {
+        Failover::Wait => wire::Failover::Wait,
+        Failover::Snapshot => wire::Failover::Snapshot,
+    };
+    wire::VolumeSpec { name: name.to_string(), path, size_mb, failover, shared }
 }
 
 fn traffic_from_api(spec: &wire::FunctionSpec) -> Result<Traffic, InvalidSpec> {
@@ -322,7 +343,8 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         events,
     } = *background;
     let functions::Container { entrypoint, args, working_dir } = *container;
-    let functions::Hosting { services, egress, placement, disk_mb, body_max_bytes, skips_probe } = *hosting;
+    let functions::Hosting { services, egress, placement, disk_mb, body_max_bytes, skips_probe, volumes } =
+        *hosting;
     let Traffic {
         reuse_connections,
         affinity,
@@ -421,6 +443,7 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         anonymous_requests_per_second,
         cancel_on_disconnect,
         units: units.iter().map(ToString::to_string).collect(),
+        volumes: volumes.into_iter().map(volume_to_api).collect(),
     }
 }
 

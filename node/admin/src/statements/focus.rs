@@ -196,7 +196,7 @@ fn unit(row: &Row<'_>) -> String {
         Item::Invocations => "Requests",
         Item::Units => return as_text(row.line.unit()),
         Item::BusyTime | Item::InstanceTime | Item::Sleep | Item::BurstStartup => "GiB-Seconds",
-        Item::Packages => "GiB-Months",
+        Item::Packages | Item::Volumes => "GiB-Months",
         Item::Minimum => "Months",
         Item::Correction => "Units",
     };
@@ -207,6 +207,7 @@ fn unit(row: &Row<'_>) -> String {
 fn service(row: &Row<'_>) -> [&'static str; 3] {
     match row.line.item {
         Item::Packages => ["Storage", "Object Storage", "Muster Packages"],
+        Item::Volumes => ["Storage", "Block Storage", "Muster Volumes"],
         _ => ["Compute", "Serverless Compute", "Muster Functions"],
     }
 }

@@ -7,8 +7,10 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::{EngineKind, InvalidSpec, check, within};
+use crate::layout::Since;
 use crate::nodes::LABELS_MAX;
 use crate::services::{self, is_host_name, parse_port};
+use crate::volumes::{SHARED_LABEL, VolumeSpec};
 
 /// Services of one function.
 pub const USED_SERVICES_MAX: usize = 32;
@@ -29,6 +31,8 @@ pub struct Hosting {
     pub body_max_bytes: Option<u64>,
     /// Whether a new version is ready without the startup probe.
     pub skips_probe: bool,
+    #[serde(with = "Since::<15>")]
+    pub volumes: Vec<VolumeSpec>,
 }
 
 impl Hosting {
@@ -50,24 +54,26 @@ impl Hosting {
 
     pub(super) fn texts(&self) -> impl Iterator<Item = &String> {
         let labels = self.placement.iter().flat_map(|(name, value)| [name, value]);
-        self.services.iter().chain(self.egress.iter().flatten()).chain(labels)
+        let paths = self.volumes.iter().map(|volume| &volume.path);
+        self.services.iter().chain(self.egress.iter().flatten()).chain(labels).chain(paths)
     }
 
     pub fn egress_rules(&self) -> Option<Vec<EgressRule>> {
         Some(self.egress.as_ref()?.iter().filter_map(|text| text.parse().ok()).collect())
     }
 
-    /// Processes reach every address and have the host's disk. Only a sandbox restricts and extends both.
+    /// Processes reach every address and have the host's disk and paths. Only a sandbox restricts and extends all three.
     pub fn is_offered_by(&self, engine: EngineKind) -> bool {
         match engine {
             EngineKind::Sandbox => true,
-            EngineKind::Process => self.egress.is_none(),
+            EngineKind::Process => self.egress.is_none() && !self.volumes.iter().any(VolumeSpec::is_absolute),
             EngineKind::Docker => self.egress.is_none() && self.services.is_empty() && self.disk_mb.is_none(),
         }
     }
 
     pub fn is_placed_at(&self, labels: &BTreeMap<String, String>) -> bool {
         self.placement.iter().all(|(name, value)| labels.get(name) == Some(value))
+            && (labels.contains_key(SHARED_LABEL) || !self.volumes.iter().any(|volume| volume.shared))
     }
 }
 

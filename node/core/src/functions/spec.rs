@@ -367,6 +367,7 @@ impl Spec {
         self.hosting.validate()?;
         self.traffic.validate()?;
         self.validate_app()?;
+        self.validate_volumes()?;
         within("labels", self.labels.len() as u64, 0, LABELS_MAX as u64)?;
         within("annotations", self.annotations.len() as u64, 0, LABELS_MAX as u64)?;
         check(

@@ -22,7 +22,7 @@ pub use reason::{Reason, StoredReason};
 use fair_eviction::FairEviction;
 
 use crate::functions::{Callee, EngineKind, PROVEN_AFTER, Payer};
-use crate::ids::{AccountName, FunctionName, Generation, InstanceId, NodeId, PackageDigest};
+use crate::ids::{AccountName, FunctionName, Generation, InstanceId, NodeId, PackageDigest, VolumeId};
 use crate::layout::Since;
 use crate::nodes::Resources;
 use crate::private::Private;
@@ -170,6 +170,9 @@ pub struct Instance {
     /// Whether it runs a command, a release or a worker. It serves no invocations, so every plan charges for its time.
     #[serde(with = "Since::<14>")]
     pub is_task: bool,
+    /// In the order of its spec.
+    #[serde(with = "Since::<15>")]
+    pub volumes: Vec<VolumeId>,
 }
 
 impl Instance {

@@ -110,6 +110,8 @@ pub enum DrainReason {
     Sick,
     /// An instance on a node or in a zone with fewer of them replaces it.
     Spread,
+    /// Its volume is restored or resized, or is no longer its own.
+    Volume,
 }
 
 impl fmt::Display for DrainReason {
@@ -126,6 +128,7 @@ impl fmt::Display for DrainReason {
             DrainReason::Overrun => "it still worked on a request long after the request's deadline",
             DrainReason::Sick => "it serves far worse than the other instances",
             DrainReason::Spread => "moved to spread the instances",
+            DrainReason::Volume => "its volume is being replaced",
             DrainReason::Unsupervised => {
                 "it may still run an async invocation from before its node restarted"
             }

@@ -57,6 +57,9 @@ pub struct Quantities {
     /// Invocations and units, for each owner that the function has had.
     #[serde(with = "Since::<14>")]
     pub served: Vec<Served>,
+    /// The sizes of volumes multiplied by time.
+    #[serde(with = "Since::<15>")]
+    pub volume_byte_ms: u128,
 }
 
 /// What a function has served while it had one owner.
@@ -74,6 +77,7 @@ impl Quantities {
         self.instance_mb_ms += other.instance_mb_ms;
         self.burst_mb_ms += other.burst_mb_ms;
         self.package_byte_ms += other.package_byte_ms;
+        self.volume_byte_ms += other.volume_byte_ms;
         self.sleep_mb_ms += other.sleep_mb_ms;
         self.task_mb_ms += other.task_mb_ms;
         for more in &other.served {
@@ -92,11 +96,13 @@ impl Quantities {
     }
 }
 
-/// The packages of an account since their last change.
+/// The packages and volumes of an account since their last change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredPackages {
     pub bytes: u64,
     pub since: Timestamp,
+    #[serde(with = "Since::<15>")]
+    pub volume_bytes: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -166,7 +172,7 @@ impl Billable {
     }
 
     pub(crate) fn set_stored(&mut self, account: &AccountName, stored: StoredPackages) {
-        match stored.bytes {
+        match stored.bytes + stored.volume_bytes {
             0 => self.stored.remove(account),
             _ => self.stored.insert(account.clone(), stored),
         };

@@ -10,6 +10,7 @@ mod release;
 mod sickness;
 mod sleep;
 mod spread;
+mod volumes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -114,22 +115,31 @@ pub(super) fn plan(
         commands,
     };
     planner.note_need();
-    planner.launch_release(known);
-    let launched = if planner.make_room_to_wake(known) { 0 } else { planner.launch(known) };
+    let must_wait = planner.make_way(known);
+    if !must_wait {
+        planner.launch_release(known);
+    }
+    let launched = if must_wait || planner.make_room_to_wake(known) { 0 } else { planner.launch(known) };
     planner.drain(launched);
     if let Some(times) = times {
         planner.sleep_or_wake(known, policy, times, &demand, request_pending);
     }
-    planner.replace_sick();
-    planner.spread(&mut memory.moved_at);
+    if !must_wait {
+        planner.replace_sick();
+        planner.spread(&mut memory.moved_at);
+    }
     planner.record_backlog();
     planner.commands
 }
 
 /// Until the release command of the current version has passed, the previous version is scaled as if it were the current one.
+/// So it is if the current one cannot start, and both have volumes.
 pub(super) fn to_serve<'a>(context: &Context<'a>, callee: &Callee) -> Option<ResolvedCallee<'a>> {
     let called = context.state.called(callee, context.now)?;
-    match called.version.release.has_passed() {
+    let spec = &called.version.spec;
+    let gives_way = spec.has_local_volumes()
+        && (called.function.has_given_way() || context.state.never_fits(spec).is_some());
+    match called.version.release.has_passed() && !gives_way {
         true => Some(called),
         false => context.state.fallback(callee, context.now).or(Some(called)),
     }

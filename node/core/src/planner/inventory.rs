@@ -244,7 +244,10 @@ fn reason_to_leave(
 fn must_move(context: &Context<'_>, instance: &Instance, called: ResolvedCallee<'_>) -> bool {
     context.state.nodes.get(instance.node).and_then(|node| node.impairment).is_some_and(|impairment| {
         let is_spared = instance.phase == Phase::Ready && impairment.cause.spares(instance.engine);
-        !is_spared && context.hosts.has_sound_host_for(&called.version.spec)
+        // A volume moves only if its host can save it.
+        !is_spared
+            && !context.state.has_local_volume(instance)
+            && context.hosts.has_sound_host_for(&called.version.spec)
     })
 }
 

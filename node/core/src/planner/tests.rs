@@ -9,6 +9,7 @@ mod reasons;
 mod sleep;
 mod spread;
 mod versions;
+mod volumes;
 mod world;
 mod zones;
 

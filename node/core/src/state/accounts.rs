@@ -41,6 +41,13 @@ impl ClusterState {
                          another account first"
                     )));
                 }
+                if let Some((id, _)) =
+                    self.volumes.iter().find(|(_, it)| it.owner == *name && name.as_str() != ROOT)
+                {
+                    return Err(Rejection::Conflict(format!(
+                        "the account `{name}` owns volume {id}: export what you need, and run `muster volume delete {id}` first"
+                    )));
+                }
                 let from = self.accounts.get(name.as_str()).map(|account| account.billed_from());
                 let grants = self.accounts.get(name.as_str()).map(|account| account.grants.clone());
                 let first_created = self.first_created(name);

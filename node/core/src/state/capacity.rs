@@ -26,9 +26,21 @@ impl ClusterState {
         let most = |of: fn(&Resources) -> u64| capacities().map(|capacity| of(&capacity)).max();
         let (Some(memory_mb), Some(cpu_millis)) = (most(|c| c.memory_mb), most(|c| c.cpu_millis)) else {
             return Some(match self.nodes.iter().any(|(_, node)| node.has_engine_for(spec)) {
+                true if spec.hosting.volumes.iter().any(|volume| volume.shared) => {
+                    "its shared volume needs a node with `volumes.shared_dir`, and the labels in `placement`"
+                        .to_owned()
+                }
                 true => "no node that could run it has the labels in `placement`".to_owned(),
                 false if engine == spec.source.engine() => {
                     format!("it needs the {engine} engine, which no node has")
+                }
+                false
+                    if spec.hosting.volumes.iter().any(|volume| volume.is_absolute())
+                        && spec.hosting.egress.is_none() =>
+                {
+                    format!(
+                        "a volume with an absolute `path` needs the {engine} engine, which no node has: use a relative one"
+                    )
                 }
                 false => format!(
                     "its `services`, `egress` or `disk_mb` need the {engine} engine, which no node has"

@@ -104,10 +104,11 @@ impl ClusterState {
         stored: StoredPackages,
         until: Timestamp,
     ) -> impl Iterator<Item = (Timestamp, Quantities)> + use<> {
-        let StoredPackages { bytes, since } = stored;
+        let StoredPackages { bytes, since, volume_bytes } = stored;
         self.plans.split(account, since, until, until.since(since).0).map(move |(period, millis)| {
             let package_byte_ms = u128::from(bytes) * u128::from(millis);
-            (period, Quantities { package_byte_ms, ..Quantities::default() })
+            let volume_byte_ms = u128::from(volume_bytes) * u128::from(millis);
+            (period, Quantities { package_byte_ms, volume_byte_ms, ..Quantities::default() })
         })
     }
 
@@ -240,17 +241,26 @@ impl ClusterState {
         }
     }
 
-    /// Charges for packages until now where an account's packages have changed.
+    /// Charges for storage until now where an account's packages or volumes have changed.
     pub(super) fn charge_packages(&mut self) {
         let stored = self.ledger.billable.stored();
+        let volumes = self.volumes.bytes_by_owner();
+        let of_volumes = |account: &AccountName| volumes.get(account).copied().unwrap_or(0);
         let has_changed = |account: &&AccountName| {
-            stored.get(*account).map_or(0, |stored| stored.bytes) != self.packages.owned_bytes(account)
+            let before = stored.get(*account).map_or((0, 0), |stored| (stored.bytes, stored.volume_bytes));
+            before != (self.packages.owned_bytes(account), of_volumes(account))
         };
-        let changed: BTreeSet<AccountName> =
-            stored.keys().chain(self.packages.owners()).filter(has_changed).cloned().collect();
+        let changed: BTreeSet<AccountName> = stored
+            .keys()
+            .chain(self.packages.owners())
+            .chain(volumes.keys())
+            .filter(has_changed)
+            .cloned()
+            .collect();
         for account in changed {
             self.charge_stored(&account, self.clock);
-            let stored = StoredPackages { bytes: self.packages.owned_bytes(&account), since: self.clock };
+            let (bytes, volume_bytes) = (self.packages.owned_bytes(&account), of_volumes(&account));
+            let stored = StoredPackages { bytes, since: self.clock, volume_bytes };
             self.ledger.billable.set_stored(&account, stored);
         }
     }

@@ -78,6 +78,7 @@ impl ClusterState {
         if let Some(SpecEdit::Deploy { spec, .. } | SpecEdit::Amend { spec }) = &edit.spec {
             self.check_deployable(name, spec, by)?;
         }
+        edit.aliases.values().try_for_each(|alias| self.check_alias(name, alias))?;
         for version in function.versions() {
             let is_aliased = edit.aliases.values().any(|alias| alias.weights.contains_key(&version.number));
             if is_aliased || edit.settings.contains_key(&Qualifier::Version(version.number)) {

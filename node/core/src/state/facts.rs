@@ -80,6 +80,7 @@ impl Command {
             Command::References(command) => functions::reference(command),
             Command::Packages(command) => functions::package(command),
             Command::Secrets(command) => functions::secret(command),
+            Command::Volumes(command) => functions::volume(command),
             Command::Accounts(command) => accounts::account(command),
             Command::Instances(command) => work::instance(command),
             Command::Calls(command) => work::call(command),

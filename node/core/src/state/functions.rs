@@ -41,6 +41,10 @@ impl ClusterState {
                 }
                 let function = self.functions.get(name.as_str());
                 if let Some(function) = function.filter(|function| function.owner != *owner) {
+                    self.check_volume_room(
+                        owner,
+                        self.volumes.of_app(name).map(|(_, it)| it.size_bytes()).sum(),
+                    )?;
                     let spec = &function.current().spec;
                     if !spec.app.secret_env.is_empty() {
                         return Err(Rejection::Conflict(format!(
@@ -187,6 +191,7 @@ impl ClusterState {
         self.functions.remove(name)?;
         self.packages.replace_uses(&before, &[], self.clock);
         self.idle_histories.forget(name);
+        self.settle_volumes(name);
         Ok(Reply::Done)
     }
 

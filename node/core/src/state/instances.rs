@@ -120,6 +120,10 @@ impl ClusterState {
         };
         self.check_package(name, launched)?;
         self.check_release(name, launched, cause.trigger)?;
+        if by_version && !function.may_serve_by_number(launched) {
+            return Err(Rejection::Stale(super::VolumeObstacle::NotCurrent.to_string()));
+        }
+        let volumes = self.check_volume_host(name, launched, cause.trigger, node_id)?;
         let spec = Arc::clone(&launched.spec);
         let owner = function.owner.clone();
         let accountable = function.accountable(|name| self.accounts.is_admin(name)).clone();
@@ -157,7 +161,9 @@ impl ClusterState {
             sleep: Sleep::default(),
             sharing: Sharing::default(),
             is_task: (cause.trigger.is_one_off() || spec.is_worker()) && self.version >= UNITS_SINCE,
+            volumes,
         };
+        self.add_user(id, &instance);
         self.packages.replace_uses(&[], instance.package.as_slice(), self.clock);
         Ok(Reply::Placed { generation: self.instances.place(id, instance) })
     }
@@ -352,6 +358,9 @@ impl ClusterState {
     ) -> Result<Arc<Instance>, Rejection> {
         let ended = self.instances.end(id, generation, phase, reason, observed, now)?;
         self.nodes.release(ended.node, ended.reserved());
+        for volume in &ended.volumes {
+            self.volumes.update(*volume, |volume| _ = volume.users.remove(&id));
+        }
         self.packages.replace_uses(ended.package.as_slice(), &[], now);
         self.charge(&ended, now);
         self.charge_burst(&ended, now);

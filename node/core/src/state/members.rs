@@ -67,6 +67,7 @@ impl ClusterState {
         self.remove_node(old, true)?;
         let node =
             self.members.rebuild(first, addresses, self.nodes.highest().max(above), was_drained, self.clock);
+        self.volumes.rename_host(old, node);
         self.nodes.claim_store(node, store)?;
         Ok(node)
     }

@@ -34,9 +34,10 @@ impl ClusterState {
     pub fn node_for_exec(
         &self,
         name: &FunctionName,
-        spec: &Spec,
+        version: &Version,
         silent: &BTreeSet<NodeId>,
     ) -> Result<NodeId, NoSuitableNode> {
+        let spec = &version.spec;
         let candidate = |id: NodeId, node: &Node| Candidate {
             node: id,
             condition: node.condition,
@@ -54,8 +55,19 @@ impl ClusterState {
             zone_instances: 0,
             failures: 0,
         };
-        let candidates: Vec<_> = self.nodes.iter().map(|(id, node)| candidate(id, node)).collect();
-        scheduler::choose(&candidates, Requirements { resources: spec.resources(), engine: spec.engine() })
+        let choose = |only: Option<NodeId>| {
+            let nodes = self.nodes.iter().filter(|(id, _)| only.is_none_or(|only| only == *id));
+            let candidates = Vec::from_iter(nodes.map(|(id, node)| candidate(id, node)));
+            scheduler::choose(
+                &candidates,
+                Requirements { resources: spec.resources(), engine: spec.engine() },
+            )
+        };
+        // If the volumes allow no node, the placement says why.
+        match self.volume_host(name, version, true, self.clock) {
+            Ok(Some(host)) => choose(Some(host)),
+            _ => choose(self.volume_home(name, spec)).or_else(|_| choose(None)),
+        }
     }
 
     /// It goes by the name, so the release of a deleted function counts too.

@@ -23,7 +23,7 @@ impl ClusterState {
                 if self.accounts.get(owner.as_str()).is_none() {
                     return Err(Rejection::missing(ResourceKind::Account, owner));
                 }
-                let limits = self.limits_of(owner);
+                let limits = self.limits_for_packages(owner);
                 let store = |packages: &mut Packages| {
                     packages.store(*package, (*sizes, *share), owner, &limits, self.version, self.clock)
                 };

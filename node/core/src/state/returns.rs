@@ -47,6 +47,7 @@ impl ClusterState {
         next.nodes.reserve(lost.node, lost.reserved());
         next.packages.replace_uses(&[], lost.package.as_slice(), next.clock);
         next.ledger.reopen(since, generation);
+        next.add_user(id, lost);
         next.instances.revive(id, self.revived(lost, since));
         Some(next)
     }
@@ -76,13 +77,15 @@ impl ClusterState {
             .instances
             .serving(&callee)
             .filter(|(_, new)| new.phase == Phase::Ready && new.placed_at >= since);
-        (is_unchanged && is_recent && replacements.count() < missed.count()).then_some(since)
+        (is_unchanged && is_recent && self.keeps_copies(lost) && replacements.count() < missed.count())
+            .then_some(since)
     }
 
     fn has_room_for(&self, lost: &Instance) -> bool {
         self.check_below_maximum(&lost.callee(), lost.version).is_ok()
             && self.check_owner_room(&lost.function, lost.resources, InstanceTotals::default()).is_ok()
             && has_room(self, lost.node, lost.reserved())
+            && self.has_no_volume_rival(lost)
     }
 
     fn revived(&self, lost: &Instance, since: Timestamp) -> Instance {

@@ -110,6 +110,7 @@ impl ClusterState {
         let function = self.functions.get(name.as_str());
         let owner = function.map_or(caller, |function| &function.owner);
         self.check_owner_has(name, spec, owner)?;
+        self.check_volumes(name, spec, caller)?;
         self.functions.check_routes(name, &spec.routes, caller, self.accounts.is_admin(caller))?;
         let Some(function) = function.filter(|_| owner != caller && !self.accounts.is_admin(caller)) else {
             return Ok(());

@@ -16,6 +16,7 @@ impl ClusterState {
         match command {
             Command::RollBack { name, to, by, change } => self.roll_back(name, *to, by, *change),
             Command::SetAlias { name, alias, setting } => {
+                self.check_alias(name, setting)?;
                 let function = self.functions.get(name.as_str());
                 for version in function.iter().flat_map(|function| function.versions()) {
                     if setting.weights.contains_key(&version.number) {
@@ -132,6 +133,7 @@ impl ClusterState {
         });
         self.packages.replace_uses(before, &self.packages_of(name), self.clock);
         self.drain_dropped_versions(name);
+        self.settle_volumes(name);
         if !self.functions.is_adaptive(name) {
             self.idle_histories.forget(name);
         }

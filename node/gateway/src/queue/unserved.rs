@@ -4,11 +4,11 @@
 //! that may contain output is the error's `reason`.
 
 use muster_api::ErrorCode;
-use muster_core::ClusterState;
 use muster_core::functions::{Callee, Protocol, Release, ResolvedCallee};
 use muster_core::ids::AccountName;
 use muster_core::instances::{DecidedAction, Phase};
 use muster_core::units::{Millis, Timestamp};
+use muster_core::{ClusterState, VolumeObstacle};
 
 use crate::error::{ErrorKind, InvocationError};
 
@@ -78,6 +78,26 @@ pub(crate) fn never_fits(state: &ClusterState, callee: &Callee, now: Timestamp) 
     let why = state.never_fits(&state.functions.called(callee)?.version.spec)?;
     let detail = format!("no node can run function `{callee}`: {why}");
     Some(InvocationError::not_started(ErrorKind::NoCapacity, detail).retry_after(NEVER_FITS_RETRY_S))
+}
+
+/// The error for a callee that will not get its volumes without a person's decision.
+pub(crate) fn lacks_volumes(
+    state: &ClusterState,
+    callee: &Callee,
+    now: Timestamp,
+) -> Option<InvocationError> {
+    let ResolvedCallee { function, version, by_version, .. } = state.functions.called(callee)?;
+    if by_version && !function.may_serve_by_number(version) {
+        let detail = format!("`{callee}` cannot run: {}", VolumeObstacle::NotCurrent);
+        return Some(
+            InvocationError::not_started(ErrorKind::NoCapacity, detail).retry_after(NEVER_FITS_RETRY_S),
+        );
+    }
+    let volumes = state.volumes_for(&callee.function, &version.spec).ok()?;
+    let (id, _) = volumes.into_iter().find(|(id, _)| state.waits_for_host(*id, now))?;
+    let detail = format!("function `{callee}` cannot start: {}", state.stranding(id)?);
+    let error = InvocationError::not_started(ErrorKind::NoCapacity, detail);
+    Some(error.with_code(ErrorCode::VolumeStranded).retry_after(NO_CAPACITY_RETRY_S))
 }
 
 /// The error for a request that was still queued at its deadline, with what `reader` may know.

@@ -110,7 +110,10 @@ impl FunctionPlanner<'_, '_> {
         let is_slow = |m: &WantedInstance<'_>| self.context.now.since(m.instance.placed_at) >= SLOW_START;
         self.callee.version.is_none()
             && self.called.function.current().release.has_passed()
-            && self.called.function.fallback().is_some()
+            && self.called.function.fallback().is_some_and(|old| {
+                // Two versions with a volume never run side by side.
+                !(old.version.spec.has_local_volumes() && self.called.version.spec.has_local_volumes())
+            })
             && (self.fails_to_start()
                 || self.inventory.staying_launching.iter().any(is_slow)
                 || self.context.state.never_fits(&self.called.version.spec).is_some())

@@ -26,6 +26,13 @@ impl<'a> FunctionPlanner<'_, 'a> {
     }
 
     pub(super) fn candidates(&self) -> Vec<Candidate> {
+        let mut candidates = self.all_candidates();
+        self.keep_volume_host(&mut candidates);
+        candidates
+    }
+
+    /// Also those that lack the function's volumes.
+    pub(super) fn all_candidates(&self) -> Vec<Candidate> {
         let spec = &self.called.version.spec;
         let image = spec.source.needs();
         let failures = self.failures();

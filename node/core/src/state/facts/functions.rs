@@ -1,16 +1,17 @@
-//! The facts of the commands for functions, and for their references, packages and secrets.
+//! The facts of the commands for functions, and for their references, packages, secrets and volumes.
 
 use std::fmt::Write;
 
-use super::Permission::{Admins, Manages};
+use super::Permission::{Admins, Manages, Nobody};
 use super::Subjects::{Function, Nothing, Routes};
 use super::{FIRST, Facts, audited, manager, unaudited, when};
 use crate::audit::Change;
 use crate::functions::{self, Alias, Edit, Program, Spec, SpecEdit, WORKERS_SINCE};
-use crate::ids::FunctionName;
+use crate::ids::{FunctionName, VolumeId};
 use crate::references::{self, REFERENCES_SINCE};
 use crate::tickets::TICKETS_SINCE;
 use crate::version::Version;
+use crate::volumes::{self, Origin, VOLUMES_SINCE};
 use crate::{packages, secrets};
 
 pub(super) fn function(command: &functions::Command) -> Facts<'_> {
@@ -156,4 +157,37 @@ fn spec_text(spec: &Spec) -> String {
         text.push_str(", serves without a quorum");
     }
     text
+}
+
+pub(super) fn volume(command: &volumes::Command) -> Facts<'_> {
+    use volumes::Command as C;
+    let managers = |id: VolumeId| {
+        when(move |state, caller| {
+            state.volumes.get(id).is_none_or(|volume| state.may_manage_volume(&caller.account, volume))
+        })
+    };
+    let audited = |permission, action: &'static str, id: VolumeId, detail: String| {
+        audited(VOLUMES_SINCE, permission, Nothing, move |state| {
+            let volume = state.volumes.get(id)?;
+            Some(Change::new(action, id, format_args!("`{}` of `{}`{detail}", volume.name, volume.app)))
+        })
+    };
+    match *command {
+        C::Seed { .. } | C::Open { .. } | C::Save { .. } | C::Report { .. } => {
+            unaudited(VOLUMES_SINCE, Nobody, Nothing)
+        }
+        C::SetAside { volume, .. } => audited(Nobody, "volume.set_aside", volume, String::new()),
+        C::FailOver { volume, .. } => audited(Nobody, "volume.failover", volume, String::new()),
+        C::Request { volume } => unaudited(VOLUMES_SINCE, managers(volume), Nothing),
+        C::Restore { volume, from, accepts_loss, .. } => {
+            let from = match from {
+                Origin::Latest => "its latest snapshot".to_owned(),
+                Origin::Snapshot(number) => format!("snapshot {number}"),
+                Origin::Import(_) => "an archive".to_owned(),
+            };
+            let loss = if accepts_loss { ", accepting a loss" } else { "" };
+            audited(managers(volume), "volume.restore", volume, format!(", from {from}{loss}"))
+        }
+        C::Delete { volume } => audited(managers(volume), "volume.delete", volume, String::new()),
+    }
 }

@@ -23,6 +23,7 @@ pub(super) fn instance(command: &instances::Command) -> Facts<'_> {
             R::AboveMaximum | R::NotExpected | R::Preempted | R::Overrun => FIRST,
             R::Unsupervised => Version(3),
             R::Sick | R::Spread => SIGNALS_SINCE,
+            R::Volume => crate::volumes::VOLUMES_SINCE,
         }),
         C::MarkStarting { .. } | C::MarkReady { .. } | C::MarkFailed { .. } => of_nodes(FIRST),
         C::Record { decision } => of_nodes(match decision.action {

@@ -1,0 +1,77 @@
+//! Volumes and their snapshots.
+
+use serde::{Deserialize, Serialize};
+
+/// A directory that outlives the instances of an app.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct Volume {
+    pub id: String,
+    /// Its app.
+    pub function: String,
+    pub name: String,
+    pub owner: String,
+    /// Whether its app was deleted. A later function with the same name does not get it.
+    pub detached: bool,
+    /// Absent unless the current version of its app has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
+    /// `closed`: the latest snapshot is complete. `open`: instances can write to it. `stranded`: it is open, and its files are
+    /// out of reach. `restoring`, or `shared`.
+    pub state: String,
+    /// The node that has its current files. Absent for a shared volume, and if only snapshots have them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<u64>,
+    pub size_mb: u32,
+    /// What its files took at the latest snapshot. 0 for a shared volume.
+    pub used_bytes: u64,
+    /// For how long writes may be in no snapshot. 0 if it is closed.
+    pub unsaved_ms: u64,
+    /// Whether a snapshot was asked for, and is still due.
+    pub snapshot_due: bool,
+    /// Why it is stranded or cannot be saved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+    pub created_at: String,
+    /// Newest first.
+    pub snapshots: Vec<VolumeSnapshot>,
+}
+
+/// The files of a volume at one moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct VolumeSnapshot {
+    pub number: u64,
+    pub taken_at: String,
+    /// `first`, `periodic`, `stop`, `release`, `manual`, `restore`, `import`, `replaced` for the last one before a restore or an
+    /// import, or `set_aside` for the files of a host that has lost the volume.
+    pub cause: String,
+    pub files: u64,
+    pub used_bytes: u64,
+    /// The most that it stores beyond the previous snapshot.
+    pub added_bytes: u64,
+}
+
+/// `POST /v1/volumes/{id}/restore`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct RestoreVolume {
+    /// The number of a snapshot. If absent, the latest one, which needs `accept_loss`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<u64>,
+    /// Whether to go on if the present files cannot be saved first.
+    pub accept_loss: bool,
+}
+
+/// `GET /v1/functions/{name}/unsaved-files`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct UnsavedFiles {
+    /// SQLite files and directories with uploads, relative to the working directory.
+    pub paths: Vec<String>,
+}

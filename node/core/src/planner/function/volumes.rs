@@ -1,0 +1,165 @@
+//! Plans a callee with volumes. Its instances stay on one host, and the old ones stop before others start: at a deployment,
+//! and when the host drains.
+
+use super::FunctionPlanner;
+use crate::functions::ResolvedCallee;
+use crate::ids::{InstanceId, NodeId};
+use crate::instances::{DrainReason, Instance};
+use crate::nodes::{Condition, Resources};
+use crate::planner::function_memory::FunctionMemory;
+use crate::scheduler::{self, Candidate, Fitness};
+use crate::state::{Command, Stranding, VolumeObstacle, fails_over};
+use crate::volumes::{self, HOST_AWAY_MAX};
+
+impl<'a> FunctionPlanner<'_, 'a> {
+    /// Stops the instances that are in the way of the next launch. Returns whether launches must wait.
+    pub(super) fn make_way(&mut self, known: &mut FunctionMemory) -> bool {
+        let release = self.due_release();
+        let next = release.unwrap_or(self.called);
+        let is_wanted = release.is_some() || self.target > 0 && next.version.release.has_passed();
+        if next.version.spec.hosting.volumes.is_empty() || !is_wanted {
+            return false;
+        }
+        let serving = std::mem::replace(&mut self.called, next);
+        let must_wait = match self.volume_host() {
+            Ok(_) if self.leave_draining_host() => true,
+            // The previous version must not start again beside the release command.
+            Ok(_) if release.is_some() && next.version.spec.has_local_volumes() => {
+                let has_begun =
+                    self.context.state.release_obstacle(&self.callee.function, self.context.now).is_some();
+                let goes_first = has_begun || self.choose().is_ok();
+                if goes_first {
+                    self.launch_release(known);
+                }
+                goes_first
+            }
+            Ok(_) => false,
+            Err(obstacle) => {
+                self.overcome(known, &obstacle);
+                true
+            }
+        };
+        self.called = serving;
+        must_wait
+    }
+
+    /// Keeps only the node that has the volumes, if it must or can run the instance.
+    pub(super) fn keep_volume_host(&self, candidates: &mut Vec<Candidate>) {
+        let spec = &self.called.version.spec;
+        if !spec.has_local_volumes() {
+            return;
+        }
+        let required = self.volume_host().ok().flatten().or(self.placed.keys().next().copied());
+        let suits = |node: &NodeId| {
+            let home = candidates
+                .iter()
+                .find(|it| it.node == *node && it.fitness == Fitness::Sound && it.failures == 0);
+            home.is_some_and(|home| scheduler::choose(&[*home], self.need()).is_ok())
+        };
+        let preferred = || self.context.state.volume_home(&self.callee.function, spec).filter(suits);
+        if let Some(node) = required.or_else(preferred) {
+            candidates.retain(|candidate| candidate.node == node);
+            candidates.iter_mut().for_each(|only| only.fitness = only.fitness.min(Fitness::LastResort));
+        }
+    }
+
+    /// The current version, if its release command is due and nothing but its volumes and room could hold it up.
+    fn due_release(&self) -> Option<ResolvedCallee<'a>> {
+        let (state, function) = (self.context.state, self.called.function);
+        let is_due = !self.called.by_version
+            && function.current().release.is_due()
+            && !state.paused
+            && !state.is_out_of_budget_for_tasks(&function.owner, self.context.now);
+        function.called(None).filter(|_| is_due)
+    }
+
+    fn volume_host(&self) -> Result<Option<NodeId>, VolumeObstacle> {
+        let ResolvedCallee { function, version, by_version, .. } = self.called;
+        if by_version && !function.may_serve_by_number(version) {
+            return Err(VolumeObstacle::NotCurrent);
+        }
+        self.context.state.volume_host(&self.callee.function, version, false, self.context.now)
+    }
+
+    /// The live instances of all functions that have the volumes of the called version.
+    fn volume_users(&self) -> Vec<(InstanceId, &'a Instance)> {
+        let state = self.context.state;
+        let volumes = state.volumes_for(&self.callee.function, &self.called.version.spec).unwrap_or_default();
+        let local = volumes.into_iter().filter(|(_, volume)| !volume.is_shared);
+        let mut users = Vec::from_iter(local.flat_map(|(_, volume)| state.users_of(volume)));
+        users.sort_by_key(|(id, _)| *id);
+        users.dedup_by_key(|(id, _)| *id);
+        users
+    }
+
+    fn overcome(&mut self, known: &mut FunctionMemory, obstacle: &VolumeObstacle) {
+        match *obstacle {
+            VolumeObstacle::OtherVersion(_) => return self.stop_other_versions(known),
+            VolumeObstacle::Stranded(Stranding { volume: id, since, .. }) => {
+                let volume = self.context.state.volumes.get(id).filter(|volume| fails_over(volume));
+                if let Some(volume) =
+                    volume.filter(|_| self.context.now >= since + HOST_AWAY_MAX && self.has_room())
+                {
+                    self.commands.push(Command::Volumes(volumes::Command::FailOver {
+                        volume: id,
+                        revision: volume.revision,
+                    }));
+                }
+            }
+            _ => {}
+        }
+        self.record_hold(known, obstacle.to_string());
+    }
+
+    /// Only if the new version then finds room. Otherwise the app would be down until it does.
+    fn stop_other_versions(&mut self, known: &mut FunctionMemory) {
+        let (name, version) = (&self.callee.function, self.called.version.number);
+        let (old, staying): (Vec<_>, Vec<_>) = self
+            .volume_users()
+            .into_iter()
+            .partition(|(_, user)| user.function == *name && user.version != version && !user.is_one_off());
+        if old.iter().all(|(_, instance)| !instance.phase.is_wanted()) {
+            return;
+        }
+        let mut candidates = self.all_candidates();
+        candidates.retain(|candidate| staying.iter().all(|(_, user)| user.node == candidate.node));
+        for candidate in &mut candidates {
+            let here = old.iter().filter(|(_, instance)| instance.node == candidate.node);
+            candidate.free =
+                here.map(|(_, instance)| instance.reserved()).fold(candidate.free, Resources::plus);
+            candidate.fitness = candidate.fitness.min(Fitness::LastResort);
+        }
+        match scheduler::choose(&candidates, self.need()) {
+            Ok(_) => {
+                self.drain_all(&old, DrainReason::OldVersion, &format!("version {version} needs its volume"))
+            }
+            Err(_) if self.leave_draining_host() => {}
+            Err(no_node) => self.make_room(known, &no_node),
+        }
+    }
+
+    /// All instances leave together, once another node has room and no command runs. Returns whether they do.
+    fn leave_draining_host(&mut self) -> bool {
+        let users = self.volume_users();
+        let must_leave = |user: &Instance| {
+            self.context.hosts.condition(user.node) == Condition::Draining && !user.is_one_off()
+        };
+        let leaves = !users.is_empty()
+            && users.iter().all(|(_, user)| must_leave(user))
+            && scheduler::choose(&self.all_candidates(), self.need()).is_ok();
+        if leaves {
+            self.drain_all(
+                &users,
+                DrainReason::NodeDraining,
+                "its node is draining, and its volume moves once it has stopped",
+            );
+        }
+        leaves
+    }
+
+    fn drain_all(&mut self, instances: &[(InstanceId, &Instance)], reason: DrainReason, why: &str) {
+        for (id, _) in instances.iter().filter(|(_, instance)| instance.phase.is_wanted()) {
+            self.drain_because(*id, reason, why.to_owned());
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Apps with a volume. The tests play the part of its host.
+
+use super::*;
+use crate::ids::{ChangeId, CopyId, PackageDigest, VolumeId};
+use crate::volumes::{
+    self, Command as V, Content, FENCE, Failover, HOST_AWAY_MAX, Origin, Volume, VolumeSpec,
+};
+
+fn deploy(world: &mut World, failover: Failover, variant: &str) {
+    world.raise_to(volumes::VOLUMES_SINCE);
+    let data = VolumeSpec {
+        name: "data".parse().unwrap(),
+        path: "d".into(),
+        size_mb: None,
+        failover,
+        shared: false,
+    };
+    world.put("f", |spec| {
+        (spec.hosting.volumes, spec.scaling.min) = (vec![data], 2);
+        spec.env.insert("VARIANT".into(), variant.into());
+    });
+}
+
+fn volume(world: &World) -> (VolumeId, Volume) {
+    world.state.volumes.iter().next().map(|(id, volume)| (id, Volume::clone(volume))).unwrap()
+}
+
+fn content(byte: u8) -> Content {
+    Content { manifest: PackageDigest([byte; 32]), ..Content::default() }
+}
+
+/// The nodes and versions of the live instances.
+fn places(world: &World) -> BTreeSet<(u64, u64)> {
+    world.state.instances.live().map(|(_, instance)| (instance.node.0, instance.version)).collect()
+}
+
+/// Also returns the host.
+fn opened(failover: Failover) -> (World, u64) {
+    let mut world = World::new(3);
+    deploy(&mut world, failover, "1");
+    world.ticks(Millis::from_secs(12));
+    let (volume, Volume { users, .. }) = volume(&world);
+    let open =
+        V::Open { volume, revision: 0, instance: *users.first().unwrap(), copy: CopyId(1), is_new: true };
+    world.apply([V::Seed { volume, content: content(1) }, open].map(Command::Volumes).into());
+    assert_eq!((world.ready("f"), places(&world).len()), (2, 1));
+    let host = places(&world).first().unwrap().0;
+    (world, host)
+}
+
+fn close(world: &mut World) {
+    let (volume, Volume { revision, requests, .. }) = volume(world);
+    let save =
+        V::Save { volume, revision, content: content(2), at: world.state.clock, requests, closes: true };
+    world.apply(vec![Command::Volumes(save)]);
+}
+
+fn one_place_at_a_time(world: &mut World, seconds: u64) {
+    for _ in 0..seconds * 4 {
+        world.tick();
+        assert!(places(world).len() <= 1, "{:?}", places(world));
+    }
+}
+
+#[test]
+fn the_old_version_stops_first_and_returns_if_the_new_one_fails() {
+    let (mut world, host) = opened(Failover::Wait);
+    deploy(&mut world, Failover::Wait, "2");
+    one_place_at_a_time(&mut world, 5);
+    assert_eq!((places(&world), world.ready("f")), ([(host, 2)].into(), 2));
+
+    world.broken_versions.insert(3);
+    deploy(&mut world, Failover::Wait, "3");
+    one_place_at_a_time(&mut world, 10);
+    assert_eq!(places(&world), [(host, 2)].into());
+    assert_eq!(drains(&world.ticks(Millis::from_secs(120))), []);
+}
+
+#[test]
+fn a_volume_leaves_a_draining_host_only_once_it_is_saved() {
+    let (mut world, host) = opened(Failover::Wait);
+    world.condition(host, Condition::Draining);
+    one_place_at_a_time(&mut world, 5);
+    assert_eq!(places(&world), [].into());
+    close(&mut world);
+    one_place_at_a_time(&mut world, 5);
+    assert!(world.ready("f") == 2 && !places(&world).contains(&(host, 1)));
+}
+
+#[test]
+fn an_open_volume_leaves_a_lost_host_only_if_the_loss_is_accepted() {
+    for (failover, is_closed) in
+        [(Failover::Wait, false), (Failover::Wait, true), (Failover::Snapshot, false)]
+    {
+        let (mut world, host) = opened(failover);
+        if is_closed {
+            close(&mut world);
+        }
+        world.silent.insert(host);
+        let early = world.ticks(HOST_AWAY_MAX + FENCE);
+        assert_eq!(placements(&early).is_empty(), !is_closed);
+        one_place_at_a_time(&mut world, 60);
+        if failover == Failover::Wait && !is_closed {
+            assert!(holds(&early).iter().any(|hold| hold.contains("--accept-loss")), "{early:?}");
+            assert_eq!(world.live("f"), 0);
+            let (volume, from) = (volume(&world).0, Origin::Latest);
+            world.apply(vec![Command::Volumes(V::Restore {
+                volume,
+                from,
+                accepts_loss: true,
+                change: ChangeId(1),
+            })]);
+            world.ticks(FENCE + Millis::from_secs(2));
+        }
+        assert!(world.ready("f") == 2 && !places(&world).contains(&(host, 1)), "{failover:?}, {is_closed}");
+    }
+}
+
+#[test]
+fn a_volume_outlives_its_app_and_counts_for_its_owner() {
+    let (mut world, _) = opened(Failover::Wait);
+    let ((id, _), name) = (volume(&world), "f".parse().unwrap());
+    world.apply(vec![Command::Functions(functions::Command::Delete { name, force: true })]);
+    world.ticks(SECOND);
+    deploy(&mut world, Failover::Wait, "1");
+    world.ticks(SECOND);
+    assert!(world.state.volumes.get(id).unwrap().is_detached);
+    assert!(
+        world
+            .state
+            .instances
+            .live()
+            .all(|(_, instance)| instance.volumes.len() == 1 && instance.volumes[0] != id)
+    );
+    assert_eq!(world.state.volumes.owned_bytes(&"owner".parse().unwrap()), 2 << 30);
+    world.apply(vec![Command::Volumes(V::Delete { volume: id })]);
+    assert!(world.state.packages.is_empty());
+}

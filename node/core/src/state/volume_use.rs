@@ -1,0 +1,345 @@
+//! Which volumes a function gets, and where and when its instances may run.
+
+use std::fmt;
+
+use super::ClusterState;
+use crate::accounts::{self, Action, Limits};
+use crate::functions::{Alias, Function, Spec, Version};
+use crate::ids::{AccountName, FunctionName, InstanceId, NodeId, VolumeId, VolumeName};
+use crate::instances::{Instance, Trigger};
+use crate::mutant;
+use crate::rejection::Rejection;
+use crate::units::{Millis, Timestamp};
+use crate::volumes::{Cause, Trouble, VOLUMES_MAX, Volume};
+
+/// Why an instance cannot have its volumes now.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum VolumeObstacle {
+    #[error("its app has no volume `{0}` any more")]
+    Gone(VolumeName),
+    #[error("only one version can have a volume, so no other can be invoked by its number or an alias")]
+    NotCurrent,
+    #[error("version {0} has its volume, and stops first")]
+    OtherVersion(u64),
+    #[error("volume {0} is being restored")]
+    Restoring(VolumeId),
+    #[error("volume {0} waits until its previous host has certainly stopped writing")]
+    Fenced(VolumeId),
+    #[error("its volumes are on different hosts, until one of them is closed")]
+    Split,
+    #[error("{0}")]
+    Stranded(Stranding),
+}
+
+/// An open volume whose copy is out of reach. Every account may read the text, so it names no app.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stranding {
+    pub volume: VolumeId,
+    pub node: NodeId,
+    pub since: Timestamp,
+    is_missing: bool,
+    /// The age of the latest snapshot when the host was lost.
+    unsaved: Millis,
+}
+
+impl fmt::Display for Stranding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Stranding { volume, node, is_missing, unsaved, .. } = self;
+        let what = if *is_missing { "whose disk lacks its current files" } else { "which is down" };
+        write!(
+            f,
+            "volume {volume} waits for node {node}, {what}. Its latest snapshot was {} s old by then. To continue from \
+             that snapshot and lose later writes, run `muster volume restore {volume} --accept-loss`",
+            unsaved.0.div_ceil(1000)
+        )
+    }
+}
+
+impl ClusterState {
+    pub fn stranding(&self, id: VolumeId) -> Option<Stranding> {
+        let volume = self.volumes.get(id)?;
+        let (node, since) = volume.open_on().zip(self.stranded_since(volume))?;
+        let known = self.nodes.get(node).map_or(self.clock, |node| node.changed_at);
+        let lost_at = if since > Timestamp(0) { since } else { known.max(volume.saved_at) };
+        let is_missing = volume.trouble == Some(Trouble::Missing);
+        Some(Stranding { volume: id, node, since, is_missing, unsaved: lost_at.since(volume.saved_at) })
+    }
+
+    /// The volumes of an instance with this spec, in its order.
+    ///
+    /// # Errors
+    /// If one was deleted, or a worker and its app have different owners.
+    pub fn volumes_for(
+        &self,
+        name: &FunctionName,
+        spec: &Spec,
+    ) -> Result<Vec<(VolumeId, &Volume)>, VolumeObstacle> {
+        if spec.hosting.volumes.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (app, function) = (spec.app_of_volumes(name), self.functions.get(name.as_str()));
+        let is_own = |volume: &Volume| function.is_some_and(|function| function.owner == volume.owner);
+        let find = |name: &VolumeName| match self.volumes.find(&app, name) {
+            Some((id, volume)) if is_own(volume) => Ok((id, &**volume)),
+            _ => Err(VolumeObstacle::Gone(name.clone())),
+        };
+        spec.hosting.volumes.iter().map(|wanted| find(&wanted.name)).collect()
+    }
+
+    /// The node on which a new instance of a version must run. `None`: any. `is_exec`: it runs a user's command, which may do so
+    /// beside another version.
+    ///
+    /// # Errors
+    /// If it may not run now.
+    pub fn volume_host(
+        &self,
+        name: &FunctionName,
+        version: &Version,
+        is_exec: bool,
+        now: Timestamp,
+    ) -> Result<Option<NodeId>, VolumeObstacle> {
+        let (mut hosts, mut rival) = (Vec::new(), None);
+        for (id, volume) in self.volumes_for(name, &version.spec)?.into_iter().filter(|(_, it)| !it.is_shared)
+        {
+            if let Some(stranding) = self.stranding(id) {
+                return Err(VolumeObstacle::Stranded(stranding));
+            } else if volume.restoring.is_some() {
+                return Err(VolumeObstacle::Restoring(id));
+            } else if now < volume.fenced_until {
+                return Err(VolumeObstacle::Fenced(id));
+            }
+            for (_, user) in self.users_of(volume) {
+                hosts.push(user.node);
+                let is_rival = user.function == *name && user.version != version.number;
+                rival = rival.or((is_rival && user.cause.trigger != Trigger::Exec).then_some(user.version));
+            }
+            hosts.extend(volume.open_on());
+        }
+        hosts.dedup();
+        match (rival.filter(|_| !is_exec && !mutant!("versions-share-a-volume")), hosts.as_slice()) {
+            (Some(other), _) => Err(VolumeObstacle::OtherVersion(other)),
+            (None, [_, _, ..]) => Err(VolumeObstacle::Split),
+            (None, _) => Ok(hosts.first().copied()),
+        }
+    }
+
+    /// The node that has a copy of a spec's volumes, and so starts soonest.
+    pub fn volume_home(&self, name: &FunctionName, spec: &Spec) -> Option<NodeId> {
+        let local = self.volumes_for(name, spec).ok()?.into_iter().filter(|(_, volume)| !volume.is_shared);
+        local.max_by_key(|(_, volume)| volume.used_bytes())?.1.home.map(|home| home.node)
+    }
+
+    pub(crate) fn users_of<'a>(
+        &'a self,
+        volume: &'a Volume,
+    ) -> impl Iterator<Item = (InstanceId, &'a Instance)> {
+        volume.users.iter().filter_map(|id| Some((*id, &**self.instances.get(*id)?)))
+    }
+
+    /// Whether an instance cannot leave its host without the others of its app.
+    pub fn has_local_volume(&self, instance: &Instance) -> bool {
+        instance.volumes.iter().any(|id| self.volumes.get(*id).is_some_and(|volume| !volume.is_shared))
+    }
+
+    /// Refuses a placement that its volumes do not allow. Otherwise returns them.
+    pub(super) fn check_volume_host(
+        &self,
+        name: &FunctionName,
+        version: &Version,
+        trigger: Trigger,
+        node: NodeId,
+    ) -> Result<Vec<VolumeId>, Rejection> {
+        let refused = |obstacle: VolumeObstacle| Rejection::Conflict(obstacle.to_string());
+        let host = self.volume_host(name, version, trigger == Trigger::Exec, self.clock).map_err(refused)?;
+        if let Some(host) = host.filter(|host| *host != node) {
+            return Err(Rejection::Stale(format!("the volumes of `{name}` are on node {host}")));
+        }
+        Ok(self.volumes_for(name, &version.spec).map_err(refused)?.into_iter().map(|(id, _)| id).collect())
+    }
+
+    /// For an instance that has become live.
+    pub(super) fn add_user(&mut self, id: InstanceId, instance: &Instance) {
+        for volume in &instance.volumes {
+            let _no_snapshot_without_room = self.change_volume(*volume, |volume, _| {
+                if instance.cause.trigger == Trigger::Release && !volume.is_shared {
+                    volume.request(Cause::Release);
+                }
+                Ok(())
+            });
+            self.volumes.update(*volume, |volume| _ = volume.users.insert(id));
+        }
+    }
+
+    /// Whether the files that a lost instance has open are still the current ones.
+    pub(super) fn keeps_copies(&self, lost: &Instance) -> bool {
+        lost.volumes.iter().all(|id| {
+            self.volumes.get(*id).is_some_and(|volume| {
+                let is_current = volume
+                    .home
+                    .is_some_and(|home| home.node == lost.node && Some(home.since) <= lost.ready_at);
+                !volume.is_detached
+                    && volume.owner == lost.owner
+                    && (volume.is_shared || is_current && volume.restoring.is_none())
+            })
+        })
+    }
+
+    /// Whether no instance on another node, or of another version, has taken the volumes of a lost one.
+    pub(super) fn has_no_volume_rival(&self, lost: &Instance) -> bool {
+        let local =
+            lost.volumes.iter().filter_map(|id| self.volumes.get(*id)).filter(|volume| !volume.is_shared);
+        local.flat_map(|volume| self.users_of(volume)).all(|(_, user)| {
+            user.node == lost.node && (user.function != lost.function || user.version == lost.version)
+        })
+    }
+
+    /// Refuses a spec with volumes that the caller may not add, or for which there is no room.
+    pub(super) fn check_volumes(
+        &self,
+        name: &FunctionName,
+        spec: &Spec,
+        caller: &AccountName,
+    ) -> Result<(), Rejection> {
+        if spec.hosting.volumes.is_empty() {
+            return Ok(());
+        }
+        let (app, function) = (spec.app_of_volumes(name), self.functions.get(name.as_str()));
+        let owner = function.map_or(caller, |function| &function.owner);
+        if app != *name {
+            return self.check_worker_volumes(name, spec, owner, caller);
+        }
+        let (mut count, mut added_mb) = (self.volumes.count(), 0);
+        for wanted in &spec.hosting.volumes {
+            let known = self.volumes.find(name, &wanted.name).map(|(_, known)| known);
+            if known.is_some_and(|known| known.is_shared != wanted.shared) {
+                return Err(Rejection::Conflict(format!(
+                    "`volumes`: `{}` exists with another value of `shared`: give the new volume another name",
+                    wanted.name
+                )));
+            }
+            count += usize::from(known.is_none());
+            added_mb += wanted.size_in_effect_mb().saturating_sub(known.map_or(0, |known| known.size_mb));
+        }
+        if count > VOLUMES_MAX {
+            return Err(Rejection::Limit { what: "volumes".into(), max: VOLUMES_MAX as u64 });
+        }
+        // A user who manages an admin's function does not get around the user's own limit.
+        let accountable = if self.accounts.is_admin(owner) { caller } else { owner };
+        self.check_volume_room(accountable, u64::from(added_mb) << 20)
+    }
+
+    fn check_worker_volumes(
+        &self,
+        name: &FunctionName,
+        spec: &Spec,
+        owner: &AccountName,
+        caller: &AccountName,
+    ) -> Result<(), Rejection> {
+        let (app, current) =
+            (spec.app_of_volumes(name), self.functions.get(name.as_str()).map(|it| &it.current().spec));
+        let kept = current.filter(|current| current.app_of_volumes(name) == app);
+        for wanted in &spec.hosting.volumes {
+            let had_it =
+                kept.is_some_and(|kept| kept.hosting.volumes.iter().any(|own| own.name == wanted.name));
+            let is_usable = self
+                .volumes
+                .find(&app, &wanted.name)
+                .is_some_and(|(_, known)| known.owner == *owner && known.is_shared == wanted.shared);
+            if !is_usable || !(had_it || self.allows(caller, Action::Manage, &app)) {
+                return Err(Rejection::Forbidden(format!(
+                    "`volumes`: a worker gets `{}` only if `{app}` has that volume, has the same owner, and is managed by \
+                     `{caller}`",
+                    wanted.name
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Volumes and packages share one limit.
+    pub(super) fn check_volume_room(&self, account: &AccountName, added_bytes: u64) -> Result<(), Rejection> {
+        let wanted = self.volumes.owned_bytes(account) + self.packages.used_bytes(account) + added_bytes;
+        let limit = self.limits_of(account).package_bytes.filter(|_| added_bytes > 0);
+        accounts::check_limit("bytes of packages and volumes", wanted, limit)
+    }
+
+    /// The limits of an account, less what its volumes take of the room for packages.
+    pub fn limits_for_packages(&self, account: &AccountName) -> Limits {
+        let limits = self.limits_of(account);
+        let left = limits.package_bytes.map(|max| max.saturating_sub(self.volumes.owned_bytes(account)));
+        Limits { package_bytes: left, ..limits }
+    }
+
+    /// Makes the volumes of a function follow a new version, a new owner or its deletion. None is ever deleted here.
+    pub(super) fn settle_volumes(&mut self, name: &FunctionName) {
+        if self.volumes.count() == 0
+            && self.functions.get(name.as_str()).is_none_or(|it| it.current().spec.hosting.volumes.is_empty())
+        {
+            return;
+        }
+        let function = self.functions.get(name.as_str()).cloned();
+        for id in Vec::from_iter(self.volumes.of_app(name).map(|(id, _)| id)) {
+            match &function {
+                Some(function) => self.volumes.update(id, |volume| volume.owner = function.owner.clone()),
+                None => self.volumes.detach(id),
+            }
+        }
+        let of_app = self.volumes.iter().filter(|(_, volume)| volume.app == *name).map(|(id, _)| id);
+        let used = self.instances.of_function(name.as_str()).flat_map(|(_, it)| it.volumes.iter().copied());
+        for id in Vec::from_iter(of_app.chain(used)) {
+            let Some(volume) = self.volumes.get(id).cloned() else { continue };
+            let why = "its volume belongs to another account now, or its app was deleted";
+            self.drain_users(id, why, |user| volume.is_detached || user.owner != volume.owner);
+        }
+        if let Some(function) =
+            function.filter(|function| function.current().spec.app_of_volumes(name) == *name)
+        {
+            self.provide_volumes(name, &function);
+        }
+        self.charge_packages();
+    }
+
+    fn provide_volumes(&mut self, name: &FunctionName, function: &Function) {
+        let current = function.current();
+        for wanted in &current.spec.hosting.volumes {
+            let Some((id, known)) = self.volumes.find(name, &wanted.name) else {
+                self.volumes.create(current.change.0, Volume::new(name, &function.owner, wanted, self.clock));
+                continue;
+            };
+            let size_mb = known.resized_mb(wanted.size_in_effect_mb());
+            let is_resized = size_mb != known.size_mb && !known.is_shared;
+            self.volumes.update(id, |volume| (volume.size_mb, volume.failover) = (size_mb, wanted.failover));
+            if is_resized {
+                self.drain_users(id, "its volume gets another size", |user| !user.is_one_off());
+            }
+        }
+    }
+
+    /// Refuses an alias for a version with a volume: it would soon run beside a newer one.
+    pub(super) fn check_alias(&self, name: &FunctionName, alias: &Alias) -> Result<(), Rejection> {
+        let versions = self.functions.get(name.as_str()).into_iter().flat_map(|function| function.versions());
+        let mut named = versions.filter(|version| alias.weights.contains_key(&version.number));
+        named.find(|version| version.spec.has_local_volumes()).map_or(Ok(()), |version| {
+            Err(Rejection::Conflict(format!(
+                "version {} of `{name}` has a volume, which only one version can have at a time: it cannot have an alias or \
+                 be a canary",
+                version.number
+            )))
+        })
+    }
+}
+
+impl Function {
+    /// Whether the current version has failed to start, and the previous one has its volumes back. Each further attempt would
+    /// stop that one again, so there is none until the next deployment.
+    pub fn has_given_way(&self) -> bool {
+        self.health.consecutive_failures > 0
+            && self.current().spec.has_local_volumes()
+            && self.fallback().is_some_and(|old| old.version.spec.has_local_volumes())
+    }
+
+    /// Whether a version may have instances for the requests that name it.
+    pub fn may_serve_by_number(&self, version: &Version) -> bool {
+        !version.spec.has_local_volumes() || version.number == self.current().number && !self.has_given_way()
+    }
+}

@@ -1,0 +1,293 @@
+//! Applies the commands of [`volumes`](crate::volumes).
+
+use std::sync::Arc;
+
+use super::{ClusterState, CommandResult, Reply};
+use crate::accounts::Action;
+use crate::ids::{AccountName, ChangeId, CopyId, InstanceId, VolumeId};
+use crate::instances::{DrainReason, truncated};
+use crate::mutant;
+use crate::nodes::Condition;
+use crate::rejection::Rejection;
+use crate::units::Timestamp;
+use crate::volumes::{
+    Cause, Command, Content, Failover, HOST_AWAY_MAX, Home, Origin, Trouble, Volume, VolumeSpec,
+};
+
+impl ClusterState {
+    /// Whether an account may read, restore and delete a volume. Whoever manages its app can read its files anyway.
+    pub fn may_manage_volume(&self, account: &AccountName, volume: &Volume) -> bool {
+        match volume.is_detached {
+            true => {
+                self.accounts.is_admin(account) || volume.owner == *account && self.may_manage_any(account)
+            }
+            false => self.allows(account, Action::Manage, &volume.app),
+        }
+    }
+
+    /// What the current version of its app says about a volume.
+    pub fn spec_of_volume(&self, volume: &Volume) -> Option<&VolumeSpec> {
+        let app = self.functions.get(volume.app.as_str()).filter(|_| !volume.is_detached)?;
+        app.current().spec.hosting.volumes.iter().find(|named| named.name == volume.name)
+    }
+
+    /// Whether a volume has been out of reach for longer than a restart takes, and does not fail over by itself.
+    pub fn waits_for_host(&self, id: VolumeId, now: Timestamp) -> bool {
+        let waiting = self.volumes.get(id).filter(|volume| !fails_over(volume));
+        waiting
+            .and_then(|volume| self.stranded_since(volume))
+            .is_some_and(|since| now >= since + HOST_AWAY_MAX)
+    }
+
+    /// Since when the copy of an open volume is out of reach.
+    pub fn stranded_since(&self, volume: &Volume) -> Option<Timestamp> {
+        let host = volume.open_on()?;
+        match self.nodes.get(host) {
+            _ if volume.trouble == Some(Trouble::Missing) => Some(Timestamp(0)),
+            Some(node) => (node.condition == Condition::Down).then_some(node.changed_at),
+            // A host that has rebuilt itself registers in a moment.
+            None => Some(
+                self.members.enrolled().find(|(id, _)| *id == host).map_or(Timestamp(0), |(_, new)| new.at),
+            ),
+        }
+    }
+
+    /// Continues each volume from its latest snapshot, because whoever restores a backup has chosen its data.
+    ///
+    /// This is no command: only a restore uses it, on a state that no cluster has yet.
+    pub fn close_volumes(&mut self) {
+        for id in Vec::from_iter(self.volumes.iter().filter(|(_, it)| !it.is_shared).map(|(id, _)| id)) {
+            let _stays_open_without_room = self.change_volume(id, |volume, _| {
+                (volume.home, volume.is_open, volume.trouble) = (None, false, None);
+                Ok(())
+            });
+        }
+    }
+
+    pub(super) fn volumes_command(&mut self, command: &Command) -> CommandResult {
+        match *command {
+            Command::Seed { volume, content } => self.change_volume(volume, |volume, now| {
+                if volume.history.latest().is_none() {
+                    volume.add_snapshot(Cause::First, content, now);
+                }
+                Ok(())
+            }),
+            Command::Open { volume, revision, instance, copy, is_new } => {
+                self.open_volume(volume, revision, instance, copy, is_new)
+            }
+            Command::Save { volume, revision, content, at, requests, closes } => {
+                self.change_volume(volume, |volume, now| {
+                    volume.check_revision(revision)?;
+                    save(volume, content, at.min(now), requests, closes)
+                })
+            }
+            Command::SetAside { volume, content } => self.change_volume(volume, |volume, now| {
+                if volume.history.iter().all(|known| known.content.manifest != content.manifest) {
+                    volume.add_snapshot(Cause::SetAside, content, now);
+                }
+                Ok(())
+            }),
+            Command::Report { volume, revision, ref trouble } => self.change_volume(volume, |volume, _| {
+                volume.check_revision(revision)?;
+                volume.trouble = trouble.clone().filter(|_| volume.is_open).map(|trouble| match trouble {
+                    Trouble::Unsaved(why) => Trouble::Unsaved(truncated(why)),
+                    Trouble::Missing => Trouble::Missing,
+                });
+                Ok(())
+            }),
+            Command::FailOver { volume: id, revision } => {
+                let volume = self.volumes.existing(id)?;
+                volume.check_revision(revision)?;
+                if !fails_over(volume) || self.stranded_since(volume).is_none() {
+                    return Err(Rejection::Stale(format!("volume {id} stays on its host")));
+                }
+                self.change_volume(id, |volume, now| {
+                    volume.abandon_copy(now);
+                    Ok(())
+                })?;
+                self.drain_users(id, "its volume has failed over", |_| true);
+                Ok(Reply::Done)
+            }
+            Command::Request { volume: id } => {
+                self.check_within_reach(id)?;
+                self.change_volume(id, |volume, _| {
+                    if volume.history.latest().is_none() {
+                        return Err(Rejection::Conflict(format!(
+                            "volume {id} is empty, because its app has not run yet"
+                        )));
+                    }
+                    volume.request(Cause::Manual);
+                    Ok(())
+                })
+            }
+            Command::Restore { volume, from, accepts_loss, change } => {
+                self.restore_volume(volume, from, accepts_loss, change)
+            }
+            Command::Delete { volume } => self.delete_volume(volume),
+        }
+    }
+
+    /// Makes a change that may add or remove snapshots. After a refusal, nothing has changed.
+    pub(super) fn change_volume(
+        &mut self,
+        id: VolumeId,
+        change: impl FnOnce(&mut Volume, Timestamp) -> Result<(), Rejection>,
+    ) -> CommandResult {
+        let before = Arc::clone(self.volumes.existing(id)?);
+        let mut after = Volume::clone(&before);
+        change(&mut after, self.clock)?;
+        after.settle(self.clock);
+        self.packages.replace_snapshots(&before.contents(), &after.contents(), self.version, self.clock)?;
+        self.volumes.update(id, |volume| *volume = after);
+        Ok(Reply::Done)
+    }
+
+    fn open_volume(
+        &mut self,
+        id: VolumeId,
+        revision: u64,
+        instance: InstanceId,
+        copy: CopyId,
+        is_new: bool,
+    ) -> CommandResult {
+        let node = self.instances.live_one(instance, None)?.node;
+        self.change_volume(id, |volume, now| {
+            volume.check_revision(revision)?;
+            let is_current = volume.home.is_some_and(|home| (home.node, home.copy) == (node, copy));
+            let is_free = !volume.is_open
+                && volume.history.latest().is_some()
+                && now >= volume.fenced_until
+                && (!volume.is_shared || volume.home.is_none());
+            if !volume.users.contains(&instance) || !(if is_new { is_free } else { is_current }) {
+                return Err(Rejection::Stale(format!("node {node} may not open volume {id} with this copy")));
+            }
+            if is_new {
+                volume.home = Some(Home { node, copy, since: now });
+            }
+            if !volume.is_open {
+                volume.saved_at = now;
+            }
+            (volume.is_open, volume.revision) = (!volume.is_shared, revision + 1);
+            Ok(())
+        })
+    }
+
+    /// Refuses a shared volume, and one whose host cannot save it.
+    fn check_within_reach(&self, id: VolumeId) -> Result<(), Rejection> {
+        let volume = self.volumes.existing(id)?;
+        if volume.is_shared {
+            return Err(Rejection::Conflict(format!(
+                "volume {id} is shared, and has no snapshots: use the tools of its file system"
+            )));
+        }
+        self.stranding(id).map_or(Ok(()), |stranding| Err(Rejection::Conflict(stranding.to_string())))
+    }
+
+    fn restore_volume(
+        &mut self,
+        id: VolumeId,
+        from: Origin,
+        accepts_loss: bool,
+        change: ChangeId,
+    ) -> CommandResult {
+        let volume = self.volumes.existing(id)?;
+        if volume.last_restore == Some(change) {
+            return Ok(Reply::Done);
+        }
+        let abandons = accepts_loss && (self.stranded_since(volume).is_some() || volume.trouble.is_some());
+        if !abandons {
+            self.check_within_reach(id)?;
+        }
+        let next = match from {
+            Origin::Latest if abandons => None,
+            Origin::Latest => {
+                return Err(Rejection::Conflict(format!(
+                    "volume {id} has lost nothing, and was left as it is: to go back, name a snapshot"
+                )));
+            }
+            Origin::Snapshot(number) => {
+                let unknown = || Rejection::Conflict(format!("volume {id} has no snapshot {number}"));
+                let content = volume.history.get(number).ok_or_else(unknown)?.content;
+                Some((Cause::Restore, Content { added_bytes: 0, ..content }))
+            }
+            Origin::Import(content) => Some((Cause::Import, content)),
+        };
+        // A full volume holds a little more than its size.
+        if let Some((_, content)) = next.filter(|(_, it)| it.used_bytes > volume.size_bytes() / 4 * 5) {
+            return Err(Rejection::Conflict(format!(
+                "the files take {} MiB, and volume {id} has {}: raise its `size_mb` first",
+                content.used_bytes >> 20,
+                volume.size_mb
+            )));
+        }
+        self.change_volume(id, |volume, now| {
+            if abandons {
+                volume.abandon_copy(now);
+            }
+            (volume.restoring, volume.last_restore) = (next.or(volume.restoring), Some(change));
+            Ok(())
+        })?;
+        self.drain_users(id, "its volume is being restored", |_| true);
+        Ok(Reply::Done)
+    }
+
+    fn delete_volume(&mut self, id: VolumeId) -> CommandResult {
+        let volume = Arc::clone(self.volumes.existing(id)?);
+        if self.spec_of_volume(&volume).is_some() {
+            return Err(Rejection::Conflict(format!(
+                "`{}` uses volume {id}: deploy it without `{}`, or delete it first",
+                volume.app, volume.name
+            )));
+        }
+        if !volume.users.is_empty() {
+            return Err(Rejection::Conflict(format!(
+                "instances still have volume {id}: wait until they have stopped"
+            )));
+        }
+        self.packages.replace_snapshots(&volume.contents(), &[], self.version, self.clock)?;
+        self.volumes.delete(id, self.clock);
+        self.charge_packages();
+        Ok(Reply::Done)
+    }
+
+    /// Stops the instances with a volume that `which` selects.
+    pub(super) fn drain_users(
+        &mut self,
+        id: VolumeId,
+        why: &str,
+        which: impl Fn(&crate::instances::Instance) -> bool,
+    ) {
+        let users = self.volumes.get(id).into_iter().flat_map(|volume| volume.users.iter().copied());
+        for user in Vec::from_iter(users.filter(|user| self.instances.get(*user).is_some_and(|it| which(it))))
+        {
+            self.drain_and_record(user, DrainReason::Volume, why).expect("the users of a volume are live");
+        }
+    }
+}
+
+/// Whether the owner has accepted the loss in advance.
+pub(crate) fn fails_over(volume: &Volume) -> bool {
+    volume.failover == Failover::Snapshot || mutant!("volume-fails-over-unasked")
+}
+
+fn save(
+    volume: &mut Volume,
+    content: Content,
+    at: Timestamp,
+    requests: u64,
+    closes: bool,
+) -> Result<(), Rejection> {
+    if !volume.is_open {
+        return Err(Rejection::Stale("the volume is closed".into()));
+    }
+    let has_changed =
+        volume.history.latest().is_none_or(|latest| latest.content.manifest != content.manifest);
+    let routine = has_changed.then_some(if closes { Cause::Stop } else { Cause::Periodic });
+    let is_served = requests == volume.requests;
+    if let Some(cause) = volume.wanted.take_if(|_| is_served).or(routine) {
+        volume.add_snapshot(cause, content, at);
+    }
+    (volume.is_open, volume.saved_at, volume.trouble) = (!closes, at, None);
+    volume.revision += 1;
+    Ok(())
+}

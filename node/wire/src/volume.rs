@@ -1,0 +1,42 @@
+//! The volumes in a spec.
+
+use serde::{Deserialize, Serialize};
+
+use crate::printed::{Printed, printed};
+
+/// A directory that outlives the function's instances.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct VolumeSpec {
+    /// 1 to 64 of `A-Z`, `a-z`, `0-9`, `-` and `_`. Another name is another volume.
+    pub name: String,
+    /// Relative to the working directory, or absolute except with the process engine. A path that ends in `.db`, `.db3`,
+    /// `.sqlite` or `.sqlite3` is an SQLite file, and any other a directory.
+    pub path: String,
+    /// In MiB, 1 to 32,768. If absent, 1,024.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size_mb: Option<u32>,
+    #[serde(default)]
+    pub failover: Failover,
+    /// Whether it is in the hosts' `volumes.shared_dir`, so that instances can run on several hosts. It then has no snapshots,
+    /// and its size is not enforced.
+    #[serde(default)]
+    pub shared: bool,
+}
+
+printed!(VolumeSpec; shown: name, path, size_mb, failover, shared);
+
+/// What happens if the host of a volume is lost while it may have unsaved writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum Failover {
+    /// The app waits until the host returns, or someone accepts the loss.
+    #[default]
+    Wait,
+    /// The app continues from the latest snapshot.
+    Snapshot,
+}
+
+impl Printed for Failover {}
