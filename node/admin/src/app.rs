@@ -83,6 +83,7 @@ pub struct Handles {
     pub telemetry: Telemetry,
     pub acme: Option<AcmeConfig>,
     pub packages: Packages,
+    pub volumes: muster_agent::volumes::Volumes,
     pub calls: Calls,
     pub images: Images,
     pub secrets: Secrets,

@@ -218,3 +218,21 @@ impl Disk {
         muster_util::disk::Reserve { percent, bytes: keep_free_mb.saturating_mul(1 << 20) }
     }
 }
+
+/// The directories that apps keep: see the guide on volumes.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Volumes {
+    /// How often a volume in use gets a snapshot, if its files have changed: 1 to 86,400. This is how much the loss of its host
+    /// can cost.
+    pub snapshot_every_seconds: u64,
+    /// Where this host has mounted a file system that other hosts share, such as NFS or CephFS. Volumes with `shared = true` are
+    /// kept there, and run only on such hosts.
+    pub shared_dir: Option<PathBuf>,
+}
+
+impl Default for Volumes {
+    fn default() -> Self {
+        Volumes { snapshot_every_seconds: 60, shared_dir: None }
+    }
+}

@@ -31,6 +31,7 @@ pub struct Description {
     pub capacity: Capacity,
     pub labels: BTreeMap<String, String>,
     pub cost_per_hour: Option<String>,
+    pub has_shared_volumes: bool,
 }
 
 /// What the node registers about itself.
@@ -45,6 +46,9 @@ pub fn profile(config: Description, engines: &Engines) -> anyhow::Result<Profile
     let capacity = resources(config.capacity, &limits)?;
     let mut labels = config.labels;
     labels.extend(config.cost_per_hour.map(|cost| (COST_LABEL.to_owned(), cost)));
+    labels.extend(
+        config.has_shared_volumes.then(|| (muster_core::volumes::SHARED_LABEL.to_owned(), "yes".to_owned())),
+    );
     let limitations: Vec<String> = engines.values().flat_map(|engine| engine.limitations()).collect();
     for limitation in &limitations {
         tracing::warn!("{limitation}");

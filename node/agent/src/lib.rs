@@ -2,6 +2,7 @@
 //!
 //! * [`Agent`] makes the instances on this host match the replicated assignment.
 //! * [`images`] and [`packages`] provide what functions are deployed from; [`logs`] reads what instances write.
+//! * [`volumes`] keeps the files that outlive instances.
 //! * [`commands`] reaches the commands that run in one-off instances.
 //! * [`host`] describes the host to the cluster, and [`HostEngines`] connects to its [`engines`].
 //! * [`sleep_storage`] sets up the swap for sleeping instances.
@@ -21,6 +22,7 @@ mod listeners;
 pub mod logs;
 pub mod packages;
 pub mod sleep_storage;
+pub mod volumes;
 mod work;
 
 pub use environment::Environment;

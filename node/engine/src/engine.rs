@@ -1,7 +1,9 @@
 //! The interface of all engines.
 
+use crate::VolumeUser;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
+use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
@@ -46,6 +48,22 @@ pub trait Engine: Send + Sync + Debug {
     /// returns its address, so a launch can be repeated after a lost reply. Returns [`EngineError::Exited`] if the
     /// instance has ended. The caller limits how many launches run at once.
     async fn launch(&self, launch: &Launch) -> Result<SocketAddr, EngineError>;
+
+    /// Whom the files of a launch's volumes must belong to.
+    async fn volume_user(&self, _launch: &Launch, _is_shared: bool) -> Result<VolumeUser, EngineError> {
+        Ok(VolumeUser::of_node())
+    }
+
+    /// Writes what the package or image of a launch has at the path of a volume to `out`, as a tar. Returns `None` if it has
+    /// nothing there.
+    async fn first_content(
+        &self,
+        _launch: &Launch,
+        _path: &str,
+        _out: File,
+    ) -> Result<Option<File>, EngineError> {
+        Ok(None)
+    }
 
     /// Waits until an instance can serve requests; see [`readiness::wait_ready`].
     async fn wait_ready(
@@ -97,6 +115,11 @@ pub trait Engine: Send + Sync + Debug {
     /// Like [`Engine::pause`], but so that the instance cannot resume itself, if the engine can do that.
     async fn freeze(&self, instance: InstanceId) -> Result<(), EngineError> {
         self.pause(instance).await
+    }
+
+    /// Whether a paused instance has come to a halt. A signal takes effect only when a system call returns.
+    async fn is_still(&self, instance: InstanceId) -> bool {
+        self.processes(instance).await.is_none_or(|processes| processes.are_still())
     }
 
     /// The processes of an instance. `None` if the engine cannot find them.

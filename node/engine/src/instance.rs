@@ -40,6 +40,7 @@ pub struct Launch {
     /// The modification time of the files of its package, in seconds.
     pub file_time: u64,
     pub reach: Reach,
+    pub volumes: Vec<crate::Mount>,
 }
 
 /// What an instance needs to invoke other functions.

@@ -8,6 +8,7 @@
 //! [`listening`] finds out why one does not,
 //! `adapter` starts programs that are not servers, [`logs`] keeps the output of instances, [`images`] has the rules for
 //! images, [`Reach`] says which services and hosts an instance may connect to, [`package`] unpacks uploaded packages, and [`disk`] reserves disk space for the node.
+//! A [`Mount`] is a volume that an instance gets, and `written` finds the data that it keeps elsewhere.
 //! [`activity`] shows whether an instance still works, and `waking` resumes it without alarming its supervisor.
 //! [`paging`] moves the memory of sleeping instances to swap and back. The network of instances is in
 //! [`muster_hostnet`], and the client for registries in [`muster_registry`].
@@ -37,8 +38,10 @@ mod reuse_probe;
 mod sandbox;
 mod secret_env;
 mod secrets;
+mod volumes;
 mod waking;
 pub mod watchdog;
+mod written;
 
 pub use cgroup::{CgroupLimits, cgroup_limits};
 pub use cpu::CpuSource;
@@ -57,3 +60,5 @@ pub use process::ProcessEngine;
 pub use sandbox::{Diagnosis, Probes, SandboxEngine, SandboxSettings, blocked_ports};
 pub use secret_env::SecretEnv;
 pub use secrets::{SecretValue, SecretValues};
+pub use volumes::{Mount, VolumeUser};
+pub use written::Since;

@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
@@ -14,17 +14,28 @@ use crate::sys;
 const ATTEMPTS: usize = 100;
 
 pub(crate) fn mount_at(file: &Path, target: &Path) -> io::Result<()> {
-    let open = |path: &Path| File::options().read(true).write(true).open(path);
-    let (file, control) = (open(file)?, open(Path::new("/dev/loop-control"))?);
+    let (device, _kept_attached) = attach_loop(&open(file)?)?;
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOATIME;
+    Ok(mount(Some(&device), target, Some("ext4"), flags, Some("nobarrier,noinit_itable"))?)
+}
+
+/// Returns a loop device with the content of a file. It keeps that until it is neither open nor mounted.
+///
+/// # Errors
+/// If this process may not use loop devices.
+pub fn attach_loop(file: &File) -> io::Result<(PathBuf, File)> {
+    let control = open(Path::new("/dev/loop-control"))?;
     for _ in 0..ATTEMPTS {
-        let path = format!("/dev/loop{}", sys::free_loop_device(&control)?);
-        let device = open(Path::new(&path))?;
-        match sys::attach_loop_device(&device, &file) {
-            Err(Errno::EBUSY) => continue,
-            attached => attached?,
+        let path = PathBuf::from(format!("/dev/loop{}", sys::free_loop_device(&control)?));
+        let device = open(&path)?;
+        match sys::attach_loop_device(&device, file) {
+            Err(Errno::EBUSY) => {}
+            attached => return Ok(attached.map(|()| (path, device))?),
         }
-        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOATIME;
-        return Ok(mount(Some(path.as_str()), target, Some("ext4"), flags, Some("nobarrier,noinit_itable"))?);
     }
     Err(Errno::EBUSY.into())
+}
+
+fn open(path: &Path) -> io::Result<File> {
+    File::options().read(true).write(true).open(path)
 }

@@ -8,10 +8,10 @@
 //! ```
 //!
 //! All but the last step happens before a function needs the sandbox. An image gets a range of `users`, and scratch files may be
-//! on a `disk`.
+//! on a `disk`. `volumes` are mounted last.
 //!
 //! **Invariant.** No process enters a sandbox after the function has started, and no mount follows a path that an image or a
-//! function controls.
+//! function controls while the host's files can be reached.
 
 pub mod devices;
 mod disk;
@@ -27,6 +27,7 @@ mod seccomp;
 mod spawner;
 mod sys;
 mod users;
+mod volumes;
 
 use std::io::Write;
 use std::os::unix::net::UnixStream;
@@ -39,6 +40,7 @@ use seccompiler::BpfProgram;
 
 use crate::sys::exit;
 
+pub use disk::attach_loop;
 pub use oom_score::OomScore;
 pub use protocol::*;
 pub use spawner::Spawner;

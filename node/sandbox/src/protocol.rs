@@ -28,6 +28,23 @@ pub const ENDED: &str = "ended";
 /// An image has the user and group ids below this one, if it has [many](Plan::has_many_users).
 pub const IMAGE_USERS: u32 = 65_535;
 
+/// The host's id of root in all sandboxes with a shared volume. Network file systems cannot map owners, so every host must
+/// use the same. It follows the ranges of other images.
+pub const SHARED_ROOT: u32 = 0x7ff0_0000;
+
+/// A volume of the function's app.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Mount {
+    /// A directory, or a block device with ext4.
+    pub source: PathBuf,
+    pub is_device: bool,
+    /// Whether its owners are those inside of the sandbox, and not the host's.
+    pub is_mapped: bool,
+    pub target: PathBuf,
+    /// For a volume that is one file: the path that becomes a link to the file of the same name in `target`.
+    pub link: Option<PathBuf>,
+}
+
 /// The settings of a sandbox that do not depend on the function.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Setup {
@@ -81,6 +98,9 @@ pub struct Plan {
     pub stacked: BTreeMap<PathBuf, Vec<PathBuf>>,
     /// Whether the function owns the files of these layers. Otherwise their modes must let it write.
     pub owns_stacked: bool,
+    pub mounts: Vec<Mount>,
+    /// Whether the function's users are those from [`SHARED_ROOT`] on, and not ones of its own.
+    pub has_shared_users: bool,
     pub host_name: String,
     /// `USER[:GROUP]`, as numbers or names.
     pub user: String,

@@ -3,6 +3,8 @@
 //! All mount points are created in an empty folder, which is the top read-only layer of the root. There they hide whatever the image
 //! has at their paths. So an image cannot redirect a mount with a symbolic link.
 
+use crate::volumes;
+use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::{PermissionsExt, lchown, symlink};
@@ -123,6 +125,7 @@ pub(crate) fn enter(plan: &Plan, users: Option<&Users>, owner: Option<&Users>) -
         let shared = mount_point(&target, source.is_dir()).and_then(|()| share(source, &target));
         shared.with_context(|| format!("cannot mount {}", path.display()))?;
     }
+    let volumes = volumes::detach(plan, users.or(owner)).context("cannot mount a volume")?;
     std::env::set_current_dir(ROOT)?;
     for path in ["dev"].into_iter().chain(plan.layers.is_empty().then_some(".")) {
         sys::protect_mount(Path::new(path), false)?;
@@ -132,7 +135,8 @@ pub(crate) fn enter(plan: &Plan, users: Option<&Users>, owner: Option<&Users>) -
     pivot_root(".", ".")
         .and_then(|()| umount2(".", MntFlags::MNT_DETACH))
         .context("cannot change the root")?;
-    Ok(std::env::set_current_dir("/")?)
+    std::env::set_current_dir("/")?;
+    volumes::attach(plan, volumes, users.or(owner))
 }
 
 fn fill_top(plan: &Plan) -> io::Result<()> {
@@ -144,8 +148,13 @@ fn fill_top(plan: &Plan) -> io::Result<()> {
         .chain(plan.stacked.keys())
         .try_for_each(|path| mount_point(&below(TOP, path), true))?;
     plan.shared.iter().try_for_each(|(path, source)| mount_point(&below(TOP, path), source.is_dir()))?;
+    // The root of an image is writable, so its volumes get their places later, and hide none of its directories' owners.
+    let mounts = || plan.mounts.iter().filter(|_| plan.layers.is_empty());
+    mounts().try_for_each(|mount| mount_point(&below(TOP, &mount.target), true))?;
+    let volume_links = BTreeMap::from_iter(mounts().filter_map(volumes::link_of));
     // Last, so that nothing is created through a link. One below another is refused for the same reason.
-    for (path, target) in plan.links.iter().rev() {
+    for (path, target) in plan.links.iter().chain(&volume_links).collect::<BTreeMap<_, _>>().into_iter().rev()
+    {
         symlink(target, create_parent(&below(TOP, path))?)?;
     }
     Ok(())

@@ -54,7 +54,12 @@ pub(crate) fn run(
 
     let plan: Plan = receive(node)?;
     sethostname(&plan.host_name)?;
-    let many = plan.has_many_users.then(move || Users::create(&ranges?, setup.host_user.unwrap_or_default()));
+    let shared_user = setup.host_user.filter(|_| plan.has_shared_users).map(|_| crate::SHARED_ROOT);
+    let owner = shared_user.map(|user| Users::mapped(user, 1)).transpose()?.or(owner);
+    let many = plan.has_many_users.then(move || match shared_user {
+        Some(root) => Users::mapped(root, crate::IMAGE_USERS),
+        None => Users::create(&ranges?, setup.host_user.unwrap_or_default()),
+    });
     let many = many.transpose().context("cannot reserve user ids")?;
     root::enter(&plan, many.as_ref(), owner.as_ref())?;
     let account = Account::find(&plan.user)?;
@@ -72,7 +77,7 @@ pub(crate) fn run(
         }
         account.assume()?;
     } else {
-        setup.host_user.map(users::become_host_user).transpose()?;
+        shared_user.or(setup.host_user).map(users::become_host_user).transpose()?;
         account.assume_alone()?;
         plan.folders.iter().for_each(|folder| _ = fs::create_dir_all(folder));
     }

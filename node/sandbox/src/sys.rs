@@ -17,6 +17,9 @@ use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
 use rustix::process::WaitOptions;
 use rustix::thread::{self, CapabilitiesSecureBits, CapabilitySet, CapabilitySets};
 
+/// `MS_PRIVATE`.
+const PRIVATE_MOUNT: u64 = 1 << 18;
+
 /// Returns the child in the parent, and `None` in the child.
 pub(crate) fn fork() -> Result<Option<Pid>> {
     // SAFETY: this crate runs at the beginning of `main`, and starts no threads.
@@ -93,6 +96,17 @@ pub(crate) fn mount_mapped(source: &Path, target: &Path, namespace: &File) -> Re
     let attributes = [libc::MOUNT_ATTR_IDMAP, 0, 0, namespace.as_raw_fd().cast_unsigned().into()];
     mount_setattr(tree.as_fd(), Path::new(""), libc::AT_EMPTY_PATH, attributes)?;
     move_mount(tree, "", CWD, target, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH).map_err(errno)
+}
+
+/// A mount of a directory that has no place yet, without devices and set-user-ID programs. With a user namespace, the owners
+/// of its files are mapped to the ids of that.
+pub(crate) fn detach_mount(source: &Path, namespace: Option<&File>) -> Result<OwnedFd> {
+    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+    let tree = open_tree(CWD, source, flags).map_err(errno)?;
+    let (mapped, users) =
+        namespace.map_or((0, 0), |it| (libc::MOUNT_ATTR_IDMAP, it.as_raw_fd().cast_unsigned().into()));
+    let attributes = [libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV | mapped, 0, PRIVATE_MOUNT, users];
+    mount_setattr(tree.as_fd(), Path::new(""), libc::AT_EMPTY_PATH, attributes).map(|()| tree)
 }
 
 /// The number of an unused loop device. `control`: `/dev/loop-control`.

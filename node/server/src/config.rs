@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use muster_agent::config::{Agent, Capacity, Disk, Engine, Logs, Packages, Sleep};
+use muster_agent::config::{Agent, Capacity, Disk, Engine, Logs, Packages, Sleep, Volumes};
 use muster_controller::config::{Controller, Ledger};
 use muster_core::functions::{AppHosts, is_host_name};
 use muster_core::ids::NodeId;
@@ -64,6 +64,8 @@ pub struct Config {
     pub logs: Logs,
     #[serde(default)]
     pub packages: Packages,
+    #[serde(default)]
+    pub volumes: Volumes,
     #[serde(default)]
     pub disk: Disk,
     #[serde(default)]
@@ -320,6 +322,7 @@ impl Config {
             acme,
             telemetry,
             backup,
+            volumes,
             ..
         } = self;
         let tls = http.tls.iter_mut().flat_map(|tls| [&mut tls.certificate_file, &mut tls.key_file]);
@@ -328,6 +331,7 @@ impl Config {
             secrets.key_file.as_mut(),
             engine.registry_auth_file.as_mut(),
             engine.adapter.as_mut(),
+            volumes.shared_dir.as_mut(),
             backup.as_mut().map(|backup| &mut backup.dir),
             bootstrap.as_mut().map(|bootstrap| &mut bootstrap.root_key_file),
             join.as_mut().and_then(|join| join.token_file.as_mut()),
@@ -432,6 +436,10 @@ impl Config {
             ensure!(own, "`bootstrap.members` must contain this node, {node}");
         }
         ensure!(self.disk.keep_free_percent < 100, "`disk.keep_free_percent` must be below 100");
+        ensure!(
+            (1..=86_400).contains(&self.volumes.snapshot_every_seconds),
+            "`volumes.snapshot_every_seconds` must be from 1 to 86,400"
+        );
         addresses::check(self)
     }
 
@@ -509,6 +517,7 @@ impl Config {
             capacity: self.capacity,
             labels: self.labels.clone(),
             cost_per_hour: self.cost_per_hour.clone(),
+            has_shared_volumes: self.volumes.shared_dir.is_some(),
         }
     }
 
@@ -610,6 +619,7 @@ mod tests {
                 "exclude each other",
             ),
             (format!("{GOOD}\n[disk]\nkeep_free_percent = 100"), "disk.keep_free_percent"),
+            (format!("{GOOD}\n[volumes]\nsnapshot_every_seconds = 0"), "volumes.snapshot_every_seconds"),
         ] {
             let error = format!("{:#}", parse(&text).unwrap_err());
             assert!(error.contains(named), "{error} does not name {named}");

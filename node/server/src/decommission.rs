@@ -34,14 +34,17 @@ const SLACK: Duration = Duration::from_secs(7);
 /// seconds for each container. The next start removes the rest.
 const RETIRE_LIMIT: Duration = Duration::from_secs(15);
 
-/// Resolves once the node is being removed and has no instances or async invocations left. Never resolves for a forced removal.
+/// Resolves once the node is being removed and has no instances, open volumes or async invocations left. Never resolves for a forced removal.
 pub(crate) async fn drained(consensus: &Consensus) {
     let node = consensus.node();
     let mut changes = consensus.changes();
     loop {
         let drained = consensus.with_state(|state| {
             let wanted = state.members.removal(node).is_some_and(|removal| !removal.force);
-            wanted && state.instances.on_node(node).next().is_none() && state.background_calls_on(node) == 0
+            wanted
+                && state.instances.on_node(node).next().is_none()
+                && state.background_calls_on(node) == 0
+                && state.volumes.open_on(node).next().is_none()
         });
         if drained {
             return;

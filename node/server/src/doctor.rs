@@ -167,6 +167,7 @@ async fn examine(subject: Subject, requests: Requests, report: &mut Report) {
             ("firewall", ports::check_firewall(&subject).boxed()),
             ("peers", peers::check(&subject).boxed()),
             ("engine", engines::check(&subject, &requests).boxed()),
+            ("volumes", blocking(disk::check_volumes)),
             ("limits", blocking(service::check_limits)),
             ("proxy", blocking(service::check_proxies)),
             ("unit", blocking(service::check_unit)),

@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use muster_agent::config::EngineChoice;
+use muster_agent::volumes::{self, Volumes};
 use muster_controller::metering;
 use muster_core::ids::{ClusterId, NodeId};
 use muster_core::rebuild::Denial;
@@ -158,6 +159,7 @@ async fn replace_data(
     let (node, cluster) = (new.node, new.cluster);
     if !set_aside::is_half_moved(&config.data_dir) {
         remove_instances(config, cluster, old).await;
+        doubt_volumes(&config.data_dir).await.context("cannot mark its volumes")?;
     }
     let dir = config.data_dir.clone();
     let kept = [config.paths(), vec![config_file.to_owned()]].concat();
@@ -182,6 +184,16 @@ async fn replace_data(
     })
     .await?;
     tracing::warn!(%old, %node, "this node has rebuilt itself, and joins under a new id");
+    Ok(())
+}
+
+/// A store that is wrong although it opens may have been rolled back, and the volumes on its disk with it.
+async fn doubt_volumes(data_dir: &Path) -> anyhow::Result<()> {
+    let dir = data_dir.to_owned();
+    let has_both = ["format", "db", volumes::FOLDER].iter().all(|name| dir.join(name).exists());
+    if has_both && blocking(move || Ok(Store::open(&dir, Options::default())?.close())).await.is_ok() {
+        Volumes::doubt_copies(data_dir)?;
+    }
     Ok(())
 }
 

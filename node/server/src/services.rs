@@ -21,6 +21,7 @@ use muster_agent::engines::EngineConnector;
 use muster_agent::images::Images;
 use muster_agent::logs::Logs;
 use muster_agent::packages::Packages;
+use muster_agent::volumes::Volumes;
 use muster_agent::{Agent, Launches, Sleepers, host, last_alive, sleep_storage};
 use muster_consensus::{Consensus, Identity, Member, Transport};
 use muster_controller::health::Health;
@@ -114,6 +115,7 @@ pub struct Services {
     commands: Commands,
     series: Arc<Recorder>,
     pub(crate) packages: Packages,
+    volumes: Volumes,
     pub(crate) calls: Calls,
     pub(crate) images: Images,
     pub(crate) secrets: Secrets,
@@ -195,6 +197,13 @@ impl Services {
         let files =
             packages_dir.map(|dir| Files::open(dir, &disk)).transpose().context("cannot store packages")?;
         let packages = Packages::new(&config.packages, files, consensus.clone(), peers.clone());
+        let volumes = Volumes::new(
+            &config.volumes,
+            (&config.data_dir, &disk),
+            packages.clone(),
+            consensus.clone(),
+            peers.clone(),
+        );
         let files = calls_dir
             .map(|dir| Files::open(dir, &disk))
             .transpose()
@@ -215,6 +224,7 @@ impl Services {
         let commands = Commands::new(consensus.clone(), peers.clone());
         commands.register(&mut router);
         packages.register(&mut router);
+        volumes.register(&mut router);
         calls.register(&mut router);
         let preparer = Preparer::new(Duration::from_millis(config.controller.down_after_ms));
         preparer.register(&mut router);
@@ -248,6 +258,7 @@ impl Services {
             commands,
             series,
             packages,
+            volumes,
             calls,
             disk,
             is_cluster_created: Arc::new(AtomicBool::new(config.bootstrap.is_none())),
@@ -322,6 +333,7 @@ impl Services {
             logs: self.logs.clone(),
             commands: self.commands.clone(),
             series: Arc::clone(&self.series),
+            volumes: self.volumes.clone(),
             packages: self.packages.clone(),
             calls: self.calls.clone(),
             images: self.images.clone(),
@@ -423,6 +435,8 @@ async fn host_instances(
         gateway: Arc::clone(&services.gateway),
         meter: services.meter.clone(),
         packages: services.packages.clone(),
+        volumes: services.volumes.clone(),
+        snapshot_every: Duration::from_secs(config.volumes.snapshot_every_seconds),
         images: services.images.clone(),
         commands: services.commands.clone(),
         secrets: services.secrets.clone(),

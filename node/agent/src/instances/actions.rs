@@ -94,10 +94,9 @@ pub(super) async fn run(
                 {
                     processes.forbid_swap();
                 }
-                match engine.resume(id).await {
+                match context.volumes.resume(engine, id).await {
                     Ok(()) => found.paused = false,
-                    Err(error) => {
-                        let reason = error.reason();
+                    Err(reason) => {
                         tracing::warn!(instance = %id, "a paused instance could not be resumed: {reason}");
                     }
                 }
@@ -340,6 +339,7 @@ async fn launch(
         by_admin,
         file_time,
         reach,
+        volumes: Vec::new(),
     };
     let host_cpu_millis = context
         .consensus
@@ -365,7 +365,16 @@ async fn launch(
                 }
             }
         }
-        match context.launches.in_turn(id, instance, host_cpu_millis, engine.launch(&launch)).await {
+        if launch.volumes.len() < instance.volumes.len() {
+            let attaching = context.volumes.attach((instance, &launch), engine, startup.limit());
+            launch.volumes =
+                startup.excused(Box::pin(attaching), || true).await.map_err(|error| Failure {
+                    reason: format!("its volume cannot be opened: {}", error.text()),
+                    observed: Some("its volume cannot be opened".to_owned()),
+                })?;
+        }
+        let launching = context.volumes.launch(engine.as_ref(), &launch);
+        match context.launches.in_turn(id, instance, host_cpu_millis, launching).await {
             Ok(addr) => return Ok(addr),
             // The image was removed since. The caller's deadline limits the retries.
             Err(EngineError::NoSuchImage { .. }) => tokio::time::sleep(RETRY.jittered()).await,
@@ -481,9 +490,10 @@ pub(super) async fn remove(context: &Context, id: InstanceId, kind: Option<Engin
         context.gateway.instances().has_stopped(id);
     };
     let Some(engine) = kind.and_then(|kind| engine(context, kind)) else { return has_stopped() };
-    let grace =
-        if grace > Millis::ZERO && sleep::may_stop_gracefully(context, id) { grace } else { Millis::ZERO };
-    match engine.stop(id, grace).await {
+    // A node that is stopping may be gone before it can close the volume of a sleeper again.
+    let stays_closed = context.stopping.is_cancelled() && context.volumes.is_asleep(id);
+    let is_graceful = grace > Millis::ZERO && !stays_closed && sleep::may_stop_gracefully(context, id);
+    match context.volumes.stop(engine.as_ref(), id, if is_graceful { grace } else { Millis::ZERO }).await {
         Ok(()) => has_stopped(),
         Err(error) => {
             tracing::warn!(instance = %id, "an instance could not be removed yet: {}", error.reason())

@@ -30,6 +30,8 @@ pub struct Context {
     pub gateway: Arc<Gateway>,
     pub meter: Meter,
     pub packages: Packages,
+    pub volumes: crate::volumes::Volumes,
+    pub snapshot_every: std::time::Duration,
     pub images: Images,
     pub commands: crate::commands::Commands,
     pub secrets: Secrets,

@@ -60,14 +60,14 @@ impl InstancePauser for EnginePauser {
     fn pause(&self, instance: InstanceId) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
             let Some(engine) = self.of(instance) else { return Ok(()) };
-            engine.pause(instance).await.map_err(|error: EngineError| error.reason())
+            self.0.volumes.pause(engine.as_ref(), instance).await.map_err(|error: EngineError| error.reason())
         })
     }
 
     fn resume(&self, instance: InstanceId) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
             let Some(engine) = self.of(instance) else { return Ok(()) };
-            engine.resume(instance).await.map_err(|error: EngineError| error.reason())
+            self.0.volumes.resume(engine, instance).await
         })
     }
 
@@ -83,7 +83,11 @@ impl InstancePauser for EnginePauser {
     fn freeze(&self, instance: InstanceId) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
             let Some(engine) = self.of(instance) else { return Ok(()) };
-            engine.freeze(instance).await.map_err(|error: EngineError| error.reason())
+            self.0
+                .volumes
+                .freeze(engine.as_ref(), instance)
+                .await
+                .map_err(|error: EngineError| error.reason())
         })
     }
 

@@ -126,6 +126,7 @@ impl Agent {
                     liveness::run(Arc::clone(&context)),
                     reloads::run(Arc::clone(&context)),
                     remarks::run(Arc::clone(&context)),
+                    context.volumes.keep(context.snapshot_every),
                     idle_pause::run(Arc::clone(&context))
                 )
             };
@@ -233,7 +234,7 @@ impl Agent {
             tokio::spawn(async move {
                 let Some(engine) = actions::engine(&context, kind) else { return };
                 // If it fails, the next listing shows the instance as paused again.
-                let _result = engine.resume(id).await;
+                let _result = context.volumes.resume(engine, id).await;
             });
         }
     }
@@ -243,6 +244,10 @@ impl Agent {
         if self.listed_engines.len() < self.context.engines.len() {
             return;
         }
+        let engines = &self.context.engines;
+        self.context
+            .volumes
+            .adopt(engines, self.listed.values().map(|(kind, found)| (&engines[kind], found)));
         let published = self.context.consensus.state();
         let state = &published.state;
         self.cancel_needless_launches(state);

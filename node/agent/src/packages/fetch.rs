@@ -234,7 +234,12 @@ impl Packages {
         Err(PackageError::NotCopied { last_problem: problem })
     }
 
-    async fn copy_to(&self, other: NodeId, package: PackageDigest, bytes: u64) -> Result<(), String> {
+    pub(crate) async fn copy_to(
+        &self,
+        other: NodeId,
+        package: PackageDigest,
+        bytes: u64,
+    ) -> Result<(), String> {
         let opened = COPY.open(&self.peers, other, &(package, bytes), OPEN_LIMIT).await;
         let mut opened = opened.map_err(|error| with_causes(&error))?;
         let mut answer = Vec::new();

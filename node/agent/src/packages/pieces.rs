@@ -40,7 +40,8 @@ impl Packages {
             return Ok(Arc::clone(manifest));
         }
         let held = self.obtain_sized(package, Some(known.sizes.bytes)).await?;
-        let read = move || Manifest::parse(&std::fs::read(held.path())?).map_err(std::io::Error::other);
+        let read =
+            move || Manifest::parse_stored(&std::fs::read(held.path())?).map_err(std::io::Error::other);
         let manifest = Arc::new(tokio::task::spawn_blocking(read).await?.map_err(PackageError::Read)?);
         let mut index = self.index.lock();
         index.manifests.insert(package, Arc::clone(&manifest));

@@ -52,10 +52,10 @@ impl Drop for LaunchGuard {
 }
 
 impl DockerEngine {
-    pub(super) async fn launch_instance(&self, launch: &Launch) -> Result<SocketAddr, EngineError> {
-        assert_eq!((launch.cluster, launch.node), (self.cluster, self.node), "a launch for another node");
+    /// The id or name of the image that a launch runs.
+    pub(super) async fn image_of(&self, launch: &Launch) -> Result<String, EngineError> {
         let source = &launch.spec.source;
-        let image = match (packaged(source), launch.image) {
+        Ok(match (packaged(source), launch.image) {
             // By its id: another image on this host may have the same name.
             (Some((package, content)), _) => {
                 let loaded = self.loaded(package, content).await?;
@@ -66,8 +66,12 @@ impl DockerEngine {
                 let name = source.image().ok_or(EngineError::WrongEngine { engine: EngineKind::Docker })?;
                 super::api::reference(name)?.to_string()
             }
-        };
-        let image = image.as_str();
+        })
+    }
+
+    pub(super) async fn launch_instance(&self, launch: &Launch) -> Result<SocketAddr, EngineError> {
+        assert_eq!((launch.cluster, launch.node), (self.cluster, self.node), "a launch for another node");
+        let image = &self.image_of(launch).await?;
         let name = container::name(launch.cluster, launch.instance);
         let under_way = LaunchGuard::begin(&self.launching);
         self.ensure_firewall().await?;
@@ -204,6 +208,7 @@ impl DockerEngine {
             }
         }
         self.add_overlays(&mut body, launch, &config, &inherited).await?;
+        self.add_volumes(&mut body, launch, &config, &inherited)?;
         let addr = match network {
             NetworkSource::New(_) => None,
             NetworkSource::Joined(namespace) => Some(SocketAddr::new(namespace.addr, launch.spec.port)),

@@ -31,8 +31,10 @@ mod pull;
 mod remarks;
 mod stopping;
 mod users;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fs::File;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Once};
@@ -272,6 +274,24 @@ impl Engine for DockerEngine {
             Err(error) if overlays::is_mount_failure(&error) => self.launch_instance(launch).await,
             launched => launched,
         }
+    }
+
+    async fn volume_user(&self, launch: &Launch, _is_shared: bool) -> Result<crate::VolumeUser, EngineError> {
+        self.user_of_volumes(launch).await
+    }
+
+    async fn first_content(
+        &self,
+        launch: &Launch,
+        path: &str,
+        mut out: File,
+    ) -> Result<Option<File>, EngineError> {
+        Ok(self.archive(launch, path, &mut out).await?.then_some(out))
+    }
+
+    /// Docker responds to a pause only once the container is frozen.
+    async fn is_still(&self, _instance: InstanceId) -> bool {
+        true
     }
 
     async fn listening(&self, instance: InstanceId) -> Option<ListeningPorts> {

@@ -27,6 +27,7 @@ use crate::instance::Launch;
 use crate::secrets::make_private;
 
 const PARTIAL: &str = "partial";
+pub(super) const NO_LINK: &str = "on this host, an SQLite file can be a volume only beside the image's files in its working directory: use a directory";
 /// The most images to remember. Beyond this, some are tried again.
 const UNSUPPORTED_MAX: usize = 1000;
 
@@ -86,6 +87,36 @@ impl Overlays {
                 tokio::spawn(async move { remove(&path).await });
             }
         }
+    }
+
+    /// Puts a symbolic link into the overlay that has `path`.
+    pub(super) fn link(
+        &self,
+        instance: InstanceId,
+        inherited: &InheritedSettings,
+        path: &str,
+        target: &str,
+    ) -> io::Result<()> {
+        let within = |(number, directory): (usize, &String)| {
+            let upper = self.changes.join(format!("{instance}/{number}/upper"));
+            Some((upper, Path::new(path).strip_prefix(directory).ok()?))
+        };
+        let deepest = inherited.writable().into_iter().enumerate().filter_map(within).last();
+        let (upper, rest) =
+            deepest.filter(|(upper, _)| upper.is_dir()).ok_or_else(|| io::Error::other(NO_LINK))?;
+        // A launch may be repeated.
+        if upper.join(rest).symlink_metadata().is_ok() {
+            return Ok(());
+        }
+        let mut directory = upper.clone();
+        for name in rest.parent().into_iter().flatten() {
+            directory.push(name);
+            if !directory.symlink_metadata().is_ok_and(|found| found.is_dir()) {
+                fs::create_dir(&directory)?;
+                fs::set_permissions(&directory, Permissions::from_mode(0o777))?;
+            }
+        }
+        std::os::unix::fs::symlink(target, upper.join(rest))
     }
 
     fn mount(&self, instance: InstanceId, number: usize, lower: &Path, target: &str) -> io::Result<Mount> {
@@ -243,7 +274,7 @@ pub(super) fn is_mount_failure(error: &EngineError) -> bool {
 }
 
 /// An anonymous volume, which is removed with its container.
-fn volume(target: &str, options: [(&str, &str); 3], is_filled: bool) -> Mount {
+pub(super) fn volume(target: &str, options: [(&str, &str); 3], is_filled: bool) -> Mount {
     let options = HashMap::from(options.map(|(key, value)| (key.to_owned(), value.to_owned())));
     let driver = MountVolumeOptionsDriverConfig { name: Some("local".into()), options: Some(options) };
     Mount {

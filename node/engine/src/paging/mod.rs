@@ -78,6 +78,12 @@ impl Processes {
         Some(Processes { pids, cgroup: Some(cgroup) })
     }
 
+    /// Whether no thread runs, or is within a write.
+    pub(crate) fn are_still(&self) -> bool {
+        let mut threads = self.pids.iter().flat_map(|pid| crate::procfs::threads(*pid));
+        threads.all(|thread| crate::procfs::Stat::of(thread).is_none_or(|stat| !stat.is_active()))
+    }
+
     /// Also for an instance whose node was killed while it was paged out.
     pub fn forbid_swap(&self) {
         self.limit_swap("0");

@@ -9,8 +9,10 @@ mod reaper;
 mod repair;
 mod spawn;
 mod strays;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -189,6 +191,20 @@ impl Engine for ProcessEngine {
         let gone = || EngineError::Unexpected { operation, problem: "the spawning thread has exited".into() };
         self.requests.send(Request { launch: launch.clone(), directory, reply }).await.map_err(|_| gone())?;
         answer.await.map_err(|_| gone())?
+    }
+
+    async fn first_content(
+        &self,
+        launch: &Launch,
+        path: &str,
+        mut out: File,
+    ) -> Result<Option<File>, EngineError> {
+        let layers = Vec::from_iter(launch.spec.source.package.map(|package| self.table.package(package)));
+        let path = PathBuf::from(path);
+        let write = move || io::Result::Ok(crate::volumes::archive(&layers, &path, &mut out)?.then_some(out));
+        let written =
+            tokio::task::spawn_blocking(write).await.unwrap_or_else(|panicked| Err(panicked.into()));
+        written.map_err(|error| EngineError::Refused { operation: "read the package", source: error.into() })
     }
 
     async fn listening(&self, instance: InstanceId) -> Option<ListeningPorts> {

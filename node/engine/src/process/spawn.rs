@@ -162,7 +162,9 @@ fn spawn(
         .stdout(stdout)
         .process_group(0);
     muster_image::environment::enter(&layout, &mut command);
-    prepare_child(&mut command, mark);
+    let devices = super::volumes::prepare(&launch.volumes, package.unwrap_or(&folder), &folder)
+        .map_err(|error| io::Error::other(format!("its volumes cannot be put in place: {error}")))?;
+    prepare_child(&mut command, mark, devices);
     let spawned = spawn_once_written(&mut command).map_err(|error| {
         match muster_files::program::problem(&path).filter(|_| path.is_absolute()) {
             Some(problem) => io::Error::new(io::ErrorKind::NotFound, problem),
@@ -206,7 +208,7 @@ const CAPS_FOR_DOCKER: [c_ulong; 8] = [0, 1, 2, 3, 5, 19, 21, 23];
 /// RLIMIT_AS counts address space, which breaks runtimes that reserve far more than they use (Go, Java, V8), and
 /// RLIMIT_NPROC counts all processes of a user.
 #[expect(unsafe_code, reason = "code between fork and exec cannot be checked; it only makes system calls")]
-fn prepare_child(command: &mut Command, mark: Mark) {
+fn prepare_child(command: &mut Command, mark: Mark, devices: super::volumes::Devices) {
     let (parent, oom_score) = (Pid::this(), OomScore::for_instances());
     let in_child = move || {
         set_pdeathsig(Signal::SIGKILL)?;
@@ -215,6 +217,7 @@ fn prepare_child(command: &mut Command, mark: Mark) {
             return Err(Errno::ESRCH.into());
         }
         mark.apply();
+        devices.mount()?;
         // Until then, root owns its files in `/proc`. The exec would do the same.
         set_dumpable(true)?;
         oom_score.apply();

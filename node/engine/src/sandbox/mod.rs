@@ -24,7 +24,9 @@ mod store;
 mod trial;
 mod user_ids;
 
+use crate::VolumeUser;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -315,6 +317,34 @@ impl Engine for SandboxEngine {
         // In a task, so that it is complete or undone also if the caller stops waiting.
         let launched = tokio::spawn(Arc::clone(&self.inner).launch(launch.clone(), launch_lock)).await;
         launched.map_err(|panicked| refused("launch the sandbox")(panicked.into()))?
+    }
+
+    async fn volume_user(&self, launch: &Launch, is_shared: bool) -> Result<VolumeUser, EngineError> {
+        let root = if is_shared { muster_sandbox::SHARED_ROOT } else { 0 };
+        Ok(match launch.spec.source.image().is_some() && self.inner.host.has_many_users {
+            _ if self.inner.host.network.is_none() => VolumeUser::of_node(),
+            true => VolumeUser::OfImage(root),
+            false => VolumeUser::One(root, root),
+        })
+    }
+
+    async fn first_content(
+        &self,
+        launch: &Launch,
+        path: &str,
+        mut out: File,
+    ) -> Result<Option<File>, EngineError> {
+        let Inner { store, planner, host, .. } = &*self.inner;
+        let image = store.for_launch(launch)?;
+        let plan = planner.program(launch, image.as_deref(), store, host).await?;
+        let Some((layers, path)) = plan::layers_at(&plan, path) else { return Ok(None) };
+        let write = move || Ok(crate::volumes::archive(&layers, &path, &mut out)?.then_some(out));
+        blocking(write).await.map_err(refused("read the package"))
+    }
+
+    async fn is_still(&self, instance: InstanceId) -> bool {
+        let Some(instance) = self.inner.get(instance) else { return true };
+        instance.search_processes().await.is_none_or(|processes| processes.are_still())
     }
 
     async fn listening(&self, instance: InstanceId) -> Option<ListeningPorts> {

@@ -134,6 +134,8 @@ impl Planner {
             }
         };
         plan.owns_stacked = host.has_many_users;
+        plan.has_shared_users = launch.volumes.iter().any(|volume| volume.is_shared);
+        plan.mounts = launch.volumes.iter().map(|volume| mount(volume, &plan.working_dir)).collect();
         if let Some(protocol) = launch.spec.protocol.adapted() {
             let adapter =
                 self.adapter.get_or_try_init(|| MountedAdapter::find(self.adapter_path.clone())).await;
@@ -271,6 +273,31 @@ fn of_image(image: &Image, spec: &Spec, has_many_users: bool) -> Result<Plan, En
     let variables = settings.env.iter().flatten().filter_map(|variable| variable.split_once('='));
     plan.env.extend(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
     Ok(plan)
+}
+
+fn mount(volume: &crate::Mount, working_dir: &Path) -> muster_sandbox::Mount {
+    let path = Path::new("/").join(working_dir).join(&volume.path);
+    let (target, link) = match volume.file_name() {
+        Some(_) => (Path::new(crate::volumes::FILES_IN_CONTAINER).join(volume.name.as_str()), Some(path)),
+        None => (path, None),
+    };
+    muster_sandbox::Mount {
+        source: volume.source.clone(),
+        is_device: volume.is_device,
+        is_mapped: !volume.is_shared,
+        target,
+        link,
+    }
+}
+
+/// The layers that may have files at the path of a volume, and the path within them.
+pub(super) fn layers_at(plan: &Plan, path: &str) -> Option<(Vec<PathBuf>, PathBuf)> {
+    let path = plan.working_dir.join(path);
+    let (layers, path) = match plan.stacked.iter().next() {
+        Some((top, layers)) => (layers, path.strip_prefix(top).ok()?),
+        None => (&plan.layers, path.as_path()),
+    };
+    Some((layers.clone(), layer::resolve(layers, path)?))
 }
 
 fn with_volumes(mut plan: Plan, volumes: impl Iterator<Item = String>) -> Plan {

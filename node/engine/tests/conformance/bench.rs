@@ -145,6 +145,7 @@ impl Bench {
             calls: None,
             by_admin: true,
             file_time: 1_700_000_000,
+            volumes: Vec::new(),
             reach: muster_engine::Reach::default(),
         }
     }

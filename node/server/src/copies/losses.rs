@@ -38,6 +38,12 @@ fn of_packages(lost: &BTreeSet<PackageDigest>, state: &ClusterState) -> Option<C
         .filter_map(|version| version.spec.source.package)
         .flat_map(|package| state.packages.with_dependencies(package))
         .find(|package| lost.contains(package));
+    let is_snapshot = |digest: &PackageDigest| state.packages.get(*digest).is_some_and(|it| it.is_snapshot);
+    if needed.is_none() && lost.iter().any(is_snapshot) {
+        let message =
+            "no working node has an intact copy of a volume's snapshot: start the nodes that are down";
+        return Some(ClusterProblem::warning(PACKAGE_LOST, None, message));
+    }
     let message = format!(
         "no working node has an intact copy of a package ({} in all): upload it again; the leader's log names it",
         lost.len()

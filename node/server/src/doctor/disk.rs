@@ -19,6 +19,17 @@ const SYNC_SLOW: Duration = Duration::from_millis(100);
 /// A leader whose sync takes longer is replaced.
 const SYNC_FATAL: Duration = Duration::from_secs(1);
 
+pub(super) fn check_volumes(subject: &Subject) -> Vec<Outcome> {
+    let missing = subject.config.volumes.shared_dir.as_ref().filter(|dir| !dir.is_dir());
+    let missing = missing.map(|dir| {
+        let problem = format!("`volumes.shared_dir`, {}, is not a directory", dir.display());
+        Outcome::warning(problem, "Mount the shared file system there")
+    });
+    let sizes = muster_agent::volumes::why_sizes_are_not_enforced()
+        .map(|why| Outcome::Skipped(format!("the sizes of volumes are not enforced, because {why}")));
+    missing.into_iter().chain(sizes).collect()
+}
+
 pub(super) fn check(subject: &Subject) -> Vec<Outcome> {
     let config = &subject.config;
     let dir = nearest_existing(&config.data_dir);

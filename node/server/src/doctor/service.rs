@@ -85,9 +85,11 @@ pub(super) fn check_unit(subject: &Subject) -> Vec<Outcome> {
     );
     let is_writable =
         |dir: &Path| dir.starts_with(STATE) || writable.iter().any(|path| dir.starts_with(path));
-    if let Some(backup) = config.backup.as_ref().filter(|backup| !is_writable(&backup.dir)) {
+    let backups = config.backup.iter().map(|backup| (&backup.dir, "backups"));
+    let others = backups.chain(config.volumes.shared_dir.iter().map(|dir| (dir, "shared volumes")));
+    for (dir, what) in others.filter(|(dir, _)| !is_writable(dir)) {
         outcomes.push(Outcome::warning(
-            format!("the unit may not write to {}, so backups fail", backup.dir.display()),
+            format!("the unit may not write to {}, so {what} fail", dir.display()),
             format!("Create it for the node's user, and add it to `ReadWritePaths=` in a file of your own in {DROP_INS}"),
         ));
     }

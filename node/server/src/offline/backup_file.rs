@@ -149,6 +149,7 @@ impl BackupFile {
         if !self.missing.bodies.is_empty() {
             state.calls.lose_files(|digest| self.missing.bodies.contains(&digest), state.clock);
         }
+        state.close_volumes();
         state.lose_unused_packages(|digest| self.missing.packages.contains(&digest));
         Ok(self.decoded)
     }

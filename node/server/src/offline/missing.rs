@@ -31,7 +31,7 @@ impl Missing {
     ) -> Missing {
         let (mut packages, mut package_files) = (BTreeSet::new(), BTreeSet::new());
         for (package, known) in state.packages.iter() {
-            let manifest = known.has_pieces().then(|| Manifest::parse(&read(package)?).ok()).flatten();
+            let manifest = known.has_pieces().then(|| Manifest::parse_stored(&read(package)?).ok()).flatten();
             let pieces = manifest.iter().flat_map(Manifest::pieces).map(|piece| piece.digest);
             for file in pieces.chain([package]).filter(|file| !is_present(FileKind::Package, *file)) {
                 packages.insert(package);
@@ -109,6 +109,15 @@ impl Missing {
                         false => line(&format!("version {} of {name}", version.number), digest),
                     });
                 }
+            }
+        }
+        for (id, volume) in state.volumes.iter() {
+            for snapshot in volume.history.iter().filter(|snapshot| unused.remove(&snapshot.content.manifest))
+            {
+                lines.push(format!(
+                    "snapshot {} of volume {id} (`{}` of {})",
+                    snapshot.number, volume.name, volume.app
+                ));
             }
         }
         lines.extend(unused.into_iter().map(|digest| line("no function", digest)));

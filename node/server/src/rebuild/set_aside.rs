@@ -17,8 +17,8 @@ pub(crate) const DIR: &str = "set-aside";
 const MARK: &str = "rebuilding";
 /// The target until everything is moved.
 const PARTIAL: &str = "partial";
-/// The member file may be the only proof of membership, and `spare` only reserves space.
-const STAYS: [&str; 6] = [DIR, MARK, "lock", "lost+found", "member", "spare"];
+/// The member file may be the only proof of membership, `spare` only reserves space, and volumes may have the only current files.
+const STAYS: [&str; 7] = [DIR, MARK, "lock", "lost+found", "member", "spare", muster_agent::volumes::FOLDER];
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Mark {

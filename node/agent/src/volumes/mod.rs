@@ -1,0 +1,208 @@
+//! The volumes on this host. `muster_core::volumes` has the rules, and `muster_volume` handles the files.
+//!
+//! The instances that have volumes are the [`holders`] of an [`App`]. Each launch, wake, pause and stop of one passes through
+//! there. [`opening`] gives a holder its copies, [`saving`] takes snapshots and closes them, and [`keeper`] decides when. [`store`]
+//! keeps snapshots on a majority, [`shared`] has the volumes on a network file system, and [`written`] looks for data that no
+//! volume has.
+//!
+//! **Invariant.** A holder runs only while its volumes are open on this host, and this host has recently had a quorum.
+//!
+//! **Invariant.** A copy with unsaved writes is removed only after it was stored as a snapshot, or its volume was deleted.
+
+mod holders;
+mod keeper;
+mod opening;
+mod saving;
+mod shared;
+mod store;
+mod written;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use muster_consensus::{Consensus, ProposeError};
+use muster_core::ids::{FunctionName, InstanceId, NodeId, VolumeId};
+use muster_core::volumes::{Command, Volume};
+use muster_core::{Rejection, with_causes};
+use muster_net::PeerClient;
+use muster_net::rpc::Router;
+use muster_util::disk::Disk;
+use muster_volume::{LocalCopy, Place, Stamps};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use self::holders::Holder;
+pub use self::store::Upload;
+use crate::engines::Engines;
+use crate::packages::{PackageError, Packages};
+pub use muster_volume::image::obstacle as why_sizes_are_not_enforced;
+
+/// The directory in a node's data directory that has the copies.
+pub const FOLDER: &str = "volumes";
+
+#[derive(Debug, thiserror::Error)]
+pub enum VolumeError {
+    #[error(transparent)]
+    Files(#[from] io::Error),
+    #[error(transparent)]
+    Pieces(#[from] PackageError),
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+    #[error("{0}")]
+    Engine(String),
+    #[error("this node's disk lacks the current files of volume {0}")]
+    Missing(VolumeId),
+    #[error("{0}")]
+    NotShared(String),
+    /// It will probably work in a moment.
+    #[error("{0}")]
+    Busy(&'static str),
+}
+
+impl VolumeError {
+    pub(crate) fn may_retry(&self) -> bool {
+        use VolumeError::{Busy, Pieces, Propose, Rejected};
+        matches!(self, Busy(_) | Propose(_) | Rejected(Rejection::Stale(_)))
+            || matches!(self, Pieces(PackageError::NotFetched { .. } | PackageError::NotCopied { .. }))
+    }
+
+    pub(crate) fn text(&self) -> String {
+        with_causes(self)
+    }
+}
+
+/// Clones share the same state.
+#[derive(Clone, Debug)]
+pub struct Volumes(Arc<Host>);
+
+#[derive(Debug)]
+struct Host {
+    node: NodeId,
+    consensus: Consensus,
+    packages: Packages,
+    peers: PeerClient,
+    directory: PathBuf,
+    shared_dir: Option<PathBuf>,
+    disk: Disk,
+    engines: std::sync::OnceLock<Engines>,
+    apps: Mutex<BTreeMap<FunctionName, Arc<App>>>,
+    by_holder: Mutex<BTreeMap<InstanceId, Arc<App>>>,
+    /// Instances from an earlier run that the state does not know, and that may have any volume. `None` until they were listed.
+    strangers: Mutex<Option<BTreeSet<InstanceId>>>,
+    /// Tells the keeper to look at once.
+    changed: Notify,
+}
+
+/// What this host has of one app. The locks are taken in the order of the fields.
+#[derive(Debug, Default)]
+struct App {
+    /// Held during the keeper's work.
+    saving: tokio::sync::Mutex<Saving>,
+    /// Held from the decision to open, save or remove a copy until that is committed.
+    copies: tokio::sync::Mutex<BTreeMap<VolumeId, Mounted>>,
+    /// Held while holders are paused or resumed, and during the pause for a snapshot.
+    pausing: tokio::sync::Mutex<()>,
+    holders: Mutex<Holders>,
+}
+
+#[derive(Debug, Default)]
+struct Holders {
+    by_id: BTreeMap<InstanceId, Holder>,
+    /// Rises whenever one is about to run.
+    starts: u64,
+}
+
+#[derive(Clone, Debug)]
+struct Mounted {
+    copy: Arc<LocalCopy>,
+    /// Whether a proposal to close it may still be applied.
+    may_be_closed: bool,
+}
+
+#[derive(Debug, Default)]
+struct Saving {
+    stamps: BTreeMap<VolumeId, Stamps>,
+    /// After a failure.
+    not_before: Option<Instant>,
+}
+
+impl Volumes {
+    pub fn new(
+        settings: &crate::config::Volumes,
+        (data_dir, disk): (&Path, &Disk),
+        packages: Packages,
+        consensus: Consensus,
+        peers: PeerClient,
+    ) -> Volumes {
+        let directory = data_dir.join(FOLDER);
+        Volumes(Arc::new(Host {
+            node: consensus.node(),
+            consensus,
+            packages,
+            peers,
+            directory: std::path::absolute(&directory).unwrap_or(directory),
+            shared_dir: settings
+                .shared_dir
+                .as_deref()
+                .and_then(|directory| std::path::absolute(directory).ok()),
+            disk: disk.clone(),
+            engines: std::sync::OnceLock::new(),
+            apps: Mutex::default(),
+            by_holder: Mutex::default(),
+            strangers: Mutex::default(),
+            changed: Notify::new(),
+        }))
+    }
+
+    pub fn register(&self, router: &mut Router) {
+        shared::register(&self.0, router);
+        written::register(&self.0, router);
+    }
+
+    /// Makes all copies in a data directory count as rolled back, so that none is used again unless someone chooses it.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    pub fn doubt_copies(data_dir: &Path) -> io::Result<()> {
+        Place::doubt_all(&data_dir.join(FOLDER))
+    }
+}
+
+impl Host {
+    fn app(&self, name: &FunctionName) -> Arc<App> {
+        Arc::clone(self.apps.lock().entry(name.clone()).or_default())
+    }
+
+    fn volume(&self, id: VolumeId) -> Result<Arc<Volume>, Rejection> {
+        self.consensus.with_state(|state| state.volumes.existing(id).cloned())
+    }
+
+    /// Where the current copy of a volume is, if that is on this host.
+    fn home_of(&self, id: VolumeId, volume: &Volume) -> Option<Place> {
+        let home = volume.home.filter(|home| home.node == self.node && !volume.is_shared)?;
+        Some(Place::new(&self.directory, id, home.copy))
+    }
+
+    /// Only the node may enter it. The data directory itself is never created here.
+    fn own_directory(&self) -> io::Result<&Path> {
+        use std::os::unix::fs::DirBuilderExt;
+        match std::fs::DirBuilder::new().mode(0o700).create(&self.directory) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+            Err(_) => Ok(&self.directory),
+            Ok(()) => muster_files::atomic::sync_parent(&self.directory).map(|()| self.directory.as_path()),
+        }
+    }
+
+    async fn commit(&self, command: Command) -> Result<(), VolumeError> {
+        Ok(self.consensus.propose(muster_core::Command::Volumes(command)).await?.map(drop)?)
+    }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await?
+}

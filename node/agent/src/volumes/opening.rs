@@ -1,0 +1,345 @@
+//! Gives an instance its volumes: uses the copy that this host has, or makes one from the latest snapshot.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_core::ids::{CopyId, InstanceId, VolumeId};
+use muster_core::instances::{Instance, Trigger};
+use muster_core::volumes::{Command, Trouble, Volume, VolumeSpec};
+use muster_core::{ClusterState, Rejection};
+use muster_engine::{Engine, Launch, Mount, VolumeUser};
+use muster_volume::{LocalCopy, Marker, Owners, Place};
+use tokio::time::{Instant, sleep};
+
+use super::holders::{Holder, Stage};
+use super::{App, Host, Mounted, VolumeError, Volumes, blocking};
+
+const POLL: Duration = Duration::from_millis(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// How long a launch waits for the snapshot of what the previous instances have left, unless it needs that.
+const SNAPSHOT_AWAITED: Duration = Duration::from_secs(10);
+
+/// What a launch needs of one volume.
+pub(super) struct Need<'a> {
+    pub(super) id: VolumeId,
+    pub(super) spec: &'a VolumeSpec,
+    pub(super) launch: &'a Launch,
+    pub(super) engine: &'a dyn Engine,
+    pub(super) owners: Owners,
+}
+
+impl Volumes {
+    /// Opens the volumes of a launch. Gives up if that has not been possible for `limit`, however long a copy takes.
+    pub(crate) async fn attach(
+        &self,
+        (instance, launch): (&Instance, &Launch),
+        engine: &Arc<dyn Engine>,
+        limit: Duration,
+    ) -> Result<Vec<Mount>, VolumeError> {
+        let (host, id) = (&self.0, launch.instance);
+        let volumes = instance.volumes.iter().map(|id| Ok((*id, host.volume(*id)?)));
+        let mut volumes = volumes.collect::<Result<Vec<_>, Rejection>>()?;
+        let app = host.app(&volumes[0].1.app);
+        volumes.retain(|(_, volume)| !volume.is_shared);
+        let began = Instant::now();
+        while let Some(why) =
+            host.consensus.with_state(|state| host.obstacle(state, &app, (id, instance), began.elapsed()))
+        {
+            if began.elapsed() > limit {
+                return Err(VolumeError::Busy(why));
+            }
+            host.changed.notify_one();
+            sleep(POLL).await;
+        }
+        if !volumes.is_empty() {
+            let copies = volumes.iter().map(|(id, _)| (*id, None)).collect();
+            host.add_holder(&app, id, Holder { engine: Arc::clone(engine), copies, stage: Stage::Opening });
+        }
+        let (host, own, ids) = (Arc::clone(host), Arc::clone(&app), instance.volumes.clone());
+        let (launch, engine) = (launch.clone(), Arc::clone(engine));
+        // A launch may be cancelled, and the next one needs the same copies.
+        let opening = tokio::spawn(async move {
+            let mut failing_since = None;
+            loop {
+                let is_wanted = || {
+                    host.consensus
+                        .with_state(|state| state.instances.get(id).is_some_and(|it| it.phase.is_wanted()))
+                };
+                match host.open_all(&own, &ids, &launch, engine.as_ref()).await {
+                    Err(error)
+                        if error.may_retry()
+                            && is_wanted()
+                            && failing_since.get_or_insert_with(Instant::now).elapsed() < limit =>
+                    {
+                        sleep(RETRY_PAUSE).await;
+                    }
+                    opened => return opened,
+                }
+            }
+        });
+        opening.await.map_err(io::Error::from)?
+    }
+}
+
+impl Host {
+    /// What a launch still waits for.
+    fn obstacle(
+        &self,
+        state: &ClusterState,
+        app: &App,
+        (id, instance): (InstanceId, &Instance),
+        waited: Duration,
+    ) -> Option<&'static str> {
+        let phase = |id: InstanceId| state.instances.get(id).map(|other| other.phase);
+        let mut others = app.holders();
+        others.retain(|(other, _)| *other != id);
+        let is_left = |(id, holder): &(InstanceId, Holder)| {
+            phase(*id).is_none_or(|it| it.is_ended()) || holder.has_lost_copy(state)
+        };
+        if !self.knows_all_holders() || others.iter().any(is_left) {
+            return Some("earlier instances have not stopped yet");
+        }
+        for volume in
+            instance.volumes.iter().filter_map(|id| state.volumes.get(*id)).filter(|volume| volume.is_open)
+        {
+            if instance.cause.trigger == Trigger::Release && volume.wanted.is_some() {
+                return Some("the snapshot before the release command has not been taken");
+            }
+            let closes_soon = volume.trouble.is_none()
+                && others.iter().all(|(id, _)| !phase(*id).is_some_and(|it| it.is_wanted()));
+            if closes_soon && waited < SNAPSHOT_AWAITED {
+                return Some("its volume is being saved");
+            }
+        }
+        None
+    }
+
+    async fn open_all(
+        self: &Arc<Self>,
+        app: &App,
+        ids: &[VolumeId],
+        launch: &Launch,
+        engine: &dyn Engine,
+    ) -> Result<Vec<Mount>, VolumeError> {
+        let mut mounts = Vec::new();
+        for (&id, spec) in ids.iter().zip(&launch.spec.hosting.volumes) {
+            let owners = match engine
+                .volume_user(launch, spec.shared)
+                .await
+                .map_err(|error| VolumeError::Engine(error.reason()))?
+            {
+                VolumeUser::One(user, group) => Owners::All(user, group),
+                VolumeUser::OfImage(root) => Owners::Shifted(root),
+            };
+            let need = Need { id, spec, launch, engine, owners };
+            let mut copies = app.copies.lock().await;
+            let copy = if spec.shared {
+                self.open_shared(&need).await?
+            } else {
+                self.open(app, &mut copies, &need).await?
+            };
+            app.holders.lock().by_id.entry(launch.instance).and_modify(|holder| {
+                holder
+                    .copies
+                    .iter_mut()
+                    .filter(|(own, _)| *own == id)
+                    .for_each(|(_, own)| *own = Some(copy.place.copy));
+            });
+            mounts.push(Mount {
+                name: spec.name.clone(),
+                path: spec.clean_path(),
+                source: copy.device().map_or_else(|| copy.root(), Path::to_owned),
+                is_device: copy.device().is_some(),
+                is_shared: spec.shared,
+            });
+        }
+        Ok(mounts)
+    }
+
+    async fn open(
+        self: &Arc<Self>,
+        app: &App,
+        copies: &mut BTreeMap<VolumeId, Mounted>,
+        need: &Need<'_>,
+    ) -> Result<Arc<LocalCopy>, VolumeError> {
+        let (id, instance) = (need.id, need.launch.instance);
+        let volume = self.volume(id)?;
+        let current = self.current_copy(copies, id, &volume).await;
+        let is_unused = !volume.is_open
+            && app
+                .holders()
+                .iter()
+                .all(|(_, holder)| holder.copies.iter().all(|own| own.0 != id || own.1.is_none()));
+        let fits = |marker: Marker| (marker.size_mb, marker.owners) == (volume.size_mb, need.owners);
+        let kept = match current {
+            Ok(Some((mounted, marker))) if fits(marker) || !is_unused => Some((mounted, marker)),
+            Ok(Some(unfit)) => match self.open_new(copies, need).await {
+                Err(error) if !error.may_retry() => {
+                    tracing::warn!(volume = %id, why = error.text(), "a volume keeps its old size");
+                    Some(unfit)
+                }
+                replaced => return replaced,
+            },
+            Ok(None) if volume.is_open => {
+                self.report(id, &volume, Some(Trouble::Missing)).await;
+                return Err(VolumeError::Missing(id));
+            }
+            Err(error) if volume.is_open => return Err(error.into()),
+            Ok(None) | Err(_) => None,
+        };
+        match kept {
+            Some(current) => self.open_current(copies, current, &volume, instance).await,
+            None => self.open_new(copies, need).await,
+        }
+    }
+
+    /// Opens the copy that a holder has.
+    pub(super) async fn open_again(
+        &self,
+        app: &App,
+        id: VolumeId,
+        copy: Option<CopyId>,
+        instance: InstanceId,
+    ) -> Result<(), VolumeError> {
+        let mut copies = app.copies.lock().await;
+        let volume = self.volume(id)?;
+        let current = self.current_copy(&mut copies, id, &volume).await?;
+        let current = current
+            .filter(|(mounted, _)| Some(mounted.copy.place.copy) == copy)
+            .ok_or(VolumeError::Missing(id))?;
+        self.open_current(&mut copies, current, &volume, instance).await.map(drop)
+    }
+
+    /// The copy that the state names, unless the disk lacks it or was rolled back.
+    pub(super) async fn current_copy(
+        &self,
+        copies: &mut BTreeMap<VolumeId, Mounted>,
+        id: VolumeId,
+        volume: &Volume,
+    ) -> io::Result<Option<(Mounted, Marker)>> {
+        let Some(place) = self.home_of(id, volume) else { return Ok(None) };
+        let (mounted, revision) =
+            (copies.get(&id).filter(|mounted| mounted.copy.place == place).cloned(), volume.revision);
+        let found = blocking(move || {
+            let Some(marker) = place.marker().filter(|marker| marker.revision >= revision) else {
+                return Ok(None);
+            };
+            let open = || place.open().map(|copy| Mounted { copy: Arc::new(copy), may_be_closed: false });
+            Ok(Some((mounted.map_or_else(open, Ok)?, marker)))
+        });
+        Ok(found.await?.inspect(|(mounted, _)| _ = copies.insert(id, mounted.clone())))
+    }
+
+    async fn open_current(
+        &self,
+        copies: &mut BTreeMap<VolumeId, Mounted>,
+        (Mounted { copy, may_be_closed }, marker): (Mounted, Marker),
+        volume: &Volume,
+        instance: InstanceId,
+    ) -> Result<Arc<LocalCopy>, VolumeError> {
+        let (place, revision) = (&copy.place, volume.revision);
+        if !volume.is_open || may_be_closed || !marker.is_dirty {
+            self.mark(place, Marker { revision: revision + 1, is_dirty: true, ..marker }).await?;
+            self.commit(Command::Open {
+                volume: place.volume,
+                revision,
+                instance,
+                copy: place.copy,
+                is_new: false,
+            })
+            .await?;
+            copies.insert(place.volume, Mounted { copy: Arc::clone(&copy), may_be_closed: false });
+        }
+        Ok(copy)
+    }
+
+    async fn open_new(
+        self: &Arc<Self>,
+        copies: &mut BTreeMap<VolumeId, Mounted>,
+        need: &Need<'_>,
+    ) -> Result<Arc<LocalCopy>, VolumeError> {
+        let (copy, marker) = self.make_copy(need, self.own_directory()?).await?;
+        // Only now, so that a copy that was never opened is not set aside.
+        self.mark(&copy.place, Marker { is_dirty: true, ..marker }).await?;
+        copies.insert(need.id, Mounted { copy: Arc::clone(&copy), may_be_closed: false });
+        Ok(copy)
+    }
+
+    /// Restores the latest snapshot in `parent`, and commits that as the volume's copy.
+    pub(super) async fn make_copy(
+        self: &Arc<Self>,
+        need: &Need<'_>,
+        parent: &Path,
+    ) -> Result<(Arc<LocalCopy>, Marker), VolumeError> {
+        let (id, owners) = (need.id, need.owners);
+        if self.volume(id)?.history.latest().is_none() {
+            self.seed(need).await?;
+        }
+        let volume = self.volume(id)?;
+        let latest = volume.history.latest().ok_or(VolumeError::Busy("the volume has no snapshot yet"))?;
+        let (snapshot, mut store) = (self.read(latest.content).await?, self.store());
+        let revision = volume.revision;
+        let marker = Marker {
+            cluster: need.launch.cluster,
+            revision: revision + 1,
+            is_dirty: false,
+            size_mb: volume.size_mb,
+            owners,
+        };
+        let (place, disk) = (Place::new(parent, id, CopyId(muster_util::random::id())), self.disk.of(parent));
+        disk.room_for(latest.content.used_bytes).map_err(io::Error::from)?;
+        let disk = (!volume.is_shared).then_some(disk);
+        let made = blocking(move || {
+            place.create(marker, disk.as_ref(), |root| snapshot.restore(root, owners, &mut store))
+        });
+        let copy = Arc::new(made.await.map_err(super::store::unwrapped)?);
+        let (instance, place) = (need.launch.instance, copy.place.clone());
+        match self
+            .commit(Command::Open { volume: id, revision, instance, copy: place.copy, is_new: true })
+            .await
+        {
+            Err(refused @ VolumeError::Rejected(_)) => {
+                drop(copy);
+                blocking(move || place.remove()).await?;
+                Err(refused)
+            }
+            opened => {
+                opened?;
+                tracing::info!(volume = %id, snapshot = latest.number, "a volume was opened from a snapshot");
+                Ok((copy, marker))
+            }
+        }
+    }
+
+    async fn seed(self: &Arc<Self>, need: &Need<'_>) -> Result<(), VolumeError> {
+        let (directory, size_bytes) = (self.own_directory()?.to_owned(), self.volume(need.id)?.size_bytes());
+        let (path, out) = (need.spec.clean_path(), tempfile::tempfile_in(&directory)?);
+        let archive = need.engine.first_content(need.launch, &path, out).await;
+        let (archive, disk) =
+            (archive.map_err(|error| VolumeError::Engine(error.reason()))?, self.disk.clone());
+        let draft = blocking(move || muster_volume::seed(archive, size_bytes, (&directory, &disk))).await?;
+        let upload =
+            self.upload(need.id, draft, None).await?.ok_or(VolumeError::Busy("nothing was stored"))?;
+        self.commit(Command::Seed { volume: need.id, content: upload.content }).await
+    }
+
+    /// A copy from before a recovery belongs to the recovered cluster from now on.
+    pub(super) async fn mark(&self, place: &Place, marker: Marker) -> io::Result<()> {
+        let (place, cluster) = (place.clone(), self.consensus.with_state(|state| state.cluster));
+        blocking(move || place.mark(Marker { cluster: cluster.unwrap_or(marker.cluster), ..marker })).await
+    }
+
+    /// The keeper repeats it if it is lost.
+    pub(super) async fn report(&self, id: VolumeId, volume: &Volume, trouble: Option<Trouble>) {
+        if volume.trouble != trouble {
+            if let Some(trouble) = &trouble {
+                tracing::error!(volume = %id, ?trouble, "a volume cannot be saved");
+            }
+            let _repeated_later =
+                self.commit(Command::Report { volume: id, revision: volume.revision, trouble }).await;
+        }
+    }
+}

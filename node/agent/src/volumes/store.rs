@@ -1,0 +1,155 @@
+//! Keeps snapshots among the files of packages, and on a majority of the voters before any is committed.
+
+use std::io::{self, Read, Write};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{self, FuturesUnordered};
+use futures_util::{StreamExt, TryStreamExt};
+use muster_core::ids::{NodeId, PackageDigest, VolumeId};
+use muster_core::volumes::Content;
+use muster_pieces::{Manifest, Piece};
+use muster_storage::blobs::FileGuard;
+use muster_volume::{Draft, Snapshot, Store, Stored};
+use tokio::runtime::Handle;
+
+use super::{Host, VolumeError, Volumes, blocking};
+use crate::packages::{PackageError, Packages};
+
+/// For each voter. A node serves eight readers at a time.
+const COPIES_AT_ONCE: usize = 2;
+const ATTEMPTS: u32 = 4;
+const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
+
+/// A snapshot that is on a majority. This node keeps its files while the value lives.
+#[derive(Debug)]
+pub struct Upload {
+    pub content: Content,
+    _held: Vec<FileGuard>,
+}
+
+/// For blocking threads.
+pub(super) struct Pieces {
+    packages: Packages,
+    runtime: Handle,
+    written: Vec<FileGuard>,
+}
+
+impl Store for Pieces {
+    fn read(&mut self, piece: Piece) -> io::Result<Vec<u8>> {
+        let files = self.packages.files().map_err(io::Error::other)?;
+        if let Some(file) = files.read(piece.digest)? {
+            return Ok(file);
+        }
+        let held = self.runtime.block_on(self.packages.obtain_sized(piece.digest, Some(piece.bytes)));
+        std::fs::read(held.map_err(io::Error::other)?.path())
+    }
+
+    fn write(&mut self, digest: PackageDigest, file: &[u8]) -> io::Result<()> {
+        let mut partial = self.packages.files().map_err(io::Error::other)?.begin(digest)?;
+        partial.write(file)?;
+        self.written.push(partial.finish().map_err(io::Error::other)?);
+        Ok(())
+    }
+}
+
+/// Recovers the error of a piece, which says whether another attempt may help.
+pub(super) fn unwrapped(error: io::Error) -> VolumeError {
+    error.downcast::<PackageError>().map_or_else(VolumeError::Files, VolumeError::Pieces)
+}
+
+impl Volumes {
+    /// Stores a tar as a snapshot for a volume.
+    ///
+    /// # Errors
+    /// [`VolumeError::Files`] with [`io::ErrorKind::InvalidData`] if the archive is at fault.
+    pub async fn import(
+        &self,
+        id: VolumeId,
+        archive: impl Read + Send + 'static,
+    ) -> Result<Upload, VolumeError> {
+        let host = &self.0;
+        let (directory, disk, size_bytes) =
+            (host.own_directory()?.to_owned(), host.disk.clone(), host.volume(id)?.size_bytes());
+        let draft = blocking(move || muster_volume::import(archive, size_bytes, (&directory, &disk))).await?;
+        host.upload(id, draft, None).await?.ok_or(VolumeError::Busy("nothing was stored"))
+    }
+
+    /// Returns a function that writes a snapshot as a tar, and blocks.
+    ///
+    /// # Errors
+    /// If the snapshot cannot be read.
+    pub async fn export(
+        &self,
+        id: VolumeId,
+        content: Content,
+    ) -> Result<impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + use<>, VolumeError> {
+        let (snapshot, mut store) = (self.0.read(content).await?, self.0.store());
+        snapshot.check_exportable(self.0.volume(id)?.size_bytes().max(content.used_bytes))?;
+        Ok(move |out: &mut dyn Write| snapshot.export(&mut store, out))
+    }
+}
+
+impl Host {
+    pub(super) fn store(&self) -> Pieces {
+        Pieces { packages: self.packages.clone(), runtime: Handle::current(), written: Vec::new() }
+    }
+
+    pub(super) async fn read(&self, content: Content) -> Result<Snapshot, VolumeError> {
+        let (mut store, bytes) = (self.store(), content.manifest_bytes);
+        let read = move || {
+            let text = store.read(Piece { digest: content.manifest, bytes, unpacked_bytes: bytes })?;
+            Snapshot::read(&Manifest::parse_stored(&text).map_err(io::Error::other)?, &mut store)
+        };
+        blocking(read).await.map_err(unwrapped)
+    }
+
+    /// `None` if nothing differs from `base`.
+    pub(super) async fn upload(
+        &self,
+        id: VolumeId,
+        draft: Draft,
+        base: Option<Arc<Snapshot>>,
+    ) -> Result<Option<Upload>, VolumeError> {
+        let mut store = self.store();
+        let storing = blocking(move || Ok((draft.store(id, base.as_deref(), &mut store)?, store.written)));
+        let (Some(Stored { content, new }), held) = storing.await.map_err(unwrapped)? else {
+            return Ok(None);
+        };
+        self.replicate(&new).await?;
+        Ok(Some(Upload { content, _held: held }))
+    }
+
+    /// The other voters fetch the pieces once the snapshot is committed.
+    async fn replicate(&self, pieces: &[Piece]) -> Result<(), PackageError> {
+        let members = self.consensus.status().members;
+        let voters = Vec::from_iter(members.iter().filter(|(_, member)| member.voter).map(|(id, _)| *id));
+        let mut missing = (voters.len() / 2 + 1).saturating_sub(usize::from(voters.contains(&self.node)));
+        let others = voters.iter().filter(|voter| **voter != self.node);
+        let mut copies = FuturesUnordered::from_iter(others.map(|voter| self.copy_to(*voter, pieces)));
+        let mut last_problem = String::new();
+        while missing > 0 {
+            match copies.next().await {
+                Some(Ok(())) => missing -= 1,
+                Some(Err(why)) => last_problem = why,
+                None => return Err(PackageError::NotCopied { last_problem }),
+            }
+        }
+        Ok(())
+    }
+
+    async fn copy_to(&self, voter: NodeId, pieces: &[Piece]) -> Result<(), String> {
+        let copy = |piece: Piece| async move {
+            let mut attempt = 1;
+            while let Err(why) = self.packages.copy_to(voter, piece.digest, piece.bytes).await {
+                if attempt == ATTEMPTS {
+                    return Err(format!("node {voter}: {why}"));
+                }
+                tokio::time::sleep(ATTEMPT_PAUSE * attempt).await;
+                attempt += 1;
+            }
+            Ok(())
+        };
+        stream::iter(pieces.iter().copied()).map(Ok).try_for_each_concurrent(COPIES_AT_ONCE, copy).await
+    }
+}

@@ -1,0 +1,58 @@
+//! Asks the hosts of a function which databases and uploads its instances have outside of a volume.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use muster_core::ids::{FunctionName, InstanceId, NodeId};
+use muster_engine::Since;
+use muster_net::rpc::{Codec, Endpoint, Router};
+
+use super::{Host, Volumes};
+
+const WRITTEN: Endpoint<InstanceId, Vec<String>> =
+    Endpoint::new("/peer/volumes/1/written", 1024, Codec::json(), Codec::json());
+const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+/// The oldest instance on each of this many hosts is asked.
+const HOSTS_MAX: usize = 4;
+
+pub(super) fn register(host: &Arc<Host>, router: &mut Router) {
+    router.add(&WRITTEN, host, async |host, _, id| Ok(host.written_by(id).await.unwrap_or_default()));
+}
+
+impl Volumes {
+    /// Paths relative to the working directory. Hosts that do not respond are left out.
+    pub async fn written_outside(&self, function: &FunctionName) -> BTreeSet<String> {
+        let (host, state) = (&self.0, self.0.consensus.cluster_state());
+        let mut serving = Vec::from_iter(
+            state
+                .instances
+                .of_function(function.as_str())
+                .filter(|(_, it)| it.ready_at.is_some() && !it.is_one_off()),
+        );
+        serving.sort_by_key(|(_, instance)| std::cmp::Reverse(instance.generation));
+        let oldest: BTreeMap<NodeId, InstanceId> =
+            serving.iter().map(|(id, instance)| (instance.node, *id)).collect();
+        let ask = async |(node, id): (NodeId, InstanceId)| match node == host.node {
+            true => host.written_by(id).await,
+            false => WRITTEN.call(&host.peer(node)?, &id, ANSWER_LIMIT).await.ok(),
+        };
+        join_all(oldest.into_iter().take(HOSTS_MAX).map(ask)).await.into_iter().flatten().flatten().collect()
+    }
+}
+
+impl Host {
+    async fn written_by(&self, id: InstanceId) -> Option<Vec<String>> {
+        let state = self.consensus.cluster_state();
+        let instance = state.instances.get(id)?;
+        let function = state.functions.get(instance.function.as_str())?;
+        let since =
+            Since { launched: instance.placed_at.0 / 1000, file_time: function.file_time(instance.version) };
+        let volumes = Vec::from_iter(
+            function.version(instance.version)?.spec.hosting.volumes.iter().map(|it| it.clean_path()),
+        );
+        let processes = self.engines.get()?.get(&instance.engine)?.processes(id).await?;
+        tokio::task::spawn_blocking(move || processes.written_data(since, &volumes)).await.ok()
+    }
+}

@@ -1,0 +1,261 @@
+//! Reads a directory as it is at one moment, with a short pause of its writers.
+//!
+//! [`Capture::begin`] reads what has changed while they run. [`Capture::complete`] reads what has changed since, while they are
+//! paused. Like restic, it takes a file as unchanged if its inode, size, modification time and change time are. That alone
+//! misses two kinds of writes, so a stamp is trusted only if it is older than a sync that preceded the read:
+//!
+//! * A write within the same tick of the clock leaves the times as they are.
+//! * A write through `mmap` changes them only if the page was clean. The sync makes all pages clean.
+
+use std::collections::HashMap;
+use std::ffi::CStr;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use muster_util::disk::Disk;
+use rustix::fs::{self, AtFlags, Dir, FileType, Mode, OFlags, SeekFrom, Stat};
+use rustix::io::Errno;
+
+use crate::draft::{Draft, Staging};
+use crate::snapshot::Snapshot;
+use crate::tree::{self, BLOCK_BYTES, Block, Entry, Kind, Tally};
+
+const NANOS: i128 = 1_000_000_000;
+/// The longest tick of the kernel's clock for files, twice. Some file systems count whole seconds, or two.
+const TICK_NANOS: i128 = 20_000_000;
+/// ext4, XFS, Btrfs, ZFS and overlayfs. On others, such as tmpfs, a write through `mmap` may leave no trace.
+const STAMPING: [u32; 5] = [0xef53, 0x5846_5342, 0x9123_683e, 0x2fc1_2fc1, 0x794c_7630];
+/// A smaller file is read sooner than it is cloned.
+const CLONED_FROM_BYTES: u64 = 1 << 20;
+const CLONES_MAX: usize = 64;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Stamp {
+    bytes: u64,
+    modified: i128,
+    changed: i128,
+}
+
+/// The blocks of the files that were read, by inode. They spare the next capture from reading these again.
+#[derive(Debug, Default)]
+pub struct Stamps(HashMap<u64, (Stamp, Arc<[Block]>)>);
+
+#[derive(Debug)]
+pub struct Capture {
+    root: PathBuf,
+    scratch: PathBuf,
+    base: Arc<Snapshot>,
+    size_bytes: u64,
+    staging: Staging,
+    stamps: Stamps,
+    /// Files that changed before this time can be trusted. `None`: none can.
+    synced_at: Option<i128>,
+    is_paused: bool,
+    /// What the last pass has found, each file with its inode if it has several names.
+    found: Vec<(Entry, Option<u64>)>,
+    tally: Tally,
+    /// The files of `found` that are still to be read, as reflinks.
+    clones: Vec<(usize, File)>,
+    buffer: Vec<u8>,
+}
+
+impl Capture {
+    /// `scratch`: a directory for temporary files. `stamps`: from the previous capture of `root`.
+    ///
+    /// # Errors
+    /// If a file cannot be read, or the files exceed a limit.
+    pub fn begin(
+        (root, size_bytes): (&Path, u64),
+        base: Arc<Snapshot>,
+        mut stamps: Stamps,
+        (scratch, disk): (&Path, &Disk),
+    ) -> io::Result<Capture> {
+        stamps.0.retain(|_, (_, blocks)| blocks.iter().all(|block| base.has_block(&block.hash)));
+        let (staging, top) = (Staging::new(scratch, disk)?, File::open(root)?);
+        // By the clock that stamps the files.
+        let now = Stamp::of(&fs::fstat(&staging.file)?).changed;
+        fs::syncfs(&top)?;
+        let kind = fs::fstatfs(&top)?.f_type;
+        let mut capture = Capture {
+            root: root.to_owned(),
+            scratch: scratch.to_owned(),
+            base,
+            size_bytes,
+            staging,
+            stamps,
+            synced_at: STAMPING.iter().any(|known| i128::from(*known) == i128::from(kind)).then_some(now),
+            is_paused: false,
+            found: Vec::new(),
+            tally: Tally::new(0),
+            clones: Vec::new(),
+            buffer: vec![0; BLOCK_BYTES],
+        };
+        capture.pass().map(|()| capture)
+    }
+
+    /// Nothing may write to the directory meanwhile.
+    ///
+    /// # Errors
+    /// As [`begin`](Self::begin).
+    pub fn complete(&mut self) -> io::Result<()> {
+        self.is_paused = true;
+        self.pass()
+    }
+
+    /// # Errors
+    /// As [`begin`](Self::begin).
+    pub fn finish(mut self) -> io::Result<(Draft, Stamps)> {
+        for (at, clone) in std::mem::take(&mut self.clones) {
+            let bytes = clone.metadata()?.len();
+            self.found[at].0.kind = Kind::File { bytes, blocks: self.read(&clone, bytes)? };
+        }
+        let (entries, used_bytes) = (tree::arrange(self.found), self.tally.used_bytes);
+        Ok((Draft { entries, used_bytes, staging: self.staging }, self.stamps))
+    }
+
+    fn pass(&mut self) -> io::Result<()> {
+        self.found.clear();
+        // Only an image stops its app at the size. With twice as much, the app's owner can still save and move the files.
+        self.tally = Tally::new(2 * self.size_bytes + (8 << 20));
+        let (top, mut earlier) = (File::open(&self.root)?, std::mem::take(&mut self.stamps));
+        self.add(Vec::new(), &fs::fstat(&top)?, Kind::Directory)?;
+        self.walk(top.as_fd(), &[], &mut earlier)
+    }
+
+    fn walk(&mut self, directory: BorrowedFd<'_>, path: &[u8], earlier: &mut Stamps) -> io::Result<()> {
+        for listed in Dir::read_from(directory)? {
+            let listed = listed?;
+            let name = listed.file_name();
+            if matches!(name.to_bytes(), b"." | b"..") {
+                continue;
+            }
+            let path = [path, if path.is_empty() { b"" } else { b"/" }, name.to_bytes()].concat();
+            match self.visit(directory, name, path, earlier) {
+                // The app has removed or replaced it meanwhile.
+                Err(error) if !self.is_paused && is_gone(&error) => {}
+                visited => visited?,
+            }
+        }
+        Ok(())
+    }
+
+    fn visit(
+        &mut self,
+        directory: BorrowedFd<'_>,
+        name: &CStr,
+        path: Vec<u8>,
+        earlier: &mut Stamps,
+    ) -> io::Result<()> {
+        let stat = fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW)?;
+        let open = |flags| {
+            let flags = flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+            fs::openat(directory, name, flags, Mode::empty()).map(File::from)
+        };
+        match FileType::from_raw_mode(stat.st_mode) {
+            FileType::Directory => {
+                let opened = open(OFlags::DIRECTORY)?;
+                self.add(path.clone(), &stat, Kind::Directory)?;
+                self.walk(opened.as_fd(), &path, earlier)
+            }
+            FileType::Symlink => {
+                let target = fs::readlinkat(directory, name, Vec::new())?;
+                self.add(path, &stat, Kind::Symlink(target.into_bytes()))
+            }
+            FileType::RegularFile => {
+                let stamp = Stamp::of(&stat);
+                let known =
+                    earlier.0.remove(&stat.st_ino).or_else(|| self.stamps.0.get(&stat.st_ino).cloned());
+                let blocks = match known.filter(|(known, _)| *known == stamp) {
+                    Some(known) => {
+                        self.tally.add_blocks(known.1.len())?;
+                        Arc::clone(&self.stamps.0.entry(stat.st_ino).or_insert(known).1)
+                    }
+                    None => self.read_changed(&open(OFlags::RDONLY)?, &stat)?,
+                };
+                self.add(path, &stat, Kind::File { bytes: stamp.bytes, blocks })
+            }
+            // Sockets and pipes belong to processes that a restore does not bring back.
+            _ => Ok(()),
+        }
+    }
+
+    fn read_changed(&mut self, file: &File, listed: &Stat) -> io::Result<Arc<[Block]>> {
+        let (opened, stamp) = (fs::fstat(file)?, Stamp::of(listed));
+        if opened.st_ino != listed.st_ino || FileType::from_raw_mode(opened.st_mode) != FileType::RegularFile
+        {
+            return Err(Errno::NOENT.into());
+        }
+        if self.is_paused && stamp.bytes >= CLONED_FROM_BYTES && self.clones.len() < CLONES_MAX {
+            let clone = tempfile::tempfile_in(&self.scratch)?;
+            if fs::ioctl_ficlone(&clone, file).is_ok() {
+                self.clones.push((self.found.len(), clone));
+                return Ok(Arc::default());
+            }
+        }
+        let blocks = self.read(file, stamp.bytes)?;
+        let tick = if stamp.changed % NANOS == 0 { 2 * NANOS } else { TICK_NANOS };
+        if self.synced_at.is_some_and(|at| stamp.changed + tick < at) {
+            self.stamps.0.insert(listed.st_ino, (stamp, Arc::clone(&blocks)));
+        }
+        Ok(blocks)
+    }
+
+    /// Skips holes. The search for them also waits for a write that has changed the stamp, but not yet the data.
+    fn read(&mut self, file: &File, bytes: u64) -> io::Result<Arc<[Block]>> {
+        let (mut blocks, mut next, size) = (Vec::new(), 0, BLOCK_BYTES as u64);
+        while next < bytes {
+            let start = match fs::seek(file, SeekFrom::Data(next)) {
+                Err(Errno::NXIO) => break,
+                Err(Errno::INVAL | Errno::NOTSUP) => next,
+                found => found? / size * size,
+            };
+            let wanted = usize::try_from(bytes.saturating_sub(start).min(size)).expect("at most a block");
+            match file.read_exact_at(&mut self.buffer[..wanted], start) {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && !self.is_paused => break,
+                read => read?,
+            }
+            self.tally.add_blocks(1)?;
+            blocks.extend(self.staging.add(start / size, &self.buffer[..wanted], Some(&self.base))?);
+            next = start + size;
+        }
+        Ok(blocks.into())
+    }
+
+    fn add(&mut self, path: Vec<u8>, stat: &Stat, kind: Kind) -> io::Result<()> {
+        self.tally.add_entry(&path, if let Kind::Symlink(target) = &kind { target } else { &[] })?;
+        let is_file = matches!(kind, Kind::File { .. });
+        let names = if is_file { u64::try_from(i128::from(stat.st_nlink)).unwrap_or(1).max(1) } else { 1 };
+        self.tally.add_used(stat.st_blocks.unsigned_abs().saturating_mul(512) / names)?;
+        let entry = Entry {
+            path,
+            mode: stat.st_mode & 0o7777,
+            user: stat.st_uid,
+            group: stat.st_gid,
+            modified: (stat.st_mtime, u32::try_from(stat.st_mtime_nsec).unwrap_or(0)),
+            kind,
+        };
+        self.found.push((entry, (names > 1).then_some(stat.st_ino)));
+        Ok(())
+    }
+}
+
+impl Stamp {
+    fn of(stat: &Stat) -> Stamp {
+        Stamp {
+            bytes: stat.st_size.unsigned_abs(),
+            modified: i128::from(stat.st_mtime) * NANOS + i128::from(stat.st_mtime_nsec),
+            changed: i128::from(stat.st_ctime) * NANOS + i128::from(stat.st_ctime_nsec),
+        }
+    }
+}
+
+fn is_gone(error: &io::Error) -> bool {
+    matches!(
+        Errno::from_io_error(error),
+        Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::INVAL | Errno::NXIO)
+    )
+}

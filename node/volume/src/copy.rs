@@ -1,0 +1,182 @@
+//! A copy of a volume on a disk: the directory `VOLUME.COPY`, with a marker and either `files` or `image`.
+
+use std::fs::{self, DirBuilder};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use muster_core::ids::{ClusterId, CopyId, VolumeId};
+use muster_files::atomic;
+use muster_util::disk::Disk;
+use serde::{Deserialize, Serialize};
+
+use crate::image::{self, Mounted};
+use crate::restore::Owners;
+
+const MARKER: &str = "copy.json";
+const FILES: &str = "files";
+const IMAGE: &str = "image";
+/// Of a directory that is being made or removed.
+const PARTIAL: &str = "partial";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Marker {
+    pub cluster: ClusterId,
+    /// At least the volume's revision, unless the disk was rolled back.
+    pub revision: u64,
+    /// Whether it may have writes that are in no snapshot.
+    pub is_dirty: bool,
+    pub size_mb: u32,
+    pub owners: Owners,
+}
+
+/// Where a copy is, or would be.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Place {
+    pub volume: VolumeId,
+    pub copy: CopyId,
+    pub directory: PathBuf,
+}
+
+/// A copy whose files can be reached.
+#[derive(Debug)]
+pub struct LocalCopy {
+    pub place: Place,
+    image: Option<Mounted>,
+}
+
+impl Place {
+    pub fn new(parent: &Path, volume: VolumeId, copy: CopyId) -> Place {
+        Place { volume, copy, directory: parent.join(format!("{volume}.{copy}")) }
+    }
+
+    /// The complete copies in a directory.
+    pub fn all(parent: &Path) -> Vec<Place> {
+        let parse = |listed: fs::DirEntry| {
+            let name = listed.file_name();
+            let (volume, copy) = name.to_str()?.split_once('.')?;
+            Some(Place::new(parent, volume.parse().ok()?, copy.parse().ok()?))
+        };
+        fs::read_dir(parent).into_iter().flatten().flatten().filter_map(parse).collect()
+    }
+
+    /// Removes what a crash has left. No copy may be in the making.
+    pub fn remove_partial(parent: &Path) {
+        let paths = fs::read_dir(parent).into_iter().flatten().flatten().map(|listed| listed.path());
+        paths
+            .filter(|path| path.extension().is_some_and(|it| it == PARTIAL))
+            .for_each(|path| _ = remove(&path));
+    }
+
+    /// Makes all copies count as rolled back, because the disk may have been.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    pub fn doubt_all(parent: &Path) -> io::Result<()> {
+        Place::all(parent).iter().try_for_each(|place| match place.marker() {
+            Some(marker) => place.mark(Marker { revision: 0, ..marker }),
+            None => Ok(()),
+        })
+    }
+
+    /// `None` if the copy is missing or incomplete.
+    pub fn marker(&self) -> Option<Marker> {
+        let has_files = self.directory.join(IMAGE).is_file() || self.directory.join(FILES).is_dir();
+        serde_json::from_slice(&fs::read(self.directory.join(MARKER)).ok()?).ok().filter(|_| has_files)
+    }
+
+    /// # Errors
+    /// Those of the file system.
+    pub fn mark(&self, marker: Marker) -> io::Result<()> {
+        atomic::write(&self.directory.join(MARKER), &serde_json::to_vec(&marker)?, atomic::PRIVATE)
+    }
+
+    /// Makes the copy. `fill` gets an empty directory. With a `disk`, that is in an image if this host allows it.
+    ///
+    /// # Errors
+    /// Those of `fill` and of the file system. Nothing is left then.
+    pub fn create(
+        self,
+        marker: Marker,
+        disk: Option<&Disk>,
+        fill: impl FnOnce(&Path) -> io::Result<()>,
+    ) -> io::Result<LocalCopy> {
+        let partial = Place { directory: self.directory.with_added_extension(PARTIAL), ..self };
+        let make = || {
+            DirBuilder::new().mode(0o700).create(&partial.directory)?;
+            let path = partial.directory.join(IMAGE);
+            let disk = disk.filter(|_| image::obstacle().is_none());
+            let image =
+                match disk.map(|disk| image::create(&path, marker.size_mb, &disk.of(&partial.directory))) {
+                    // Its file system cannot reserve space.
+                    Some(Err(error)) if error.kind() == ErrorKind::Unsupported => {
+                        fs::remove_file(path).map(|()| None)?
+                    }
+                    made => made.transpose()?,
+                };
+            let copy = LocalCopy { place: partial.clone(), image };
+            if copy.image.is_none() {
+                fs::create_dir(copy.root())?;
+            }
+            fill(&copy.root())?;
+            partial.mark(marker)?;
+            fs::rename(&partial.directory, &self.directory)?;
+            atomic::sync_parent(&self.directory).map(|()| copy.image)
+        };
+        match make() {
+            Ok(image) => Ok(LocalCopy { place: self, image }),
+            Err(error) => {
+                let _removed_at_the_next_start = remove(&partial.directory);
+                Err(error)
+            }
+        }
+    }
+
+    /// # Errors
+    /// If its image cannot be mounted.
+    pub fn open(self) -> io::Result<LocalCopy> {
+        let path = self.directory.join(IMAGE);
+        Ok(LocalCopy { image: path.is_file().then(|| image::mount(&path)).transpose()?, place: self })
+    }
+
+    /// # Errors
+    /// Those of the file system.
+    pub fn remove(&self) -> io::Result<()> {
+        let partial = self.directory.with_added_extension(PARTIAL);
+        fs::rename(&self.directory, &partial).and_then(|()| remove(&partial))
+    }
+}
+
+impl LocalCopy {
+    /// The directory with its files. That of an image exists only for this process.
+    pub fn root(&self) -> PathBuf {
+        self.image.as_ref().map_or_else(|| self.place.directory.join(FILES), Mounted::root)
+    }
+
+    /// The block device with its image, if it has one.
+    pub fn device(&self) -> Option<&Path> {
+        self.image.as_ref().map(|image| image.device.as_path())
+    }
+
+    /// # Errors
+    /// Those of the file system.
+    pub fn sync(&self) -> io::Result<()> {
+        crate::sync::all_in(&fs::File::open(self.root())?)
+    }
+}
+
+/// An app may have made directories read-only, or nested them more deeply than the stack allows.
+fn remove(directory: &Path) -> io::Result<()> {
+    let run = |program: &str, options: &[&str]| {
+        let mut command = std::process::Command::new(program);
+        command.args(options).arg(directory).output().is_ok_and(|done| done.status.success())
+    };
+    if !directory.join(FILES).exists() {
+        return fs::remove_dir_all(directory);
+    }
+    fs::set_permissions(directory, fs::Permissions::from_mode(0o700))?;
+    match run("rm", &["-rf", "--"]) || run("chmod", &["-R", "u+rwX", "--"]) && run("rm", &["-rf", "--"]) {
+        true => Ok(()),
+        false => Err(io::Error::other(format!("{} cannot be removed", directory.display()))),
+    }
+}

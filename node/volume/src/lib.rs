@@ -1,0 +1,31 @@
+//! The files of volumes. Everything here blocks, and knows nothing of the cluster.
+//!
+//! A [`LocalCopy`] is a volume on this host's disk: a directory, or an [`image`] of a file system that enforces its size. A
+//! [`Capture`] reads it into a [`Draft`], and so does [`import`] with an archive. A draft is a [`tree`] of entries, whose new
+//! blocks are in a temporary file. [`Draft::store`] turns it into a [`Snapshot`], which [`Snapshot::restore`] and
+//! [`Snapshot::export`] read.
+//!
+//! **Invariant.** A tenant controls the files, and the node may be root. So no link is followed, no special file is opened, and
+//! every count and size has a limit.
+
+mod archive;
+mod capture;
+mod copy;
+mod draft;
+pub mod image;
+mod packs;
+mod restore;
+mod snapshot;
+mod sync;
+pub mod tree;
+
+pub use self::archive::{import, seed};
+pub use self::capture::{Capture, Stamps};
+pub use self::copy::{LocalCopy, Marker, Place};
+pub use self::draft::Draft;
+pub use self::packs::Store;
+pub use self::restore::Owners;
+pub use self::snapshot::{Snapshot, Stored};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,116 @@
+//! Writes the files of a snapshot into an empty directory.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt, lchown, symlink};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
+use serde::{Deserialize, Serialize};
+
+use crate::packs::{self, Store};
+use crate::snapshot::Snapshot;
+use crate::tree::{self, BLOCK_BYTES, Entry, Kind};
+
+/// Zeros of this size become holes, so a sparse file takes no more room than it did.
+const PAGE_BYTES: usize = 4 << 10;
+/// The ids that an image has.
+const IDS: u32 = 65_535;
+
+/// Whom the files of a copy belong to on the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Owners {
+    /// One user and group, for an instance that has no other.
+    All(u32, u32),
+    /// Those in the snapshot, plus this number.
+    Shifted(u32),
+}
+
+impl Snapshot {
+    /// Returns once the files are on the disk. No other process may use the directory meanwhile.
+    ///
+    /// # Errors
+    /// Those of the store and the file system.
+    pub fn restore(&self, root: &Path, owners: Owners, store: &mut dyn Store) -> io::Result<()> {
+        let top = File::open(root)?;
+        // A short path, whatever that of the data directory is.
+        let root = PathBuf::from(format!("/proc/self/fd/{}/.", top.as_raw_fd()));
+        let at =
+            |path: &[u8]| if path.is_empty() { root.clone() } else { root.join(OsStr::from_bytes(path)) };
+        let mut by_pack = BTreeMap::<_, Vec<_>>::new();
+        for entry in &self.entries[1..] {
+            match &entry.kind {
+                Kind::Directory => fs::DirBuilder::new().mode(0o700).create(at(&entry.path))?,
+                Kind::File { bytes, .. } => {
+                    File::options()
+                        .write(true)
+                        .create_new(true)
+                        .mode(0o600)
+                        .open(at(&entry.path))?
+                        .set_len(*bytes)?;
+                }
+                Kind::HardLink(target) => fs::hard_link(at(target), at(&entry.path))?,
+                Kind::Symlink(target) => symlink(OsStr::from_bytes(target), at(&entry.path))?,
+            }
+            for block in entry.blocks() {
+                let location = self.blocks[&block.hash];
+                by_pack.entry(location.pack).or_default().push((&entry.path, block.number, location));
+            }
+        }
+        for (pack, blocks) in by_pack {
+            let content = packs::load(store, &self.packs, pack)?;
+            for blocks in blocks.chunk_by(|one, other| one.0 == other.0) {
+                let file = File::options().write(true).open(at(blocks[0].0))?;
+                for (_, number, location) in blocks {
+                    write_sparse(
+                        &file,
+                        number.saturating_mul(BLOCK_BYTES as u64),
+                        location.within(&content)?,
+                    )?;
+                }
+            }
+        }
+        let described = self.entries.iter().rev().filter(|entry| !matches!(entry.kind, Kind::HardLink(_)));
+        described.into_iter().try_for_each(|entry| describe(&at(&entry.path), entry, owners))?;
+        crate::sync::all_in(&top)
+    }
+}
+
+fn write_sparse(file: &File, mut offset: u64, block: &[u8]) -> io::Result<()> {
+    if !block.chunks(PAGE_BYTES).any(tree::is_zero) {
+        return file.write_all_at(block, offset);
+    }
+    for page in block.chunks(PAGE_BYTES) {
+        if !tree::is_zero(page) {
+            file.write_all_at(page, offset)?;
+        }
+        offset = offset.saturating_add(page.len() as u64);
+    }
+    Ok(())
+}
+
+/// The owner comes last, because the node may not be able to change the file afterwards.
+fn describe(path: &Path, entry: &Entry, owners: Owners) -> io::Result<()> {
+    match entry.kind {
+        Kind::Symlink(_) => {}
+        Kind::Directory => fs::set_permissions(path, Permissions::from_mode(entry.mode & 0o3777))?,
+        // No file becomes a set-user-ID program of the host.
+        Kind::File { .. } | Kind::HardLink(_) => {
+            fs::set_permissions(path, Permissions::from_mode(entry.mode & 0o777))?
+        }
+    }
+    let time = Timespec { tv_sec: entry.modified.0, tv_nsec: entry.modified.1.min(999_999_999).into() };
+    let times = Timestamps { last_access: time, last_modification: time };
+    rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?;
+    let (user, group) = match owners {
+        Owners::All(user, group) => (user, group),
+        Owners::Shifted(base) => (base + entry.user.min(IDS - 1), base + entry.group.min(IDS - 1)),
+    };
+    lchown(path, Some(user), Some(group)).map_err(|error| {
+        io::Error::new(error.kind(), format!("the node cannot give files to the user {user}: {error}"))
+    })
+}

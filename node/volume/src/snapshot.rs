@@ -1,0 +1,162 @@
+//! The stored form of a snapshot: a manifest with two parts, the *root* and the packs.
+//!
+//! The tree is a stream of records, each an entry with the locations of its blocks. That stream is itself cut into blocks, after
+//! entries that their paths select, so a change to a few files changes a few of them. The root lists those blocks. Both are
+//! bincode with integers of fixed size.
+
+use std::collections::HashMap;
+use std::io;
+
+use bincode::config::{Config, legacy};
+use bincode::serde::{decode_from_slice, encode_into_std_write, encode_to_vec};
+use muster_core::ids::VolumeId;
+use muster_core::volumes::Content;
+use muster_pieces::{CONTENT_BYTES_MAX, Manifest, Piece};
+use serde::{Deserialize, Serialize};
+
+use crate::draft::Draft;
+use crate::packs::{self, BlockReader, Location, Locations, Packer, Packs, Store};
+use crate::tree::{self, BLOCK_BYTES, Entry, Hash, Kind, invalid};
+
+const FORMAT: u32 = 1;
+/// The stream is cut after one in this many entries.
+const CUT_EVERY: u8 = 64;
+
+#[derive(Serialize, Deserialize)]
+struct Root {
+    format: u32,
+    /// So that no two volumes have the same manifest.
+    volume: VolumeId,
+    tree: Vec<(Hash, Location)>,
+}
+
+/// A snapshot whose tree was read.
+#[derive(Debug)]
+pub struct Snapshot {
+    pub(crate) entries: Vec<Entry>,
+    pub(crate) blocks: Locations,
+    pub(crate) packs: Packs,
+    tree: Locations,
+}
+
+/// A snapshot that was written to a [`Store`].
+#[derive(Debug)]
+pub struct Stored {
+    pub content: Content,
+    /// The files that the previous snapshot did not need, including the manifest.
+    pub new: Vec<Piece>,
+}
+
+fn config() -> impl Config {
+    legacy().with_limit::<{ 256 << 20 }>()
+}
+
+impl Snapshot {
+    /// # Errors
+    /// If a piece cannot be had, or the snapshot is malformed.
+    pub fn read(manifest: &Manifest, store: &mut dyn Store) -> io::Result<Snapshot> {
+        let [root, packs] = manifest.parts.as_slice() else {
+            return Err(invalid("the manifest is no snapshot"));
+        };
+        let root = packs::join(store, root.clone())?;
+        let format = root.first_chunk().map(|bytes| u32::from_le_bytes(*bytes));
+        if format != Some(FORMAT) {
+            return Err(invalid(format!("this release reads only snapshots of format {FORMAT}")));
+        }
+        let (root, _): (Root, _) = decode_from_slice(&root, config()).map_err(io::Error::other)?;
+        let packs = Packs::from_iter(packs.iter().map(|piece| (piece.digest, *piece)));
+        let (mut reader, mut stream) = (BlockReader::new(store, &packs), Vec::new());
+        for (_, location) in &root.tree {
+            stream.extend_from_slice(reader.read(*location)?);
+        }
+        let (mut entries, mut blocks, mut rest) = (Vec::new(), Locations::new(), stream.as_slice());
+        while !rest.is_empty() {
+            let ((entry, locations), length): ((Entry, Vec<Location>), _) =
+                decode_from_slice(rest, config()).map_err(io::Error::other)?;
+            if locations.len() != entry.blocks().len() {
+                return Err(invalid("a block has no location"));
+            }
+            blocks.extend(entry.blocks().iter().map(|block| block.hash).zip(locations));
+            entries.push(entry);
+            rest = &rest[length..];
+        }
+        tree::check(&entries)?;
+        Ok(Snapshot { entries, blocks, packs, tree: root.tree.into_iter().collect() })
+    }
+
+    pub(crate) fn has_block(&self, hash: &Hash) -> bool {
+        self.blocks.contains_key(hash)
+    }
+}
+
+impl Draft {
+    /// Writes what `base` lacks. `None` if nothing differs from it. It must be the base of the capture.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub fn store(
+        &self,
+        volume: VolumeId,
+        base: Option<&Snapshot>,
+        store: &mut dyn Store,
+    ) -> io::Result<Option<Stored>> {
+        if base.is_some_and(|base| base.entries == self.entries) {
+            return Ok(None);
+        }
+        tree::check(&self.entries)?;
+        let empty = Snapshot {
+            entries: Vec::new(),
+            blocks: Locations::new(),
+            packs: Packs::new(),
+            tree: Locations::new(),
+        };
+        let base = base.unwrap_or(&empty);
+        let mut packer = Packer::new(store, &base.packs);
+        let hashes = self.entries.iter().flat_map(Entry::blocks).map(|block| block.hash);
+        let blocks = packer.place(hashes, &base.blocks, |hash| self.staging.read(hash))?;
+
+        let runs = self.records(&blocks)?;
+        let cut = Vec::from_iter(
+            runs.iter().flat_map(|run| run.chunks(BLOCK_BYTES)).map(|it| (tree::hash(it), it)),
+        );
+        let by_hash: HashMap<Hash, &[u8]> = cut.iter().copied().collect();
+        let placed =
+            packer.place(cut.iter().map(|(hash, _)| *hash), &base.tree, |hash| Ok(by_hash[hash].to_vec()))?;
+        let root = Root {
+            format: FORMAT,
+            volume,
+            tree: cut.iter().map(|(hash, _)| (*hash, placed[hash])).collect(),
+        };
+        let root = encode_to_vec(&root, config()).map_err(io::Error::other)?;
+        let root =
+            root.chunks(CONTENT_BYTES_MAX).map(|part| packer.write_piece(part)).collect::<io::Result<_>>()?;
+
+        let (text, mut new) =
+            (Manifest::new(None, vec![root, packer.used.into_values().collect()]).to_bytes(), packer.new);
+        let (manifest, manifest_bytes) = (muster_pieces::digest_of(&text), text.len() as u64);
+        store.write(manifest, &text)?;
+        new.push(Piece { digest: manifest, bytes: manifest_bytes, unpacked_bytes: manifest_bytes });
+        let content = Content {
+            manifest,
+            manifest_bytes,
+            files: self.entries.iter().filter(|entry| entry.kind != Kind::Directory).count() as u64,
+            used_bytes: self.used_bytes,
+            added_bytes: new.iter().map(|piece| piece.bytes).sum(),
+        };
+        Ok(Some(Stored { content, new }))
+    }
+
+    /// The stream of the tree, in runs.
+    fn records(&self, blocks: &Locations) -> io::Result<Vec<Vec<u8>>> {
+        let (mut runs, mut run) = (Vec::new(), Vec::new());
+        for entry in &self.entries {
+            let locations = Vec::from_iter(entry.blocks().iter().map(|block| blocks[&block.hash]));
+            encode_into_std_write((entry, locations), &mut run, config()).map_err(io::Error::other)?;
+            if tree::hash(&entry.path)[0].is_multiple_of(CUT_EVERY) || run.len() >= BLOCK_BYTES {
+                runs.push(std::mem::take(&mut run));
+            }
+        }
+        runs.push(run);
+        Ok(runs)
+    }
+}

@@ -1,0 +1,260 @@
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_core::ids::{PackageDigest, VolumeId};
+use muster_pieces::{Manifest, Piece};
+use muster_util::disk::{Disk, Reserve};
+use proptest::prelude::*;
+use tar::{EntryType, Header};
+use tempfile::TempDir;
+
+use crate::{Capture, Draft, Owners, Snapshot, Stamps, Store, import, seed};
+
+const SIZE: u64 = 64 << 20;
+const VOLUME: VolumeId = VolumeId(1);
+
+#[derive(Default)]
+struct Memory(BTreeMap<PackageDigest, Vec<u8>>);
+
+impl Store for Memory {
+    fn read(&mut self, piece: Piece) -> io::Result<Vec<u8>> {
+        self.0.get(&piece.digest).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+
+    fn write(&mut self, digest: PackageDigest, file: &[u8]) -> io::Result<()> {
+        self.0.insert(digest, file.to_vec());
+        Ok(())
+    }
+}
+
+/// A directory with a chain of snapshots.
+struct Chain {
+    scratch: TempDir,
+    root: PathBuf,
+    disk: Disk,
+    store: Memory,
+    latest: Arc<Snapshot>,
+    stamps: Stamps,
+}
+
+fn stored(draft: &Draft, base: Option<&Snapshot>, store: &mut Memory) -> Option<(Snapshot, u64)> {
+    let content = draft.store(VOLUME, base, store).unwrap()?.content;
+    let manifest = Manifest::parse_stored(&store.0[&content.manifest]).unwrap();
+    // What the manifest does not name is collected.
+    let named = |digest: &PackageDigest| manifest.parts.iter().flatten().any(|piece| piece.digest == *digest);
+    store.0.retain(|digest, _| *digest == content.manifest || named(digest));
+    Some((Snapshot::read(&manifest, store).unwrap(), content.added_bytes))
+}
+
+impl Chain {
+    fn new() -> Chain {
+        let (scratch, mut store) = (tempfile::tempdir().unwrap(), Memory::default());
+        let (root, disk) =
+            (scratch.path().join("root"), Disk::new(scratch.path(), Reserve { percent: 0, bytes: 0 }));
+        fs::create_dir(&root).unwrap();
+        let first = seed(None::<File>, SIZE, (scratch.path(), &disk)).unwrap();
+        let latest = Arc::new(stored(&first, None, &mut store).unwrap().0);
+        Chain { scratch, root, disk, store, latest, stamps: Stamps::default() }
+    }
+
+    /// `meanwhile` runs before the pause. Returns the bytes that were added.
+    fn snapshot(&mut self, meanwhile: impl FnOnce(&Path)) -> u64 {
+        let (base, stamps) = (Arc::clone(&self.latest), std::mem::take(&mut self.stamps));
+        let scratch = (self.scratch.path(), &self.disk);
+        let mut capture = Capture::begin((&self.root, SIZE), base, stamps, scratch).unwrap();
+        meanwhile(&self.root);
+        capture.complete().unwrap();
+        let (draft, stamps) = capture.finish().unwrap();
+        self.stamps = stamps;
+        let Some((next, added)) = stored(&draft, Some(&self.latest), &mut self.store) else { return 0 };
+        self.latest = Arc::new(next);
+        added
+    }
+
+    fn restored(&mut self) -> TempDir {
+        let (target, own) = (tempfile::tempdir().unwrap(), self.root.metadata().unwrap());
+        self.latest.restore(target.path(), Owners::All(own.uid(), own.gid()), &mut self.store).unwrap();
+        target
+    }
+
+    fn import(&mut self, archive: &[u8]) -> io::Result<()> {
+        let draft = import(archive, 1 << 20, (self.scratch.path(), &self.disk))?;
+        self.latest = Arc::new(stored(&draft, None, &mut self.store).unwrap().0);
+        Ok(())
+    }
+}
+
+/// Each path with its mode, its number of names, and a hash of its content or target.
+fn listing(root: &Path) -> BTreeMap<PathBuf, (u32, u64, String)> {
+    let (mut all, mut directories) = (BTreeMap::new(), vec![root.to_owned()]);
+    while let Some(directory) = directories.pop() {
+        for path in fs::read_dir(directory).unwrap().map(|listed| listed.unwrap().path()) {
+            let found = path.symlink_metadata().unwrap();
+            let (names, content) = match () {
+                () if found.is_file() => (found.nlink(), blake3::hash(&fs::read(&path).unwrap()).to_string()),
+                () if found.is_symlink() => (0, fs::read_link(&path).unwrap().display().to_string()),
+                () => (0, String::new()),
+            };
+            all.insert(path.strip_prefix(root).unwrap().to_owned(), (found.mode(), names, content));
+            directories.extend(found.is_dir().then_some(path));
+        }
+    }
+    all
+}
+
+fn noise(seed: u64, length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
+    bytes
+}
+
+/// The kind of a change, two paths, an offset and a length.
+type Change = (u8, usize, usize, u64, usize);
+const PATHS: [&str; 7] = ["a", "b", "a/b", "a.b", "a/b/c", "\u{e4} \n", "b/a"];
+
+/// Many fail, as in a directory that is a file.
+fn apply(root: &Path, &(kind, one, other, offset, length): &Change) {
+    let (one, other) = (root.join(PATHS[one]), root.join(PATHS[other]));
+    let open = || File::options().write(true).create(true).truncate(false).open(&one);
+    let _may_fail = match kind {
+        0 => fs::create_dir_all(&one),
+        1 => fs::remove_file(&one).or_else(|_| fs::remove_dir_all(&one)),
+        2 => fs::rename(&one, other),
+        3 if !one.is_symlink() => fs::hard_link(&one, other),
+        4 => symlink("/nowhere/at/all", &one),
+        5 => open().and_then(|file| file.set_len(offset)),
+        6 => fs::set_permissions(&one, fs::Permissions::from_mode(0o750)),
+        _ => open().and_then(|file| file.write_all_at(&noise(offset, length), offset)),
+    };
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 12,
+        rng_seed: proptest::test_runner::RngSeed::Fixed(75),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn a_restore_and_an_export_have_the_files_of_the_pause(
+        rounds in prop::collection::vec(
+            prop::collection::vec((0_u8..11, 0_usize..7, 0_usize..7, 0_u64..200_000, 0_usize..70_000), 0..14),
+            1..4,
+        )
+    ) {
+        let mut chain = Chain::new();
+        for changes in rounds {
+            let (before, meanwhile) = changes.split_at(changes.len() / 2);
+            before.iter().for_each(|change| apply(&chain.root, change));
+            chain.snapshot(|root| meanwhile.iter().for_each(|change| apply(root, change)));
+            prop_assert_eq!(listing(chain.restored().path()), listing(&chain.root));
+        }
+        let mut archive = Vec::new();
+        chain.latest.export(&mut chain.store, &mut archive).unwrap();
+        chain.import(&archive).unwrap();
+        prop_assert_eq!(listing(chain.restored().path()), listing(&chain.root));
+    }
+}
+
+#[test]
+fn a_snapshot_stores_only_what_has_changed() {
+    let mut chain = Chain::new();
+    let database = File::create(chain.root.join("db")).unwrap();
+    database.write_all_at(&noise(1, 2 << 20), 0).unwrap();
+    database.set_len(1 << 40).unwrap();
+    assert!(chain.snapshot(|_| ()) > 2 << 20);
+    assert_eq!(chain.snapshot(|_| ()), 0);
+    database.write_all_at(b"row", 1 << 20).unwrap();
+    assert!((1..80 << 10).contains(&chain.snapshot(|_| ())));
+    let restored = chain.restored().path().join("db").metadata().unwrap();
+    assert!(restored.len() == 1 << 40 && restored.blocks() * 512 < 3 << 20, "{restored:?}");
+    assert!(chain.latest.check_exportable(SIZE).is_err());
+}
+
+#[test]
+fn a_write_is_noticed_although_the_modification_time_stays() {
+    let mut chain = Chain::new();
+    let file = File::create(chain.root.join("db")).unwrap();
+    for round in 0..4_u8 {
+        let write = |byte: u8| {
+            file.write_all_at(&[byte], 0).unwrap();
+            file.set_modified(std::time::UNIX_EPOCH).unwrap();
+        };
+        write(2 * round + 1);
+        // Only an old stamp is trusted.
+        std::thread::sleep(Duration::from_millis(u64::from(round % 2) * 50));
+        chain.snapshot(|_| write(2 * round + 2));
+        assert_eq!(fs::read(chain.restored().path().join("db")).unwrap(), [2 * round + 2]);
+    }
+}
+
+fn archive(entries: &[(EntryType, &str, &str)]) -> Vec<u8> {
+    let mut tar = tar::Builder::new(Vec::new());
+    for &(kind, path, text) in entries {
+        let (mut header, content) = (Header::new_gnu(), if kind.is_file() { text } else { "" });
+        header.as_old_mut().name[..path.len()].copy_from_slice(path.as_bytes());
+        if !kind.is_file() {
+            header.set_link_name_literal(text).unwrap();
+        }
+        header.set_entry_type(kind);
+        header.set_mode(0o4755);
+        header.set_size(content.len() as u64);
+        header.set_cksum();
+        tar.append(&header, content.as_bytes()).unwrap();
+    }
+    tar.into_inner().unwrap()
+}
+
+#[test]
+fn an_import_stays_in_its_directory_and_within_its_size() {
+    use EntryType::{Char, Link, Regular, Symlink};
+    let (mut chain, large) = (Chain::new(), "x".repeat(2 << 20));
+    let good = archive(&[(Regular, "./a/b", "text"), (Symlink, "out", "/etc"), (Char, "null", "")]);
+    for (bad, why) in [
+        (archive(&[(Regular, "../a", "")]), "not a plain relative path"),
+        (archive(&[(Regular, "/a", "")]), "not a plain relative path"),
+        (archive(&[(Symlink, "out", "/tmp"), (Regular, "out/a", "")]), "not within a directory"),
+        (archive(&[(Regular, "out/a", ""), (Symlink, "out", "/tmp")]), "not within a directory"),
+        (archive(&[(Link, "a", "passwd")]), "links to no file"),
+        (archive(&[(Regular, "a", &large)]), "`size_mb`"),
+        (good[..1024].to_vec(), "not a complete tar"),
+        (Vec::new(), "not a complete tar"),
+        (noise(1, 4096), "tar"),
+    ] {
+        let error = chain.import(&bad).unwrap_err();
+        assert!(
+            error.kind() == io::ErrorKind::InvalidData && error.to_string().contains(why),
+            "{why}: {error}"
+        );
+    }
+    chain.import(&good).unwrap();
+    let restored = listing(chain.restored().path());
+    assert_eq!(Vec::from_iter(restored.keys().filter_map(|path| path.to_str())), ["a", "a/b", "out"]);
+    assert_eq!(restored[Path::new("a/b")].0 & 0o7777, 0o755);
+}
+
+/// The files in `tests/golden/format-1` are the pieces of one snapshot, by their digests.
+#[test]
+fn a_snapshot_of_format_1_is_restored() {
+    let (mut chain, golden) =
+        (Chain::new(), Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/format-1"));
+    let entries =
+        [(EntryType::Regular, "a/b", "text"), (EntryType::Link, "c", "a/b"), (EntryType::Symlink, "d", "c")];
+    chain.import(&archive(&entries)).unwrap();
+    let expected = listing(chain.restored().path());
+    let files = fs::read_dir(golden).unwrap().map(|listed| fs::read(listed.unwrap().path()).unwrap());
+    chain.store = Memory(files.map(|file| (muster_pieces::digest_of(&file), file)).collect());
+    let manifest = chain.store.0.values().find_map(|file| Manifest::parse_stored(file).ok()).unwrap();
+    chain.latest = Arc::new(Snapshot::read(&manifest, &mut chain.store).unwrap());
+    let restored = chain.restored();
+    assert_eq!(
+        (fs::read_to_string(restored.path().join("d")).unwrap(), listing(restored.path())),
+        ("text".into(), expected)
+    );
+}

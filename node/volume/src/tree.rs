@@ -1,0 +1,168 @@
+//! What a snapshot says about files. Their content is in blocks at fixed offsets, because databases change pages in place.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+pub(crate) const BLOCK_BYTES: usize = 64 << 10;
+/// With the next three, it bounds the memory of a tree.
+pub const ENTRIES_MAX: usize = 500_000;
+const BLOCKS_MAX: usize = 1 << 20;
+const NAMES_BYTES_MAX: usize = 64 << 20;
+/// With the directory of a copy in front, a path still fits `PATH_MAX`.
+const PATH_BYTES_MAX: usize = 3_900;
+/// Each level takes a file descriptor.
+pub(crate) const DEPTH_MAX: usize = 100;
+
+/// Blocks are compared only within one volume, so a collision could harm only whoever made it.
+pub(crate) type Hash = [u8; 16];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Block {
+    /// Its offset in the file, in blocks. A block that has only zeros is left out.
+    pub(crate) number: u64,
+    pub(crate) hash: Hash,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Entry {
+    /// Names with `/` between them. Empty for the top directory.
+    #[serde(with = "serde_bytes")]
+    pub(crate) path: Vec<u8>,
+    pub(crate) mode: u32,
+    pub(crate) user: u32,
+    pub(crate) group: u32,
+    /// Seconds and nanoseconds.
+    pub(crate) modified: (i64, u32),
+    pub(crate) kind: Kind,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Kind {
+    Directory,
+    File {
+        bytes: u64,
+        blocks: Arc<[Block]>,
+    },
+    Symlink(#[serde(with = "serde_bytes")] Vec<u8>),
+    /// Another name of the earlier file with this path.
+    HardLink(#[serde(with = "serde_bytes")] Vec<u8>),
+}
+
+impl Entry {
+    pub(crate) fn blocks(&self) -> &[Block] {
+        match &self.kind {
+            Kind::File { blocks, .. } => blocks,
+            Kind::Directory | Kind::Symlink(_) | Kind::HardLink(_) => &[],
+        }
+    }
+}
+
+pub(crate) fn hash(bytes: &[u8]) -> Hash {
+    *blake3::hash(bytes).as_bytes().first_chunk().expect("a hash has 32 bytes")
+}
+
+pub(crate) fn is_zero(bytes: &[u8]) -> bool {
+    static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
+    *bytes == ZEROS[..bytes.len()]
+}
+
+pub(crate) fn parent(path: &[u8]) -> &[u8] {
+    &path[..path.iter().rposition(|byte| *byte == b'/').unwrap_or(0)]
+}
+
+pub(crate) fn invalid(problem: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, problem.into())
+}
+
+/// Sorts entries by path, so that a directory precedes its content. Of the files with the same number, the first one stays, and
+/// the others become its links.
+pub(crate) fn arrange(mut found: Vec<(Entry, Option<u64>)>) -> Vec<Entry> {
+    found.sort_unstable_by(|(one, _), (other, _)| one.path.cmp(&other.path));
+    let mut first: HashMap<u64, Vec<u8>> = HashMap::new();
+    let link = |(mut entry, number): (Entry, Option<u64>)| {
+        let path = number.map(|number| first.entry(number).or_insert_with(|| entry.path.clone()));
+        if let Some(path) = path.filter(|path| **path != entry.path) {
+            entry.kind = Kind::HardLink(path.clone());
+        }
+        entry
+    };
+    found.into_iter().map(link).collect()
+}
+
+/// Refuses a tree that could lead out of its directory: each entry has a plain name, in a directory of the tree.
+pub(crate) fn check(entries: &[Entry]) -> io::Result<()> {
+    let kind_of = |path: &[u8], before: usize| {
+        let earlier = &entries[..before];
+        earlier.binary_search_by(|entry| entry.path.as_slice().cmp(path)).ok().map(|at| &earlier[at].kind)
+    };
+    let is_sound = |(at, entry): (usize, &Entry)| match at {
+        0 => entry.path.is_empty() && entry.kind == Kind::Directory,
+        _ => {
+            entries[at - 1].path < entry.path
+                && entry.path.split(|byte| *byte == b'/').all(|name| !matches!(name, b"" | b"." | b".."))
+                && kind_of(parent(&entry.path), at) == Some(&Kind::Directory)
+                && match &entry.kind {
+                    Kind::HardLink(target) => matches!(kind_of(target, at), Some(Kind::File { .. })),
+                    Kind::Directory | Kind::File { .. } | Kind::Symlink(_) => true,
+                }
+        }
+    };
+    match entries.iter().enumerate().find(|placed| !is_sound(*placed)) {
+        Some((_, entry)) => Err(invalid(format!("`{}` is not within a directory", shown(&entry.path)))),
+        None if entries.is_empty() => Err(invalid("there is no top directory")),
+        None => Ok(()),
+    }
+}
+
+pub(crate) fn shown(path: &[u8]) -> String {
+    String::from_utf8_lossy(path).chars().take(100).flat_map(char::escape_debug).collect()
+}
+
+/// Counts what a tree has so far, and refuses too much.
+#[derive(Debug)]
+pub(crate) struct Tally {
+    entries: usize,
+    blocks: usize,
+    names_bytes: usize,
+    pub(crate) used_bytes: u64,
+    used_max: u64,
+}
+
+impl Tally {
+    pub(crate) fn new(used_max: u64) -> Tally {
+        Tally { entries: 0, blocks: 0, names_bytes: 0, used_bytes: 0, used_max }
+    }
+
+    pub(crate) fn add_entry(&mut self, path: &[u8], target: &[u8]) -> io::Result<()> {
+        self.entries += 1;
+        self.names_bytes += path.len() + target.len();
+        if path.len() > PATH_BYTES_MAX || path.iter().filter(|byte| **byte == b'/').count() >= DEPTH_MAX {
+            return Err(invalid(format!(
+                "a path has more than {PATH_BYTES_MAX} bytes or {DEPTH_MAX} levels"
+            )));
+        }
+        if self.entries > ENTRIES_MAX || self.names_bytes > NAMES_BYTES_MAX {
+            return Err(invalid(format!("there are more than {ENTRIES_MAX} files, or 64 MiB of names")));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn add_blocks(&mut self, count: usize) -> io::Result<()> {
+        self.blocks += count;
+        match self.blocks <= BLOCKS_MAX {
+            true => Ok(()),
+            false => Err(invalid(format!("the files have more than {BLOCKS_MAX} blocks of up to 64 KiB"))),
+        }
+    }
+
+    pub(crate) fn add_used(&mut self, bytes: u64) -> io::Result<()> {
+        self.used_bytes = self.used_bytes.saturating_add(bytes);
+        match self.used_bytes <= self.used_max {
+            true => Ok(()),
+            false => Err(invalid("the files take more than the volume's `size_mb`")),
+        }
+    }
+}
