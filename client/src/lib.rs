@@ -60,6 +60,7 @@ mod unknown;
 mod usage;
 mod uses;
 mod versions;
+mod volumes;
 mod wire;
 
 pub use body::{Body, ResponseBody};

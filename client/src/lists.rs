@@ -121,6 +121,11 @@ impl List<()> {
         list(&["secrets"], &[])
     }
 
+    /// Those of one app and of deleted apps with its name, or all that the caller may see.
+    pub fn volumes(function: Option<&str>) -> List<api::Volume> {
+        list(&["volumes"], &[("function", function)])
+    }
+
     pub fn services() -> List<api::Service> {
         list(&["services"], &[])
     }

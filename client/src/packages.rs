@@ -37,7 +37,15 @@ impl Client {
     /// # Errors
     /// With status 404, unless the account is an admin, has uploaded the package, or manages a function that needs it.
     pub async fn package_content(&self, digest: &str) -> Result<ResponseBody, Error> {
-        let path = route(&["v1", "packages", digest, "content"], &[])?;
+        self.download(&["v1", "packages", digest, "content"], &[]).await
+    }
+
+    pub(crate) async fn download(
+        &self,
+        path: &[&str],
+        query: &[(&str, &str)],
+    ) -> Result<ResponseBody, Error> {
+        let path = route(path, query)?;
         let call = Call {
             limit: None,
             // The node may first have to copy the file from another one.
@@ -91,7 +99,7 @@ impl Client {
         self.upload(path, bytes, Body::reopened(move || stream::iter([Ok(content.clone())]))).await
     }
 
-    async fn upload(&self, path: &[&str], bytes: u64, body: Body) -> Result<Response, Error> {
+    pub(crate) async fn upload(&self, path: &[&str], bytes: u64, body: Body) -> Result<Response, Error> {
         // Otherwise gigabytes could be sent over and over for an hour.
         let wait_and_retry = !body.is_repeatable();
         let mut headers = HeaderMap::new();

@@ -1,17 +1,18 @@
-//! A response body that blocking code writes.
+//! Bodies that blocking code writes or reads.
 
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::time::Duration;
 
+use axum::body::{Body, BodyDataStream};
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 /// Writes that are buffered for the client.
 const BUFFERED_CHUNKS: usize = 4;
-/// A write fails if the client reads nothing for this long.
+/// How long the client may read or send nothing.
 const STALL_LIMIT: Duration = Duration::from_secs(60);
 
 /// Runs `write` on a thread. If it fails, the connection breaks, so that the client does not take the body for complete.
@@ -51,5 +52,42 @@ impl Write for ChunkWriter {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+/// Reads a request's body. Fails with [`io::ErrorKind::ConnectionAborted`] if the client is at fault.
+pub(super) struct ChunkReader<F> {
+    chunks: BodyDataStream,
+    rest: Bytes,
+    runtime: Handle,
+    /// Asked for each chunk.
+    is_allowed: F,
+}
+
+impl<F> ChunkReader<F> {
+    pub(super) fn new(body: Body, is_allowed: F) -> Self {
+        ChunkReader {
+            chunks: body.into_data_stream(),
+            rest: Bytes::new(),
+            runtime: Handle::current(),
+            is_allowed,
+        }
+    }
+}
+
+impl<F: Fn() -> bool> Read for ChunkReader<F> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let aborted = |why: &str| io::Error::new(io::ErrorKind::ConnectionAborted, why);
+        while self.rest.is_empty() {
+            let next = self.runtime.block_on(async { timeout(STALL_LIMIT, self.chunks.next()).await });
+            let Some(chunk) = next.map_err(|_| aborted("the client stopped sending"))? else { return Ok(0) };
+            self.rest = chunk.map_err(|_| aborted("the body ended too early: the connection was closed"))?;
+            if !(self.is_allowed)() {
+                return Err(aborted("the caller has lost its permission, or this node its quorum"));
+            }
+        }
+        let part = self.rest.split_to(into.len().min(self.rest.len()));
+        into[..part.len()].copy_from_slice(&part);
+        Ok(part.len())
     }
 }

@@ -64,6 +64,7 @@ mod usage;
 mod usage_webhook;
 mod uses;
 mod versions;
+mod volumes;
 
 use std::sync::{Arc, LazyLock};
 
@@ -130,6 +131,7 @@ const ADMIN: &[Resource] = &[
     usage_webhook::routes,
     uses::routes,
     versions::routes,
+    volumes::routes,
 ];
 
 /// Built once; a node's router is a clone with its state.

@@ -15,7 +15,7 @@ pub struct Pools {
     pub(crate) conversions: Turns,
     /// Each takes a thread, and keeps an old state in memory for as long as its client reads.
     pub(crate) backups: Shares,
-    /// Downloads of packages with pieces. Each takes a thread.
+    /// Exports of volumes, and downloads of packages with pieces. Each takes a thread.
     pub(crate) downloads: Shares,
 }
 

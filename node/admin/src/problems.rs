@@ -4,6 +4,7 @@ mod hosts;
 mod links;
 mod rebuilds;
 mod replicas;
+mod volumes;
 
 use std::fmt::Display;
 
@@ -20,6 +21,7 @@ pub(super) fn known(app: &App) -> Vec<ClusterProblem> {
     problems.extend(hosts::problems(app));
     problems.extend(links::problems(app));
     problems.extend(rebuilds::problems(app));
+    problems.extend(volumes::problems(app));
     problems.extend(super::rotation::problem(app));
     problems.extend(missing_key(app));
     problems

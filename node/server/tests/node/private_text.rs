@@ -45,7 +45,8 @@ const MARKERS: &[(&str, &[&str])] = &[
 /// It contains everything, as the manual says.
 const BACKUP: &str = "/v1/cluster/backup";
 /// The beginnings of the routes that succeed for nobody here: the function crashes, and the others have nothing to show.
-const FAILING: [&str; 6] = [
+const FAILING: [&str; 7] = [
+    "/v1/volumes/",
     "/function/",
     "/async-function/",
     "/v1/invocations/{id}/result",

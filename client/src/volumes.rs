@@ -1,0 +1,57 @@
+//! Volumes and their snapshots.
+
+use std::io;
+
+use bytes::Bytes;
+use futures_util::Stream;
+use muster_api::{RestoreVolume, UnsavedFiles, Volume};
+
+use crate::{Body, Client, Error, List, ResponseBody};
+
+impl Client {
+    /// Those of one app and of deleted apps with its name, or all that the caller may see.
+    pub async fn volumes(&self, function: Option<&str>) -> Result<Vec<Volume>, Error> {
+        self.whole(List::volumes(function)).await
+    }
+
+    pub async fn volume(&self, id: &str) -> Result<Volume, Error> {
+        self.get(&["v1", "volumes", id], &[]).await
+    }
+
+    /// Asks for a snapshot. It is stored once [`Volume::snapshot_due`] is false.
+    pub async fn snapshot_volume(&self, id: &str) -> Result<Volume, Error> {
+        self.post(&["v1", "volumes", id, "snapshots"], &serde_json::Map::new()).await
+    }
+
+    /// Begins a restore. It is done once [`Volume::state`] is no longer `restoring`.
+    pub async fn restore_volume(&self, id: &str, request: &RestoreVolume) -> Result<Volume, Error> {
+        self.post(&["v1", "volumes", id, "restore"], request).await
+    }
+
+    /// A snapshot as a tar. `None`: the latest one.
+    pub async fn export_volume(&self, id: &str, snapshot: Option<u64>) -> Result<ResponseBody, Error> {
+        let number = snapshot.map(|number| number.to_string());
+        let query = Vec::from_iter(number.as_deref().map(|number| ("snapshot", number)));
+        self.download(&["v1", "volumes", id, "content"], &query).await
+    }
+
+    /// Uploads a tar of `bytes` bytes, and begins to restore the volume from it.
+    pub async fn import_volume(
+        &self,
+        id: &str,
+        bytes: u64,
+        archive: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
+    ) -> Result<Volume, Error> {
+        self.upload(&["v1", "volumes", id, "content"], bytes, Body::stream(archive)).await?.json()
+    }
+
+    /// Deletes a volume with all of its snapshots.
+    pub async fn delete_volume(&self, id: &str) -> Result<(), Error> {
+        self.delete(&["v1", "volumes", id], &[]).await
+    }
+
+    /// The databases and uploads that the instances of a function have written outside of a volume.
+    pub async fn unsaved_files(&self, function: &str) -> Result<UnsavedFiles, Error> {
+        self.get_for_update(&["v1", "functions", function, "unsaved-files"]).await?.json()
+    }
+}

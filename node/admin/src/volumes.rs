@@ -1,0 +1,354 @@
+//! Volumes: their state, snapshots, restores, exports and imports.
+
+use std::io::{self, BufWriter, Write};
+use std::sync::Arc;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse, Response};
+use http::{StatusCode, header};
+use muster_agent::volumes::VolumeError;
+use muster_api::{self as api, ErrorCode};
+use muster_core::accounts::{Action, Right};
+use muster_core::ids::{ChangeId, FunctionName, VolumeId};
+use muster_core::rejection::ResourceKind;
+use muster_core::units::Timestamp;
+use muster_core::volumes::{Command, Content, Origin, Snapshot, Trouble, Volume};
+use muster_core::{ClusterState, Command as Any, Rejection};
+use muster_net::while_allowed;
+use muster_problem::{ApiError, limit_error};
+use muster_util::random;
+use muster_util::time::time;
+use serde::Deserialize;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::app::App;
+use super::blocking_body::{ChunkReader, written_by};
+use super::extract::{Caller, Consistency, JsonBody, NoParams, Params, Path, Read};
+use super::functions::{forbidden, must_manage};
+use super::openapi::BYTES;
+use super::paging::{Page, PageParams, Paged};
+
+const CHUNK_BYTES: usize = 256 << 10;
+
+pub(super) fn routes() -> OpenApiRouter<App> {
+    OpenApiRouter::new()
+        .routes(routes!(list_volumes))
+        .routes(routes!(get_volume, delete_volume))
+        .routes(routes!(snapshot_volume))
+        .routes(routes!(restore_volume))
+        .routes(routes!(export_volume, import_volume))
+        .routes(routes!(get_unsaved_files))
+}
+
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields, default)]
+#[into_params(parameter_in = Query)]
+struct Filter {
+    /// Only the volumes of this app, and of deleted apps with its name.
+    function: Option<String>,
+    /// `linearizable` confirms the read with a quorum; `local` returns this node's state, which may be stale.
+    #[param(inline)]
+    consistency: Consistency,
+}
+
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields, default)]
+#[into_params(parameter_in = Query)]
+struct Selection {
+    /// The number of a snapshot. The default is the latest one.
+    snapshot: Option<u64>,
+}
+
+/// The volumes of the apps that the caller manages, and those that its deleted apps have left.
+///
+/// Admins, operators and auditors see all volumes.
+#[utoipa::path(
+    get,
+    path = "/v1/volumes",
+    params(Filter, PageParams),
+    responses((status = 200, description = "The volumes, by id.", body = [api::Volume]))
+)]
+async fn list_volumes(
+    State(app): State<App>,
+    caller: Caller,
+    Paged(filter, paging): Paged<Filter>,
+) -> Result<Page<api::Volume>, ApiError> {
+    let function = filter.function.as_deref().map(FunctionName::new).transpose()?;
+    filter.consistency.wait_for_state(&app).await?;
+    let (state, now) = (app.consensus.cluster_state(), app.consensus.now());
+    let listed = state.volumes.iter().filter(|(_, volume)| {
+        function.as_ref().is_none_or(|function| volume.app == *function) && may_see(&state, &caller, volume)
+    });
+    Ok(paging.by_key(listed, |(id, _)| *id)?.map(|(id, volume)| to_api(&state, &caller, (id, volume), now)))
+}
+
+/// A volume with its snapshots.
+#[utoipa::path(
+    get,
+    path = "/v1/volumes/{id}",
+    params(Read),
+    responses((status = 200, description = "The volume.", body = api::Volume), (status = 404))
+)]
+async fn get_volume(
+    State(app): State<App>,
+    caller: Caller,
+    Path(id): Path<String>,
+    Params(read): Params<Read>,
+) -> Result<Json<api::Volume>, ApiError> {
+    let id = id.parse()?;
+    read.consistency.wait_for_state(&app).await?;
+    present(&app, &caller, id)
+}
+
+/// Deletes a volume with all of its snapshots.
+///
+/// For accounts that manage its app, or own it if the app was deleted. 409 while the app's current version has it.
+#[utoipa::path(
+    delete,
+    path = "/v1/volumes/{id}",
+    responses((status = 204, description = "The volume is deleted."), (status = 404), (status = 409))
+)]
+async fn delete_volume(
+    State(app): State<App>,
+    caller: Caller,
+    Path(id): Path<String>,
+    _: Params<NoParams>,
+) -> Result<StatusCode, ApiError> {
+    let (volume, _) = managed(&app, &caller, &id).await?;
+    caller.change(&app, Any::Volumes(Command::Delete { volume })).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Asks for a snapshot.
+///
+/// For accounts that manage the volume. The snapshot is stored once `snapshot_due` is false.
+#[utoipa::path(
+    post,
+    path = "/v1/volumes/{id}/snapshots",
+    responses((status = 202, description = "The volume.", body = api::Volume), (status = 404), (status = 409))
+)]
+async fn snapshot_volume(
+    State(app): State<App>,
+    caller: Caller,
+    Path(id): Path<String>,
+    _: Params<NoParams>,
+) -> Result<(StatusCode, Json<api::Volume>), ApiError> {
+    let (volume, _) = managed(&app, &caller, &id).await?;
+    caller.change(&app, Any::Volumes(Command::Request { volume })).await?;
+    Ok((StatusCode::ACCEPTED, present(&app, &caller, volume)?))
+}
+
+/// Continues a volume from a snapshot.
+///
+/// For accounts that manage the volume. Its instances stop, and its present files become a snapshot first. That is done once
+/// `state` is no longer `restoring`.
+#[utoipa::path(
+    post,
+    path = "/v1/volumes/{id}/restore",
+    request_body(content = api::RestoreVolume, description = "The snapshot."),
+    responses((status = 202, description = "The volume.", body = api::Volume), (status = 404), (status = 409))
+)]
+async fn restore_volume(
+    State(app): State<App>,
+    caller: Caller,
+    Path(id): Path<String>,
+    _: Params<NoParams>,
+    JsonBody(body): JsonBody<api::RestoreVolume>,
+) -> Result<(StatusCode, Json<api::Volume>), ApiError> {
+    let (id, _) = managed(&app, &caller, &id).await?;
+    let from = body.snapshot.map_or(Origin::Latest, Origin::Snapshot);
+    caller.change(&app, restore(id, from, body.accept_loss)).await?;
+    Ok((StatusCode::ACCEPTED, present(&app, &caller, id)?))
+}
+
+/// The files of a snapshot, as a tar.
+///
+/// For accounts that manage the volume.
+#[utoipa::path(
+    get,
+    path = "/v1/volumes/{id}/content",
+    params(Selection),
+    responses(
+        (status = 200, description = "The archive.", content_type = "application/octet-stream"),
+        (status = 403),
+        (status = 404),
+        (status = 409),
+    )
+)]
+async fn export_volume(
+    State(app): State<App>,
+    caller: Caller,
+    Path(id): Path<String>,
+    Params(Selection { snapshot }): Params<Selection>,
+) -> Result<Response, ApiError> {
+    let (id, volume) = managed(&app, &caller, &id).await?;
+    let found = snapshot.map_or(volume.history.latest(), |number| volume.history.get(number));
+    let content = found.filter(|_| !volume.is_shared).map(|snapshot| snapshot.content).ok_or_else(|| {
+        let number = snapshot.map(|number| format!(" {number}")).unwrap_or_default();
+        ApiError::Conflict(format!("volume {id} has no snapshot{number}"))
+    })?;
+    let permit = app.pools.downloads.take(&caller.account).map_err(|full| limit_error("downloads", full))?;
+    let export =
+        app.volumes.export(id, content).await.map_err(|error| refusal(error, ErrorCode::Conflict))?;
+    let body = written_by(move |out| {
+        let (_held_until_written, mut out) = (permit, BufWriter::with_capacity(CHUNK_BYTES, out));
+        export(&mut out).and_then(|()| out.flush())
+    });
+    let body = while_allowed(body, move || still_manages(&app, &caller, id));
+    Ok(([(header::CONTENT_TYPE, BYTES), (header::CACHE_CONTROL, "no-store")], Body::new(body))
+        .into_response())
+}
+
+/// Replaces the files of a volume by those of a tar, with or without gzip.
+///
+/// For accounts that manage the volume. It then continues as after a restore.
+#[utoipa::path(
+    put,
+    path = "/v1/volumes/{id}/content",
+    request_body(content_type = "application/octet-stream", description = "The archive."),
+    responses(
+        (status = 202, description = "The volume.", body = api::Volume),
+        (status = 404),
+        (status = 409),
+        (status = 507),
+    )
+)]
+async fn import_volume(
+    State(app): State<App>,
+    caller: Caller,
+    Path(id): Path<String>,
+    _: Params<NoParams>,
+    request: Request,
+) -> Result<(StatusCode, Json<api::Volume>), ApiError> {
+    let (id, _) = managed(&app, &caller, &id).await?;
+    // What is refused anyway is refused before the upload.
+    app.consensus.check(&restore(id, Origin::Import(Content::default()), false))?;
+    let _permit = app.packages.uploads.take(&caller.account).map_err(|full| limit_error("uploads", full))?;
+    let (own, sender) = (app.clone(), caller.clone());
+    let archive = ChunkReader::new(request.into_body(), move || still_manages(&own, &sender, id));
+    let upload =
+        app.volumes.import(id, archive).await.map_err(|error| refusal(error, ErrorCode::InvalidBody))?;
+    caller.change(&app, restore(id, Origin::Import(upload.content), false)).await?;
+    Ok((StatusCode::ACCEPTED, present(&app, &caller, id)?))
+}
+
+/// The databases and uploads that running instances have written outside of a volume, and that end with them.
+///
+/// For accounts that manage the function. Only the working directory is searched.
+#[utoipa::path(
+    get,
+    path = "/v1/functions/{name}/unsaved-files",
+    responses((status = 200, description = "The files.", body = api::UnsavedFiles), (status = 403))
+)]
+async fn get_unsaved_files(
+    State(app): State<App>,
+    caller: Caller,
+    Path(name): Path<String>,
+    _: Params<NoParams>,
+) -> Result<Json<api::UnsavedFiles>, ApiError> {
+    let name = FunctionName::new(&name)?;
+    must_manage(&app, &caller, &name).await?;
+    let _turn = app.pools.scans.take(&caller.account).await;
+    let mut files = api::UnsavedFiles::default();
+    files.paths.extend(app.volumes.written_outside(&name).await);
+    Ok(Json(files))
+}
+
+fn restore(volume: VolumeId, from: Origin, accepts_loss: bool) -> Any {
+    Any::Volumes(Command::Restore { volume, from, accepts_loss, change: ChangeId(random::id()) })
+}
+
+/// `invalid`: the code if the files are at fault.
+fn refusal(error: VolumeError, invalid: ErrorCode) -> ApiError {
+    match error {
+        VolumeError::Rejected(rejection) => rejection.into(),
+        VolumeError::Files(error) => match error.kind() {
+            io::ErrorKind::InvalidData => ApiError::new(invalid, format!("the files are refused: {error}")),
+            io::ErrorKind::StorageFull => ApiError::new(ErrorCode::DiskFull, error.to_string()),
+            io::ErrorKind::ConnectionAborted => ApiError::new(ErrorCode::BodyTruncated, error.to_string()),
+            _ => ApiError::unavailable(error),
+        },
+        other => ApiError::unavailable(other),
+    }
+}
+
+fn may_see(state: &ClusterState, caller: &Caller, volume: &Volume) -> bool {
+    caller.has(Right::ReadFunctions) || state.may_manage_volume(&caller.account, volume)
+}
+
+fn visible(state: &ClusterState, caller: &Caller, id: VolumeId) -> Result<Arc<Volume>, Rejection> {
+    let found = state.volumes.get(id).filter(|volume| may_see(state, caller, volume));
+    found.cloned().ok_or_else(|| Rejection::NotFound { kind: ResourceKind::Volume, name: id.to_string() })
+}
+
+async fn managed(app: &App, caller: &Caller, id: &str) -> Result<(VolumeId, Arc<Volume>), ApiError> {
+    let id = id.parse()?;
+    app.consensus.linearize().await?;
+    let state = app.consensus.cluster_state();
+    let volume = visible(&state, caller, id)?;
+    match state.may_manage_volume(&caller.account, &volume) {
+        true => Ok((id, volume)),
+        false => Err(forbidden(caller, Action::Manage, &volume.app)),
+    }
+}
+
+fn still_manages(app: &App, caller: &Caller, id: VolumeId) -> bool {
+    caller.must_still_have_key(app).is_ok()
+        && app.consensus.with_state(|state| {
+            state.volumes.get(id).is_some_and(|volume| state.may_manage_volume(&caller.account, volume))
+        })
+}
+
+fn present(app: &App, caller: &Caller, id: VolumeId) -> Result<Json<api::Volume>, ApiError> {
+    let state = app.consensus.cluster_state();
+    let volume = visible(&state, caller, id)?;
+    Ok(Json(to_api(&state, caller, (id, &volume), app.consensus.now())))
+}
+
+fn to_api(
+    state: &ClusterState,
+    caller: &Caller,
+    (id, volume): (VolumeId, &Volume),
+    now: Timestamp,
+) -> api::Volume {
+    let (mut shown, stranding) = (api::Volume::default(), state.stranding(id));
+    (shown.id, shown.function, shown.name) =
+        (id.to_string(), volume.app.to_string(), volume.name.to_string());
+    (shown.owner, shown.detached) = (volume.owner.to_string(), volume.is_detached);
+    (shown.size_mb, shown.created_at) = (volume.size_mb, time(volume.created_at));
+    shown.path = state.spec_of_volume(volume).map(|spec| spec.clean_path());
+    shown.state = match () {
+        () if volume.is_shared => "shared",
+        () if stranding.is_some() => "stranded",
+        () if volume.restoring.is_some() => "restoring",
+        () if volume.is_open => "open",
+        () => "closed",
+    }
+    .to_owned();
+    if volume.is_shared {
+        return shown;
+    }
+    (shown.node, shown.used_bytes) = (volume.home.map(|home| home.node.0), volume.used_bytes());
+    (shown.unsaved_ms, shown.snapshot_due) = (volume.unsaved_for(now).0, volume.wanted.is_some());
+    shown.problem = match (stranding, &volume.trouble) {
+        (Some(stranding), _) => Some(stranding.to_string()),
+        // The reason may name a file.
+        (None, Some(Trouble::Unsaved(why))) if state.may_manage_volume(&caller.account, volume) => {
+            Some(format!("volume {id} cannot be saved: {why}"))
+        }
+        (None, trouble) => trouble.as_ref().map(|_| format!("volume {id} cannot be saved")),
+    };
+    shown.snapshots = volume.history.iter().rev().map(snapshot_to_api).collect();
+    shown
+}
+
+fn snapshot_to_api(&Snapshot { number, at, cause, content }: &Snapshot) -> api::VolumeSnapshot {
+    let mut shown = api::VolumeSnapshot::default();
+    (shown.number, shown.taken_at, shown.cause) = (number, time(at), cause.name().to_owned());
+    (shown.files, shown.used_bytes, shown.added_bytes) =
+        (content.files, content.used_bytes, content.added_bytes);
+    shown
+}
