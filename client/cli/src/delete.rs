@@ -33,5 +33,11 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     for worker in super::up::workers::deployed(&context.client, &name).await.unwrap_or_default() {
         note(&format!("its worker still runs: `muster delete {} --force` stops it", worker.name));
     }
+    for volume in context.client.volumes(Some(&name)).await.unwrap_or_default() {
+        note(&format!(
+            "the volume `{}` is kept: `muster volume delete {}` deletes it",
+            volume.name, volume.id
+        ));
+    }
     Ok(())
 }

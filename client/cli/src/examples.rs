@@ -90,6 +90,14 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("schedule", &["muster schedule list hello", "muster schedule pause hello nightly"]),
     ("secret", &["muster secret set db-password < password.txt", "muster secret list"]),
     ("service", &["muster service set db 127.0.0.1:5432 --account dave", "muster service list"]),
+    (
+        "volume",
+        &[
+            "muster volume list",
+            "muster volume export shop/data data.tar",
+            "muster volume restore shop/data --snapshot 12",
+        ],
+    ),
     ("plans", &["muster plans", "muster plans set team.toml"]),
     ("statement", &["muster statement dave", "muster statement dave --month 2026-11 --compare"]),
     ("margin", &["muster margin", "muster margin --month 2026-11"]),

@@ -8,7 +8,7 @@ use super::output::Terminal;
 const GROUPS: &[(&str, &[&str])] = &[
     ("Get started", &["login", "logout", "new", "run", "dev", "completion"]),
     ("Deploy", &["up", "apply", "deploy", "build", "functions", "versions", "rollback", "alias", "delete"]),
-    ("Configure", &["secret", "service", "connect", "retarget", "domains", "packages"]),
+    ("Configure", &["secret", "service", "volume", "connect", "retarget", "domains", "packages"]),
     ("Invoke", &["invoke", "exec", "calls", "result", "redrive", "cancel", "schedule", "bench"]),
     ("Observe", &["status", "top", "requests", "logs", "instances", "decisions"]),
     ("Manage access", &["accounts", "keys", "sessions", "grant", "revoke", "limit", "owner", "audit"]),

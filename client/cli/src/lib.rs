@@ -81,6 +81,7 @@ mod unknown;
 mod up;
 mod usage;
 mod versions;
+mod volumes;
 
 use std::process::ExitCode;
 
@@ -131,6 +132,7 @@ enum Command {
     Packages(packages::Arguments),
     Secret(secrets::Arguments),
     Service(services::Arguments),
+    Volume(volumes::Arguments),
     Connect(connect::Arguments),
     Accounts(accounts::Arguments),
     Keys(keys::Arguments),
@@ -269,6 +271,7 @@ async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Packages(arguments) => packages::run(context, arguments).await,
         Command::Secret(arguments) => secrets::run(context, arguments).await,
         Command::Service(arguments) => services::run(context, arguments).await,
+        Command::Volume(arguments) => volumes::run(context, arguments).await,
         Command::Accounts(arguments) => accounts::run(context, arguments).await,
         Command::Keys(arguments) => keys::run(context, arguments).await,
         Command::Grant(arguments) => grants::grant(context, arguments).await,

@@ -118,7 +118,7 @@ async fn wait_until_empty(context: &Context, id: u64) -> Result<(), Failure> {
             nodes.iter().find(|node| node.id == id && node.instances + node.async_invocations > 0)
         else {
             note(&format!("no instances are left on node {id}"));
-            return Ok(());
+            return super::volumes::wait_until_closed(&context.client, id).await;
         };
         let left = match (node.instances, node.async_invocations) {
             (instances, 0) => format!("{instances} instances"),

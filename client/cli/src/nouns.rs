@@ -37,6 +37,7 @@ const SPELLINGS: &[(&str, &[&str])] = &[
     ("sessions", &["session"]),
     ("statement", &["statements"]),
     ("versions", &["version"]),
+    ("volume", &["volumes"]),
 ];
 
 /// The verbs of the commands that take a name.

@@ -101,7 +101,7 @@ pub(super) async fn upload(client: &Client, path: &Path) -> Result<String, Failu
 }
 
 /// The file from its beginning. Each stream keeps its own position, because that of a failed attempt may still be read.
-fn content(file: Arc<Mutex<File>>, bytes: u64) -> impl Stream<Item = io::Result<Bytes>> {
+pub(super) fn content(file: Arc<Mutex<File>>, bytes: u64) -> impl Stream<Item = io::Result<Bytes>> {
     stream::try_unfold((file, 0, Progress::new("uploading", bytes)), |(shared, sent, progress)| async move {
         let mut piece = vec![0; PIECE_BYTES];
         // Blocking, but the file is in the page cache since its digest was computed.

@@ -1,0 +1,275 @@
+//! `muster volume`: list volumes, and snapshot, restore, export, import or delete one.
+
+mod archive;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Subcommand;
+use muster_client::api::{RestoreVolume, Volume};
+use muster_client::{Client, List};
+use muster_core::ids::VolumeId;
+
+use super::confirm::Confirmation;
+use super::context::Context;
+use super::failure::{ErrorContext, Failure};
+use super::human::{bytes, duration, memory, moment};
+use super::output::{Table, note};
+use super::paging::Paging;
+
+const POLL: Duration = Duration::from_millis(100);
+
+/// Manage the directories that apps keep, and their snapshots
+#[derive(clap::Args)]
+#[command(after_help = "VOLUME is APP/NAME, an id, or APP if the app has one volume.")]
+pub(super) struct Arguments {
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// List the volumes, or the snapshots of one
+    List {
+        /// An app, or a volume as APP/NAME or its id
+        volume: Option<String>,
+        #[command(flatten)]
+        paging: Paging,
+    },
+    /// Show a volume with its snapshots
+    Show(Named),
+    /// Take a snapshot now
+    Snapshot(Named),
+    /// Continue from a snapshot. The app restarts, and its present files become a snapshot first
+    Restore {
+        #[command(flatten)]
+        named: Named,
+        /// The number of the snapshot [default: the latest, with --accept-loss]
+        #[arg(long, value_name = "NUMBER", required_unless_present = "accept_loss")]
+        snapshot: Option<u64>,
+        /// Go on if the present files cannot be saved, as when their host is lost
+        #[arg(long)]
+        accept_loss: bool,
+        #[command(flatten)]
+        confirmation: Confirmation,
+    },
+    /// Write the present files, or those of a snapshot, as a tar
+    Export {
+        #[command(flatten)]
+        named: Named,
+        /// The file to write; `-` for standard output [default: APP-NAME-NUMBER.tar]
+        file: Option<PathBuf>,
+        /// The number of the snapshot
+        #[arg(long, value_name = "NUMBER")]
+        snapshot: Option<u64>,
+    },
+    /// Replace the files. The app restarts, and its present files become a snapshot first
+    Import {
+        #[command(flatten)]
+        named: Named,
+        /// A directory, an SQLite file, or a tar with or without gzip; `-` for a tar on standard input
+        source: PathBuf,
+        #[command(flatten)]
+        confirmation: Confirmation,
+    },
+    /// Delete a volume that no app uses, with all of its snapshots
+    Delete {
+        #[command(flatten)]
+        named: Named,
+        #[command(flatten)]
+        confirmation: Confirmation,
+    },
+}
+
+#[derive(clap::Args)]
+struct Named {
+    /// The volume
+    volume: String,
+}
+
+pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
+    let Context { client, output, .. } = context;
+    let volume = match arguments.command.unwrap_or(Command::List { volume: None, paging: Paging::default() })
+    {
+        Command::List { volume: Some(volume), .. } if volume.contains('/') || is_id(&volume) => {
+            find(client, &volume).await?
+        }
+        Command::List { volume: app, paging } => {
+            let volumes =
+                paging.read(client, List::volumes(app.as_deref())).await.doing("list the volumes")?;
+            output.list(&volumes, "volumes", || table(&volumes))?;
+            volumes.iter().filter_map(|volume| volume.problem.as_ref()).for_each(|problem| note(problem));
+            return Ok(());
+        }
+        Command::Show(named) => find(client, &named.volume).await?,
+        Command::Snapshot(named) => {
+            let volume = snapshot(client, &find(client, &named.volume).await?).await?;
+            note(&format!("snapshot {} of {} is stored", latest(&volume).unwrap_or(0), label(&volume)));
+            volume
+        }
+        Command::Restore { named, snapshot, accept_loss, confirmation } => {
+            let (volume, mut request) = (find(client, &named.volume).await?, RestoreVolume::default());
+            (request.snapshot, request.accept_loss) = (snapshot, accept_loss);
+            let from = snapshot.map_or("its latest snapshot".into(), |number| format!("snapshot {number}"));
+            confirmation.ask(&format!("continue {} from {from}", label(&volume)))?;
+            let begun = client.restore_volume(&volume.id, &request).await;
+            restored(client, begun.changing(format_args!("restore {}", label(&volume)))?, &from).await?
+        }
+        Command::Export { named, file, snapshot } => {
+            return export(client, find(client, &named.volume).await?, snapshot, file).await;
+        }
+        Command::Import { named, source, confirmation } => {
+            let volume = find(client, &named.volume).await?;
+            let (length, content) = archive::read(&source, &volume)?;
+            confirmation.ask(&format!("replace the files of {}", label(&volume)))?;
+            let begun = client.import_volume(&volume.id, length, content).await;
+            let begun = begun.changing(format_args!("import into {}", label(&volume)))?;
+            restored(client, begun, &super::file::shown(&source)).await?
+        }
+        Command::Delete { named, confirmation } => {
+            let volume = find(client, &named.volume).await?;
+            let what = format!("delete {} with all of its snapshots", label(&volume));
+            confirmation.require(&what)?;
+            client.delete_volume(&volume.id).await.changing(what)?;
+            note(&format!("{} deleted", label(&volume)));
+            return Ok(());
+        }
+    };
+    output.show(&volume, || details(&volume))
+}
+
+fn is_id(text: &str) -> bool {
+    text.parse::<VolumeId>().is_ok()
+}
+
+fn label(volume: &Volume) -> String {
+    format!("volume `{}/{}`", volume.function, volume.name)
+}
+
+/// The volumes of a deleted app count only while no other has the name.
+async fn find(client: &Client, named: &str) -> Result<Volume, Failure> {
+    if is_id(named) {
+        return client.volume(named).await.doing(format_args!("look up volume {named}"));
+    }
+    let (app, name) = named.split_once('/').map_or((named, None), |(app, name)| (app, Some(name)));
+    let mut all = client.volumes(Some(app)).await.doing(format_args!("list the volumes of `{app}`"))?;
+    all.retain(|volume| name.is_none_or(|name| volume.name == name));
+    if all.iter().any(|volume| !volume.detached) {
+        all.retain(|volume| !volume.detached);
+    }
+    if all.len() > 1 {
+        let choices = Vec::from_iter(all.iter().map(|it| format!("{app}/{} ({})", it.name, it.id)));
+        return Err(Failure::Usage(format!("name one of these volumes: {}", choices.join(", "))));
+    }
+    all.pop()
+        .ok_or_else(|| Failure::failed(format!("there is no volume `{named}`: see `muster volume list`")))
+}
+
+fn latest(volume: &Volume) -> Option<u64> {
+    volume.snapshots.iter().find(|snapshot| snapshot.cause != "set_aside").map(|snapshot| snapshot.number)
+}
+
+async fn snapshot(client: &Client, volume: &Volume) -> Result<Volume, Failure> {
+    let asked = client.snapshot_volume(&volume.id).await;
+    let asked = asked.changing(format_args!("take a snapshot of {}", label(volume)))?;
+    wait(client, asked, |volume| volume.snapshot_due).await
+}
+
+async fn restored(client: &Client, begun: Volume, from: &str) -> Result<Volume, Failure> {
+    let volume = wait(client, begun, |it| ["restoring", "stranded"].contains(&it.state.as_str())).await?;
+    note(&format!("{} continues from {from}", label(&volume)));
+    Ok(volume)
+}
+
+/// Waits until a node without instances has saved its volumes.
+pub(super) async fn wait_until_closed(client: &Client, node: u64) -> Result<(), Failure> {
+    let volumes = match client.volumes(None).await {
+        // A node of an earlier release.
+        Err(error) if error.status() == Some(404) => Vec::new(),
+        listed => listed.doing("list the volumes")?,
+    };
+    for volume in volumes {
+        wait(client, volume, |it| it.node == Some(node) && it.state != "closed").await?;
+    }
+    Ok(())
+}
+
+/// Waits for the host of a volume to save it.
+async fn wait(
+    client: &Client,
+    mut volume: Volume,
+    is_due: impl Fn(&Volume) -> bool,
+) -> Result<Volume, Failure> {
+    while is_due(&volume) {
+        if let Some(problem) = &volume.problem {
+            return Err(Failure::failed(format!(
+                "{problem}\n  the request stays in effect until it is saved"
+            )));
+        }
+        tokio::time::sleep(POLL).await;
+        volume = client.volume(&volume.id).await.doing(format_args!("wait for {}", label(&volume)))?;
+    }
+    Ok(volume)
+}
+
+async fn export(
+    client: &Client,
+    mut volume: Volume,
+    number: Option<u64>,
+    file: Option<PathBuf>,
+) -> Result<(), Failure> {
+    match (number, &volume.problem) {
+        (None, Some(problem)) => {
+            note(&format!("warning: this is only the latest snapshot, because {problem}"))
+        }
+        (None, None) if volume.state == "open" => volume = snapshot(client, &volume).await?,
+        _ => {}
+    }
+    let number = number.or(latest(&volume));
+    let body =
+        client.export_volume(&volume.id, number).await.doing(format_args!("export {}", label(&volume)))?;
+    let number = number.unwrap_or(0);
+    let file = file.unwrap_or_else(|| format!("{}-{}-{number}.tar", volume.function, volume.name).into());
+    archive::write(body, &file).await?;
+    if file.as_os_str() != "-" {
+        note(&format!("wrote snapshot {number} of {} to {}", label(&volume), file.display()));
+    }
+    Ok(())
+}
+
+fn table(volumes: &[Volume]) -> Table {
+    let mut table =
+        Table::new(&["APP", "NAME", "STATE", ">NODE", ">USED", ">SIZE", ">UNSAVED", "?PATH", "ID"]);
+    for volume in volumes {
+        let is_local = volume.state != "shared";
+        table.row([
+            format!("{}{}", volume.function, if volume.detached { " (deleted)" } else { "" }),
+            volume.name.clone(),
+            volume.state.clone(),
+            volume.node.map(|node| node.to_string()).unwrap_or_default(),
+            if is_local { bytes(volume.used_bytes) } else { String::new() },
+            memory(volume.size_mb.into()),
+            if is_local { duration(volume.unsaved_ms / 1000 * 1000) } else { String::new() },
+            volume.path.clone().unwrap_or_default(),
+            volume.id.clone(),
+        ]);
+    }
+    table
+}
+
+fn details(volume: &Volume) -> String {
+    let mut snapshots = Table::new(&[">SNAPSHOT", "TAKEN", "CAUSE", ">FILES", ">USED", ">ADDED"]);
+    for snapshot in &volume.snapshots {
+        snapshots.row([
+            snapshot.number.to_string(),
+            moment(&snapshot.taken_at),
+            snapshot.cause.replace('_', " "),
+            snapshot.files.to_string(),
+            bytes(snapshot.used_bytes),
+            bytes(snapshot.added_bytes),
+        ]);
+    }
+    volume.problem.iter().for_each(|problem| note(problem));
+    let fields = table(std::slice::from_ref(volume)).only_row();
+    if volume.snapshots.is_empty() { fields } else { format!("{}\n\n{snapshots}", fields.trim_end()) }
+}
