@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal, Write};
 use super::failure::Failure;
 
 /// The `--yes` option of commands that ask for confirmation.
-#[derive(clap::Args)]
+#[derive(clap::Args, Default)]
 pub(super) struct Confirmation {
     /// Do not ask for confirmation, as in a script
     #[arg(long, short)]

@@ -6,6 +6,7 @@ pub(super) mod overrides;
 mod preview;
 pub(super) mod random_secrets;
 mod targets;
+mod volumes;
 pub(super) mod workers;
 
 use std::collections::BTreeMap;
@@ -19,6 +20,7 @@ use muster_wire::{Function, FunctionSpec};
 use serde::Serialize;
 use tokio::process::Command;
 
+use super::confirm::Confirmation;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::function_file::{self, FunctionFile};
@@ -53,6 +55,8 @@ pub(super) struct Arguments {
     preview: Preview,
     #[command(flatten)]
     owners: Owners,
+    #[command(flatten)]
+    confirmation: Confirmation,
 }
 
 #[derive(Serialize)]
@@ -84,8 +88,8 @@ pub(super) struct Packed {
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
-    let Arguments { dir, overrides, preview, owners } = arguments;
-    let deployed = deploy_with(context, &dir, &owners, &overrides, &preview).await?;
+    let Arguments { dir, overrides, preview, owners, confirmation } = arguments;
+    let deployed = deploy_with(context, &dir, &owners, &overrides, &preview, &confirmation).await?;
     address::announce(&context.client, &deployed).await;
     if context.access.lacks_key {
         note("for the next commands, set MUSTER_KEY to your API key:");
@@ -99,7 +103,8 @@ pub(super) async fn deploy(
     dir: &Path,
     owners: &Owners,
 ) -> Result<DeployedFunction, Failure> {
-    deploy_with(context, dir, owners, &Overrides::default(), &Preview::default()).await
+    deploy_with(context, dir, owners, &Overrides::default(), &Preview::default(), &Confirmation::default())
+        .await
 }
 
 async fn deploy_with(
@@ -108,6 +113,7 @@ async fn deploy_with(
     owners: &Owners,
     overrides: &Overrides,
     preview: &Preview,
+    confirmation: &Confirmation,
 ) -> Result<DeployedFunction, Failure> {
     let (client, dir) = (&context.client, project::locate(&project::folder(dir)?)?);
     if let Some(name) = &preview.name {
@@ -126,10 +132,12 @@ async fn deploy_with(
     for package in packages {
         package.upload(client).await?;
     }
+    volumes::before(client, targets.app.as_ref(), &spec, confirmation).await?;
     random_secrets::create_missing(&ticket, &spec, targets.app.as_ref()).await?;
     super::unknown::warn_of_reset(client, targets.app.as_ref(), &spec);
     let version = targets.put(&ticket, &name, &spec).await?;
     let app = wait(context, &name, &spec, &version).await?;
+    volumes::after(client, &name, &spec).await;
 
     // Only now, because their code may need what `release` has migrated. All are replaced, even if one then fails to start.
     let mut started = Vec::new();
@@ -193,6 +201,7 @@ pub(super) async fn platform(client: &Client) -> Result<PlatformDetails, Failure
 
 async fn pack_file(context: &Context, dir: &Path, mut file: FunctionFile) -> Result<Packed, Failure> {
     let nodes = platform(&context.client).await?;
+    volumes::check_support(&file.spec, &nodes)?;
     let fields = Fields::of(&nodes);
     file.spec = fields.fit(file.spec);
     let project = Project::build_file(dir, file, Some(nodes.clone())).await?;

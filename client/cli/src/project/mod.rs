@@ -26,6 +26,7 @@ mod rustflags;
 mod site;
 mod sizes;
 mod tools;
+pub(super) mod volumes;
 mod walk;
 mod warnings;
 mod workspace;
@@ -62,7 +63,7 @@ pub(super) struct Project {
     pub(super) spec: FunctionSpec,
     /// The commands of its workers, by their names.
     pub(super) workers: BTreeMap<String, Vec<String>>,
-    dir: PathBuf,
+    pub(super) dir: PathBuf,
     /// The files of the package. `None` if the function is an image.
     pub(super) files: Option<Files>,
     /// Whether a `build` command has run, which may have changed the folder.
@@ -111,6 +112,7 @@ impl Project {
     /// Names what the project declares in vain, and the files that should probably not be uploaded as they are.
     pub(super) fn warn(&self) {
         detect::unused(&self.dir, &self.spec).iter().for_each(|message| note(message));
+        detect::risks(&self.dir, &self.spec).iter().for_each(|message| note(message));
         if let Some(files) = &self.files {
             warnings::of_package(files, self.spec.command.as_deref().unwrap_or_default());
         }

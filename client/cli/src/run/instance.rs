@@ -49,6 +49,7 @@ impl Instance {
         let folder = TempDir::with_prefix("muster-run-").map_err(cannot)?;
         if let Some(files) = &project.files {
             files.copy(folder.path()).map_err(cannot)?;
+            super::volumes::link(&project.dir, folder.path(), &project.spec.volumes).map_err(cannot)?;
         }
         let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| listener.local_addr());
         let address = free.map_err(cannot)?;

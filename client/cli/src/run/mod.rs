@@ -5,6 +5,7 @@ mod instance;
 mod limits;
 mod proxy;
 mod secrets;
+mod volumes;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};

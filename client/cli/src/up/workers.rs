@@ -42,6 +42,7 @@ pub(crate) fn spec_of(app: &str, spec: &FunctionSpec, command: &[String]) -> Fun
         memory_mb: of_app.memory_mb,
         cpu_millis: of_app.cpu_millis,
         disk_mb: of_app.disk_mb,
+        volumes: of_app.volumes,
         startup_timeout_ms: of_app.startup_timeout_ms,
         scaling: Scaling { min: 1, max: 1, ..Scaling::default() },
         secrets: of_app.secrets,

@@ -2,7 +2,11 @@
 
 use super::settings::Detected;
 use super::tree::{Tree, below, capture, matches, parent, stem};
-use super::{helpers, imports, migrations, python, shell};
+use super::{helpers, imports, python, shell, volumes};
+
+/// `BASE_DIR` is the directory of `manage.py`.
+const DATABASE: &str = r#"(?:BASE_DIR *[/,] *["']|sqlite:///(?:\{BASE_DIR\}/)?|NAME["']: *["'])([\w./-]*\w\.(?:db3?|sqlite3?))["']"#;
+const MEDIA: &str = r#"^MEDIA_ROOT *=.*BASE_DIR *[/,] *["']([\w/-]+)["']\)* *$"#;
 
 pub(super) fn detect(tree: &Tree) -> Option<Detected> {
     // Flask-Script has a file of this name too.
@@ -48,10 +52,21 @@ pub(super) fn detect(tree: &Tree) -> Option<Detected> {
             ),
         );
     }
-    if matches(r"backends\.(postg|mysql|oracle)|DATABASE_URL|dj_database_url|\.db(_url)?\(", &settings) {
+    found.database = capture(DATABASE, &settings).and_then(|file| volumes::joined(root, file));
+    if found.database.is_some() {
+        found.set("release", command("migrate --run-syncdb"));
+    } else if matches(r"backends\.(postg|mysql|oracle)|DATABASE_URL|dj_database_url|\.db(_url)?\(", &settings)
+    {
         found.set("release", command("migrate"));
     }
-    complete(&settings, &mut found);
+    // Projects often set it without ever storing a file.
+    let has_uploads = tree.needs("wagtail django-cms django-oscar django-filer").is_some()
+        || tree.find(python::SOURCES, r"\b(File|Image)Field\(|default_storage").is_some();
+    let media =
+        capture(MEDIA, &settings).filter(|_| has_uploads && !matches("^DEFAULT_FILE_STORAGE", &settings));
+    found.uploads.extend(media.and_then(|media| volumes::joined(root, media)));
+    let is_migrated = found.database.is_some() && !tree.has("Procfile");
+    complete(&settings, is_migrated, &mut found);
     Some(found)
 }
 
@@ -61,19 +76,29 @@ fn single_file(tree: &Tree) -> Option<Detected> {
     let file = tree.needs("django").and_then(|_| tree.find(r"^[^/]+\.py$", APPLICATION))?;
     let object = format!("{}:{}", stem(file), capture(APPLICATION, tree.text(file))?);
     let mut found = python::gunicorn(tree, &format!("a Django app in {file}"), &object);
-    complete(tree.text(file), &mut found);
+    complete(tree.text(file), false, &mut found);
     Some(found)
 }
 
-fn complete(settings: &str, found: &mut Detected) {
+/// `is_migrated`: whether `release` reaches its SQLite database.
+fn complete(settings: &str, is_migrated: bool, found: &mut Detected) {
     if settings.contains("sqlite") {
-        found.single_instance(migrations::SQLITE);
+        found.sqlite();
     }
-    found.set(&format!("env.{}", helpers::DJANGO_VARIABLE), "hosts,static,sqlite");
+    let (parts, more) = match is_migrated {
+        true => ("hosts,static", ""),
+        false => ("hosts,static,sqlite", "; it also migrates an SQLite database at each start"),
+    };
+    let variable = helpers::DJANGO_VARIABLE;
+    found.set(&format!("env.{variable}"), parts);
     found.notes.push(format!(
-        "{} adds the function's host names to ALLOWED_HOSTS, serves static files, and migrates an SQLite database at each start",
-        helpers::DJANGO_VARIABLE
+        "{variable} adds the function's host names to ALLOWED_HOSTS, and serves static files{more}"
     ));
+    if !found.uploads.is_empty() {
+        found
+            .notes
+            .push(format!("to serve the uploads in MEDIA_ROOT to every visitor, add `media` to {variable}"));
+    }
     if matches(r"^\s*DEBUG *=( *|.*default=)True", settings) {
         found.notes.push(
             "warning: with `DEBUG = True`, Django's error pages show code and settings to every visitor"

@@ -19,6 +19,7 @@ pub(super) fn detect(tree: &Tree) -> Option<Detected> {
         found.set("port", u32::from(port));
     }
     found.notes.push(sleep::stays_off(sleep::UNKNOWN));
+    super::volumes::apply(tree, &mut found);
     Some(found)
 }
 

@@ -3,21 +3,19 @@
 use super::imports::{self, Module};
 use super::settings::Detected;
 use super::tree::{Tree, below, capture, matches, regex, stem};
-use super::{python, shell};
+use super::{python, shell, volumes};
 
-pub(super) const SQLITE: &str =
-    "the project may use SQLite: each instance has its own copy, and its data is lost when the instance ends";
 /// The names of commands and scripts that create tables.
 const SETUP: &str = "^((init|create|setup)[-_]?(db|database|tables|all)|db[-_]?(init|create|setup))$";
 /// A Click command: the decorator's arguments, further decorators, the function's name, and its body.
 const COMMAND: &str =
     r"^@[\w.]*(?:cli|click)\.command\((.*)\n((?:[@ \t)].*\n)*)def (\w+).*\n((?:[ \t].*\n|\n)*)";
 
-/// The files that a release writes reach no other instance, so each instance prepares its SQLite database itself.
+/// A release reaches only the files in volumes. So each instance prepares an SQLite database whose path is a guess.
 pub(super) fn add(found: &mut Detected, line: &str, is_sqlite: bool) {
     if is_sqlite {
         found.line = format!("{line} && {}", found.line);
-        found.single_instance(SQLITE);
+        found.sqlite();
     } else {
         found.set("release", line);
     }
@@ -35,9 +33,18 @@ pub(super) fn of_python(tree: &Tree, module: &Module<'_>, object: &str, found: &
     } else if has("alembic.ini") && tree.needs("alembic").is_some() {
         add(found, "python -m alembic upgrade head", is_sqlite);
     } else if is_sqlite && let Some(line) = own_setup(tree, module, object) {
-        add(found, &line, true);
+        // It may drop tables, so it must never run on a database that lasts.
+        found.database = volumes::database(tree, module.directory());
+        match found.database.as_ref().map(|file| shell::quote(below(module.directory(), file))) {
+            Some(file) => add(found, &format!("[ -s {file} ] || {line}"), true),
+            None if volumes::are_declared(tree) => {
+                found.notes.push(format!("to create the tables, run this once with `muster exec`: {line}"));
+                found.sqlite();
+            }
+            None => add(found, &line, true),
+        }
     } else if is_sqlite {
-        found.single_instance(SQLITE);
+        found.sqlite();
     }
 }
 

@@ -1,7 +1,8 @@
 //! Recognizes an ordinary project, and writes its `function.toml`.
 //!
 //! Each kind of project has a file that looks at the [`tree`] and returns [`settings`]. A [`procfile`] replaces the command, and
-//! [`sleep`] decides whether instances may be frozen. [`helpers`] has the scripts that some commands name, and [`declared`] finds
+//! [`sleep`] decides whether instances may be frozen. [`volumes`] finds the files to keep.
+//! [`helpers`] has the scripts that some commands name, and [`declared`] finds
 //! what is left unused. Nothing here runs the project's code, except for the trial of a [`dockerfile`].
 
 mod app_json;
@@ -37,6 +38,7 @@ mod streamlit;
 mod tests;
 mod tree;
 mod variables;
+mod volumes;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -45,6 +47,7 @@ use std::path::{Path, PathBuf};
 pub(super) use declared::unused;
 pub(super) use requirements::{OLD_FLASK, OLD_STARLETTE};
 pub(super) use tree::{matches, regex};
+pub(super) use volumes::risks;
 
 use super::FUNCTION_FILE;
 use super::tools::{self, cannot_write};
@@ -170,6 +173,7 @@ fn by_kind(tree: &Tree) -> Found {
     servers::fit(tree, &mut found);
     models::apply(tree, &mut found);
     sleep::apply(tree, &mut found);
+    volumes::apply(tree, &mut found);
     Ok(Some(found))
 }
 
@@ -180,7 +184,7 @@ fn write(dir: &Path, file: &Path, name: &str, found: &Detected) -> Result<(), Fa
     }
     let kept = dir.join(walk::BUILD_DIR).join("name");
     let mark = tools::prepare(&kept).and_then(|()| chosen_name::mark(&kept, name));
-    let text = found.to_toml(name) + &mark.map_err(|why| cannot_write(&kept, &why))?;
+    let text = found.to_toml(name, &mark.map_err(|why| cannot_write(&kept, &why))?);
     fs::write(file, &text).map_err(|why| cannot_write(file, &why))?;
     let shown: String = text.lines().map(|line| format!("\n  {line}")).collect();
     note(&format!("found {}, and wrote {}:{shown}", found.what, file.display()));

@@ -28,7 +28,7 @@ pub(super) fn detect(tree: &Tree) -> Found {
     node::add_build(tree, &mut found);
     if let Some(file) = tree.find(r"\.php$", r"session_start\(|sqlite:|SQLite3|file_put_contents\(") {
         found.single_instance(&format!(
-            "{file} keeps sessions or data in files, which end with their instance"
+            "{file} keeps sessions or data in files, which end with their instance unless they are in a volume"
         ));
     }
     Ok(Some(found))

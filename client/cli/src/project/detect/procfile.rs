@@ -45,7 +45,7 @@ impl Procfile {
                 }
             }
         }
-        // The files that a release writes reach no other instance.
+        // A release reaches only the files in volumes.
         if let (Some(web), Some(release)) = (&mut file.web, &file.release)
             && matches("^(flask db|alembic) upgrade[ a-z]*$", release)
             && migrations::uses_sqlite(tree)

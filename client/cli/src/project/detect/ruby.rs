@@ -2,7 +2,7 @@
 
 use super::settings::Detected;
 use super::shell::{self, ADDRESS};
-use super::tree::Tree;
+use super::tree::{Tree, capture, matches};
 use super::{Found, migrations};
 
 const THREADS: u32 = 5;
@@ -38,7 +38,17 @@ fn add_rails(tree: &Tree, found: &mut Detected) {
     found.set("env.RAILS_SERVE_STATIC_FILES", "1");
     if tree.has("config/database.yml") {
         let is_sqlite = tree.needs("pg mysql2 trilogy").is_none();
-        migrations::add(found, "bundle exec rake db:prepare", is_sqlite);
+        let production = r"(?s)^production:.*?^\s+database: *((?:db|storage)/[\w.-]+\.sqlite3)\s";
+        found.database = capture(production, tree.text("config/database.yml")).map(str::to_owned);
+        migrations::add(found, "bundle exec rake db:prepare", is_sqlite && found.database.is_none());
+        if is_sqlite {
+            found.sqlite();
+        }
+    }
+    let is_local =
+        matches(r"active_storage\.service *= *:local", tree.text("config/environments/production.rb"));
+    if is_local && tree.text("db/schema.rb").contains("active_storage_blobs") {
+        found.uploads.push("storage".to_owned());
     }
     if !tree.has("config/master.key") {
         found

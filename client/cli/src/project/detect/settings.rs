@@ -23,6 +23,11 @@ pub(super) struct Detected {
     pub(super) random: BTreeSet<String>,
     /// The text of a `requirements.txt` to write, for a project that lacks one.
     pub(super) requirements: Option<String>,
+    pub(super) uses_sqlite: bool,
+    /// The paths of its SQLite file and its uploads, if its kind says where they are.
+    pub(super) database: Option<String>,
+    pub(super) uploads: Vec<String>,
+    pub(super) volumes: Vec<muster_wire::VolumeSpec>,
     /// What the user should know about these choices.
     pub(super) notes: Vec<String>,
 }
@@ -63,13 +68,20 @@ impl Detected {
         self.notes.push(format!("`scaling.max` is 1, because {because}"));
     }
 
+    pub(super) fn sqlite(&mut self) {
+        if !std::mem::replace(&mut self.uses_sqlite, true) {
+            self.single_instance("the project may use SQLite, which has one writer at a time");
+        }
+    }
+
     /// `timeout_ms` also ends WebSockets and event streams, and each of them takes a slot.
     pub(super) fn long_connections(&mut self) {
         self.set("timeout_ms", "1h");
         self.concurrency = self.concurrency.max(100);
     }
 
-    pub(super) fn to_toml(&self, name: &str) -> String {
+    /// `mark`: one more line.
+    pub(super) fn to_toml(&self, name: &str, mark: &str) -> String {
         let program = match self.line.is_empty() {
             true => {
                 format!("image = \"function-{}\"", name.to_lowercase().replace('_', "-").trim_matches('-'))
@@ -86,6 +98,6 @@ impl Detected {
         for variable in &self.random {
             text += &format!("secret_env.{variable} = \"{}\"\n", random_secrets::name_for(name, variable));
         }
-        text
+        text + mark + &crate::project::volumes::to_toml(&self.volumes)
     }
 }

@@ -16,7 +16,7 @@ fn found(files: Files<'_>, builds: fn(&Path) -> bool) -> Found {
 #[track_caller]
 fn check(files: Files<'_>, parts: &[&str]) {
     let found = found(files, |_| true).unwrap().unwrap();
-    let text = found.to_toml("My_App");
+    let text = found.to_toml("My_App", "");
     let command = function_file::parse(&text, false).unwrap().spec.command.clone().unwrap_or_default();
     contains(&format!("{}\n{text}{}", command.join(" "), found.notes.join("\n")), parts);
 }
@@ -307,6 +307,82 @@ fn a_project_creates_its_own_tables_unless_that_could_harm_data() {
     check(&[NEEDS, FLASK, ("init_db.py", "sqlite3.connect('a')")], &["python -m init_db &&"]);
 }
 
+/// The paths of the volumes.
+#[track_caller]
+fn keeps(files: Files<'_>, paths: &[&str]) {
+    let text = found(files, |_| true).unwrap().unwrap().to_toml("a", "");
+    let volumes = function_file::parse(&text, false).unwrap().spec.volumes;
+    assert_eq!(Vec::from_iter(volumes.iter().map(|volume| volume.path.as_str())), paths, "{files:?}");
+}
+
+#[test]
+fn declared_volumes_are_kept_unless_they_hold_code_or_caches() {
+    let compose = |list: &str| {
+        format!("services:\n  db: {{volumes: ['pg:/var/lib/pg']}}\n  x: {{build: ., volumes: [{list}]}}")
+    };
+    for (file, text, paths) in [
+        ("compose.yaml", compose("'data:/app/data', './uploads:/code/a/data'"), &["data", "a/data"][..]),
+        (
+            "compose.yaml",
+            compose("'.:/app', '/app/node_modules', 'a:/app/static', 'b:/app/b:ro', 'c:/app/lib'"),
+            &[],
+        ),
+        ("compose.yaml", compose("{source: a, target: /app/a}, 'b:/unknown', 'c:/named'"), &["a", "/named"]),
+        ("fly.toml", "[mounts]\ndestination = '/app/a'".into(), &["a"]),
+        ("fly.toml", "[[mounts]]\ndestination = '/app/../a'".into(), &[]),
+        ("render.yaml", "services: [{disk: {mountPath: /opt/render/project/src/a}}]".into(), &["a"]),
+        (
+            "Dockerfile",
+            "FROM a\nVOLUME /old\nFROM b\nWORKDIR /w\nVOLUME [\"/data\", \"/w\", \"/w/lib\", \"/etc/a\"]"
+                .into(),
+            &["/data"],
+        ),
+    ] {
+        keeps(&[NEEDS, FLASK, ("lib/a.py", "open('/named/a')"), (file, &text)], paths);
+    }
+}
+
+#[test]
+fn the_database_and_the_uploads_of_a_framework_are_kept() {
+    for (needs, code, paths) in [
+        ("", "sqlite3.connect('a.db')", &["a.db"][..]),
+        ("", "sqlite3.connect('var/a.sqlite')", &["var"]),
+        ("", "sqlite3.connect('a.db')\nsqlite3.connect('b.db')", &[]),
+        ("", "sqlite3.connect('shipped.db')", &[]),
+        ("", "sqlite3.connect('shipped.db').commit()", &["shipped.db"]),
+        ("", "sqlite3.connect(os.path.join(home, 'a.db'))", &[]),
+        ("", "import sqlite3\nDATABASE=os.path.join(app.instance_path, 'a.sqlite')", &["instance"]),
+        ("", "URL = f\"sqlite:///{os.path.dirname(__file__)}/a.db\"", &["shop/a.db"]),
+        ("", "URL = 'sqlite:////tmp/a.db'", &[]),
+        ("flask-sqlalchemy", "URL = 'sqlite:///a.db'", &["instance"]),
+        ("", "UPLOAD_FOLDER = os.path.join(\n os.path.dirname(__file__), 'uploads')", &["shop/uploads"]),
+    ] {
+        keeps(&[(NEEDS.0, needs), FLASK, ("shipped.db", ""), ("shop/config.py", code)], paths);
+    }
+    let settings =
+        "'django.db.backends.sqlite3', 'NAME': BASE_DIR / 'db.sqlite3'\nMEDIA_ROOT = BASE_DIR / 'media'";
+    let django =
+        |model| [NEEDS, ("w/manage.py", "DJANGO"), ("w/a/wsgi.py", model), ("w/a/settings.py", settings)];
+    keeps(&django(""), &["w/db.sqlite3"]);
+    keeps(&django("ImageField()"), &["w/db.sqlite3", "w/media"]);
+    check(&django(""), &["release = \"cd w && python manage.py migrate", "\"hosts,static\"", "!is lost"]);
+    let database =
+        ("config/database.yml", "production:\n  primary:\n    database: storage/production.sqlite3\n");
+    let rails = [("config.ru", ""), ("config/application.rb", ""), ("Gemfile", "rails"), database];
+    check(&rails, &["path = \"storage\"", "release = \"bundle exec rake db:prepare"]);
+}
+
+#[test]
+fn a_setup_that_may_drop_tables_never_runs_on_a_database_that_lasts() {
+    let reset = |path: &str| format!("sqlite3.connect({path})\n@click.command('init-db')\ndef reset(): pass");
+    check(
+        &[NEEDS, FLASK, ("db.py", &reset("'a.db'"))],
+        &["[ -s a.db ] || FLASK_APP=app:app flask init-db &&"],
+    );
+    let fly = ("fly.toml", "[mounts]\ndestination = '/app/a'");
+    check(&[NEEDS, FLASK, ("db.py", &reset("a")), fly], &["!init-db &&", "run this once"]);
+}
+
 #[test]
 fn a_site_is_built_unless_its_output_is_committed() {
     let dir = folder(&[
@@ -320,7 +396,7 @@ fn a_site_is_built_unless_its_output_is_committed() {
             std::process::Command::new("git").args(words).current_dir(dir.path()).status().unwrap().success()
         );
         let site = from_sources(&Tree::read(dir.path()).unwrap()).unwrap().unwrap();
-        contains(&site.to_toml("a"), &["static.py", part]);
+        contains(&site.to_toml("a", ""), &["static.py", part]);
     }
 }
 

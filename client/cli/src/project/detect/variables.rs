@@ -49,8 +49,8 @@ pub(super) fn apply(tree: &Tree, found: &mut Detected) {
         if !names_server && !found.more.contains_key(&key) && is_required(name, is_debug, &code) {
             found.set(&key, if is_debug { "0" } else { value.as_str() });
             taken.push(name.as_str());
-            if value.starts_with("sqlite") && !found.more.contains_key("scaling.max") {
-                found.single_instance(super::migrations::SQLITE);
+            if value.starts_with("sqlite") {
+                found.sqlite();
             }
         }
     }

@@ -17,15 +17,19 @@ def django(module: str) -> Any:
 
 
 def complete(settings: Any) -> None:
-    unknown = set(PARTS) - {"hosts", "static", "sqlite"}
+    unknown = set(PARTS) - {"hosts", "static", "media", "sqlite"}
     if unknown:
-        raise ValueError(f"MUSTER_DJANGO has {', '.join(unknown)}, but its parts are hosts, static and sqlite")
+        raise ValueError(f"MUSTER_DJANGO has {', '.join(unknown)}, but its parts are hosts, static, media and sqlite")
     if "hosts" in PARTS:
         own = filter(None, os.environ.get("MUSTER_HOSTS", "").split(","))
         settings.ALLOWED_HOSTS = [*settings.ALLOWED_HOSTS, *own, ".localhost", "127.0.0.1"]
     middleware = list(settings.MIDDLEWARE or [])
     if "static" in PARTS and not (settings.STATIC_ROOT and any("whitenoise" in name for name in middleware)):
         middleware.insert(0, f"{__name__}.static_files")
+    if "media" in PARTS:
+        if not settings.MEDIA_ROOT:
+            raise ValueError("MUSTER_DJANGO has media, but the settings have no MEDIA_ROOT")
+        middleware.insert(0, f"{__name__}.media_files")
     # The last one is created first, so WhiteNoise finds what it collects.
     settings.MIDDLEWARE = [*middleware, f"{__name__}.prepare"]
 
@@ -71,11 +75,37 @@ def static_files(get_response: Any) -> Any:
     return respond
 
 
-def find(path: str, root: "str | None") -> "Path | None":
-    if any(part[:1] in ("", ".") or part == "function.toml" for part in path.split("/")):
-        return None
-    # A STATIC_ROOT that is the project itself has its code and its database.
-    if root and os.path.isfile(Path(root, path)) and not Path(root, "manage.py").exists():
+def media_files(get_response: Any) -> Any:
+    settings = django("conf").settings
+
+    def respond(request: Any) -> Any:
+        prefix = settings.MEDIA_URL
+        is_media = prefix and request.method in ("GET", "HEAD") and request.path.startswith(prefix)
+        file = find_in(request.path[len(prefix) :], settings.MEDIA_ROOT) if is_media else None
+        if not file:
+            return get_response(request)
+        response = django("views.static").serve(request, file.name, document_root=str(file.parent))
+        # An uploaded page must not act as the site.
+        response["Content-Security-Policy"] = "sandbox"
+        response["X-Content-Type-Options"] = "nosniff"
+        return response
+
+    return respond
+
+
+def is_public(path: str) -> bool:
+    return not any(part[:1] in ("", ".") or part == "function.toml" for part in path.split("/"))
+
+
+def find_in(path: str, root: "str | None") -> "Path | None":
+    # A root that is the project itself has its code and its database.
+    if root and is_public(path) and os.path.isfile(Path(root, path)) and not Path(root, "manage.py").exists():
         return Path(root, path)
-    found = django("contrib.staticfiles.finders").find(path)
+    return None
+
+
+def find(path: str, root: "str | None") -> "Path | None":
+    if not is_public(path):
+        return None
+    found = find_in(path, root) or django("contrib.staticfiles.finders").find(path)
     return Path(found) if found and os.path.isfile(found) else None

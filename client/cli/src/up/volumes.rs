@@ -1,0 +1,79 @@
+//! Says what a deployment means for an app's files.
+
+use muster_client::Client;
+use muster_client::api::PlatformDetails;
+use muster_core::volumes::VOLUMES_SINCE;
+use muster_wire::{Function, FunctionSpec};
+
+use crate::confirm::Confirmation;
+use crate::failure::Failure;
+use crate::output::note;
+
+pub(super) fn check_support(spec: &FunctionSpec, nodes: &PlatformDetails) -> Result<(), Failure> {
+    match spec.volumes.is_empty() || nodes.cluster_version >= Some(VOLUMES_SINCE.0) {
+        true => Ok(()),
+        false => Err(Failure::failed(
+            "this cluster has no volumes yet: upgrade it, or remove `[[volumes]]` from function.toml and lose those files \
+             with each instance",
+        )),
+    }
+}
+
+/// Warns of what the deployment of `spec` would lose, and asks on a terminal.
+pub(super) async fn before(
+    client: &Client,
+    deployed: Option<&Function>,
+    spec: &FunctionSpec,
+    confirmation: &Confirmation,
+) -> Result<(), Failure> {
+    let Some(Function { name, spec: old, .. }) = deployed.filter(|it| it.spec != *spec) else {
+        return Ok(());
+    };
+    for left in old.volumes.iter().filter(|old| spec.volumes.iter().all(|new| new.name != old.name)) {
+        note(&format!(
+            "warning: the new version does not get the volume `{0}`, which keeps its files until `muster volume delete {name}/{0}`",
+            left.name
+        ));
+    }
+    let paths = unsaved(client, name).await;
+    if paths.is_empty() {
+        return Ok(());
+    }
+    note(&format!(
+        "warning: `{name}` has written {} outside of a volume, and will lose that with its instances\n{}",
+        paths.join(", "),
+        advice(&paths, spec)
+    ));
+    confirmation.ask("deploy, and lose these files")
+}
+
+/// Warns of what the new instances have written at their start.
+pub(super) async fn after(client: &Client, name: &str, spec: &FunctionSpec) {
+    let paths = unsaved(client, name).await;
+    if !paths.is_empty() {
+        note(&format!(
+            "warning: `{name}` writes {} outside of a volume, which is lost whenever an instance ends\n{}",
+            paths.join(", "),
+            advice(&paths, spec)
+        ));
+    }
+}
+
+/// Empty if the cluster does not say, as one of an earlier release.
+async fn unsaved(client: &Client, name: &str) -> Vec<String> {
+    client.unsaved_files(name).await.unwrap_or_default().paths
+}
+
+fn advice(paths: &[String], spec: &FunctionSpec) -> String {
+    let mut all = spec.volumes.clone();
+    paths.iter().for_each(|path| crate::project::volumes::add(&mut all, path));
+    match crate::project::volumes::to_toml(&all[spec.volumes.len()..]) {
+        text if text.is_empty() => "  a new volume begins with what the package has".to_owned(),
+        text => format!(
+            "  to keep such files from now on, add this to function.toml:{}",
+            text.replace('\n', "\n  ")
+        )
+        .trim_end()
+        .to_owned(),
+    }
+}
