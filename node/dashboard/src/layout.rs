@@ -78,7 +78,7 @@ pub(crate) fn copyable(label: &str, text: &str) -> Markup {
 pub(crate) fn badge(state: &str) -> Markup {
     let kind = match state {
         "ready" | "ok" | "current" | "succeeded" | "leader" | "closed" => "good",
-        "dead" | "failed" | "failing" | "down" | "silent" | "blocked" | "crash_loop" => "bad",
+        "dead" | "failed" | "failing" | "down" | "silent" | "blocked" | "crash_loop" | "stranded" => "bad",
         "degraded" | "draining" | "retrying" | "slower" => "warn",
         _ => "plain",
     };

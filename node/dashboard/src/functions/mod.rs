@@ -17,6 +17,7 @@ mod rollout;
 mod routing;
 mod settings;
 mod versions;
+mod volumes;
 
 use axum::Router;
 use axum::extract::{Path, Query, State};
@@ -100,6 +101,8 @@ async fn show(
     let schedules: Option<Vec<ScheduleStatus>> = visitor.get_if_allowed(&format!("{path}/schedules")).await?;
     let origin = address::origin(&dashboard, &visitor, &request).await?;
     let grants = access::section(&visitor, name).await?;
+    let (volumes, unsaved) =
+        (volumes::section(&visitor, name).await?, volumes::unsaved(&visitor, name).await?);
     let may_manage = versions.is_some();
     let (instances, versions) = (instances.unwrap_or_default(), versions.unwrap_or_default());
     let impacts = impact::of_versions(&versions, traffic.as_ref().ok());
@@ -123,6 +126,7 @@ async fn show(
             @if let Some(warning) = &function.warning { p.problem { (warning) } }
             @if let Some(reason) = &function.blocked { p.problem { "No more instances can start: " (reason) } }
             @if let Some(failure) = &function.last_failure { pre.problem { (failure) } }
+            (unsaved)
             (versions::suspect(&impacts))
             (address::section(&origin, &function))
         }))
@@ -133,6 +137,7 @@ async fn show(
         h2 { "Instances" }
         (live("instances", instances::instances_table(&shown.items)))
         (position.links(&path_of(name), &shown))
+        (live("volumes", volumes))
         h2 { "Scaling" }
         (live("decisions", instances::decisions_table(&decisions.unwrap_or_default())))
         @if let Some(schedules) = schedules.filter(|schedules| !schedules.is_empty()) {

@@ -34,7 +34,7 @@ pub(super) async fn show(visitor: Visitor, Path(function): Path<String>) -> Resu
     let (function, _) = managed(&visitor, &function).await?;
     let path = path_of(&function.name);
     let whole = serde_json::to_string_pretty(&function.spec).map_err(Failure::unexpected)?;
-    let effect = "Its versions, aliases, routes and logs are deleted too, and its instances are drained.";
+    let effect = "Its versions, aliases, routes and logs are deleted too, and its instances are drained. Its volumes are kept.";
     let content = html! {
         (form(&visitor, &format!("{path}{PAGE}"), common_fields(&function)))
         details {

@@ -1,0 +1,54 @@
+//! The volumes of an app, and the data that it has outside of them.
+
+use maud::{Markup, html};
+use muster_api::{UnsavedFiles, Volume};
+
+use crate::failure::Failure;
+use crate::format::{duration, number};
+use crate::layout::{badge, table, time};
+use crate::visitor::Visitor;
+
+pub(super) async fn section(visitor: &Visitor, function: &str) -> Result<Markup, Failure> {
+    let mut volumes: Vec<Volume> = visitor.get_all(&format!("/v1/volumes?function={function}")).await?;
+    volumes.retain(|volume| !volume.detached);
+    let columns =
+        ["Volume", "Path", "State", "Node", "Used (MiB)", "Size (MiB)", "Unsaved", "Latest snapshot"];
+    Ok(html! {
+        @if !volumes.is_empty() {
+            h2 { "Volumes" }
+            @for problem in volumes.iter().filter_map(|volume| volume.problem.as_ref()) { p.problem { (problem) } }
+            (table("Volumes", &columns, volumes.iter().map(row).collect(), ""))
+        }
+    })
+}
+
+fn row(volume: &Volume) -> Markup {
+    let latest = volume.snapshots.iter().find(|snapshot| snapshot.cause != "set_aside");
+    html! {
+        th scope="row" { (volume.name) }
+        td { @if let Some(path) = &volume.path { code { (path) } } @else { "not in use" } }
+        td { (badge(&volume.state)) }
+        td.number { @if let Some(node) = volume.node { (node) } @else { "–" } }
+        td.number { @if latest.is_some() { (number(volume.used_bytes.div_ceil(1 << 20))) } @else { "–" } }
+        td.number { (number(volume.size_mb.into())) }
+        td.number { @if volume.unsaved_ms > 0 { (duration(volume.unsaved_ms)) } @else { "–" } }
+        td { @if let Some(latest) = latest { (time(&latest.taken_at)) } @else { "–" } }
+    }
+}
+
+/// Empty for a person who does not manage the function.
+pub(super) async fn unsaved(visitor: &Visitor, function: &str) -> Result<Markup, Failure> {
+    let files: Option<UnsavedFiles> =
+        visitor.get_if_allowed(&format!("/v1/functions/{function}/unsaved-files")).await?;
+    let paths = files.unwrap_or_default().paths;
+    Ok(html! {
+        @if !paths.is_empty() {
+            p.problem {
+                "Instances have written "
+                @for (at, path) in paths.iter().enumerate() { @if at > 0 { ", " } code { (path) } }
+                " outside of a volume. That is lost when they end, as at the next deployment. To keep such files, add them to "
+                code { "volumes" } "."
+            }
+        }
+    })
+}
