@@ -93,6 +93,7 @@ fn entry(made: Result<FileAttr, nix::errno::Errno>, reply: ReplyEntry) {
 fn attr(disk: &Disk, inode: u64) -> Result<FileAttr, nix::errno::Errno> {
     let found = disk.inode(inode)?;
     let (kind, size) = match &found.node {
+        Node::File(_) if found.target.is_some() => (FileType::Symlink, 0),
         Node::File(content) => (FileType::RegularFile, content.len() as u64),
         Node::Directory(_) => (FileType::Directory, u64::from(BLOCK_BYTES)),
     };
@@ -197,6 +198,20 @@ impl Filesystem for Fuse {
                 reply.created(&TTL, &attr, GENERATION, FileHandle(handle), FopenFlags::FOPEN_DIRECT_IO);
             }
             Err(errno) => reply.error(error(errno)),
+        }
+    }
+
+    fn symlink(&self, by: &Request, parent: INodeNo, name: &OsStr, target: &Path, reply: ReplyEntry) {
+        let (mut disk, file) =
+            (self.disk(), Inode::new(Node::File(Content::default()), 0o777, by.uid(), by.gid()));
+        let made = disk.create(parent.0, name, Inode { target: Some(target.into()), ..file });
+        entry(made.and_then(|inode| attr(&disk, inode)), reply);
+    }
+
+    fn readlink(&self, _: &Request, inode: INodeNo, reply: ReplyData) {
+        match self.disk().inode(inode.0).ok().and_then(|found| found.target.as_ref()) {
+            Some(target) => reply.data(target.as_encoded_bytes()),
+            None => reply.error(Errno::EINVAL),
         }
     }
 
@@ -306,6 +321,7 @@ impl Filesystem for Fuse {
         let rows = (1..).zip(rows).skip(usize::try_from(offset).unwrap_or(usize::MAX));
         for (next, (name, inode, directory)) in rows {
             let kind = if directory { FileType::Directory } else { FileType::RegularFile };
+            let kind = attr(&self.disk(), inode).map_or(kind, |found| found.kind);
             if reply.add(INodeNo(inode), next, kind, name) {
                 break;
             }

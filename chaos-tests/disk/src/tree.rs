@@ -29,6 +29,8 @@ pub struct Inode {
     pub uid: u32,
     pub gid: u32,
     pub modified: SystemTime,
+    /// Makes an empty file a symbolic link.
+    pub target: Option<OsString>,
 }
 
 #[derive(Debug)]
@@ -51,7 +53,7 @@ struct EntryChange {
 impl Inode {
     pub fn new(node: Node, mode: u32, uid: u32, gid: u32) -> Self {
         let mode = u16::try_from(mode & 0o7777).expect("twelve bits");
-        Inode { node, mode, uid, gid, modified: SystemTime::now() }
+        Inode { node, mode, uid, gid, modified: SystemTime::now(), target: None }
     }
 }
 
