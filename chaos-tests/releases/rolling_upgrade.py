@@ -38,6 +38,7 @@ GATED = [
     (10, "PUT", "/v1/functions/released", RELEASE_SPEC),
     (11, "PUT", "/v1/functions/closed", {**NEW_SPEC, "close_old_versions": True}),
     (14, "PUT", "/v1/functions/counted", {**NEW_SPEC, "units": ["pages"]}),
+    (15, "PUT", "/v1/functions/kept", {**NEW_SPEC, "volumes": [{"name": "data", "path": "data", "size_mb": 8}]}),
 ]
 
 

@@ -15,6 +15,7 @@ mod reloads;
 mod reuse;
 mod sleep;
 mod up;
+mod volumes;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};

@@ -246,6 +246,37 @@ pub const MUTANTS: &[Mutant] = &[
         proof: Proof::Cluster { filter: "replicas_that_serve_agree_after_a_rollback" },
         catchers: &[],
     },
+    // Volumes.
+    Mutant {
+        name: "volume-fails-over-unasked",
+        wrong: "an app continues from an older snapshot although nobody has accepted the loss",
+        proof: Proof::Cluster { filter: "a_volume_loses_no_row_under_kills_partitions_and_drains" },
+        catchers: &[],
+    },
+    Mutant {
+        name: "versions-share-a-volume",
+        wrong: "a new version starts while the old one still has the volume",
+        proof: Proof::Cluster { filter: "a_volume_loses_no_row_under_kills_partitions_and_drains" },
+        catchers: &[],
+    },
+    Mutant {
+        name: "volume-not-fenced",
+        wrong: "an instance goes on writing while its host is cut off, and its volume fails over",
+        proof: Proof::Cluster { filter: "a_volume_that_fails_over_has_one_writer" },
+        catchers: &[],
+    },
+    Mutant {
+        name: "volume-wakes-closed",
+        wrong: "a sleeper wakes without opening its volume, so its writes are in no snapshot",
+        proof: Proof::Cluster { filter: "an_idle_app_survives_its_host" },
+        catchers: &[],
+    },
+    Mutant {
+        name: "snapshot-not-paused",
+        wrong: "the files of a snapshot are from different moments",
+        proof: Proof::Cluster { filter: "a_volume_that_fails_over_has_one_writer" },
+        catchers: &[],
+    },
     // Permissions.
     Mutant {
         name: "admins-kept",

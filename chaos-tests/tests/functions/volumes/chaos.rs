@@ -1,0 +1,164 @@
+//! Faults hit the host of an app while clients add rows. `MUSTER_VOLUME_SEED` changes their order and times.
+//!
+//! No acknowledged row is lost unless that was accepted, two instances never write at the same time, and every snapshot is intact.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use muster_chaos::Settings;
+use muster_chaos::chaos::rng::Rng;
+use muster_chaos::load::Load;
+use muster_client::Request;
+use muster_faultdisk::{Command, Survivors};
+use tokio::time::{sleep, timeout};
+
+use super::super::projects::{Desk, PYTHON};
+use super::DATA;
+use crate::needs::{FUSE, NETWORK};
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    KillNode,
+    /// For long enough that the volume may fail over.
+    LoseHost,
+    Partition,
+    Drain,
+    Deploy,
+    PowerCut,
+}
+
+struct Run {
+    desk: Desk,
+    rng: Rng,
+    /// The end of the function file: more about the volume, and the beginning of the table `env`.
+    settings: &'static str,
+    checked: BTreeSet<u64>,
+    /// The rows in copies that have lost.
+    set_aside: BTreeSet<String>,
+}
+
+impl Run {
+    fn deploy(&mut self) {
+        let (witness, version) = (self.desk.dir.path().join("witness"), self.rng.below(1 << 30));
+        let env = format!("WITNESS = '{}'\nVERSION = '{version}'", witness.display());
+        let volume = DATA.replace("16", "128");
+        self.desk.deploy(&format!("scaling.max = 1\n{volume}{}\n{env}", self.settings));
+    }
+
+    async fn inject(&mut self, fault: Fault) {
+        let (desk, host) = (&self.desk, self.desk.host().await);
+        let (cluster, away) = (&desk.cluster, Duration::from_millis(self.rng.between(24_000, 26_000)));
+        eprintln!("{fault:?} on node {host}");
+        match fault {
+            Fault::KillNode => cluster.kill(host).unwrap(),
+            Fault::LoseHost => {
+                desk.lose(host).await;
+                sleep(away).await;
+            }
+            Fault::Partition => {
+                let _isolated = cluster.network().isolate(host);
+                sleep(away).await;
+            }
+            Fault::Drain => {
+                desk.cli(&format!("muster nodes drain {host} --wait; muster nodes undrain {host}"));
+            }
+            Fault::Deploy => return self.deploy(),
+            Fault::PowerCut => {
+                let survivors = Survivors::Some { seed: self.rng.below(1 << 30) };
+                cluster.disk(host).tell(&Command::Cut { survivors }).unwrap();
+                desk.lose(host).await;
+            }
+        }
+        if !cluster.running().contains(&host) {
+            cluster.restart(host).await.unwrap();
+        }
+    }
+
+    /// Leaves out those that may be thinned out before they are read.
+    async fn check_snapshots(&mut self) {
+        for snapshot in self.desk.volume(|_| true).await.snapshots {
+            let is_kept = |it: &muster_api::VolumeSnapshot| it.number == snapshot.number;
+            let is_recent = self.desk.volume(|_| true).await.snapshots.iter().take(3).any(is_kept);
+            if !(is_recent || snapshot.cause == "set_aside") || !self.checked.insert(snapshot.number) {
+                continue;
+            }
+            let rows = self.desk.rows_in(snapshot.number);
+            self.set_aside
+                .extend(rows.split(',').filter(|_| snapshot.cause == "set_aside").map(str::to_owned));
+        }
+    }
+}
+
+/// Returns the acknowledged rows that the app has lost, all of which must be in a copy that was set aside.
+async fn run(cluster: Settings, settings: &'static str, faults: &[Fault]) -> usize {
+    let seed = std::env::var("MUSTER_VOLUME_SEED").map_or(1, |seed| seed.parse().unwrap());
+    let desk = Desk::of_three(cluster.set("volumes.snapshot_every_seconds", 2)).await;
+    let (checked, set_aside) = Default::default();
+    let (mut run, mut faults) =
+        (Run { desk, rng: Rng::new(seed, 0), settings, checked, set_aside }, faults.to_vec());
+    run.rng.shuffle(&mut faults);
+    run.deploy();
+    let clients =
+        Vec::from_iter(run.desk.cluster.numbers().into_iter().map(|n| run.desk.cluster.client_at(n)));
+    let load = Load::start(clients.len(), Duration::from_millis(30), move |worker, turn| {
+        let (client, row) = (clients[worker].clone(), format!("{worker}-{turn}"));
+        async move {
+            let added = client.invoke("shop", Request::get().path(format!("/add/{row}")));
+            let response = timeout(Duration::from_secs(5), added).await.ok()?.ok()?;
+            (response.status == 200).then_some(row)
+        }
+    });
+    for fault in faults {
+        sleep(Duration::from_millis(run.rng.between(2_000, 4_000))).await;
+        run.check_snapshots().await;
+        run.inject(fault).await;
+        run.desk.get("").await;
+    }
+    sleep(Duration::from_secs(3)).await;
+    let acknowledged = BTreeSet::from_iter(load.stop().await.into_iter().filter_map(|outcome| outcome.value));
+    let kept = BTreeSet::from_iter(run.desk.get("").await.split(',').map(str::to_owned));
+    run.check_snapshots().await;
+    let lost = BTreeSet::from_iter(acknowledged.difference(&kept).cloned());
+    assert!(acknowledged.len() > 50 && run.checked.len() > 3, "{acknowledged:?}, {:?}", run.checked);
+    assert!(lost.is_subset(&run.set_aside), "lost for good: {:?}", lost.difference(&run.set_aside));
+
+    let witness = std::fs::read_to_string(run.desk.dir.path().join("witness")).unwrap();
+    let mut writers = Vec::from_iter(witness.lines());
+    writers.dedup();
+    assert!(
+        writers.len() > 1 && writers.len() == BTreeSet::from_iter(&writers).len(),
+        "{:?}",
+        &writers[..writers.len().min(20)]
+    );
+    eprintln!(
+        "{} rows were acknowledged, {} lost, and {} snapshots checked",
+        acknowledged.len(),
+        lost.len(),
+        run.checked.len()
+    );
+    lost.len()
+}
+
+#[test(slow, needs(NETWORK, PYTHON))]
+#[ignore = "left to .ci/full: restarts nodes under load"]
+async fn a_volume_loses_no_row_under_kills_partitions_and_drains() {
+    use Fault::{Deploy, Drain, KillNode, LoseHost, Partition};
+    let faults = [KillNode, LoseHost, Partition, Drain, Deploy];
+    assert_eq!(run(Settings::default().networked(), "[env]", &faults).await, 0);
+}
+
+#[test(slow, needs(NETWORK, PYTHON))]
+#[ignore = "left to .ci/full: restarts nodes under load"]
+async fn a_volume_that_fails_over_has_one_writer_and_sets_the_rest_aside() {
+    let faults = [Fault::Partition, Fault::LoseHost];
+    run(Settings::default().networked(), "failover = 'snapshot'\n[env]", &faults).await;
+}
+
+#[test(slow, needs(FUSE, PYTHON))]
+#[ignore = "left to .ci/full: restarts nodes under load"]
+async fn a_volume_loses_no_row_under_power_cuts() {
+    let faults = [Fault::PowerCut, Fault::PowerCut, Fault::Drain, Fault::PowerCut];
+    // The disk has no shared mappings for a WAL, and the counters are never synced.
+    let settings = "[env]\nJOURNAL = 'truncate'\nCOUNTERS = '.'";
+    assert_eq!(run(Settings::default().faulty_disks(), settings, &faults).await, 0);
+}

@@ -1,0 +1,137 @@
+//! What becomes of a volume when its host drains, dies, or loses data.
+
+use std::fs;
+
+use anyhow::ensure;
+use muster_chaos::{Engine, Settings};
+use muster_testing::wait::until;
+
+use super::super::projects::{Desk, PYTHON};
+use super::DATA;
+
+const SLEEPS: &str = "scaling.sleep_after_ms = 300\n";
+
+async fn is_refused(desk: &Desk) -> String {
+    let refused = || async {
+        let response = desk.request("").await?;
+        assert_ne!(response.status, 200, "the app has started without its latest files");
+        ensure!(String::from_utf8_lossy(&response.body).contains("volume_stranded"), "{response:?}");
+        Ok(response.problem.unwrap().detail)
+    };
+    until("requests are refused", refused).await.unwrap()
+}
+
+#[test(slow, needs(PYTHON))]
+async fn an_idle_app_survives_its_host() {
+    let desk = Desk::of_three(Settings::default().patient().set("controller.down_after_ms", 3_000)).await;
+    desk.deploy(&format!("{SLEEPS}{DATA}"));
+    for row in ["a", "b"] {
+        desk.get(&format!("add/{row}")).await;
+        desk.volume(|volume| volume.state == "closed").await;
+    }
+    let host = desk.host().await;
+    desk.lose(host).await;
+    assert_eq!(desk.get("").await, "a,b");
+    assert_ne!(desk.host().await, host);
+}
+
+#[test(needs(PYTHON))]
+async fn a_drain_moves_a_volume() {
+    let desk = Desk::of_three(Settings::default().patient()).await;
+    desk.deploy(DATA);
+    desk.get("add/a").await;
+    let host = desk.host().await;
+    desk.cli(&format!("muster nodes drain {host} --wait"));
+    desk.volume(|volume| volume.node != Some(host) || volume.state == "closed").await;
+    assert_eq!(desk.get("").await, "a");
+    assert_ne!(desk.host().await, host);
+}
+
+#[test(slow, needs(PYTHON))]
+#[ignore = "left to .ci/full: waits for a lease"]
+async fn a_busy_app_waits_for_its_host_until_the_loss_is_accepted() {
+    let desk = Desk::of_three(Settings::default()).await;
+    desk.deploy(DATA);
+    desk.get("add/a").await;
+    desk.cli("muster volume snapshot shop");
+    desk.get("add/b").await;
+    let host = desk.host().await;
+    desk.lose(host).await;
+    let why = is_refused(&desk).await;
+    let command = why.split('`').rfind(|part| part.starts_with("muster volume restore")).unwrap();
+    assert!(why.contains("s old") && desk.cli("muster status 2>&1 || true").0.contains(command), "{why}");
+    desk.cli(command);
+    assert_eq!(desk.get("").await, "a");
+
+    desk.cluster.restart(host).await.unwrap();
+    let volume = desk.volume(|volume| volume.snapshots.iter().any(|it| it.cause == "set_aside")).await;
+    let aside = volume.snapshots.iter().find(|snapshot| snapshot.cause == "set_aside").unwrap();
+    assert_eq!((desk.rows_in(aside.number), desk.get("").await), ("a,b".into(), "a".into()));
+}
+
+#[test(slow, needs(PYTHON))]
+#[ignore = "left to .ci/full: restarts nodes"]
+async fn a_rebuilt_node_keeps_its_volumes_and_a_disk_that_lacks_them_starts_nothing() {
+    let desk = Desk::of_three(Settings::default()).await;
+    desk.deploy(DATA);
+    desk.get("add/a").await;
+    let (cluster, host) = (&desk.cluster, desk.host().await);
+    let (copies, aside) = (cluster.data_dir(host).join("volumes"), cluster.dir().join("unmounted"));
+    desk.lose(host).await;
+    fs::rename(&copies, &aside).unwrap();
+    cluster.restart(host).await.unwrap();
+    assert!(is_refused(&desk).await.contains("whose disk lacks"));
+    desk.lose(host).await;
+
+    cluster.wipe(host).unwrap();
+    fs::create_dir(cluster.data_dir(host)).unwrap();
+    fs::rename(&aside, &copies).unwrap();
+    cluster.restart(host).await.unwrap();
+    assert_eq!(desk.get("").await, "a");
+    assert!(desk.host().await > 3, "the node has a new id");
+}
+
+#[test(needs(PYTHON))]
+async fn a_backup_has_the_latest_snapshot() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.deploy(DATA);
+    desk.get("add/a").await;
+    desk.cli("muster volume snapshot shop; muster cluster backup all.backup");
+    desk.lose(1).await;
+    desk.cluster.set_data_aside(1).unwrap();
+    let config = desk.cluster.config_file(1).display();
+    desk.shell(&format!("muster-node restore --archive all.backup --config {config}"));
+    desk.cluster.restart(1).await.unwrap();
+    desk.cli("muster cluster resume");
+    assert_eq!(desk.get("").await, "a");
+}
+
+#[test(slow, needs(PYTHON))]
+#[ignore = "left to .ci/full: restarts nodes"]
+async fn a_shared_volume_is_used_only_by_hosts_that_really_share_it() {
+    let shared = tempfile::tempdir().unwrap();
+    let directory = shared.path().to_str().unwrap();
+    let desk = Desk::of_three(Settings::default().patient().set("volumes.shared_dir", directory)).await;
+    let said = desk.deploy(&format!("scaling.min = 3\n{DATA}shared = true"));
+    assert!(said.contains("SQLite may corrupt"), "{said}");
+    desk.get("add/a").await;
+    let instances = desk.cluster.client().instances(Some("shop")).await.unwrap();
+    assert!(instances.iter().any(|instance| instance.node != instances[0].node), "{instances:?}");
+
+    // Node 3 gets a clone of the files.
+    let config = desk.cluster.config_file(3);
+    desk.lose(3).await;
+    desk.shell(&format!(
+        "cp -a {directory} clone; sed -i \"s|{directory}|$PWD/clone|\" {}",
+        config.display()
+    ));
+    desk.cluster.restart(3).await.unwrap();
+    let is_noticed = || async {
+        let all = desk.cluster.instances_ever("shop").await?;
+        let mut reasons = all.iter().filter_map(|instance| instance.reason.as_deref());
+        ensure!(reasons.any(|reason| reason.contains("of node 3 is not the file system of node")), "{all:?}");
+        Ok(())
+    };
+    until("node 3 notices", is_noticed).await.unwrap();
+    assert_eq!(desk.get("").await, "a");
+}
