@@ -1,4 +1,4 @@
-"""A Django project without a function.toml gets its host name, its static files and its SQLite tables."""
+"""A Django project without a function.toml gets its host name, its static files, and an SQLite database that lasts."""
 
 import shutil
 
@@ -29,6 +29,14 @@ HASHED = """
 STATIC_ROOT = BASE_DIR / "collected"
 STORAGES = {"staticfiles": {"BACKEND": "django.contrib.staticfiles.storage.ManifestStaticFilesStorage"}}
 """
+MEDIA = 'MEDIA_URL = "media/"\nMEDIA_ROOT = BASE_DIR / "media"\n'
+STORE = """
+import io
+from django.contrib.sessions.backends.db import SessionStore
+from django.core.files.storage import default_storage
+SessionStore().create()
+default_storage.save("a.html", io.BytesIO(b"upload"))
+"""
 ONLY_IN_INSTANCES = "import os\nos.environ['MUSTER_INSTANCE']\n"
 
 
@@ -57,3 +65,14 @@ def test_a_project_in_a_subdirectory(tmp_path):
             assert (top / "web/collected").exists() == is_built
             cluster.cli("delete", "shop", "--force")
             (top / "function.toml").unlink()
+
+        (top / "web/shop/settings.py").write_text(SETTINGS + MEDIA)
+        (top / "web/shop/store.py").write_text(STORE)
+        cluster.cli("up", top, "--public")
+        cluster.cli("exec", "shop", "--", "sh", "-c", "cd web && python manage.py shell -c 'import shop.store'")
+        for parts, status in [("hosts,static", 404), ("hosts,static,media", 200)]:
+            cluster.cli("up", top, "--env", f"MUSTER_DJANGO={parts}", "--env", "AGAIN=1")
+            assert cluster.http("GET", "/", headers={"Host": "shop.localhost"}).json()["rows"] == 1
+            assert cluster.http("GET", "/media/a.html", headers={"Host": "shop.localhost"}).status_code == status
+        upload = cluster.http("GET", "/media/a.html", headers={"Host": "shop.localhost"})
+        assert (upload.text, upload.headers["Content-Security-Policy"]) == ("upload", "sandbox")

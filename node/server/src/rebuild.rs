@@ -191,7 +191,9 @@ async fn replace_data(
 async fn doubt_volumes(data_dir: &Path) -> anyhow::Result<()> {
     let dir = data_dir.to_owned();
     let has_both = ["format", "db", volumes::FOLDER].iter().all(|name| dir.join(name).exists());
-    if has_both && blocking(move || Ok(Store::open(&dir, Options::default())?.close())).await.is_ok() {
+    if has_both
+        && blocking(move || Ok(Store::open(&dir, Options::default()).inspect(Store::close)?)).await.is_ok()
+    {
         Volumes::doubt_copies(data_dir)?;
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Services, placement, shared dependencies, file times and the reuse probe.
+//! Services, volumes, placement, shared dependencies, file times and the reuse probe.
 
 use muster_core::accounts::{self, Role};
 use muster_core::functions::{self, Hosting, Program, ReuseEvidence, Source, Spec};
@@ -6,7 +6,10 @@ use muster_core::ids::{ChangeId, FunctionName, PackageDigest};
 use muster_core::packages::{self, Sizes};
 use muster_core::rejection::Rejection;
 use muster_core::services::{self, Service};
+use muster_core::state::AccountScope;
+use muster_core::statement::Item;
 use muster_core::units::Timestamp;
+use muster_core::volumes::{self, Failover, VolumeSpec};
 use muster_core::{Command, CommandResult};
 
 use crate::world::{World, account, example};
@@ -137,4 +140,28 @@ fn evidence_against_reuse_prevails_until_the_next_version() {
     }
     deploy(&mut world, 2, spec(None, Hosting::default())).unwrap();
     assert!(known(&world).is_wanted());
+}
+
+#[test]
+fn a_volume_counts_towards_the_limit_and_the_statement_until_it_is_deleted() {
+    let mut world = example().upgraded();
+    let sized = |size_mb| {
+        let (name, path, failover) = ("data".parse().unwrap(), "data".into(), Failover::Wait);
+        let data = VolumeSpec { name, path, size_mb: Some(size_mb), failover, shared: false };
+        spec(None, Hosting { volumes: vec![data], ..Hosting::default() })
+    };
+    assert!(matches!(deploy(&mut world, 2, sized(8_193)), Err(Rejection::AccountLimit { .. })));
+    deploy(&mut world, 2, sized(8_192)).unwrap();
+    let (began, volume) = (world.state.clock, world.state.volumes.iter().next().unwrap().0);
+    let delete = functions::Command::Delete { name: FunctionName::new("app").unwrap(), force: true };
+    run(&mut world, Command::Functions(delete)).unwrap();
+    world.state = decoded(&bytes(&world.state));
+    // A tenth of November.
+    let ended = began.0 + 3 * 86_400_000;
+    world.apply(ended, Command::Volumes(volumes::Command::Delete { volume }));
+    let (plan, later) = ("per-invocation".parse().unwrap(), Timestamp(ended + 86_400_000));
+    let statement =
+        world.state.statement(&account("alice"), began.month(), Some(&plan), AccountScope::Present, later);
+    let line = statement.unwrap().lines.into_iter().find(|line| line.item == Item::Volumes).unwrap();
+    assert_eq!(line.amount.to_string().trim_end_matches('0'), "0.08");
 }

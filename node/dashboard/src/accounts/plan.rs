@@ -69,7 +69,7 @@ fn prices(Plan { prices, minimum, currency, .. }: &Plan) -> Markup {
         (prices.gib_second.as_str(), "per GiB-second"),
         (prices.sleep_gib_second.as_deref().unwrap_or("0"), "per GiB-second asleep"),
         (prices.burst_startup_gib_second.as_str(), "per GiB-second of burst startup"),
-        (prices.package_gib_month.as_str(), "per GiB-month of packages"),
+        (prices.package_gib_month.as_str(), "per GiB-month of packages and volumes"),
         (minimum.as_str(), "per month at least"),
     ];
     html! {
