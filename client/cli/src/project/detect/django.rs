@@ -1,12 +1,12 @@
 //! A Django project, wherever its `manage.py` is.
 
+use super::paths::Scope;
 use super::settings::Detected;
-use super::tree::{Tree, below, capture, matches, parent, stem};
+use super::tree::{Tree, below, capture, matches, parent, regex, stem};
 use super::{helpers, imports, python, shell, volumes};
 
-/// `BASE_DIR` is the directory of `manage.py`.
-const DATABASE: &str = r#"(?:BASE_DIR *[/,] *["']|sqlite:///(?:\{BASE_DIR\}/)?|NAME["']: *["'])([\w./-]*\w\.(?:db3?|sqlite3?))["']"#;
-const MEDIA: &str = r#"^MEDIA_ROOT *=.*BASE_DIR *[/,] *["']([\w/-]+)["']\)* *$"#;
+/// The code before the last string of the setting, and that string.
+const MEDIA: &str = r#"^MEDIA_ROOT *(=.*)["']([\w/-]+)["']\)* *$"#;
 
 pub(super) fn detect(tree: &Tree) -> Option<Detected> {
     // Flask-Script has a file of this name too.
@@ -15,11 +15,8 @@ pub(super) fn detect(tree: &Tree) -> Option<Detected> {
         return single_file(tree);
     };
     let root = parent(manage);
-    let settings: String = tree
-        .sources(r"(settings[^/]*|settings/[^/]+|production)\.py$")
-        .iter()
-        .map(|path| tree.text(path))
-        .collect();
+    let files = tree.sources(r"(settings[^/]*|settings/[^/]+|production)\.py$");
+    let settings: String = files.iter().map(|path| tree.text(path)).collect();
     let wanted = if tree.needs("channels").is_some() { "asgi" } else { "wsgi" };
     let entries = tree.sources(r"(^|/)[aw]sgi\.py$").into_iter().filter(|path| path.starts_with(root));
     let entry = entries.min_by_key(|path| stem(path) != wanted)?;
@@ -52,7 +49,7 @@ pub(super) fn detect(tree: &Tree) -> Option<Detected> {
             ),
         );
     }
-    found.database = capture(DATABASE, &settings).and_then(|file| volumes::joined(root, file));
+    found.database = volumes::database(tree, root).filter(|_| settings.contains("sqlite"));
     if found.database.is_some() {
         found.set("release", command("migrate --run-syncdb"));
     } else if matches(r"backends\.(postg|mysql|oracle)|DATABASE_URL|dj_database_url|\.db(_url)?\(", &settings)
@@ -62,9 +59,11 @@ pub(super) fn detect(tree: &Tree) -> Option<Detected> {
     // Projects often set it without ever storing a file.
     let has_uploads = tree.needs("wagtail django-cms django-oscar django-filer").is_some()
         || tree.find(python::SOURCES, r"\b(File|Image)Field\(|default_storage").is_some();
-    let media =
-        capture(MEDIA, &settings).filter(|_| has_uploads && !matches("^DEFAULT_FILE_STORAGE", &settings));
-    found.uploads.extend(media.and_then(|media| volumes::joined(root, media)));
+    let media = files.iter().find_map(|file| {
+        let (_, [before, name]) = regex(MEDIA).captures(tree.text(file))?.extract();
+        Scope { tree, file, directory: root }.path(before, name)
+    });
+    found.uploads.extend(media.filter(|_| has_uploads && !matches("^DEFAULT_FILE_STORAGE", &settings)));
     let is_migrated = found.database.is_some() && !tree.has("Procfile");
     complete(&settings, is_migrated, &mut found);
     Some(found)

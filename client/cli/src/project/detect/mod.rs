@@ -20,6 +20,7 @@ mod migrations;
 mod models;
 mod node;
 mod old_pins;
+mod paths;
 mod php;
 mod procfile;
 mod python;

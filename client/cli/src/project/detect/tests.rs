@@ -354,6 +354,10 @@ fn the_database_and_the_uploads_of_a_framework_are_kept() {
         ("", "import sqlite3\nDATABASE=os.path.join(app.instance_path, 'a.sqlite')", &["instance"]),
         ("", "URL = f\"sqlite:///{os.path.dirname(__file__)}/a.db\"", &["shop/a.db"]),
         ("", "URL = 'sqlite:////tmp/a.db'", &[]),
+        ("", "import sqlite3\nDATABASE = DATA . 'a.db'", &[]),
+        ("", "top_dir = Path(__file__).parent.parent\nsqlite3.connect(top_dir / 'var' / 'a.db')", &["var"]),
+        ("", "UPLOAD_DIR = ini['uploads'] \\\n or join(dirname(__file__), 'uploads')", &["shop/uploads"]),
+        ("", "UPLOAD_DIR='uploads'", &["uploads"]),
         ("flask-sqlalchemy", "URL = 'sqlite:///a.db'", &["instance"]),
         ("", "UPLOAD_FOLDER = os.path.join(\n os.path.dirname(__file__), 'uploads')", &["shop/uploads"]),
     ] {
@@ -364,6 +368,10 @@ fn the_database_and_the_uploads_of_a_framework_are_kept() {
     let django =
         |model| [NEEDS, ("w/manage.py", "DJANGO"), ("w/a/wsgi.py", model), ("w/a/settings.py", settings)];
     keeps(&django(""), &["w/db.sqlite3"]);
+    let nested = "SITE_DIR = dirname(abspath(__file__))\n'django.db.backends.sqlite3'\nMEDIA_ROOT = join(SITE_DIR, 'media')";
+    let [list, manage, wsgi, _] = django("ImageField()");
+    let fly = ("fly.toml", "[mounts]\ndestination = '/app/w/a/media/images'");
+    keeps(&[list, manage, wsgi, fly, ("w/a/settings.py", nested)], &["w/a/media"]);
     keeps(&django("ImageField()"), &["w/db.sqlite3", "w/media"]);
     check(&django(""), &["release = \"cd w && python manage.py migrate", "\"hosts,static\"", "!is lost"]);
     let database =

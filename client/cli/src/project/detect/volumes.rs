@@ -9,6 +9,7 @@ use muster_core::volumes::is_database;
 use muster_wire::FunctionSpec;
 use serde_json::Value;
 
+use super::paths::{Scope, joined};
 use super::settings::{Detected, Server};
 use super::tree::{Tree, capture, matches, parent, regex};
 use crate::project::volumes::{add, covers};
@@ -21,8 +22,7 @@ const DISPOSABLE: &str = r"(?i)(^|/)\.?(node_modules|vendor|bundle|v?env|next|ca
 /// A string that names an SQLite file, with what precedes it in its line.
 const DATABASE: &str = r#"^(.*?)(?:sqlite(?:\+\w+)?:///|["']|\}/)([\w./-]*\w\.(?:db3?|sqlite3?))["']"#;
 /// A setting for uploads, up to the name of their directory.
-const UPLOADS: &str =
-    r#"(?i)upload\w*(?:folder|dir|path)\w*\b([^=\n]*=(?:.*\n)??.*?)["']([\w./-]*uploads?)/?["']"#;
+const UPLOADS: &str = r#"(?i)upload\w*(?:folder|dir|path)\w*\b([^=\n]*=(?:.*\n)??.*?[^\[\n]|[^=\n]*=)["']([\w./-]*uploads?)/?["']"#;
 
 pub(super) fn apply(tree: &Tree, found: &mut Detected) {
     if found.server == Server::Files {
@@ -41,7 +41,9 @@ pub(super) fn apply(tree: &Tree, found: &mut Detected) {
         paths.extend(uploads(tree, &directory));
         found.database = database;
     }
-    for path in paths.iter().filter(|path| is_data(tree, path)) {
+    paths.retain(|path| is_data(tree, path));
+    let is_within = |path: &&String| paths.iter().any(|other| path.starts_with(&format!("{other}/")));
+    for path in paths.iter().filter(|path| !is_within(path)) {
         add(&mut found.volumes, path);
     }
     if !found.volumes.is_empty() {
@@ -165,9 +167,11 @@ pub(super) fn database(tree: &Tree, directory: &str) -> Option<String> {
     let (pattern, mut paths) = (regex(DATABASE), BTreeSet::new());
     let files = tree.sources(CODE).into_iter().map(|file| (file, tree.text(file)));
     for (file, code) in files.filter(|(_, code)| code.contains(".db") || code.contains(".sqlite")) {
-        for found in pattern.captures_iter(code) {
+        for found in pattern.captures_iter(&code.replace("backends.sqlite3", "")) {
             let (line, [before, name]) = found.extract();
-            if !matches(r"(?i)sqlite|database|db_?(path|file|name)|\bdb *=", line) || name.contains("test") {
+            if !matches(r"(?i)sqlite|database|db_?(path|file|name)|\bdb *=|\bname.:", line)
+                || name.contains("test")
+            {
                 continue;
             }
             let is_in_instance = before.contains("instance_path")
@@ -175,13 +179,13 @@ pub(super) fn database(tree: &Tree, directory: &str) -> Option<String> {
                     && has_instance_folder(tree);
             paths.insert(match is_in_instance {
                 true => joined(directory, &format!("instance/{name}")),
-                false => resolved((file, code), directory, before, name),
+                false => Scope { tree, file, directory }.path(before, name),
             });
         }
     }
     let path = paths.pop_first().filter(|_| paths.is_empty())??;
     // Otherwise it is a data set, which each deployment may update.
-    let writes = || tree.find(CODE, r"(?i)\binsert\s|\.(commit|save|create)\(").is_some();
+    let writes = || tree.find(CODE, r"(?i)\binsert\s|django\.contrib|\.(commit|save|create)\(").is_some();
     (!tree.has(&path) || writes()).then_some(path)
 }
 
@@ -199,24 +203,6 @@ fn uploads(tree: &Tree, directory: &str) -> Option<String> {
     let files = tree.sources(CODE).into_iter().map(|file| (file, tree.text(file)));
     files.filter(|(_, code)| code.contains("pload") || code.contains("PLOAD")).find_map(|(file, code)| {
         let (_, [before, name]) = pattern.captures(code)?.extract();
-        resolved((file, code), directory, before, name)
+        Scope { tree, file, directory }.path(before, name)
     })
-}
-
-/// The path in the project that a string means. `before`: the code that precedes it.
-fn resolved((file, code): (&str, &str), directory: &str, before: &str, name: &str) -> Option<String> {
-    if !matches(r"(?i)__(file|dir|dirname)_*\b|base_?dir|root_path", before) {
-        return joined(directory, name).filter(|_| !matches(r"(join\(.*,|[/+{]) *f?$|\{", before));
-    }
-    let goes_up = matches(r#"dirname\(.*dirname\(|parent\.parent|parents\[|["']\.\.["'/]"#, code);
-    // As in `join(basedir, "data", "app.db")`.
-    let between = capture(r#", *["']([\w/-]+)["'] *, *$"#, before).unwrap_or(".");
-    joined(parent(file), &format!("{between}/{name}")).filter(|_| !goes_up)
-}
-
-/// `None` if it is absolute, or leaves the directory.
-pub(super) fn joined(directory: &str, path: &str) -> Option<String> {
-    let names = directory.split('/').chain(path.split('/')).filter(|name| !["", "."].contains(name));
-    let names = Vec::from_iter(names);
-    (!path.starts_with('/') && !names.contains(&"..")).then(|| names.join("/"))
 }
