@@ -136,7 +136,8 @@ async fn deploy_with(
     random_secrets::create_missing(&ticket, &spec, targets.app.as_ref()).await?;
     super::unknown::warn_of_reset(client, targets.app.as_ref(), &spec);
     let version = targets.put(&ticket, &name, &spec).await?;
-    let app = wait(context, &name, &spec, &version).await?;
+    let app =
+        wait(context, &name, &spec, &version).await.inspect_err(|_| volumes::after_failure(&name, &spec))?;
     volumes::after(client, &name, &spec).await;
 
     // Only now, because their code may need what `release` has migrated. All are replaced, even if one then fails to start.

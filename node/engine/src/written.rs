@@ -83,17 +83,25 @@ impl Search {
             let modified = u64::try_from(stat.st_mtime).unwrap_or(0);
             let is_packed = modified == self.since.file_time && stat.st_mtime_nsec == 0;
             if kind == FileType::RegularFile && modified >= self.since.launched && !is_packed {
-                self.found.extend(data_at(&path).filter(|data| !self.found.contains(data)));
+                let data = data_at(&path).or_else(|| is_sqlite(directory, name).then(|| path.join("/")));
+                self.found.extend(data.filter(|data| !self.found.contains(data)));
             }
         }
     }
+}
+
+fn is_sqlite(directory: BorrowedFd<'_>, name: &str) -> bool {
+    let (flags, mut start) =
+        (OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC, [0; 16]);
+    let opened = fs::openat(directory, name, flags, Mode::empty());
+    opened.is_ok_and(|file| rustix::io::pread(file, &mut start, 0).is_ok()) && start == *b"SQLite format 3\0"
 }
 
 /// The path that a volume would need to keep a file.
 fn data_at(path: &[&str]) -> Option<String> {
     let directories = &path[..path.len() - 1];
     if let Some(at) = directories.iter().position(|name| UPLOADS.contains(name)) {
-        return Some(path[..=at].join("/"));
+        return Some(path[..=at].join("/") + "/");
     }
     let file = path.join("/");
     Some(file.strip_suffix("-wal").unwrap_or(&file).to_owned()).filter(|file| is_database(file))
@@ -118,9 +126,10 @@ mod tests {
             .into_iter()
             .for_each(|path| write(path, 2_000));
         write("old.db", 999);
+        std::fs::write(directory.path().join("shop"), b"SQLite format 3\0").unwrap();
         write("media/logo.png", 1_001);
         let found =
             search(File::open(&directory).unwrap().as_fd(), Since { launched: 1_000, file_time: 1_001 });
-        assert_eq!(found, ["a/uploads", "db.sqlite3"]);
+        assert_eq!(found, ["a/uploads/", "db.sqlite3", "shop"]);
     }
 }

@@ -2,7 +2,7 @@
 
 use muster_client::Client;
 use muster_client::api::PlatformDetails;
-use muster_core::volumes::VOLUMES_SINCE;
+use muster_core::volumes::{VOLUMES_SINCE, is_database};
 use muster_wire::{Function, FunctionSpec};
 
 use crate::confirm::Confirmation;
@@ -47,6 +47,15 @@ pub(super) async fn before(
     confirmation.ask("deploy, and lose these files")
 }
 
+pub(super) fn after_failure(name: &str, spec: &FunctionSpec) {
+    for volume in spec.volumes.iter().filter(|volume| !volume.shared && spec.release.is_some()) {
+        note(&format!(
+            "what `release` has written stays: `muster volume list {name}/{}` shows the snapshot from before it",
+            volume.name
+        ));
+    }
+}
+
 /// Warns of what the new instances have written at their start.
 pub(super) async fn after(client: &Client, name: &str, spec: &FunctionSpec) {
     let paths = unsaved(client, name).await;
@@ -66,8 +75,14 @@ async fn unsaved(client: &Client, name: &str) -> Vec<String> {
 
 fn advice(paths: &[String], spec: &FunctionSpec) -> String {
     let mut all = spec.volumes.clone();
-    paths.iter().for_each(|path| crate::project::volumes::add(&mut all, path));
+    let (possible, others): (Vec<_>, Vec<_>) =
+        paths.iter().partition(|path| path.ends_with('/') || is_database(path));
+    possible.iter().for_each(|path| crate::project::volumes::add(&mut all, path.trim_end_matches('/')));
     match crate::project::volumes::to_toml(&all[spec.volumes.len()..]) {
+        text if text.is_empty() && !others.is_empty() => {
+            "  to keep a database, make the app put it into a volume's directory, or end its name in .sqlite3"
+                .to_owned()
+        }
         text if text.is_empty() => "  a new volume begins with what the package has".to_owned(),
         text => format!(
             "  to keep such files from now on, add this to function.toml:{}",
