@@ -4,7 +4,7 @@ use std::io;
 
 use bytes::Bytes;
 use futures_util::Stream;
-use muster_api::{RestoreVolume, UnsavedFiles, Volume};
+use muster_api::{RestoreVolume, SnapshotVolume, UnsavedFiles, Volume};
 
 use crate::{Body, Client, Error, List, ResponseBody};
 
@@ -19,8 +19,8 @@ impl Client {
     }
 
     /// Asks for a snapshot. It is stored once [`Volume::snapshot_due`] is false.
-    pub async fn snapshot_volume(&self, id: &str) -> Result<Volume, Error> {
-        self.post(&["v1", "volumes", id, "snapshots"], &serde_json::Map::new()).await
+    pub async fn snapshot_volume(&self, id: &str, request: &SnapshotVolume) -> Result<Volume, Error> {
+        self.post(&["v1", "volumes", id, "snapshots"], request).await
     }
 
     /// Begins a restore. It is done once [`Volume::state`] is no longer `restoring`.
@@ -52,6 +52,6 @@ impl Client {
 
     /// The databases and uploads that the instances of a function have written outside of a volume.
     pub async fn unsaved_files(&self, function: &str) -> Result<UnsavedFiles, Error> {
-        self.get_for_update(&["v1", "functions", function, "unsaved-files"]).await?.json()
+        self.get(&["v1", "functions", function, "unsaved-files"], &[]).await
     }
 }

@@ -128,6 +128,7 @@ async fn delete_volume(
 #[utoipa::path(
     post,
     path = "/v1/volumes/{id}/snapshots",
+    request_body(content = api::SnapshotVolume, description = "The kind of snapshot."),
     responses((status = 202, description = "The volume.", body = api::Volume), (status = 404), (status = 409))
 )]
 async fn snapshot_volume(
@@ -135,9 +136,10 @@ async fn snapshot_volume(
     caller: Caller,
     Path(id): Path<String>,
     _: Params<NoParams>,
+    JsonBody(body): JsonBody<api::SnapshotVolume>,
 ) -> Result<(StatusCode, Json<api::Volume>), ApiError> {
     let (volume, _) = managed(&app, &caller, &id).await?;
-    caller.change(&app, Any::Volumes(Command::Request { volume })).await?;
+    caller.change(&app, Any::Volumes(Command::Request { volume, is_routine: body.routine })).await?;
     Ok((StatusCode::ACCEPTED, present(&app, &caller, volume)?))
 }
 
@@ -241,15 +243,17 @@ async fn import_volume(
 #[utoipa::path(
     get,
     path = "/v1/functions/{name}/unsaved-files",
+    params(Read),
     responses((status = 200, description = "The files.", body = api::UnsavedFiles), (status = 403))
 )]
 async fn get_unsaved_files(
     State(app): State<App>,
     caller: Caller,
     Path(name): Path<String>,
-    _: Params<NoParams>,
+    Params(read): Params<Read>,
 ) -> Result<Json<api::UnsavedFiles>, ApiError> {
     let name = FunctionName::new(&name)?;
+    read.consistency.wait_for_state(&app).await?;
     must_manage(&app, &caller, &name).await?;
     let _turn = app.pools.scans.take(&caller.account).await;
     let mut files = api::UnsavedFiles::default();

@@ -219,7 +219,7 @@ impl Disk {
     }
 }
 
-/// The directories that apps keep: see the guide on volumes.
+/// The directories that apps keep.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Volumes {

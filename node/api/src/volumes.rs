@@ -54,6 +54,16 @@ pub struct VolumeSnapshot {
     pub added_bytes: u64,
 }
 
+/// `POST /v1/volumes/{id}/snapshots`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct SnapshotVolume {
+    /// Whether it counts as `periodic`, so that it displaces no `manual` one.
+    pub routine: bool,
+}
+
 /// `POST /v1/volumes/{id}/restore`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -72,6 +82,6 @@ pub struct RestoreVolume {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct UnsavedFiles {
-    /// SQLite files and directories with uploads, relative to the working directory.
+    /// SQLite files, and directories with uploads, which end in `/`. They are relative to the working directory.
     pub paths: Vec<String>,
 }

@@ -189,7 +189,7 @@ impl Snapshot {
         match sizes.fold(0, u64::saturating_add) <= size_bytes * SPARSENESS_MAX {
             true => Ok(()),
             false => Err(invalid(format!(
-                "with their holes, its files are more than {SPARSENESS_MAX} times its `size_mb`"
+                "with their holes, its files are more than {SPARSENESS_MAX} times its `size_mb`: raise that"
             ))),
         }
     }

@@ -27,6 +27,12 @@ pub(crate) struct Staging {
     end: u64,
 }
 
+impl Draft {
+    pub fn has(&self, path: &str) -> bool {
+        self.entries.iter().any(|entry| entry.path == path.as_bytes())
+    }
+}
+
 impl Staging {
     pub(crate) fn new(directory: &Path, disk: &Disk) -> io::Result<Staging> {
         let file = tempfile::tempfile_in(directory)?;

@@ -141,7 +141,8 @@ impl Tally {
         self.names_bytes += path.len() + target.len();
         if path.len() > PATH_BYTES_MAX || path.iter().filter(|byte| **byte == b'/').count() >= DEPTH_MAX {
             return Err(invalid(format!(
-                "a path has more than {PATH_BYTES_MAX} bytes or {DEPTH_MAX} levels"
+                "the path `{}…` has more than {PATH_BYTES_MAX} bytes or {DEPTH_MAX} levels",
+                shown(path)
             )));
         }
         if self.entries > ENTRIES_MAX || self.names_bytes > NAMES_BYTES_MAX {

@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::printed::{Printed, printed};
 
-/// A directory that outlives the function's instances.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -14,9 +13,10 @@ pub struct VolumeSpec {
     /// Relative to the working directory, or absolute except with the process engine. A path that ends in `.db`, `.db3`,
     /// `.sqlite` or `.sqlite3` is an SQLite file, and any other a directory.
     pub path: String,
-    /// In MiB, 1 to 32,768. If absent, 1,024.
+    /// In MiB, 1 to 32,768. If absent, 1,024. A volume grows, but never shrinks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_mb: Option<u32>,
+    /// What happens if its host is lost while it may have unsaved writes.
     #[serde(default)]
     pub failover: Failover,
     /// Whether it is in the hosts' `volumes.shared_dir`, so that instances can run on several hosts. It then has no snapshots,
@@ -27,7 +27,6 @@ pub struct VolumeSpec {
 
 printed!(VolumeSpec; shown: name, path, size_mb, failover, shared);
 
-/// What happens if the host of a volume is lost while it may have unsaved writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]

@@ -1,6 +1,8 @@
 """Keeps rows in SQLite and uploads beside it. With WITNESS, it also writes all the time, and says so in that file."""
 
 import errno
+import functools
+import mmap
 import os
 import sqlite3
 import threading
@@ -19,11 +21,20 @@ def connect():
     return db
 
 
+@functools.cache
+def mapped():
+    file = os.open("data/mapped", os.O_RDWR | os.O_CREAT)
+    os.ftruncate(file, 1)
+    return mmap.mmap(file, 1)
+
+
 def respond(path):
     action, _, argument = path.lstrip("/").partition("/")
     if action == "upload":
         Path(argument).parent.mkdir(parents=True, exist_ok=True)
         Path(argument).write_text("upload")
+    if action == "map":
+        mapped()[:] = argument.encode()
     if action == "fill":
         try:
             Path("data/filler").write_bytes(b"x" * (40 << 20))

@@ -51,9 +51,9 @@ async fn a_drain_moves_a_volume() {
 #[ignore = "left to .ci/full: waits for a lease"]
 async fn a_busy_app_waits_for_its_host_until_the_loss_is_accepted() {
     let desk = Desk::of_three(Settings::default()).await;
-    desk.deploy(DATA);
+    desk.deploy(&format!("{DATA}{}", DATA.replace("data", "more")));
     desk.get("add/a").await;
-    desk.cli("muster volume snapshot shop");
+    desk.cli("muster volume snapshot shop/data");
     desk.get("add/b").await;
     let host = desk.host().await;
     desk.lose(host).await;

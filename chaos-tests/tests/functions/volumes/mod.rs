@@ -112,7 +112,7 @@ async fn files_outlive_their_instances(engine: Engine) {
     desk.write("shop", &[("data/log", "newer\n")]);
     let said = desk.deploy(&settings("env.VERSION = '2'"));
     assert!(
-        said.contains("has written media outside of a volume") && said.contains("path = \"media\""),
+        said.contains("has written media/ outside of a volume") && said.contains("path = \"media\""),
         "{said}"
     );
     assert_eq!(desk.get("").await, "a");
@@ -120,9 +120,26 @@ async fn files_outlive_their_instances(engine: Engine) {
     assert_eq!(listed, "packed\nrelease\nrelease\ndata/of-worker\n\ndata/uploads:\nphoto\n");
     desk.volume(|volume| volume.snapshots.iter().any(|snapshot| snapshot.cause == "release")).await;
 
+    let said = desk.cli("! muster volume import shop/db shop/data").1;
+    assert!(said.contains("`top.sqlite3`, which they lack"), "{said}");
+    let said =
+        desk.cli("cp -r shop renamed; sed -i s/top/other/ renamed/function.toml; ! muster up renamed").1;
+    assert!(said.contains("is the file `top.sqlite3`"), "{said}");
     desk.write("shop", &[("app.py", "raise SystemExit(1)")]);
     let said = desk.cli("! muster up shop").1;
     assert!(said.contains("invocations go to version 2"), "{said}");
+    assert_eq!(desk.get("").await, "a");
+
+    desk.cluster.kill(1).unwrap();
+    desk.cluster.restart(1).await.unwrap();
+    for text in ["1", "2", "3"] {
+        desk.get(&format!("map/{text}")).await;
+        assert_eq!(
+            desk.cli("muster volume export shop/data - | tar xO mapped").0,
+            text,
+            "a write through mmap"
+        );
+    }
     assert_eq!(desk.get("").await, "a");
 }
 
@@ -150,6 +167,8 @@ async fn a_full_volume_refuses_writes_and_is_still_saved() {
     desk.get("add/a").await;
     desk.deploy(&DATA.replace("16", "64"));
     assert_eq!(desk.get("fill").await, "a");
+    desk.deploy(DATA);
+    assert_eq!((desk.get("fill").await, desk.volume(|_| true).await.size_mb), ("a".into(), 64));
 }
 
 #[test(needs(PYTHON))]
@@ -158,7 +177,9 @@ async fn files_are_replaced_or_deleted_only_on_request() {
     desk.deploy(DATA);
     desk.get("add/a").await;
     desk.cli("muster volume export shop a.tar");
-    let first = desk.volume(|_| true).await.snapshots[0].number;
+    let exported = desk.volume(|_| true).await.snapshots.remove(0);
+    let first = exported.number;
+    assert_eq!(exported.cause, "periodic", "an export displaces no manual snapshot");
     desk.get("add/b").await;
     desk.cli(&format!("muster volume restore shop/data --snapshot {first}"));
     assert_eq!(desk.get("").await, "a");

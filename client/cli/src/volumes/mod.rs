@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
-use muster_client::api::{RestoreVolume, Volume};
+use muster_client::api::{RestoreVolume, SnapshotVolume, Volume};
 use muster_client::{Client, List};
 use muster_core::ids::VolumeId;
 
@@ -103,17 +103,14 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         }
         Command::Show(named) => find(client, &named.volume).await?,
         Command::Snapshot(named) => {
-            let volume = snapshot(client, &find(client, &named.volume).await?).await?;
+            let volume = snapshot(client, &find(client, &named.volume).await?, false).await?;
             note(&format!("snapshot {} of {} is stored", latest(&volume).unwrap_or(0), label(&volume)));
             volume
         }
         Command::Restore { named, snapshot, accept_loss, confirmation } => {
             let (volume, mut request) = (find(client, &named.volume).await?, RestoreVolume::default());
             (request.snapshot, request.accept_loss) = (snapshot, accept_loss);
-            let from = snapshot.map_or("its latest snapshot".into(), |number| format!("snapshot {number}"));
-            confirmation.ask(&format!("continue {} from {from}", label(&volume)))?;
-            let begun = client.restore_volume(&volume.id, &request).await;
-            restored(client, begun.changing(format_args!("restore {}", label(&volume)))?, &from).await?
+            restore(client, &volume, &request, &confirmation).await?
         }
         Command::Export { named, file, snapshot } => {
             return export(client, find(client, &named.volume).await?, snapshot, file).await;
@@ -169,10 +166,39 @@ fn latest(volume: &Volume) -> Option<u64> {
     volume.snapshots.iter().find(|snapshot| snapshot.cause != "set_aside").map(|snapshot| snapshot.number)
 }
 
-async fn snapshot(client: &Client, volume: &Volume) -> Result<Volume, Failure> {
-    let asked = client.snapshot_volume(&volume.id).await;
+async fn snapshot(client: &Client, volume: &Volume, is_routine: bool) -> Result<Volume, Failure> {
+    let mut request = SnapshotVolume::default();
+    request.routine = is_routine;
+    let asked = client.snapshot_volume(&volume.id, &request).await;
     let asked = asked.changing(format_args!("take a snapshot of {}", label(volume)))?;
     wait(client, asked, |volume| volume.snapshot_due).await
+}
+
+/// A loss is accepted for all stranded volumes of the app, which cannot start with only some.
+async fn restore(
+    client: &Client,
+    volume: &Volume,
+    request: &RestoreVolume,
+    confirmation: &Confirmation,
+) -> Result<Volume, Failure> {
+    let mut others = client.volumes(Some(&volume.function)).await.doing("list the volumes")?;
+    others.retain(|other| other.id != volume.id && other.path.is_some() && !volume.detached);
+    let (lost, kept): (Vec<_>, Vec<_>) =
+        others.into_iter().partition(|other| request.accept_loss && other.state == "stranded");
+    let latest = "its latest snapshot";
+    let from = request.snapshot.map_or(latest.to_owned(), |number| format!("snapshot {number}"));
+    let more: String = lost.iter().map(|other| format!(", and {} from {latest}", label(other))).collect();
+    confirmation.ask(&format!("continue {} from {from}{more}", label(volume)))?;
+    let begin = async |volume: &Volume, request: &RestoreVolume| {
+        client.restore_volume(&volume.id, request).await.changing(format_args!("restore {}", label(volume)))
+    };
+    let (begun, mut of_others) = (begin(volume, request).await?, request.clone());
+    of_others.snapshot = None;
+    for other in &lost {
+        restored(client, begin(other, &of_others).await?, latest).await?;
+    }
+    kept.iter().for_each(|other| note(&format!("{} stays as it is", label(other))));
+    restored(client, begun, &from).await
 }
 
 async fn restored(client: &Client, begun: Volume, from: &str) -> Result<Volume, Failure> {
@@ -222,7 +248,7 @@ async fn export(
         (None, Some(problem)) => {
             note(&format!("warning: this is only the latest snapshot, because {problem}"))
         }
-        (None, None) if volume.state == "open" => volume = snapshot(client, &volume).await?,
+        (None, None) if volume.state == "open" => volume = snapshot(client, &volume, true).await?,
         _ => {}
     }
     let number = number.or(latest(&volume));
@@ -243,9 +269,9 @@ fn table(volumes: &[Volume]) -> Table {
     for volume in volumes {
         let is_local = volume.state != "shared";
         table.row([
-            format!("{}{}", volume.function, if volume.detached { " (deleted)" } else { "" }),
+            volume.function.clone(),
             volume.name.clone(),
-            volume.state.clone(),
+            if volume.detached { "app_deleted".to_owned() } else { volume.state.clone() },
             volume.node.map(|node| node.to_string()).unwrap_or_default(),
             if is_local { bytes(volume.used_bytes) } else { String::new() },
             memory(volume.size_mb.into()),
@@ -263,7 +289,7 @@ fn details(volume: &Volume) -> String {
         snapshots.row([
             snapshot.number.to_string(),
             moment(&snapshot.taken_at),
-            snapshot.cause.replace('_', " "),
+            snapshot.cause.clone(),
             snapshot.files.to_string(),
             bytes(snapshot.used_bytes),
             bytes(snapshot.added_bytes),

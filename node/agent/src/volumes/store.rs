@@ -72,6 +72,12 @@ impl Volumes {
         let (directory, disk, size_bytes) =
             (host.own_directory()?.to_owned(), host.disk.clone(), host.volume(id)?.size_bytes());
         let draft = blocking(move || muster_volume::import(archive, size_bytes, (&directory, &disk))).await?;
+        let file =
+            host.consensus.with_state(|state| state.spec_of_volume(state.volumes.get(id)?)?.file_name());
+        if let Some(file) = file.filter(|file| !draft.has(file)) {
+            let why = format!("the volume is the SQLite file `{file}`, which they lack");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, why).into());
+        }
         host.upload(id, draft, None).await?.ok_or(VolumeError::Busy("nothing was stored"))
     }
 

@@ -217,6 +217,16 @@ impl ClusterState {
                     wanted.name
                 )));
             }
+            if let Some(known) =
+                known.filter(|known| wanted.file_name().is_some_and(|it| Some(it) != known.file))
+            {
+                let kept =
+                    known.file.as_ref().map_or("a directory".into(), |file| format!("the file `{file}`"));
+                return Err(Rejection::Conflict(format!(
+                    "`volumes`: `{}` is {kept}, so another file would be empty: keep that, or give the new volume another name",
+                    wanted.name
+                )));
+            }
             count += usize::from(known.is_none());
             added_mb += wanted.size_in_effect_mb().saturating_sub(known.map_or(0, |known| known.size_mb));
         }
@@ -306,7 +316,7 @@ impl ClusterState {
                 self.volumes.create(current.change.0, Volume::new(name, &function.owner, wanted, self.clock));
                 continue;
             };
-            let size_mb = known.resized_mb(wanted.size_in_effect_mb());
+            let size_mb = known.size_mb.max(wanted.size_in_effect_mb());
             let is_resized = size_mb != known.size_mb && !known.is_shared;
             self.volumes.update(id, |volume| (volume.size_mb, volume.failover) = (size_mb, wanted.failover));
             if is_resized {

@@ -108,7 +108,7 @@ impl ClusterState {
                 self.drain_users(id, "its volume has failed over", |_| true);
                 Ok(Reply::Done)
             }
-            Command::Request { volume: id } => {
+            Command::Request { volume: id, is_routine } => {
                 self.check_within_reach(id)?;
                 self.change_volume(id, |volume, _| {
                     if volume.history.latest().is_none() {
@@ -116,7 +116,11 @@ impl ClusterState {
                             "volume {id} is empty, because its app has not run yet"
                         )));
                     }
-                    volume.request(Cause::Manual);
+                    volume.request(if is_routine {
+                        volume.wanted.unwrap_or(Cause::Periodic)
+                    } else {
+                        Cause::Manual
+                    });
                     Ok(())
                 })
             }

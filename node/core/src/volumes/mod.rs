@@ -77,9 +77,10 @@ pub enum Command {
         volume: VolumeId,
         revision: u64,
     },
-    /// Asks for a snapshot.
+    /// Asks for a snapshot. A routine one is thinned out like a periodic one.
     Request {
         volume: VolumeId,
+        is_routine: bool,
     },
     /// Stops the volume's instances, saves the present content, and continues with other content.
     Restore {
@@ -127,6 +128,9 @@ pub struct Volume {
     pub created_at: Timestamp,
     /// Whether its app was deleted. A later app with the same name does not get it.
     pub is_detached: bool,
+    /// The name of its SQLite file, if it was created as one.
+    pub file: Option<String>,
+    /// It never shrinks, because only its host knows what its files need now.
     pub size_mb: u32,
     pub failover: Failover,
     /// A shared volume is never open, and has only its first snapshot.
@@ -159,6 +163,7 @@ impl Volume {
             owner: owner.clone(),
             created_at: now,
             is_detached: false,
+            file: spec.file_name(),
             size_mb: spec.size_in_effect_mb(),
             failover: spec.failover,
             is_shared: spec.shared,
@@ -194,12 +199,6 @@ impl Volume {
     /// For how long its writes may be in no snapshot.
     pub fn unsaved_for(&self, now: Timestamp) -> Millis {
         if self.is_open { now.since(self.saved_at) } else { Millis::ZERO }
-    }
-
-    /// The size after a deployment that asks for `wanted_mb`. It never shrinks to less than its files need.
-    pub(crate) fn resized_mb(&self, wanted_mb: u32) -> u32 {
-        let needed = u32::try_from((self.used_bytes() / 4 * 5).div_ceil(1 << 20)).unwrap_or(u32::MAX);
-        wanted_mb.max(needed.min(self.size_mb))
     }
 
     /// Everything that refers to stored files.

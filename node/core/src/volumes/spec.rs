@@ -56,6 +56,11 @@ impl VolumeSpec {
         format!("{}{}", if self.is_absolute() { "/" } else { "" }, names.join("/"))
     }
 
+    /// The name of its SQLite file, if it is one.
+    pub fn file_name(&self) -> Option<String> {
+        self.clean_path().rsplit('/').next().filter(|name| is_database(name)).map(str::to_owned)
+    }
+
     fn validate(&self, field: &str) -> Result<(), InvalidSpec> {
         let (path, of_path) = (self.clean_path(), format!("{field}.path"));
         let is_plain =

@@ -178,7 +178,7 @@ pub(super) fn volume(command: &volumes::Command) -> Facts<'_> {
         }
         C::SetAside { volume, .. } => audited(Nobody, "volume.set_aside", volume, String::new()),
         C::FailOver { volume, .. } => audited(Nobody, "volume.failover", volume, String::new()),
-        C::Request { volume } => unaudited(VOLUMES_SINCE, managers(volume), Nothing),
+        C::Request { volume, .. } => unaudited(VOLUMES_SINCE, managers(volume), Nothing),
         C::Restore { volume, from, accepts_loss, .. } => {
             let from = match from {
                 Origin::Latest => "its latest snapshot".to_owned(),
