@@ -15,10 +15,11 @@ use super::{done, shell};
 /// A page, and for each of its blocks a part of the last line that it prints.
 type Page = (&'static str, &'static [&'static str]);
 
-const PAGES: [Page; 11] = [
+const PAGES: [Page; 12] = [
     ("README.md", &["Hello, Ada!"]),
     ("docs/guides/functions.md", &["HELLO", "olleh"]),
     ("docs/guides/web-app.md", &["You asked for /cart"]),
+    ("docs/guides/volumes.md", &["milk tea"]),
     ("docs/guides/jobs.md", &["Hello, Ada!", "Hello, Grace!", "Hello, team!"]),
     // Either version may serve the alias.
     ("docs/guides/versions.md", &["Hello, Ada!", ", Ada!", "Hello, Ada!"]),

@@ -31,6 +31,7 @@ const FUNCTION_TABLES: &str = r#"
     events = [{}]
     affinity = {}
     connector = { from = "" }
+    volumes = [{ name = "", path = "" }]
 "#;
 
 /// As [`FUNCTION_TABLES`].
