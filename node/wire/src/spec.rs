@@ -207,7 +207,7 @@ pub struct FunctionSpec {
     /// it. At most 8 names of up to 32 of a-z, 0-9 and `_`. Needs cluster version 14.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub units: Vec<String>,
-    /// Directories that outlive instances, at most 8. Unless all are `shared`, the instances run on one host, and the old version
+    /// At most 8. Unless all are `shared`, the instances run on one host, and the old version
     /// stops before the new one starts. A worker gets the volumes of its app that it lists. Needs cluster version 15.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<VolumeSpec>,

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::printed::{Printed, printed};
 
+/// A directory that outlives the function's instances.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
