@@ -32,7 +32,7 @@ REPEATING = """`run.py` writes this page after each command. A benchmark that do
     machine and date. `run.py --help` lists the packages that the comparisons need. The scripts take built binaries from
     `MUSTER_BIN_DIR`, and some install libraries with pip."""
 OTHERS = """`compare.py OTHER/muster-node` compares two builds in alternating rounds, and `replay.py` measures
-    [scaling](scaling-policies.md) with real arrivals. `calls.py`, `fairness.py`, `growth.py`, `launches.py`, `memory.py`, `volumes.py` and
+    [scaling](scaling-policies.md) with real arrivals. `calls.py`, `fairness.py`, `growth.py`, `launches.py`, `memory.py` and
     `cargo bench -p muster-bench --bench billing` or `placements` measure more than this page shows."""
 
 

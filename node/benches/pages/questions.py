@@ -108,6 +108,14 @@ QUESTIONS = (
         ],
     ),
     Question(
+        "What does a volume cost?",
+        """The apps run in sandboxes. SQLite commits single rows with a write-ahead log and `synchronous = full`, in a volume and in a
+        directory of the same disk. A volume is an ext4 image, so each commit is synced through two file systems. Before each snapshot,
+        the uploads grow by 1 MB. The databases have one row updated every 10 ms, also during the snapshot. The loss of a host is
+        measured once, from killing its node until a response.""",
+        [Benchmark("volumes.py", "--trials 1", ("sandbox",), rows.volumes, is_charted=False)],
+    ),
+    Question(
         "How fast do jobs run?",
         """The jobs have 200 bytes and do nothing. They run with the Python template's settings, a longer timeout and the `process`
         engine. Running workers drain a backlog of 3,000, or of 1,000 with an ordering key. Dramatiq 1.18 and Celery 5.5 have their

@@ -147,6 +147,14 @@ def mass_start(results: Json) -> Iterator[Row]:
     yield beside(measure, " s", [results["seconds"]], "the least possible", [results["least_seconds"]])
 
 
+def volumes(results: Json) -> Iterator[Row]:
+    yield Row("SQLite's commits, as a share of those in a plain directory", f"{results['commits_ratio']:.2f}")
+    for name, title in (("uploads", "1 GB of uploads"), ("database_100", "a database of 100 MB"), ("database_1000", "a database of 1 GB")):
+        yield Row(f"Pause for a snapshot of {title}", f"{number(results[f'{name}_pause_ms'], 2)} ms")
+        yield Row("… what it stores", f"{number(results[f'{name}_added_mb'], 2)} MB")
+    yield Row("An idle app with 100 MB serves again after its host has died", f"{number(results['loss_seconds'], 2)} s")
+
+
 def launch_rate(results: Json) -> Iterator[Row]:
     yield Row("Sandboxes launched and removed", f"{number(results['per_second'])}/s")
 
