@@ -59,7 +59,9 @@ async fn a_busy_app_waits_for_its_host_until_the_loss_is_accepted() {
     desk.lose(host).await;
     let why = is_refused(&desk).await;
     let command = why.split('`').rfind(|part| part.starts_with("muster volume restore")).unwrap();
-    assert!(why.contains("s old") && desk.cli("muster status 2>&1 || true").0.contains(command), "{why}");
+    // The status may name the app's other volume. Either command accepts the loss for both.
+    let status = desk.cli("muster status 2>&1 || true").0;
+    assert!(why.contains("s old") && status.contains("--accept-loss"), "{why}\n{status}");
     desk.cli(command);
     assert_eq!(desk.get("").await, "a");
 
