@@ -128,12 +128,16 @@ async fn a_founder_returns_after_its_whole_host_was_wiped_or_rolled_back() {
 #[ignore = "left to .ci/full: depends on real leases and failure detection"]
 async fn a_founder_that_is_installed_again_with_invitations_returns_to_its_cluster() {
     let cluster = grown(Settings::shipped()).await;
-    restart_after(&cluster, 1, || {
-        fs::remove_file(member_file(&cluster, 1))?;
-        fs::remove_file(cluster.dir().join("root.key"))?;
-        fs::write(cluster.dir().join("root.key.invitations"), r#"{"expires_at":0,"tokens":[]}"#)?;
-        cluster.wipe(1)
-    });
+    cluster.kill(1).unwrap();
+    // An installation takes long enough for the others to miss the node.
+    until("the others have a leader", || async { Ok(cluster.client_at(2).function("kept").await?) })
+        .await
+        .unwrap();
+    fs::remove_file(member_file(&cluster, 1)).unwrap();
+    fs::remove_file(cluster.dir().join("root.key")).unwrap();
+    fs::write(cluster.dir().join("root.key.invitations"), r#"{"expires_at":0,"tokens":[]}"#).unwrap();
+    cluster.wipe(1).unwrap();
+    cluster.begin(1).unwrap();
     rebuilt(&cluster, 1, 1, [2, 3, 4]).await;
 }
 
