@@ -25,6 +25,8 @@ use crate::network::links;
 use crate::workload::{WITNESS, Workload, call, witness, write_large};
 
 const SERVES_WITHIN_MS: u64 = 5_000;
+/// A node that rebuilds itself changes the members, and voters then begin anew to compare themselves with a faulty leader.
+const REBUILD_DELAY_MS: u64 = 2_000;
 /// By this time the status knows of the fault, and the instances that cannot be reached are replaced.
 const NOTICED_WITHIN_MS: u64 = 10_000;
 /// The time for a status, a write or a cold start in a cluster that works.
@@ -140,7 +142,11 @@ impl World {
             true
         });
         self.work(SERVES_WITHIN_MS, majority, workload, rng, |_| Ok(()))?;
-        self.until(0, &format!("the majority {majority:?} has written in time"), |_| {
+        let is_rebuilt =
+            |(_, fault): &(u64, Fault)| matches!(fault, Fault::RolledBackDisk | Fault::WipedDisk);
+        let delay =
+            if self.lasting.len() > 1 && self.lasting.iter().any(is_rebuilt) { REBUILD_DELAY_MS } else { 0 };
+        self.until(delay, &format!("the majority {majority:?} has written in time"), |_| {
             written.lock().len() == majority.len()
         })?;
         let term = |world: &World| {
