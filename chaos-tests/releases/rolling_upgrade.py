@@ -39,6 +39,7 @@ GATED = [
     (11, "PUT", "/v1/functions/closed", {**NEW_SPEC, "close_old_versions": True}),
     (14, "PUT", "/v1/functions/counted", {**NEW_SPEC, "units": ["pages"]}),
     (15, "PUT", "/v1/functions/kept", {**NEW_SPEC, "volumes": [{"name": "data", "path": "data", "size_mb": 8}]}),
+    (16, "PUT", "/v1/functions/whole", {**NEW_SPEC, "workers": {"idle": {"command": ["true"], "count": 0}}}),
 ]
 
 

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "test code may panic")]
 
 mod ahead;
+mod apps;
 mod commands;
 mod configuration;
 pub(crate) mod guides;

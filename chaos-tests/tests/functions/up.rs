@@ -122,7 +122,8 @@ async fn a_preview_does_not_act_for_production() {
     assert!(desk.deployed().contains_key("pr-mail"));
     assert_eq!(desk.shell("cat released").0, "shop live\npr test\n");
     desk.refuses_up("shop --name shop-mail", "is a worker of `shop`");
-    assert!(desk.shell("muster delete pr --force").1.contains("muster delete pr-mail"));
+    desk.shell("muster delete pr --force");
+    assert_eq!(Vec::from_iter(desk.deployed().keys()), ["shop", "shop-mail"]);
 }
 
 #[test(needs(CURL))]

@@ -6,7 +6,7 @@ use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
 
-/// Delete a function
+/// Delete a function, with its workers
 #[derive(clap::Args)]
 pub(super) struct Arguments {
     /// The function

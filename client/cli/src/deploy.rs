@@ -81,10 +81,11 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         resolved::keep(&before.spec, &mut file.spec);
     }
     file.check_source()?;
-    if !file.workers.is_empty() {
-        note(
-            "warning: the file's `workers` are left as they are: `muster up` and `muster apply` deploy them",
-        );
+    if !file.spec.workers.is_empty() {
+        let fields = super::purpose::Fields::of(&super::up::platform(&context.client).await?);
+        if !fields.take_workers(&mut file.spec).is_empty() {
+            note("warning: in this cluster, only `muster up` and `muster apply` deploy the file's `workers`");
+        }
     }
     super::unknown::warn_of_reset(&context.client, before.as_ref(), &file.spec);
     let query = arguments.restart.then_some(("restart", "true"));
@@ -117,8 +118,18 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     context.output.show(&function, || functions::table([&function]).to_string())
 }
 
-/// Waits until the current version serves.
+/// Waits until the current version serves, and its workers run.
 pub(super) async fn wait(context: &Context, function: &Function) -> Result<Function, Failure> {
+    let ready = wait_for_one(context, function).await?;
+    for name in super::up::workers::declared(&ready.name, &ready.spec) {
+        let worker = context.client.wire().function(&name).await;
+        wait_for_one(context, &worker.doing(format_args!("look at worker `{name}`"))?).await?;
+        note(&format!("its worker `{name}` is ready"));
+    }
+    Ok(ready)
+}
+
+async fn wait_for_one(context: &Context, function: &Function) -> Result<Function, Failure> {
     let name = &function.name;
     let startup = Duration::from_millis(function.spec.startup_timeout_ms);
     let within = context.timeout.unwrap_or(startup + WAIT_MARGIN);

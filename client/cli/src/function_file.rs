@@ -1,6 +1,5 @@
 //! Function files: a function's name and spec, as TOML or JSON.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -24,9 +23,6 @@ pub(super) struct FunctionFile {
     /// A shell command, such as `npm run build`, that runs in the function's directory after the dependencies are installed
     /// and before the files are packed. Only the file has this key, and `muster deploy` ignores it.
     pub(super) build: Option<String>,
-    /// Commands that run beside the function, such as `workers.mail = ["celery", "worker"]`. `muster up` and `muster apply` deploy
-    /// each as the worker `FUNCTION-NAME`, with the same code and environment. Only the file has this key.
-    pub(super) workers: BTreeMap<String, Vec<String>>,
     /// The Python and Node to run, such as `interpreters.python = "3.13"`: a version, a range, or the directory of an installation.
     /// It overrides what the project's own files declare. Only the file has this key, and `muster deploy` ignores it.
     pub(super) interpreters: super::project::Interpreters,
@@ -92,7 +88,7 @@ impl FunctionFile {
 /// The caller appends the error text to "in FILE".
 pub(super) fn parse(text: &str, is_json: bool) -> Result<FunctionFile, String> {
     let file: FunctionFile = if is_json { file::from_json(text)? } else { file::from_toml(text, |_| ())? };
-    for (key, command) in &file.workers {
+    for (key, muster_wire::Worker { command, .. }) in &file.spec.workers {
         FunctionName::new(key).map_err(|why| format!(": field `workers`: {why}"))?;
         if command.first().is_none_or(String::is_empty) {
             return Err(format!(": field `workers.{key}`: the command must begin with an executable"));
@@ -151,7 +147,6 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for OnlySpec<'_, A> {
                 "name" => *self.name = Some(self.map.next_value()?),
                 "build" => self.file.build = Some(self.map.next_value()?),
                 "interpreters" => self.file.interpreters = self.map.next_value()?,
-                "workers" => self.file.workers = self.map.next_value()?,
                 _ => return seed.deserialize(StringDeserializer::new(key)).map(Some),
             }
         }

@@ -1,8 +1,10 @@
 //! How the specs of workers and connectors say what they are.
 
 use muster_client::api::PlatformDetails;
-use muster_core::functions::{PURPOSES_SINCE, Purpose};
+use muster_core::functions::{APPS_SINCE, PURPOSES_SINCE, Purpose};
 use muster_wire::{Connector, FunctionSpec};
+
+pub(super) type Workers = std::collections::BTreeMap<String, muster_wire::Worker>;
 
 pub(super) fn of(spec: &FunctionSpec) -> Option<Purpose> {
     match (&spec.worker_of, spec.connector.clone()) {
@@ -12,19 +14,35 @@ pub(super) fn of(spec: &FunctionSpec) -> Option<Purpose> {
     }
 }
 
-/// Whether a cluster has the fields `worker_of` and `connector`.
+/// The fields of a spec that a cluster has, by its version.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Fields(bool);
+pub(super) struct Fields(u16);
 
 impl Fields {
     pub(super) fn of(nodes: &PlatformDetails) -> Fields {
-        Fields(nodes.cluster_version >= Some(PURPOSES_SINCE.0))
+        Fields(nodes.cluster_version.unwrap_or(0))
+    }
+
+    /// Whether the cluster deploys the workers of an app itself.
+    pub(super) fn knows_apps(self) -> bool {
+        self.0 >= APPS_SINCE.0
+    }
+
+    /// Removes and returns the workers that the CLI must deploy.
+    pub(super) fn take_workers(self, spec: &mut FunctionSpec) -> Workers {
+        let mut workers = if self.knows_apps() { Workers::new() } else { std::mem::take(&mut spec.workers) };
+        workers.retain(|_, worker| worker.count > 0);
+        workers
     }
 
     /// Adds the labels that the CLI of release 1.0 needs, and removes the fields if the cluster would refuse them.
     pub(super) fn fit(self, mut spec: FunctionSpec) -> FunctionSpec {
         spec.labels.extend(of(&spec).iter().flat_map(Purpose::labels));
-        if self.0 { spec } else { FunctionSpec { worker_of: None, connector: None, ..spec } }
+        if self.0 >= PURPOSES_SINCE.0 {
+            spec
+        } else {
+            FunctionSpec { worker_of: None, connector: None, ..spec }
+        }
     }
 }
 
@@ -36,7 +54,7 @@ mod tests {
     fn a_worker_is_recognized_in_clusters_with_and_without_the_field() {
         let worker = FunctionSpec { worker_of: Some("shop".into()), ..FunctionSpec::default() };
         for has_fields in [false, true] {
-            let sent = Fields(has_fields).fit(worker.clone());
+            let sent = Fields(10 + u16::from(has_fields)).fit(worker.clone());
             assert_eq!((sent.worker_of.is_some(), &*sent.labels["muster/worker-of"]), (has_fields, "shop"));
             assert_eq!(of(&sent), Some(Purpose::Worker("shop".parse().unwrap())));
         }

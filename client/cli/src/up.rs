@@ -9,7 +9,6 @@ mod targets;
 mod volumes;
 pub(super) mod workers;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -28,7 +27,7 @@ use super::output::note;
 use super::ownership::Owners;
 use super::packages::{PackageFile, Upload};
 use super::project::{self, Project};
-use super::purpose::Fields;
+use super::purpose::{Fields, Workers};
 use super::ticket::Ticket;
 use overrides::Overrides;
 use preview::Preview;
@@ -80,8 +79,8 @@ pub(super) struct Packed {
     pub(super) name: String,
     /// Names the last of `packages`.
     pub(super) spec: FunctionSpec,
-    /// The command of each worker.
-    pub(super) workers: BTreeMap<String, Vec<String>>,
+    /// Those that the cluster does not deploy itself.
+    pub(super) workers: Workers,
     /// In the order of their upload.
     pub(super) packages: Vec<Upload>,
     pub(super) fields: Fields,
@@ -125,10 +124,11 @@ async fn deploy_with(
     let mut targets = Targets::find(client, &file, preview.name.as_deref()).await?;
     overrides.apply(targets.app.as_ref().map(|before| &before.spec), &mut file)?;
     preview.apply(client, &mut file).await?;
-    targets.find_workers(client, &file).await?;
+    let nodes = platform(client).await?;
+    targets.find_workers(client, &file, Fields::of(&nodes)).await?;
     targets.check_owners(&ticket, owners, &file).await?;
 
-    let Packed { name, spec, workers, packages, fields } = pack_file(context, &dir, file).await?;
+    let Packed { name, spec, workers, packages, fields } = pack_file(&dir, file, &nodes).await?;
     for package in packages {
         package.upload(client).await?;
     }
@@ -142,10 +142,13 @@ async fn deploy_with(
 
     // Only now, because their code may need what `release` has migrated. All are replaced, even if one then fails to start.
     let mut started = Vec::new();
-    for (key, command) in &workers {
-        let (worker, spec) =
-            (workers::name_of(&name, key), fields.fit(workers::spec_of(&name, &spec, command)));
+    for (key, own) in &workers {
+        let (worker, spec) = (workers::name_of(&name, key), fields.fit(workers::spec_of(&name, &spec, own)));
         started.push((targets.put(&ticket, &worker, &spec).await?, worker, spec));
+    }
+    for worker in workers::declared(&name, &spec) {
+        let found = client.wire().function(&worker).await.doing(format_args!("look at worker `{worker}`"))?;
+        started.push((targets.version_of(&found), worker, found.spec));
     }
     let workers: Vec<String> = started.iter().map(|(_, worker, _)| worker.clone()).collect();
     workers::remove_others(&ticket.client, &app, &workers).await?;
@@ -189,7 +192,8 @@ async fn wait(
 
 /// Builds the project in `dir`, an absolute path, for the cluster's nodes. The cluster is not changed.
 pub(super) async fn pack(context: &Context, dir: &Path) -> Result<Packed, Failure> {
-    pack_file(context, dir, function_file::read(&project::ensure_function_file(dir)?, false)?).await
+    let file = function_file::read(&project::ensure_function_file(dir)?, false)?;
+    pack_file(dir, file, &platform(&context.client).await?).await
 }
 
 pub(super) async fn platform(client: &Client) -> Result<PlatformDetails, Failure> {
@@ -200,16 +204,16 @@ pub(super) async fn platform(client: &Client) -> Result<PlatformDetails, Failure
     }
 }
 
-async fn pack_file(context: &Context, dir: &Path, mut file: FunctionFile) -> Result<Packed, Failure> {
-    let nodes = platform(&context.client).await?;
-    volumes::check_support(&file.spec, &nodes)?;
-    let fields = Fields::of(&nodes);
+async fn pack_file(dir: &Path, mut file: FunctionFile, nodes: &PlatformDetails) -> Result<Packed, Failure> {
+    volumes::check_support(&file.spec, nodes)?;
+    let fields = Fields::of(nodes);
     file.spec = fields.fit(file.spec);
     let project = Project::build_file(dir, file, Some(nodes.clone())).await?;
     project.warn();
-    let Project { name, mut spec, files, workers, .. } = project;
+    let Project { name, mut spec, files, .. } = project;
+    let workers = fields.take_workers(&mut spec);
     let mut packages = match (files, &spec.image) {
-        (Some(files), _) => project::layer::pack(files, &nodes)?,
+        (Some(files), _) => project::layer::pack(files, nodes)?,
         (None, Some(image)) if dir.join("Dockerfile").is_file() => vec![save_image(dir, image).await?],
         (None, _) => Vec::new(),
     };

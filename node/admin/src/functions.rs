@@ -241,7 +241,7 @@ struct DeleteParams {
     force: bool,
 }
 
-/// Deletes a function.
+/// Deletes a function, and the workers that its versions declare.
 ///
 /// For the function's owner, admins, and accounts with a `manage` grant that matches its name.
 #[utoipa::path(
@@ -405,6 +405,7 @@ fn function(
         fallback_version: state.serving_fallback(name),
         warning: (state.first_target_problem(name).into_iter())
             .chain(super::function_settings::public_warning(name, function))
+            .chain(state.worker_problem(name, function))
             .reduce(|first, next| format!("{first}; {next}"))
             .filter(|_| clearance.is_some()),
         url: None,

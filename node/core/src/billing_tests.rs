@@ -16,6 +16,7 @@ fn account(name: &str) -> AccountName {
 fn instance(placed: u64, ready: Option<u64>, payer: Payer, busy: &[(&str, u64)]) -> Instance {
     Instance {
         is_task: false,
+        stop_grace: None,
         volumes: Vec::new(),
         function: FunctionName::new("f").unwrap(),
         version: 1,

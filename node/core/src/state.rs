@@ -56,6 +56,7 @@ mod uses;
 mod versions;
 mod volume_use;
 mod volumes;
+mod workers;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

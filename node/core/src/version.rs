@@ -65,8 +65,9 @@ pub struct Range {
 /// Version 12 adds the health of instances to reports, and decisions about refusals and about drains that no plan has made.
 /// Version 13 adds the return of lost instances, orders for nodes that are away, and the continuation from restored hosts.
 /// Version 14 adds units, the prices of functions, charges for tasks, `cancel_on_disconnect`, the functions that start jobs, and
-/// packages with pieces. Version 15 adds volumes.
-pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(15) };
+/// packages with pieces. Version 15 adds volumes. Version 16 adds the workers, scheduled commands and commits of versions,
+/// `stop_grace_ms`, imports of secrets and their limit.
+pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(16) };
 
 /// The versions that an imaginary next release supports, to test rolling upgrades.
 pub const NEXT_RELEASE: Range = Range { oldest: SUPPORTED.oldest, newest: Version(SUPPORTED.newest.0 + 1) };

@@ -55,6 +55,7 @@ pub(crate) struct Init {
     pub(crate) function: Pid,
     pub(crate) refusals: Option<Refusals>,
     pub(crate) is_paused: bool,
+    pub(crate) is_stopping: bool,
     /// Keeps the function's user ids reserved.
     pub(crate) _ranges: io::Result<Ranges>,
 }
@@ -77,10 +78,20 @@ impl Init {
         let child_ended = SigSet::from(Signal::SIGCHLD);
         child_ended.thread_block()?;
         let signals = SignalFd::with_flags(&child_ended, SfdFlags::SFD_NONBLOCK)?;
+        let mut ended = None;
         while self.files.ended.metadata()?.nlink() > 0 {
             signals.read_signal()?;
-            if let Some((_, status)) = std::iter::from_fn(sys::reap).find(|(pid, _)| *pid == self.function) {
-                return Ok(ExitRecord { code: status.code(), signal: status.signal() });
+            for (_, status) in std::iter::from_fn(sys::reap).filter(|(pid, _)| *pid == self.function) {
+                let exit = ExitRecord { code: status.code(), signal: status.signal() };
+                if !self.is_stopping || exit.signal != Some(Signal::SIGTERM as i32) {
+                    return Ok(exit);
+                }
+                // A shell dies of the signal without passing it on. Its programs get the rest of the grace period.
+                let _none_left = kill(ALL, Signal::SIGTERM);
+                ended = Some(exit);
+            }
+            if let Some(exit) = ended.take_if(|_| kill(ALL, None) == Err(Errno::ESRCH)) {
+                return Ok(exit);
             }
             let is_resting = self.refusals.as_ref().is_some_and(Refusals::is_resting);
             let refusals = self.refusals.as_ref().filter(|_| !is_resting).map(Refusals::as_fd);
@@ -102,6 +113,7 @@ impl Init {
         node.set_read_timeout(Some(REQUEST_LIMIT))?;
         match receive(&node)? {
             Request::Terminate => {
+                self.is_stopping = true;
                 kill(self.function, Signal::SIGTERM).and_then(|()| kill(ALL, Signal::SIGCONT))?
             }
             Request::Kill => kill(ALL, Signal::SIGKILL)?,

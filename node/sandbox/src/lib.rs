@@ -102,7 +102,14 @@ fn build(node: &UnixStream, last_filter: &BpfProgram) -> anyhow::Result<Option<i
         Some(function) => {
             // The function runs without the explanations, too.
             let refusals = setup.link.as_ref().and_then(|link| refusals::Refusals::watch(link).ok());
-            Ok(Some(init::Init { files, function, refusals, is_paused: false, _ranges: ranges }))
+            Ok(Some(init::Init {
+                files,
+                function,
+                refusals,
+                is_paused: false,
+                is_stopping: false,
+                _ranges: ranges,
+            }))
         }
         None => {
             drop(files);

@@ -17,6 +17,7 @@ mod scaling;
 mod settings;
 mod spec;
 mod volume;
+mod worker;
 
 pub use background::*;
 pub use function::*;
@@ -26,3 +27,4 @@ pub use scaling::*;
 pub use settings::*;
 pub use spec::*;
 pub use volume::*;
+pub use worker::*;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::printed::{Printed, printed};
 use crate::{
     Affinity, Background, Connector, Cors, EventFilter, Queue, Rate, Retry, ReuseConnections, Route, Scaling,
-    Schedule, VolumeSpec, Webhook,
+    Schedule, VolumeSpec, Webhook, Worker,
 };
 
 /// The specification of a function. It must have either `image` or `command`. All of its strings together may take at
@@ -194,7 +194,7 @@ pub struct FunctionSpec {
     /// How long `release` may run, in milliseconds: 1 to 86,400,000. If absent, 10 minutes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release_timeout_ms: Option<u64>,
-    /// The app that has this function among its `workers`. `muster up` and `muster apply` set it. Needs cluster version 11.
+    /// The app that has this function among its `workers`. The cluster sets it. Needs cluster version 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker_of: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -211,6 +211,14 @@ pub struct FunctionSpec {
     /// stops before the new one starts. A worker gets the volumes of its app that it lists. Needs cluster version 15.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<VolumeSpec>,
+    /// At most 32. The cluster runs `workers.mail` of `shop` as the function `shop-mail`, from the newest version of `shop` that has
+    /// been ready. Needs cluster version 16.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub workers: BTreeMap<String, Worker>,
+    /// The time between SIGTERM and SIGKILL when an instance is stopped, in milliseconds: 0 to 3,600,000. If absent, the node's
+    /// `agent.stop_grace_ms`, and for a worker at least 30 seconds. Needs cluster version 16.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop_grace_ms: Option<u64>,
 }
 
 printed! {
@@ -221,7 +229,7 @@ printed! {
         labels, serve_without_quorum, services, egress, placement, disk_mb, body_max_bytes, startup_probe,
         reuse_connections, affinity, anonymous_in_flight, anonymous_requests_per_second, sends_events_to,
         secret_env, release_timeout_ms,
-        close_old_versions, worker_of, connector, cancel_on_disconnect, units, volumes;
+        close_old_versions, worker_of, connector, cancel_on_disconnect, units, volumes, workers, stop_grace_ms;
     hidden: command, env, annotations, release
 }
 

@@ -28,7 +28,9 @@ pub(super) fn steps(directory: &Directory, wanted: &[Step], present: &Present) -
     let named: BTreeSet<_> = wanted.iter().map(|step| (step.kind.namespace(), step.name.as_str())).collect();
     let unlisted =
         candidates(present).filter(|step| !named.contains(&(step.kind.namespace(), step.name.as_str())));
-    let mut steps: Vec<_> = unlisted.collect();
+    let is_worker =
+        |step: &Step| step.kind == Kind::Function && super::workers::is_declared(&step.name, wanted, present);
+    let mut steps: Vec<_> = unlisted.filter(|step| !is_worker(step)).collect();
     let covers = |kind| directory.has(kind) || kind == Kind::Connector && directory.has(Kind::Function);
     for Step { kind, changes, kept, .. } in steps.iter_mut().filter(|step| !covers(step.kind)) {
         changes.clear();

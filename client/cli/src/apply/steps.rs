@@ -83,7 +83,7 @@ impl Builds {
                     builds.generated.push(generated);
                     dir
                 }
-                Content::Function(function) if !function.workers.is_empty() => {
+                Content::Function(function) if !function.spec.workers.is_empty() => {
                     builds.fields = Fields::of(&up::platform(&context.client).await?);
                     continue;
                 }
@@ -128,8 +128,10 @@ pub(super) fn of(
                 (step.changes, step.note) = account.changes(known, &present.scheduled);
             }
             Content::Function(function) => {
-                step.put_function(function.spec.clone(), &mut [], present)?;
-                added.extend(super::workers::of(&step, &function.workers, builds.fields, present)?);
+                let mut spec = function.spec.clone();
+                let workers = builds.fields.take_workers(&mut spec);
+                step.put_function(spec, &mut [], present)?;
+                added.extend(super::workers::of(&step, &workers, builds.fields, present)?);
             }
             Content::Project(_) | Content::Connector(_) => {
                 let Packed { spec, packages, workers, fields, .. } =

@@ -1,18 +1,16 @@
-//! The `workers` of a function file. Each is a function with a step of its own.
-
-use std::collections::BTreeMap;
+//! The `workers` of a function file. Each is a function of its own, and has a step only before cluster version 16.
 
 use super::Present;
 use super::steps::{Kind, Step};
 use crate::context::Context;
 use crate::deploy;
 use crate::failure::{ErrorContext, Failure};
-use crate::purpose::Fields;
-use crate::up::workers::{app_of, belongs_to, name_of, spec_of};
+use crate::purpose::{Fields, Workers};
+use crate::up::workers::{app_of, belongs_to, declared, name_of, spec_of};
 
 pub(super) fn of(
     app: &Step,
-    commands: &BTreeMap<String, Vec<String>>,
+    commands: &Workers,
     fields: Fields,
     present: &Present,
 ) -> Result<Vec<Step>, Failure> {
@@ -50,13 +48,22 @@ pub(super) fn append(steps: &mut Vec<Step>, workers: Vec<Step>) -> Result<(), Fa
     Ok(())
 }
 
+/// Whether the cluster keeps or deletes a function, because it is a worker of an app before or after the run.
+pub(super) fn is_declared(name: &str, steps: &[Step], present: &Present) -> bool {
+    let wanted = steps.iter().filter_map(|step| Some((&step.name, step.spec()?)));
+    let mut apps = wanted.chain(present.functions.iter().map(|app| (&app.name, &app.spec)));
+    apps.any(|(app, spec)| declared(app, spec).any(|worker| worker == name))
+}
+
 /// Reports the workers that an app's file has dropped, unless they are pruned. They keep running their old code.
 pub(super) fn note_dropped(steps: &mut [Step], present: &Present) {
     for (name, app) in present.functions.iter().filter_map(|found| Some((&found.name, app_of(&found.spec)?)))
     {
         let find =
             |name: &str| steps.iter().position(|step| step.kind == Kind::Function && step.name == name);
-        if let (None, Some(at)) = (find(name), find(app.as_str())) {
+        if let (None, Some(at)) = (find(name), find(app.as_str()))
+            && !is_declared(name, steps, present)
+        {
             steps[at].unmanaged.push(format!(
                 "function {app}: its worker {name} is in no file, and stays until you delete it"
             ));

@@ -15,7 +15,8 @@ pub(super) struct Words(BTreeSet<String>);
 
 impl Words {
     pub(super) fn of(dir: &Path, file: &FunctionFile) -> Words {
-        let lines = file.spec.command.iter().chain(file.workers.values()).flatten().chain(&file.spec.release);
+        let workers = file.spec.workers.values().map(|worker| &worker.command);
+        let lines = file.spec.command.iter().chain(workers).flatten().chain(&file.spec.release);
         let mut words = Words::default();
         lines.for_each(|line| words.add(line));
         for path in words.0.clone().iter().map(|word| dir.join(word)) {

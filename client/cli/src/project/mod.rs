@@ -31,7 +31,6 @@ mod walk;
 mod warnings;
 mod workspace;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use muster_client::api::PlatformDetails;
@@ -61,8 +60,6 @@ const FUNCTION_FILE: &str = "function.toml";
 pub(super) struct Project {
     pub(super) name: String,
     pub(super) spec: FunctionSpec,
-    /// The commands of its workers, by their names.
-    pub(super) workers: BTreeMap<String, Vec<String>>,
     pub(super) dir: PathBuf,
     /// The files of the package. `None` if the function is an image.
     pub(super) files: Option<Files>,
@@ -101,7 +98,6 @@ impl Project {
         Ok(Project {
             name: file.name,
             spec: file.spec,
-            workers: file.workers,
             dir: dir.to_owned(),
             files,
             #[cfg(target_os = "linux")]

@@ -120,7 +120,7 @@ async fn start(
     let mut project = project?;
     secrets::provide(dir, &mut project.spec)?;
     secrets::provide_variables(dir, &mut project.spec)?;
-    if project.spec.release.is_some() || !project.workers.is_empty() {
+    if project.spec.release.is_some() || !project.spec.workers.is_empty() {
         note("`release` and `workers` run only in a cluster");
     }
     note(&limits::describe(&project.spec));

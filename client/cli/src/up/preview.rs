@@ -56,7 +56,7 @@ impl Preview {
             spec.release_timeout_ms = None;
             note("  its `release` does not run: --with-release runs it");
         }
-        if !self.with_workers && !std::mem::take(&mut file.workers).is_empty() {
+        if !self.with_workers && !std::mem::take(&mut spec.workers).is_empty() {
             note("  its `workers` do not run: --with-workers runs them");
         }
         Ok(())

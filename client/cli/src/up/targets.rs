@@ -10,6 +10,7 @@ use crate::failure::{ErrorContext, Failure};
 use crate::function_file::FunctionFile;
 use crate::output::note;
 use crate::ownership::Owners;
+use crate::purpose::Fields;
 use crate::ticket::Ticket;
 
 /// As they were before the build. The ticket protects them from then on.
@@ -60,8 +61,19 @@ impl Targets {
         Ok(Targets { app, workers: Vec::new(), free })
     }
 
-    pub(super) async fn find_workers(&mut self, client: &Client, file: &FunctionFile) -> Result<(), Failure> {
-        for key in file.workers.keys() {
+    pub(super) async fn find_workers(
+        &mut self,
+        client: &Client,
+        file: &FunctionFile,
+        fields: Fields,
+    ) -> Result<(), Failure> {
+        let keys = file.spec.workers.iter().filter(|(_, worker)| worker.count > 0).map(|(key, _)| key);
+        for key in keys {
+            if fields.knows_apps() {
+                // The cluster checks the name. This only tells a new version of the worker from an unchanged one.
+                self.workers.extend(client.wire().function(&workers::name_of(&file.name, key)).await.ok());
+                continue;
+            }
             match workers::find(client, &file.name, key).await? {
                 Some(found) => self.workers.push(found),
                 None => drop(self.free.insert(workers::name_of(&file.name, key))),
@@ -107,9 +119,12 @@ impl Targets {
         if let Some(warning) = &function.warning {
             note(&format!("warning: {warning}"));
         }
-        let unchanged =
-            self.present().any(|before| before.name == name && before.version == function.version);
-        Ok(Version { number: function.version, unchanged })
+        Ok(self.version_of(&function))
+    }
+
+    pub(super) fn version_of(&self, function: &Function) -> Version {
+        let is_same = |before: &Function| before.name == function.name && before.version == function.version;
+        Version { number: function.version, unchanged: self.present().any(is_same) }
     }
 
     fn present(&self) -> impl Iterator<Item = &Function> {

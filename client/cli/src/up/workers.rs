@@ -1,9 +1,9 @@
-//! Each entry of `workers` is a function of its own, with the app's package and settings.
+//! Each entry of `workers` is a function of its own. Before cluster version 16, the CLI deploys them after their app.
 
 use muster_client::Client;
 use muster_core::functions::Purpose;
 use muster_core::ids::FunctionName;
-use muster_wire::{Container, Function, FunctionSpec, Protocol, Scaling};
+use muster_wire::{Container, Function, FunctionSpec, Protocol, Scaling, Worker};
 
 use super::{chosen_name, overrides};
 use crate::failure::{ErrorContext, Failure};
@@ -23,9 +23,14 @@ pub(crate) fn belongs_to(spec: &FunctionSpec, app: &str) -> bool {
     app_of(spec).is_some_and(|own| own.as_str() == app)
 }
 
-/// One instance with the app's code, environment and resources, and with nothing that concerns requests.
-pub(crate) fn spec_of(app: &str, spec: &FunctionSpec, command: &[String]) -> FunctionSpec {
-    let of_app = spec.clone();
+/// The names of the workers that the cluster runs for an app.
+pub(crate) fn declared<'a>(app: &'a str, spec: &'a FunctionSpec) -> impl Iterator<Item = String> + 'a {
+    spec.workers.iter().filter(|(_, worker)| worker.count > 0).map(move |(key, _)| name_of(app, key))
+}
+
+/// The app's code, environment and resources, and nothing that concerns requests.
+pub(crate) fn spec_of(app: &str, spec: &FunctionSpec, own: &Worker) -> FunctionSpec {
+    let (of_app, command) = (spec.clone(), own.command.as_slice());
     let (command, container) = match of_app.image {
         Some(_) => (None, Container { args: Some(command.to_vec()), ..of_app.container }),
         None => (Some(command.to_vec()), of_app.container),
@@ -39,12 +44,13 @@ pub(crate) fn spec_of(app: &str, spec: &FunctionSpec, command: &[String]) -> Fun
         package: of_app.package,
         env: of_app.env,
         secret_env: of_app.secret_env,
-        memory_mb: of_app.memory_mb,
+        memory_mb: own.memory_mb.unwrap_or(of_app.memory_mb),
+        stop_grace_ms: own.stop_grace_ms,
         cpu_millis: of_app.cpu_millis,
         disk_mb: of_app.disk_mb,
         volumes: of_app.volumes,
         startup_timeout_ms: of_app.startup_timeout_ms,
-        scaling: Scaling { min: 1, max: 1, ..Scaling::default() },
+        scaling: Scaling { min: own.count, max: own.count, ..Scaling::default() },
         secrets: of_app.secrets,
         calls: of_app.calls,
         sends_events_to: of_app.sends_events_to,

@@ -45,7 +45,13 @@ fn app_from_api(spec: &wire::FunctionSpec) -> Result<functions::App, InvalidSpec
             connector.map(|wire::Connector { from, alias }| Purpose::Connector { from, alias })
         }
     };
+    let workers = spec.workers.clone().into_iter().map(|(key, worker)| {
+        let wire::Worker { command, count, memory_mb, stop_grace_ms } = worker;
+        (key, functions::WorkerSpec { command, count, memory_mb, stop_grace: stop_grace_ms.map(Millis) })
+    });
     Ok(functions::App {
+        workers: workers.collect(),
+        stop_grace: spec.stop_grace_ms.map(Millis),
         purpose,
         secret_env: secret_env.collect::<Result<_, InvalidSpec>>()?,
         release: spec.release.clone(),
@@ -353,7 +359,11 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         cancel_on_disconnect,
         units,
     } = *traffic;
-    let functions::App { secret_env, release, release_timeout, purpose } = *app;
+    let functions::App { secret_env, release, release_timeout, purpose, workers, stop_grace } = *app;
+    let workers = workers.into_iter().map(|(key, worker)| {
+        let functions::WorkerSpec { command, count, memory_mb, stop_grace } = worker;
+        (key, wire::Worker { command, count, memory_mb, stop_grace_ms: stop_grace.map(|grace| grace.0) })
+    });
     let (worker_of, connector) = match purpose {
         Some(Purpose::Worker(app)) => (Some(app.to_string()), None),
         Some(Purpose::Connector { from, alias }) => (None, Some(wire::Connector { from, alias })),
@@ -379,7 +389,9 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         on_failure: destination_to_api(on_failure, clearance),
         services: private(clearance, services.into_iter().collect()),
         egress: private(clearance, egress),
+        workers: private(clearance, workers.collect()),
         // For every account that may see it.
+        stop_grace_ms: stop_grace.map(|grace| grace.0),
         image,
         command,
         package: package.map(|package| package.to_string()),

@@ -126,10 +126,12 @@ pub(super) async fn run(
             report_stopped(&context, id, generation).await
         }
         (AgentAction::Stop { instance: id }, instance) => {
+            let usual = Millis(context.settings.stop_grace_ms);
+            let grace = instance.as_ref().map_or(usual, |instance| instance.grace(usual));
             let kind = listed.map(|(kind, _)| kind).or(instance.map(|i| i.engine));
             // The cluster no longer counts on the instance, but callers can still get their answers.
             finish_in_flight(&context, id).await;
-            remove(&context, id, kind, Millis(context.settings.stop_grace_ms)).await;
+            remove(&context, id, kind, grace).await;
             Outcome::Removed
         }
         (AgentAction::Forget { instance: id }, instance) => {
@@ -423,7 +425,7 @@ fn pause_after(error: &EngineError, refused_pauses: &mut impl Iterator<Item = Du
 
 async fn drain(context: &Context, id: InstanceId, instance: &Instance) -> Outcome {
     finish_in_flight(context, id).await;
-    remove(context, id, Some(instance.engine), Millis(context.settings.stop_grace_ms)).await;
+    remove(context, id, Some(instance.engine), instance.grace(Millis(context.settings.stop_grace_ms))).await;
     report_stopped(context, id, instance.generation).await
 }
 

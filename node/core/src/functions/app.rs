@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Command, InvalidSpec, Payer, Protocol, Purpose, Spec, SpecEdit, TIMEOUT_MAX, check, within};
+use super::{
+    Command, InvalidSpec, Payer, Protocol, Purpose, Spec, SpecEdit, TIMEOUT_MAX, WorkerSpec, check, within,
+};
 use crate::layout::Since;
 use crate::secrets::{SECRETS_PER_ACCOUNT_MAX, SecretName};
 use crate::units::Millis;
@@ -17,6 +19,8 @@ pub const SECRET_ENV_MAX: usize = SECRETS_PER_ACCOUNT_MAX;
 /// The values of `secret_env` together. Linux usually allows 2 MiB for a process's arguments and environment.
 pub const SECRET_ENV_BYTES_MAX: usize = 256 * 1024;
 const RELEASE_TIMEOUT: Millis = Millis::from_secs(600);
+/// A drain of a host and a deployment with a volume wait for this long.
+const STOP_GRACE_MAX: Millis = Millis::from_secs(3600);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct App {
@@ -28,6 +32,12 @@ pub struct App {
     /// Read it with [`Spec::purpose`].
     #[serde(with = "Since::<11>")]
     pub purpose: Option<Purpose>,
+    /// By the ends of their names.
+    #[serde(with = "Since::<16>")]
+    pub workers: BTreeMap<String, WorkerSpec>,
+    /// The time between SIGTERM and SIGKILL. `None`: the host decides.
+    #[serde(with = "Since::<16>")]
+    pub stop_grace: Option<Millis>,
 }
 
 impl App {
@@ -37,7 +47,9 @@ impl App {
     }
 
     pub(super) fn texts(&self) -> impl Iterator<Item = &String> {
-        self.secret_env.keys().chain(&self.release).chain(self.purpose.iter().flat_map(Purpose::texts))
+        let workers = self.workers.iter().flat_map(|(key, worker)| worker.command.iter().chain([key]));
+        let purpose = self.purpose.iter().flat_map(Purpose::texts);
+        self.secret_env.keys().chain(&self.release).chain(purpose).chain(workers)
     }
 }
 
@@ -78,7 +90,9 @@ impl Spec {
     }
 
     pub(super) fn validate_app(&self) -> Result<(), InvalidSpec> {
-        let App { secret_env, release, release_timeout, purpose } = &*self.app;
+        let App { secret_env, release, release_timeout, purpose, stop_grace, .. } = &*self.app;
+        within("stop_grace_ms", stop_grace.map_or(0, |grace| grace.0), 0, STOP_GRACE_MAX.0)?;
+        self.validate_workers()?;
         match purpose {
             Some(Purpose::Worker(_)) => check(self.is_worker(), "worker_of", "needs `protocol = \"none\"`")?,
             Some(Purpose::Connector { .. }) => {

@@ -25,6 +25,7 @@ mod spec;
 mod take_routes;
 mod traffic;
 mod webhook;
+mod workers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,6 +55,7 @@ pub use settings::{PUBLISHED_MAX, Qualifier, Settings};
 pub use spec::*;
 pub use traffic::*;
 pub use webhook::*;
+pub use workers::{APPS_SINCE, WorkerSpec};
 
 pub use crate::rejection::InvalidSpec;
 
@@ -260,6 +262,9 @@ pub struct Function {
     /// `None` until the first [`Edit`].
     #[serde(with = "Since::<7>")]
     qualified: Option<Arc<settings::Qualified>>,
+    /// Whether it is a worker that the state has derived from an app, and deletes with it.
+    #[serde(with = "Since::<16>")]
+    follows_app: bool,
 }
 
 impl Function {
@@ -277,7 +282,8 @@ impl Function {
 
     /// Whether one instance is wanted only to see whether the current version starts.
     pub fn is_start_wanted(&self, now: Timestamp) -> bool {
-        self.start_until.is_some_and(|until| now < until) && self.current().release.has_passed()
+        (self.start_until.is_some_and(|until| now < until) || self.awaits_proof())
+            && self.current().release.has_passed()
     }
 
     pub fn is_adaptive(&self) -> bool {
@@ -501,6 +507,7 @@ impl Functions {
                 start_until: None,
                 fallback_health: LaunchHealth::default(),
                 qualified: None,
+                follows_app: false,
             };
             self.check_new(&function, limits)?;
             self.replace(name, Some(function));

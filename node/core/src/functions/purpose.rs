@@ -55,7 +55,7 @@ impl Spec {
     }
 
     /// Whether both are equal but for where they hold their purpose, which is no reason to replace instances.
-    pub(super) fn is_equivalent(&self, other: &Spec) -> bool {
+    pub(crate) fn is_equivalent(&self, other: &Spec) -> bool {
         let stored = |spec: &Spec| {
             let mut stored = spec.clone();
             stored.app.purpose = spec.purpose();

@@ -173,6 +173,9 @@ pub struct Instance {
     /// In the order of its spec.
     #[serde(with = "Since::<15>")]
     pub volumes: Vec<VolumeId>,
+    /// That of its spec, which is gone when its function is deleted.
+    #[serde(with = "Since::<16>")]
+    pub stop_grace: Option<Millis>,
 }
 
 impl Instance {
@@ -183,6 +186,14 @@ impl Instance {
 
     fn callee_version(&self) -> Option<u64> {
         self.by_version.then_some(self.version)
+    }
+
+    /// The time between SIGTERM and SIGKILL. `usual`: that of its host.
+    pub fn grace(&self, usual: Millis) -> Millis {
+        /// As on Heroku, for which many workers are written.
+        const OF_WORKERS: Millis = Millis::from_secs(30);
+        let is_worker = self.is_task && !self.is_one_off();
+        self.stop_grace.unwrap_or(if is_worker { usual.max(OF_WORKERS) } else { usual })
     }
 
     /// What it reserves on its node while it lives.

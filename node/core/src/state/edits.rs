@@ -50,7 +50,9 @@ impl ClusterState {
         let limits = self.limits_of(&self.existing_function(name)?.owner);
         let mut functions = self.functions.clone();
         functions.delete_version(name, version, change, &limits, self.clock)?;
-        Ok(self.adopt(name, functions).unwrap_or(Reply::Done))
+        let reply = self.adopt(name, functions).unwrap_or(Reply::Done);
+        self.settle_workers(name);
+        Ok(reply)
     }
 
     fn existing_function(&self, name: &FunctionName) -> Result<&Function, Rejection> {

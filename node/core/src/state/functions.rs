@@ -8,6 +8,18 @@ use crate::rejection::{Rejection, ResourceKind};
 
 impl ClusterState {
     pub(super) fn functions_command(&mut self, command: &Command) -> CommandResult {
+        match command {
+            Command::Delete { name, .. } | Command::SetOwner { name, .. } => {
+                self.change_with_workers(name, command)
+            }
+            Command::RollBack { name, .. } => {
+                self.change_functions(command).inspect(|_| self.settle_workers(name))
+            }
+            _ => self.change_one_function(command),
+        }
+    }
+
+    pub(super) fn change_one_function(&mut self, command: &Command) -> CommandResult {
         let (Command::Put { name, .. }
         | Command::Edit { name, .. }
         | Command::Delete { name, .. }
@@ -21,6 +33,7 @@ impl ClusterState {
             self.end_ownership(name, &before.owner);
         }
         self.choose_added_targets(name, before.as_deref());
+        self.settle_workers(name);
         Ok(reply)
     }
 
@@ -113,7 +126,7 @@ impl ClusterState {
         Ok(Reply::Put { version, outcome })
     }
 
-    /// Refuses a spec with a package, secret, route or function that the caller may not use.
+    /// Refuses a spec with a package, secret, route, worker or function that the caller may not use.
     pub(super) fn check_deployable(
         &self,
         name: &FunctionName,
@@ -125,6 +138,7 @@ impl ClusterState {
         {
             self.packages.check_usable(package, caller, self.accounts.is_admin(caller))?;
         }
+        self.check_workers(name, spec, caller)?;
         self.check_uses(name, spec, caller)
     }
 

@@ -162,6 +162,7 @@ impl ClusterState {
             sharing: Sharing::default(),
             is_task: (cause.trigger.is_one_off() || spec.is_worker()) && self.version >= UNITS_SINCE,
             volumes,
+            stop_grace: spec.app.stop_grace,
         };
         self.add_user(id, &instance);
         self.packages.replace_uses(&[], instance.package.as_slice(), self.clock);
@@ -215,12 +216,16 @@ impl ClusterState {
             && function.version(instance.version).is_some_and(|v| v.created_at <= instance.placed_at)
         {
             let (name, version) = (instance.function.clone(), instance.version);
+            let is_first = function.version(version).is_some_and(|known| !known.has_worked);
             if function.current().number == version {
                 self.functions.start(&name, None);
             }
             let before = self.packages_of(&name);
             self.functions.has_worked(&name, version);
             self.packages.replace_uses(&before, &self.packages_of(&name), self.clock);
+            if is_first {
+                self.settle_workers(&name);
+            }
         }
         Ok(Reply::Done)
     }

@@ -161,6 +161,7 @@ impl ClusterState {
             if self.functions.get(name.as_str()).is_some_and(|function| function.start_until.is_some()) {
                 self.functions.start(name, Some(start_until));
             }
+            self.settle_workers(name);
         }
         let reason = Some("the release command has passed".to_owned());
         self.close_instance(id, None, Phase::Stopped, reason.clone(), reason, self.clock)?;

@@ -35,12 +35,18 @@ impl Command {
 }
 
 impl ClusterState {
-    /// Whether an account may do `action` to a function: by its role, as the owner or by a grant.
+    /// Whether an account may do `action` to a function: by its role, as the owner or by a grant. Who manages an app
+    /// manages its workers.
     pub fn allows(&self, account: &AccountName, action: Action, function: &FunctionName) -> bool {
         let Some(known) = self.accounts.get(account.as_str()) else { return false };
         let owns = || self.functions.get(function.as_str()).is_some_and(|f| f.owner == *account);
         let is_suspended = || self.is_grant_suspended(account, function);
-        known.role.may_be_granted(action) && (owns() || known.is_granted(action, function, is_suspended))
+        let manages_its_app = || {
+            action == Action::Manage
+                && self.functions.app_of(function).is_some_and(|app| self.allows(account, action, &app))
+        };
+        known.role.may_be_granted(action)
+            && (owns() || known.is_granted(action, function, is_suspended) || manages_its_app())
     }
 
     /// Whether an account may create or change a function with this name.

@@ -80,6 +80,7 @@ impl ClusterState {
                 }
                 let owner = self.confirmed_owner(&sender.owner, target, owner)?;
                 self.references.targets.entry(function.clone()).or_default().insert(target.clone(), owner);
+                self.settle_workers(function);
             }
             Command::Readdress { call: id, owner } => {
                 let call = self.calls.get(*id).filter(|call| call.is_job());

@@ -90,6 +90,7 @@ impl ClusterState {
             Arc::make_mut(&mut old.spec).close_old_versions = true;
         }
         self.check_uses(name, &old.spec, by)?;
+        self.check_workers(name, &old.spec, by)?;
         Ok(old)
     }
 

@@ -20,6 +20,7 @@ mod rollup;
 mod scheduled;
 mod statements;
 mod units;
+mod workers;
 mod world;
 
 use muster_core::{Applied, ClusterState, CommandResult, Entry};

@@ -43,6 +43,7 @@ pub(super) struct Child {
     leader: Mutex<Option<Pid>>,
     paused: AtomicBool,
     is_stopping: AtomicBool,
+    is_killed: AtomicBool,
     output: Mutex<Tail>,
     exit: watch::Sender<Option<Exit>>,
 }
@@ -57,6 +58,7 @@ impl Child {
             leader: Mutex::new(Some(pid)),
             paused: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
+            is_killed: AtomicBool::new(false),
             output: Mutex::new(Tail::new(OUTPUT_MAX)),
             exit: watch::Sender::new(None),
         }
@@ -88,6 +90,7 @@ impl Child {
 
     /// Sends a signal to the whole group. Does nothing after the end.
     pub(super) fn signal(&self, signal: Signal) {
+        self.is_killed.fetch_or(signal == Signal::SIGKILL, Relaxed);
         if let Some(pid) = *self.leader.lock() {
             // This fails only if the group has just ended.
             let _ = killpg(pid, signal);
@@ -121,6 +124,15 @@ impl Child {
         !matches!(waitid(Id::Pid(pid), flags), Ok(WaitStatus::StillAlive) | Err(Errno::EINTR))
     }
 
+    /// Whether the process has died of the signal to stop, as a shell does, and the grace period has not ended.
+    fn leaves_time_to_others(&self) -> bool {
+        let Some(pid) = *self.leader.lock() else { return false };
+        let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
+        self.is_stopping.load(Relaxed)
+            && !self.is_killed.load(Relaxed)
+            && matches!(waitid(Id::Pid(pid), flags), Ok(WaitStatus::Signaled(_, Signal::SIGTERM, _)))
+    }
+
     /// Kills the rest of the group and reaps the process.
     fn reap(&self) -> Exit {
         let mut leader = self.leader.lock();
@@ -134,6 +146,9 @@ impl Child {
         }
     }
 }
+
+/// A process that has left the group may hold the output open even after the kill.
+const KILL_CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// Handles a process until its end. `outputs` are its stdout and stderr. `ends` must listen for SIGCHLD since before
 /// the process was started. `ended` gets the instance at its end.
@@ -154,6 +169,13 @@ pub(super) async fn follow(
                 () = &mut reading, if !read_all => read_all = true,
                 // Some child has ended or stopped. `has_ended` checks whether it is this one.
                 _ = ends.recv() => {}
+            }
+        }
+        // The programs that it has started got the signal too, and hold its output open until they end.
+        while !read_all && child.leaves_time_to_others() {
+            tokio::select! {
+                () = &mut reading => read_all = true,
+                () = tokio::time::sleep(KILL_CHECK_EVERY) => {}
             }
         }
         let mut exit = child.reap();

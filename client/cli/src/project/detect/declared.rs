@@ -115,10 +115,17 @@ fn of_procfile(tree: &Tree, file: &FunctionFile) -> Vec<String> {
         differs("release", "release", line.into());
     }
     for (name, line) in workers {
-        if file.workers.get(&name) != Some(&words_of(&line)) && !is_command(&line) {
+        if file.spec.workers.get(&name).map(|worker| &worker.command) != Some(&words_of(&line))
+            && !is_command(&line)
+        {
             differs(&name, &format!("workers.{name}"), words_of(&line).into());
         }
     }
+    let is_listed = |name: &&String| matches(&format!(r"^\s*{name}\s*:"), tree.text("Procfile"));
+    let others = file.spec.workers.keys().filter(|name| tree.has("Procfile") && !is_listed(name));
+    all.extend(others.map(|name| {
+        format!("`workers.{name}` of function.toml runs, although the Procfile has no such line")
+    }));
     all
 }
 

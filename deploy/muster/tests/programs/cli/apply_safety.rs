@@ -173,7 +173,10 @@ fn settings_that_override_the_file_are_shown_and_reset() {
 #[test]
 fn a_file_that_drops_a_worker_or_opens_old_versions_says_so() {
     let (live, plain) = (Live::start(), "name = 'a'\ncommand = ['sleep', '600']\n");
-    live.write("d/a.toml", &format!("{plain}close_old_versions = true\nworkers.w = ['sleep', '600']\n"));
+    live.write(
+        "d/a.toml",
+        &format!("{plain}close_old_versions = true\nstop_grace_ms = 0\nworkers.w = ['sleep', '600']\n"),
+    );
     let deploys = || {
         anyhow::ensure!(live.run("deploy d/a.toml").status == 0);
         Ok(())
@@ -184,5 +187,9 @@ fn a_file_that_drops_a_worker_or_opens_old_versions_says_so() {
     assert!(!live.ok("apply d").contains('!') && !live.run("deploy d/a.toml").stderr.contains("resets"));
     live.write("d/a.toml", plain);
     assert!(live.run("deploy d/a.toml").stderr.contains("resets `close_old_versions`"));
+    assert!(live.run("functions a-w").status == 1 && !live.ok("apply d").contains("a-w"));
+    // As the CLI of release 1.0 has deployed it.
+    live.write("w.toml", "name = 'a-w'\ncommand = ['sleep', '600']\nprotocol = 'none'\nworker_of = 'a'");
+    live.ok("deploy w.toml");
     assert!(live.ok("apply d").contains("! function a: its worker a-w is in no file"));
 }

@@ -32,6 +32,7 @@ const FUNCTION_TABLES: &str = r#"
     affinity = {}
     connector = { from = "" }
     volumes = [{ name = "", path = "" }]
+    workers.NAME = { command = [] }
 "#;
 
 /// As [`FUNCTION_TABLES`].
@@ -59,7 +60,6 @@ fn the_function_toml_page_is_current() {
     let mut page = Page::new(&sources);
     page.add_key("FunctionFile", "name", "required");
     page.add_key("FunctionFile", "build", "unset");
-    page.add_key("FunctionFile", "workers", "unset");
     page.add_key("FunctionFile", "interpreters", "unset");
     check("function-toml.md", &page.render::<FunctionSpec>(FUNCTION_TABLES));
     for mut example in examples("function-toml.md") {

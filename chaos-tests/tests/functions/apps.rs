@@ -1,0 +1,74 @@
+//! An app changes as one unit with its workers.
+
+use std::fs;
+
+use muster_chaos::Engine;
+use muster_testing::wait::until_blocking;
+
+use super::projects::Desk;
+use crate::needs::SANDBOX;
+
+const WEB: &str = "command = ['cat', 'edition']\nprotocol = 'stdio'\ncpu_millis = 50\nmemory_mb = 32\n";
+
+impl Desk {
+    /// Waits until a shell line prints something.
+    #[track_caller]
+    pub(super) fn eventually(&self, line: &str, part: &str) {
+        let prints = || {
+            let said = self.shell(&format!("{line} || true")).0;
+            anyhow::ensure!(said.contains(part), "`{line}` prints:\n{said}");
+            Ok(())
+        };
+        until_blocking(part, prints).unwrap();
+    }
+}
+
+#[test(slow)]
+async fn workers_follow_a_rollback_and_a_deployment_whose_cli_has_died() {
+    let desk = Desk::new(Engine::Process).await;
+    let gate = desk.dir.path().join("gate");
+    let file = format!(
+        "{WEB}release = 'echo migrating $(cat edition); until [ -e {} ]; do sleep 0.1; done'\n\
+         workers.mail = {{ command = ['sleep', '600'], count = 2, memory_mb = '16MiB' }}",
+        gate.display()
+    );
+    fs::write(&gate, "").unwrap();
+    desk.up("shop", &[("function.toml", &file), ("edition", "one")]);
+    let worker: serde_json::Value =
+        serde_json::from_str(&desk.shell("muster functions shop-mail -o json").0).unwrap();
+    assert_eq!((&worker["instances"]["ready"], &worker["spec"]["memory_mb"]), (&2.into(), &16.into()));
+
+    fs::remove_file(&gate).unwrap();
+    desk.write("shop", &[("edition", "two")]);
+    desk.shell("muster up shop >/dev/null 2>&1 & until muster logs shop | grep 'migrating two'; do sleep 0.2; done; kill -9 $!");
+    assert_eq!(desk.shell("muster exec shop-mail cat edition").0, "one");
+    fs::write(&gate, "").unwrap();
+    desk.eventually("muster exec shop-mail cat edition", "two");
+    desk.shell("muster rollback shop");
+    assert_eq!(
+        desk.shell("muster invoke shop -X GET; muster exec shop-mail cat edition").0.replace('\n', ""),
+        "oneone"
+    );
+}
+
+async fn finishes_its_job_below_a_shell(engine: Engine) {
+    let desk = Desk::new(engine).await;
+    // Longer than the node's own grace period.
+    let job = "trap 'sleep 6; echo job done; exit' TERM; while true; do sleep 0.1; done";
+    let file = format!("{WEB}workers.mail = ['sh', '-c', 'sh job.sh; true']");
+    desk.up("shop", &[("function.toml", &file), ("edition", "one"), ("job.sh", job)]);
+    desk.up("shop", &[("edition", "two")]);
+    desk.eventually("muster logs shop-mail", "job done");
+}
+
+#[test(slow)]
+#[ignore = "left to .ci/full: waits for a grace period"]
+async fn a_worker_in_a_process_finishes_its_job() {
+    finishes_its_job_below_a_shell(Engine::Process).await;
+}
+
+#[test(slow, needs(SANDBOX))]
+#[ignore = "left to .ci/full: waits for a grace period"]
+async fn a_worker_in_a_sandbox_finishes_its_job() {
+    finishes_its_job_below_a_shell(Engine::Sandbox).await;
+}
