@@ -99,6 +99,7 @@ pub fn function() -> Command {
         is_json: false,
         overlap: Overlap::Allow,
         catch_up: CatchUp::One,
+        command: None,
     }];
     Command::Functions(functions::Command::Put {
         name: name(),

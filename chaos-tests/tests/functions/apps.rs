@@ -1,4 +1,4 @@
-//! An app changes as one unit with its workers.
+//! An app changes as one unit with its workers and scheduled commands.
 
 use std::fs;
 
@@ -49,6 +49,30 @@ async fn workers_follow_a_rollback_and_a_deployment_whose_cli_has_died() {
         desk.shell("muster invoke shop -X GET; muster exec shop-mail cat edition").0.replace('\n', ""),
         "oneone"
     );
+}
+
+#[test]
+async fn a_scheduled_command_runs_with_the_code_of_the_version_in_service() {
+    let desk = Desk::new(Engine::Process).await;
+    let file = |more: &str| {
+        format!(
+            "{WEB}{more}\nretry.attempts = 1\nschedules = [\n\
+             {{ name = 'tick', cron = '* * * * * *', command = 'echo cleaned $(cat edition)' }},\n\
+             {{ name = 'broken', cron = '@yearly', command = 'echo tried $(cat edition); exit 3' }}]"
+        )
+    };
+    desk.up("shop", &[("function.toml", &file("")), ("edition", "one")]);
+    desk.eventually("muster logs shop", "cleaned one");
+    desk.write("shop", &[("function.toml", &file("release = 'false'")), ("edition", "two")]);
+    desk.shell("! muster up shop; muster schedule run shop broken");
+    desk.eventually("muster calls -o json", "the command exited with code 3");
+    let said = desk.shell("muster logs shop; muster audit").0;
+    assert!(
+        said.contains("tried one") && !said.contains(" two") && !said.contains("function.exec"),
+        "{said}"
+    );
+    desk.up("shop", &[("function.toml", &file(""))]);
+    desk.eventually("muster logs shop", "cleaned two");
 }
 
 async fn finishes_its_job_below_a_shell(engine: Engine) {

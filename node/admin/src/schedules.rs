@@ -57,13 +57,13 @@ async fn list_schedules(
     let state = &published.state;
     check_grant(state, &caller, &name)?;
     let function = state.functions.get(name.as_str()).ok_or_else(|| missing(&name, None))?;
-    let schedules = &function.current().spec.background.schedules;
+    let schedules = Vec::from_iter(function.schedules());
     // They are in the order of the spec.
     let position = |after: String| {
         schedules.iter().position(|known| known.name == after).ok_or_else(|| unknown_position(after))
     };
     let first = paging.after()?.map(position).transpose()?.map_or(0, |last| last + 1);
-    let page = paging.first_of(schedules[first..].iter(), |schedule| schedule.name.clone());
+    let page = paging.first_of(schedules[first..].iter().copied(), |schedule| schedule.name.clone());
     let runs = runs_of(state, page.items.iter().map(|schedule| (&name, *schedule)));
     Ok(page.map(|schedule| shown(state, &runs, &name, schedule, app.consensus.now())))
 }
@@ -93,7 +93,7 @@ async fn list_all_schedules(
         let managed =
             state.functions.iter().filter(|(name, _)| state.allows(&caller.account, Action::Manage, name));
         let all = managed.flat_map(|(name, function)| {
-            let mut own: Vec<&Schedule> = function.current().spec.background.schedules.iter().collect();
+            let mut own: Vec<&Schedule> = function.schedules().collect();
             own.sort_by_key(|schedule| &schedule.name);
             own.into_iter().map(move |schedule| (name, schedule))
         });

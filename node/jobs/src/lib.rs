@@ -8,6 +8,7 @@
 //!   `start` records that it has begun. `results` commits its end and claims as many jobs as `pace` suggests.
 //! * `reading` shows the state of a call, and waits for its result.
 //! * `scheduler` runs on the leader too: it proposes the runs of schedules when `cron` says that they are due.
+//!   `commands` runs those that have a command.
 //! * `memory` limits the bodies that an account has in a node's memory.
 //! * `contents` keeps requests and answers, in the format of `message`.
 //! * `usage_events` runs on the leader too: it sends usage to the receiver outside of the cluster, if there is one.
@@ -17,6 +18,7 @@ mod accept;
 mod attempts;
 mod awaited;
 mod bundles;
+mod commands;
 mod config;
 mod contents;
 mod cron;
@@ -43,19 +45,20 @@ mod usage_events;
 mod webhook;
 mod worker;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Uri};
 use hyper::body::Body as HttpBody;
+use muster_agent::commands::Commands;
 use muster_api::ErrorCode;
 use muster_consensus::Consensus;
 use muster_controller::Controller;
 use muster_controller::metering::Meter;
 use muster_core::calls::{Call, CallId, Command, Content, KeyDigest, Outcome, WebhookSecret, Worker};
-use muster_core::ids::{AccountName, FunctionName, Incarnation};
+use muster_core::ids::{AccountName, FunctionName, Incarnation, NodeId};
 use muster_core::{ClusterState, Command as Any};
 use muster_gateway::Gateway;
 use muster_identity::secrets::Secrets;
@@ -63,7 +66,7 @@ use muster_net::rpc::Router;
 use muster_net::tasks::Tasks;
 use muster_net::{Body, PeerClient};
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 pub use accept::Draft;
@@ -146,6 +149,9 @@ pub struct Calls {
     pub gateway: Arc<Gateway>,
     pub contents: Contents,
     pub attempts: Arc<Attempts>,
+    commands: Commands,
+    /// The nodes that do not respond to this one.
+    silent: watch::Receiver<BTreeSet<NodeId>>,
     peers: PeerClient,
     last_id: Arc<Mutex<CallId>>,
     pace: Arc<Mutex<Pace>>,
@@ -172,10 +178,13 @@ impl Calls {
         gateway: Arc<Gateway>,
         peers: PeerClient,
         files: Option<Files>,
+        (commands, silent): (Commands, watch::Receiver<BTreeSet<NodeId>>),
     ) -> Self {
         Calls {
             own: Worker { node: consensus.node(), incarnation },
             attempts: Arc::default(),
+            commands,
+            silent,
             contents: Contents::new(consensus.clone(), peers.clone(), files),
             peers,
             last_id: Arc::new(Mutex::new(CallId(0))),

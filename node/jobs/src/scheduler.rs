@@ -177,6 +177,9 @@ impl Calls {
             let value = HeaderValue::try_from(value).expect("names and times are printable ASCII");
             headers.insert(HeaderName::from_static(name), value);
         }
+        headers.extend(
+            schedule.command.as_ref().map(|_| (super::commands::MARK, HeaderValue::from_static("true"))),
+        );
         if !schedule.body.is_empty() {
             let kind = if schedule.is_json { "application/json" } else { "text/plain; charset=utf-8" };
             headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
@@ -208,9 +211,10 @@ fn due_or_unplanned(
     state: &ClusterState,
     now: Timestamp,
 ) -> Vec<(ScheduleKey, &Schedule, Option<Timestamp>)> {
-    let all = state.functions.iter().flat_map(|(name, function)| {
-        function.current().spec.background.schedules.iter().map(move |schedule| (name, schedule))
-    });
+    let all = state
+        .functions
+        .iter()
+        .flat_map(|(name, function)| function.schedules().map(move |schedule| (name, schedule)));
     let due = all.filter_map(|(function, schedule)| {
         let key = ScheduleKey { function: function.clone(), name: schedule.name.clone() };
         let due = match state.calls.schedules.get(&key).filter(|planned| planned.rule == schedule.rule) {

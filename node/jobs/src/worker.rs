@@ -29,6 +29,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::commands::{self, ScheduledCommand};
 use super::ending::Attempt;
 use super::memory::{Memory, ReadError};
 use super::message::{AnswerHead, Headers, RequestHead, decode, encode};
@@ -215,7 +216,11 @@ impl Calls {
             Err(problem) => Attempt::failed(problem),
             Ok(_) if is_late => Attempt::failed("its deadline passed before it could begin".to_owned()),
             Ok(_) if call.is_callback() => Box::pin(self.deliver(id, call, head, body)).await,
-            Ok(recipient) => self.invoke(id, call, recipient, head, body).await?,
+            Ok(recipient) => match self.consensus.with_state(|state| ScheduledCommand::of(state, call)) {
+                Some(command) => Box::pin(self.run_command(id, call, command)).await,
+                None if let Some(ended) = commands::removed(call, head) => ended,
+                None => self.invoke(id, call, recipient, head, body).await?,
+            },
         })
     }
 

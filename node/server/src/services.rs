@@ -209,7 +209,17 @@ impl Services {
             .transpose()
             .context("cannot store async invocations")?;
         let (keeping, calling) = (consensus.clone(), peers.clone());
-        let calls = Calls::new(&config.callbacks, incarnation, keeping, Arc::clone(&gateway), calling, files);
+        let commands = Commands::new(consensus.clone(), peers.clone());
+        let running = (commands.clone(), silent.clone());
+        let calls = Calls::new(
+            &config.callbacks,
+            incarnation,
+            keeping,
+            Arc::clone(&gateway),
+            calling,
+            files,
+            running,
+        );
         let function_calls = FunctionCalls::new(calls.clone(), calls_port, tasks.clone());
 
         let (mut router, peer_warnings) = (Router::default(), LogLimiter::default());
@@ -221,7 +231,6 @@ impl Services {
         readmission::register(&consensus, &mut router);
         logs.register(&mut router, tasks.stop_token());
         series.register(&mut router);
-        let commands = Commands::new(consensus.clone(), peers.clone());
         commands.register(&mut router);
         packages.register(&mut router);
         volumes.register(&mut router);

@@ -71,9 +71,13 @@ pub struct Schedule {
     /// What happens to due times that were missed by more than a minute, because the cluster was unavailable.
     #[serde(default)]
     pub catch_up: CatchUp,
+    /// A shell command that each run starts in a new instance, instead of sending a request. The run fails unless it exits with
+    /// code 0. Needs cluster version 16.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<String>,
 }
 
-printed!(Schedule; shown: name, cron, time_zone, overlap, catch_up; hidden: body);
+printed!(Schedule; shown: name, cron, time_zone, overlap, catch_up; hidden: body, command);
 
 /// What happens if a schedule is due while its last run has not ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -501,6 +501,7 @@ fn schedule_from_api(schedule: wire::Schedule) -> Result<Schedule, InvalidSpec> 
     };
     Ok(Schedule {
         name: schedule.name,
+        command: schedule.command,
         rule,
         body,
         is_json,
@@ -518,12 +519,14 @@ fn schedule_from_api(schedule: wire::Schedule) -> Result<Schedule, InvalidSpec> 
 }
 
 fn schedule_to_api(schedule: Schedule) -> wire::Schedule {
-    let Schedule { name, rule: Rule { cron, time_zone }, body, is_json, overlap, catch_up } = schedule;
+    let Schedule { name, rule: Rule { cron, time_zone }, body, is_json, overlap, catch_up, command } =
+        schedule;
     let text = || Value::String(body.clone());
     wire::Schedule {
         name,
         cron,
         time_zone,
+        command,
         body: match is_json {
             true => Some(serde_json::from_str(&body).unwrap_or_else(|_| text())),
             false => Some(text()).filter(|_| !body.is_empty()),

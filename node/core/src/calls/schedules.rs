@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CallId, NewCall};
 use crate::ids::FunctionName;
+use crate::layout::Since;
 use crate::units::{Millis, Timestamp};
 
 /// No schedule has this rule, so the leader computes its next due time.
@@ -28,6 +29,9 @@ pub struct Schedule {
     pub is_json: bool,
     pub overlap: Overlap,
     pub catch_up: CatchUp,
+    /// A shell command that each run starts in an instance of its own, instead of sending a request.
+    #[serde(with = "Since::<16>")]
+    pub command: Option<String>,
 }
 
 /// When a schedule is due. Nodes check both texts before they propose a spec.

@@ -122,7 +122,11 @@ impl Spec {
         let problem = "a worker (`protocol = \"none\"`) gets no requests: leave this out";
         check(self.routes.is_empty(), "routes", problem)?;
         check(self.webhook.is_none(), "webhook", problem)?;
-        check(self.background.schedules.is_empty(), "schedules", problem)?;
+        check(
+            self.background.schedules.iter().all(|schedule| schedule.command.is_some()),
+            "schedules",
+            problem,
+        )?;
         check(self.background.events.is_empty(), "events", problem)?;
         check(self.background.on_success.is_none(), "on_success", problem)?;
         check(self.background.on_failure.is_none(), "on_failure", problem)?;

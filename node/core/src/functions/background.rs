@@ -89,6 +89,18 @@ impl Background {
             }
             let is_new = self.schedules[..at].iter().all(|earlier| earlier.name != *name);
             check(is_new, "schedules.name", &format!("`{name}` is listed twice"))?;
+            if let Some(line) = &schedule.command {
+                check(
+                    !line.trim().is_empty() && !line.contains('\0'),
+                    "schedules.command",
+                    "must be a shell command",
+                )?;
+                check(
+                    schedule.body.is_empty(),
+                    "schedules.body",
+                    "is for requests: leave it out with `command`",
+                )?;
+            }
         }
         Ok(())
     }
@@ -97,8 +109,12 @@ impl Background {
     pub(super) fn text_bytes(&self) -> usize {
         let destinations = [&self.on_success, &self.on_failure].into_iter().flatten();
         let schedules = self.schedules.iter().map(|schedule| {
-            let Schedule { name, rule, body, .. } = schedule;
-            name.len() + rule.cron.len() + rule.time_zone.len() + body.len()
+            let Schedule { name, rule, body, command, .. } = schedule;
+            name.len()
+                + rule.cron.len()
+                + rule.time_zone.len()
+                + body.len()
+                + command.as_ref().map_or(0, String::len)
         });
         let events = self.events.iter().flat_map(EventFilter::texts).map(String::len);
         destinations.map(|to| to.as_str().len()).chain(schedules).chain(events).sum()

@@ -9,6 +9,7 @@ use super::{
     Purpose, PutOutcome, ScalingPolicy, Source, Spec, Version, check, within,
 };
 use crate::accounts::Limits;
+use crate::calls::Schedule;
 use crate::ids::{AccountName, ChangeId, FunctionName};
 use crate::rejection::Rejection;
 use crate::units::{Millis, Timestamp};
@@ -100,7 +101,7 @@ impl Spec {
 
     /// Whether something runs beside its instances.
     fn has_parts(&self) -> bool {
-        !self.app.workers.is_empty()
+        !self.app.workers.is_empty() || self.background.schedules.iter().any(|it| it.command.is_some())
     }
 }
 
@@ -111,7 +112,18 @@ impl Function {
         self.worked().next().or_else(|| self.versions.iter().rfind(|version| version.release.has_passed()))
     }
 
-    /// Whether workers wait to see that the current version starts, which may take long if no request comes.
+    /// The schedules that run. Requests go to whichever version serves, so theirs take effect with the deployment. A command
+    /// needs the code and the release of its own version.
+    pub fn schedules(&self) -> impl Iterator<Item = &Schedule> {
+        let current = &self.current().spec.background;
+        let served = self.in_service().into_iter().flat_map(|version| &version.spec.background.schedules);
+        let is_replaced = |name: &str| current.schedule(name).is_some_and(|new| new.command.is_none());
+        let commands =
+            served.filter(move |schedule| schedule.command.is_some() && !is_replaced(&schedule.name));
+        current.schedules.iter().filter(|schedule| schedule.command.is_none()).chain(commands)
+    }
+
+    /// Whether workers or commands wait to see that the current version starts, which may take long if no request comes.
     pub(super) fn awaits_proof(&self) -> bool {
         let current = self.current();
         !current.has_worked

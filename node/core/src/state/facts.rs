@@ -82,7 +82,7 @@ impl Command {
             Command::Secrets(command) => functions::secret(command),
             Command::Volumes(command) => functions::volume(command),
             Command::Accounts(command) => accounts::account(command),
-            Command::Instances(command) => work::instance(command),
+            Command::Instances(command) => work::instance(command, is_requested),
             Command::Calls(command) => work::call(command),
             Command::Plans(command) => billing::plan(command),
             Command::Ledger(command) => billing::ledger(command, is_requested),

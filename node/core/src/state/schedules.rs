@@ -7,10 +7,10 @@ use crate::rejection::Rejection;
 use crate::version::Version;
 
 impl ClusterState {
-    /// The schedule as the function's spec has it now.
+    /// The schedule as it runs now.
     pub fn schedule(&self, key: &ScheduleKey) -> Option<&Schedule> {
         let function = self.functions.get(key.function.as_str())?;
-        function.current().spec.background.schedule(&key.name)
+        function.schedules().find(|schedule| schedule.name == key.name)
     }
 
     /// The ordering key of a schedule's runs that have not ended. New runs share it, even if the function has another owner.

@@ -24,6 +24,7 @@ fn put(state: &mut ClusterState, change: u64, cron: &str, overlap: Overlap) {
         is_json: false,
         overlap,
         catch_up: CatchUp::None,
+        command: None,
     }];
     deploy(state, change, spec);
 }

@@ -326,6 +326,7 @@ fn the_next_owner_of_a_name_inherits_no_upload_and_no_schedule() {
         is_json: false,
         overlap: calls::Overlap::Skip,
         catch_up: calls::CatchUp::None,
+        command: None,
     });
     let plan = calls::ScheduleCommand::Plan { key: key.clone(), rule, due: Some(Timestamp(1)) };
     for command in [put(&world, 0, 0, scheduled), Command::Calls(calls::Command::Schedule(plan))] {

@@ -1,4 +1,4 @@
-//! Heroku's `app.json`, which has the defaults of an app's variables.
+//! Heroku's `app.json`, which has the defaults of an app's variables, and Dokku's scheduled commands.
 
 use serde_json::Value;
 
@@ -8,6 +8,15 @@ use super::variables::is_setting;
 
 pub(super) fn apply(tree: &Tree, found: &mut Detected) {
     let file: Value = serde_json::from_str(tree.text("app.json")).unwrap_or_default();
+    let entries = file["cron"].as_array().into_iter().flatten();
+    let schedules = Vec::from_iter((1..).zip(entries).filter_map(|(number, entry)| {
+        let (name, cron) = (format!("cron-{number}"), entry["schedule"].as_str()?);
+        let command = super::procfile::translate(tree, entry["command"].as_str()?);
+        Some(toml::Value::from(toml::toml! { name = name cron = cron command = command }))
+    }));
+    if !schedules.is_empty() {
+        found.set("schedules", schedules);
+    }
     for (name, entry) in file["env"].as_object().into_iter().flatten() {
         // Someone must know a password, and secrets cannot be read.
         if entry["generator"] == "secret" && matches(r"\A[A-Za-z_]\w*\z", name) && !name.contains("PASS") {

@@ -11,6 +11,7 @@ use super::shell::words_of;
 use super::tree::{self, Tree, matches, regex};
 use super::{helpers, htaccess, variables};
 use crate::function_file::{self, FunctionFile};
+use crate::output::escaped;
 use crate::project::walk::IGNORE_FILE;
 
 /// Settings for other platforms, whose keys are worth naming.
@@ -46,7 +47,10 @@ pub(in crate::project) fn unused(dir: &Path, spec: &FunctionSpec) -> Vec<String>
     };
     let set: BTreeSet<&str> = spec.env.keys().chain(spec.secret_env.keys()).map(String::as_str).collect();
     let mut all = of_procfile(&tree, &file);
-    all.extend(of_other_platforms(&tree, &set));
+    let has_commands = file.spec.schedules.iter().any(|schedule| schedule.command.is_some());
+    all.extend(of_other_platforms(&tree, &set, |path, key| {
+        has_commands && (path, key) == ("app.json", "cron")
+    }));
     let commands = tree::read(&dir.join(function_file::NAME));
     let followed =
         if commands.contains(helpers::PHP_ROUTER) { tree.paths(r"(^|/)\.htaccess$") } else { Vec::new() };
@@ -85,8 +89,9 @@ fn message(path: &str, parts: &[String]) -> Option<String> {
     } else {
         String::new()
     };
-    (!parts.is_empty())
-        .then(|| format!("not used: {path}: {}{more}", parts[..parts.len().min(SHOWN_MAX)].join(", ")))
+    (!parts.is_empty()).then(|| {
+        format!("not used: {path}: {}{more}", escaped(&parts[..parts.len().min(SHOWN_MAX)].join(", ")))
+    })
 }
 
 /// The variables of a dotenv file that the function lacks.
@@ -129,8 +134,12 @@ fn of_procfile(tree: &Tree, file: &FunctionFile) -> Vec<String> {
     all
 }
 
-/// `set`: the variables that the function has.
-pub(super) fn of_other_platforms(tree: &Tree, set: &BTreeSet<&str>) -> Vec<String> {
+/// `set`: the variables that the function has. `is_used`: for a file and one of its keys.
+pub(super) fn of_other_platforms(
+    tree: &Tree,
+    set: &BTreeSet<&str>,
+    is_used: impl Fn(&str, &str) -> bool,
+) -> Vec<String> {
     let of_file = |path: &str| {
         let settings: Option<serde_json::Map<String, Value>> = match path.rsplit('.').next() {
             Some("json") => serde_json::from_str(tree.text(path)).ok(),
@@ -140,8 +149,10 @@ pub(super) fn of_other_platforms(tree: &Tree, set: &BTreeSet<&str>) -> Vec<Strin
         let Some(settings) = settings else {
             return Some(format!("not used: {path}, which cannot be parsed"));
         };
-        let parts =
-            settings.iter().filter(|(key, _)| !matches(DESCRIPTIONS, key)).filter_map(|(key, value)| {
+        let parts = settings
+            .iter()
+            .filter(|(key, _)| !matches(DESCRIPTIONS, key) && !is_used(path, key))
+            .filter_map(|(key, value)| {
                 let is_env = VARIABLES.contains(&key.as_str());
                 let mut names = names_in(key, value);
                 names.retain(|name| !is_env || !set.contains(name) && *name != "PORT");

@@ -91,7 +91,9 @@ pub(crate) fn locate(dir: &Path) -> Result<PathBuf, Failure> {
         write(&inner, &inner.join(FUNCTION_FILE), &name_of(dir), &found)?;
     }
     note(&format!("deploying the project in {below}/; nothing outside of it is used"));
-    declared::of_other_platforms(&tree, &BTreeSet::new()).iter().for_each(|unused| note(unused));
+    declared::of_other_platforms(&tree, &BTreeSet::new(), |_, _| false)
+        .iter()
+        .for_each(|unused| note(unused));
     Ok(inner)
 }
 
@@ -116,7 +118,7 @@ fn project_below(tree: &Tree) -> Result<Option<(String, Detected)>, Failure> {
         [(first, _), ..] => Err(Failure::Usage(format!(
             "there is no {FUNCTION_FILE} here, and several projects below: {}\n  name one, as in `muster up {}`",
             Vec::from_iter(all.iter().map(|(below, _)| below.as_str())).join(", "),
-            tree.dir.join(first).display()
+            shell::quote(&tree.dir.join(first).to_string_lossy())
         ))),
     }
 }

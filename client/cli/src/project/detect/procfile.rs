@@ -57,7 +57,7 @@ impl Procfile {
 }
 
 /// Replaces the programs that only a buildpack or a developer's machine has.
-fn translate(tree: &Tree, line: &str) -> String {
+pub(super) fn translate(tree: &Tree, line: &str) -> String {
     let line =
         regex(r"\b(uv|poetry|pipenv|pdm) run (--(frozen|locked|no-\w+) )*(\w)").replace_all(line, "$4");
     let line = php::without_buildpack(&node::expand_scripts(tree, &line));

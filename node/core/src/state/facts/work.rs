@@ -9,7 +9,7 @@ use crate::instances::{self, Exec, ONE_OFFS_SINCE, REFUSALS_SINCE};
 use crate::load::SIGNALS_SINCE;
 use crate::version::Version;
 
-pub(super) fn instance(command: &instances::Command) -> Facts<'_> {
+pub(super) fn instance(command: &instances::Command, is_requested: bool) -> Facts<'_> {
     use instances::{Command as C, DecidedAction as A, DrainReason as R, Trigger as T};
     let of_nodes = |since| unaudited(since, Admins, Nothing);
     match command {
@@ -37,6 +37,8 @@ pub(super) fn instance(command: &instances::Command) -> Facts<'_> {
         C::MarkCrashed { .. } => of_nodes(SIGNALS_SINCE),
         C::PassRelease { .. } => of_nodes(ONE_OFFS_SINCE),
         C::Return { .. } => of_nodes(crate::nodes::RETURNS_SINCE),
+        // The run of a schedule. One each minute would push all other entries out of the audit log.
+        C::Exec(_) if !is_requested => of_nodes(ONE_OFFS_SINCE),
         C::Exec(Exec { function, program, version, instance, by, .. }) => {
             audited(ONE_OFFS_SINCE, manager(by, function), Nothing, move |_| {
                 let detail = format!("`{program}` in instance {instance} of version {version}");
