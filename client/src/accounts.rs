@@ -1,11 +1,14 @@
 //! Accounts, their keys and their grants.
 
 use muster_api::{
-    Account, AccountLimits, Action, ChangeAccount, CreateAccount, CreateKey, CreatedKey, Grant, Key, Limits,
-    PutGrant, Role, RotateKey, view,
+    Account, AccountLimits, Action, ChangeAccount, CreateAccount, CreateKey, CreatedKey, FullAccountLimits,
+    FullLimits, Grant, Key, Limits, PutGrant, Role, RotateKey, view,
 };
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use crate::transport::Response;
 use crate::unknown::updated;
 use crate::{Client, Error};
 
@@ -45,12 +48,39 @@ impl Client {
         name: &str,
         change: impl FnOnce(&mut Limits),
     ) -> Result<AccountLimits, Error> {
+        self.change_limits(name, change).await?.json_with(read_limits)
+    }
+
+    /// As [`limits`](Self::limits), with those that [`Limits`] cannot hold.
+    pub async fn full_limits(&self, name: &str) -> Result<FullAccountLimits, Error> {
+        self.get_response(&["v1", "accounts", name, "limits"], &[]).await?.json_with(read_full_limits)
+    }
+
+    /// As [`set_limits`](Self::set_limits).
+    pub async fn set_full_limits(&self, name: &str, limits: &FullLimits) -> Result<FullAccountLimits, Error> {
+        self.put_response(&["v1", "accounts", name, "limits"], &[], limits).await?.json_with(read_full_limits)
+    }
+
+    /// As [`update_limits`](Self::update_limits).
+    pub async fn update_full_limits(
+        &self,
+        name: &str,
+        change: impl FnOnce(&mut FullLimits),
+    ) -> Result<FullAccountLimits, Error> {
+        self.change_limits(name, change).await?.json_with(read_full_limits)
+    }
+
+    async fn change_limits<T: Serialize + DeserializeOwned>(
+        &self,
+        name: &str,
+        change: impl FnOnce(&mut T),
+    ) -> Result<Response, Error> {
         let path = ["v1", "accounts", name, "limits"];
         let present = self.get_for_update(&path).await?;
         let mut set: serde_json::Map<String, Value> = present.json()?;
         set.retain(|field, _| !matches!(field.as_str(), "in_effect" | "used" | "warning"));
-        let limits = updated(set.into(), present.json_with(read_limits)?.set, change)?;
-        self.put_response(&path, &[], &limits).await?.json_with(read_limits)
+        let limits = updated(set.into(), present.json_with(view::read)?, change)?;
+        self.put_response(&path, &[], &limits).await
     }
 
     pub async fn delete_account(&self, name: &str) -> Result<(), Error> {
@@ -115,6 +145,13 @@ impl Client {
     pub async fn delete_grant(&self, account: &str, pattern: &str) -> Result<(), Error> {
         self.delete(&["v1", "accounts", account, "grants", pattern], &[]).await
     }
+}
+
+fn read_full_limits(json: &Value) -> serde_json::Result<FullAccountLimits> {
+    let mut limits = FullAccountLimits::default();
+    (limits.set, limits.in_effect) = (view::read(json)?, view::read(&json["in_effect"])?);
+    (limits.used, limits.warning) = (view::read(&json["used"])?, view::read(&json["warning"])?);
+    Ok(limits)
 }
 
 fn read_limits(json: &Value) -> serde_json::Result<AccountLimits> {

@@ -1,9 +1,11 @@
 //! Secrets of the caller's account.
 
+use std::collections::BTreeMap;
+
 use http::Method;
 use http::StatusCode;
 use http::header::HeaderMap;
-use muster_api::Secret;
+use muster_api::{ImportedSecrets, Secret};
 
 use crate::client::route;
 use crate::transport::{Call, RetryRule};
@@ -33,6 +35,11 @@ impl Client {
         };
         let answer = self.transport.send(&call).await?;
         Ok((answer.status == StatusCode::CREATED, answer.json()?))
+    }
+
+    /// Sets all of these secrets, or none. A function gets one new version, and none if its secrets have these values already.
+    pub async fn import_secrets(&self, values: &BTreeMap<String, String>) -> Result<ImportedSecrets, Error> {
+        self.patch(&["v1", "secrets"], values).await
     }
 
     /// Deletes a secret. Without `force`, the cluster refuses that while functions use it.

@@ -15,7 +15,7 @@ use super::NODES;
 use super::items::{Item, Kind, Via};
 use crate::Cluster;
 
-/// An account may have 100 secrets. This leaves room for one before each destruction.
+/// An account of an earlier release may have 100 secrets. This leaves room for one before each destruction.
 const RARE_ITEMS: u32 = 50;
 /// Items that are read back at the same time.
 const READS: usize = 8;

@@ -75,6 +75,28 @@ async fn a_scheduled_command_runs_with_the_code_of_the_version_in_service() {
     desk.eventually("muster logs shop", "cleaned two");
 }
 
+#[test]
+async fn an_import_makes_one_version_or_none() {
+    let desk = Desk::new(Engine::Process).await;
+    // Several records of the log, and more secrets than a cluster of release 1.0 allows.
+    let import = |word: &str| {
+        let lines = Vec::from_iter((0..60).map(|number| format!("V{number}={}", word.repeat(500))));
+        desk.write(".", &[("app.env", &lines.join("\n"))]);
+        desk.shell("muster secret import app.env --prefix shop.").0
+    };
+    let version = || desk.shell("muster functions shop -o json | grep -m1 '\"version\"' | tr -cd 0-9").0;
+    let file = format!("command = ['printenv', 'V59']\nprotocol = 'stdio'\n{}", import("one"));
+    desk.shell("muster secret import app.env --prefix other.");
+    desk.up("shop", &[("function.toml", &file)]);
+    import("one");
+    assert_eq!(version(), "1");
+    import("two");
+    assert_eq!((version(), desk.up("shop", &[]).0), ("2".to_owned(), "two".repeat(500)));
+    let (table, said) =
+        desk.shell("muster limit root --secrets 130; ! muster secret import app.env --prefix third.");
+    assert!(table.contains("120") && said.contains("130"), "{table}\n{said}");
+}
+
 async fn finishes_its_job_below_a_shell(engine: Engine) {
     let desk = Desk::new(engine).await;
     // Longer than the node's own grace period.

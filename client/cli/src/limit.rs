@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use clap::ValueEnum;
-use muster_client::api::{Account, AccountLimits, AtEnd, Budget, BudgetPeriod, Limits};
+use muster_client::api::{Account, AtEnd, Budget, BudgetPeriod, FullAccountLimits, FullLimits};
 use serde_json::json;
 
 use super::context::Context;
@@ -38,6 +38,9 @@ pub(super) struct Arguments {
     /// Unpacked size of its packages in bytes
     #[arg(long, value_name = "BYTES")]
     package_bytes: Option<LimitValue>,
+    /// Number of secrets
+    #[arg(long, value_name = "N")]
+    secrets: Option<LimitValue>,
     /// Changes through the API per minute
     #[arg(long, value_name = "N")]
     changes_per_minute: Option<LimitValue>,
@@ -83,7 +86,7 @@ impl Verb {
             Verb::List { account } => list(context, account.as_deref()).await,
             Verb::Show { account } => run(context, Arguments { account, ..Arguments::default() }).await,
             Verb::Delete { account } => {
-                let reset = context.client.set_limits(&account, &Limits::default()).await;
+                let reset = context.client.set_full_limits(&account, &FullLimits::default()).await;
                 reset.changing(format_args!("delete the limits of account `{account}`"))?;
                 note(&format!("account `{account}` has the default limits"));
                 Ok(())
@@ -95,7 +98,8 @@ impl Verb {
 async fn list(context: &Context, account: Option<&str>) -> Result<(), Failure> {
     let (client, mut rows) = (&context.client, Vec::new());
     for Account { name, .. } in accounts::one_or_all(client, account).await.doing("list limits")? {
-        let limits = client.limits(&name).await.doing(format_args!("read the limits of account `{name}`"))?;
+        let limits =
+            client.full_limits(&name).await.doing(format_args!("read the limits of account `{name}`"))?;
         let set = json!(limits.set);
         let set = set.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
         rows.extend(set.map(|(limit, value)| json!({"account": name, "limit": limit, "value": value})));
@@ -140,12 +144,12 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let Context { client, output, .. } = context;
     let account = &arguments.account;
     let present =
-        client.limits(account).await.doing(format_args!("read the limits of account `{account}`"))?;
+        client.full_limits(account).await.doing(format_args!("read the limits of account `{account}`"))?;
     let wanted = arguments.applied_to(present.set.clone())?;
     let limits = match wanted == present.set {
         true => present,
         false => {
-            let set = client.update_limits(account, |limits| *limits = wanted).await;
+            let set = client.update_full_limits(account, |limits| *limits = wanted).await;
             set.changing(format_args!("set the limits of account `{account}`"))?
         }
     };
@@ -156,7 +160,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
 }
 
 impl Arguments {
-    fn applied_to(&self, mut limits: Limits) -> Result<Limits, Failure> {
+    fn applied_to(&self, mut limits: FullLimits) -> Result<FullLimits, Failure> {
         for (setting, limit) in [
             (self.functions, &mut limits.functions),
             (self.spec_bytes, &mut limits.spec_bytes),
@@ -164,6 +168,7 @@ impl Arguments {
             (self.memory_mb, &mut limits.memory_mb),
             (self.cpu_millis, &mut limits.cpu_millis),
             (self.package_bytes, &mut limits.package_bytes),
+            (self.secrets, &mut limits.secrets),
             (self.changes_per_minute, &mut limits.changes_per_minute),
             (self.requests_per_second, &mut limits.requests_per_second),
             (self.in_flight, &mut limits.in_flight),
@@ -198,7 +203,7 @@ impl Arguments {
     }
 }
 
-fn table(limits: &AccountLimits) -> Table {
+fn table(limits: &FullAccountLimits) -> Table {
     let mut table = Table::new(&["LIMIT", ">USED", ">MAX", ""]);
     let (set, in_effect, used) = (values(&limits.set), values(&limits.in_effect), values(&limits.used));
     for (at, name) in NAMES.iter().enumerate() {
@@ -227,29 +232,31 @@ fn table(limits: &AccountLimits) -> Table {
     table
 }
 
-const NAMES: [&str; 7] = [
+const NAMES: [&str; 8] = [
     "functions",
     "spec bytes",
     "instances",
     "memory (MiB)",
     "cpu (thousandths of a core)",
     "package bytes",
+    "secrets",
     "changes per minute",
 ];
 
 /// In the order of [`NAMES`].
-fn values(limits: &Limits) -> [Option<u64>; NAMES.len()] {
-    let Limits {
+fn values(limits: &FullLimits) -> [Option<u64>; NAMES.len()] {
+    let FullLimits {
         functions,
         spec_bytes,
         instances,
         memory_mb,
         cpu_millis,
         package_bytes,
+        secrets,
         changes_per_minute,
         ..
     } = *limits;
-    [functions, spec_bytes, instances, memory_mb, cpu_millis, package_bytes, changes_per_minute]
+    [functions, spec_bytes, instances, memory_mb, cpu_millis, package_bytes, secrets, changes_per_minute]
 }
 
 #[cfg(test)]

@@ -28,14 +28,14 @@ pub(super) fn routes() -> OpenApiRouter<App> {
     get,
     path = "/v1/accounts/{name}/limits",
     params(Read),
-    responses((status = 200, description = "The limits.", body = api::AccountLimits), (status = 403), (status = 404))
+    responses((status = 200, description = "The limits.", body = api::FullAccountLimits), (status = 403), (status = 404))
 )]
 async fn get_limits(
     State(app): State<App>,
     caller: Caller,
     Path(name): Path<String>,
     Params(params): Params<Read>,
-) -> Result<Json<api::AccountLimits>, ApiError> {
+) -> Result<Json<api::FullAccountLimits>, ApiError> {
     let name = AccountName::new(&name)?;
     caller.must_be(&name)?;
     params.consistency.wait_for_state(&app).await?;
@@ -49,16 +49,16 @@ async fn get_limits(
 #[utoipa::path(
     put,
     path = "/v1/accounts/{name}/limits",
-    request_body(content = api::Limits, description = "All limits of the account."),
-    responses((status = 200, description = "The limits.", body = api::AccountLimits), (status = 404))
+    request_body(content = api::FullLimits, description = "All limits of the account."),
+    responses((status = 200, description = "The limits.", body = api::FullAccountLimits), (status = 404))
 )]
 async fn set_limits(
     State(app): State<App>,
     caller: Caller,
     Path(name): Path<String>,
     _: Params<NoParams>,
-    JsonBody(body): JsonBody<api::Limits>,
-) -> Result<Json<api::AccountLimits>, ApiError> {
+    JsonBody(body): JsonBody<api::FullLimits>,
+) -> Result<Json<api::FullAccountLimits>, ApiError> {
     let name = AccountName::new(&name)?;
     let limits = from_api(body).map_err(ApiError::BadRequest)?;
     if !app.consensus.with_state(|state| state.may_set_limits(&caller.account, &name, &limits)) {
@@ -73,7 +73,7 @@ async fn set_limits(
     present(&app, &name)
 }
 
-fn present(app: &App, name: &AccountName) -> Result<Json<api::AccountLimits>, ApiError> {
+fn present(app: &App, name: &AccountName) -> Result<Json<api::FullAccountLimits>, ApiError> {
     let set = read(app, name, |_, account| account.limits)?;
     let published = app.consensus.state();
     let state = &published.state;
@@ -87,31 +87,26 @@ fn present(app: &App, name: &AccountName) -> Result<Json<api::AccountLimits>, Ap
              that charges for invocations: `muster plans assign {name} PLAN`"
         )
     });
-    Ok(Json(api::AccountLimits {
-        warning,
-        set: to_api(set),
-        in_effect: to_api(state.limits_of(name)),
-        used: api::Limits {
-            functions: Some(owned.functions),
-            spec_bytes: Some(owned.spec_bytes),
-            instances: Some(taken.instances),
-            memory_mb: Some(taken.resources.memory_mb),
-            cpu_millis: Some(taken.resources.cpu_millis),
-            package_bytes: Some(state.packages.owned_bytes(name) + state.volumes.owned_bytes(name)),
-            changes_per_minute: Some(state.accounts.changes(name, now)),
-            requests_per_second: None,
-            in_flight: None,
-            budget: set.budget.zip(state.balance(&Subject::Caller(name.clone()), now)).map(
-                |(budget, balance)| api::Budget {
-                    amount: balance.spent.to_string(),
-                    ..budget_to_api(budget)
-                },
-            ),
-        },
-    }))
+    let mut shown = api::FullAccountLimits::default();
+    (shown.warning, shown.set, shown.in_effect) = (warning, to_api(set), to_api(state.limits_of(name)));
+    shown.used = to_api(Limits {
+        functions: Some(owned.functions),
+        spec_bytes: Some(owned.spec_bytes),
+        instances: Some(taken.instances),
+        memory_mb: Some(taken.resources.memory_mb),
+        cpu_millis: Some(taken.resources.cpu_millis),
+        package_bytes: Some(state.packages.owned_bytes(name) + state.volumes.owned_bytes(name)),
+        changes_per_minute: Some(state.accounts.changes(name, now)),
+        secrets: Some(state.secrets.owned_by(name).count() as u64),
+        ..Limits::default()
+    });
+    let balance = set.budget.zip(state.balance(&Subject::Caller(name.clone()), now));
+    shown.used.budget = balance
+        .map(|(budget, balance)| api::Budget { amount: balance.spent.to_string(), ..budget_to_api(budget) });
+    Ok(Json(shown))
 }
 
-pub(super) fn from_api(limits: api::Limits) -> Result<Limits, String> {
+pub(super) fn from_api(limits: api::FullLimits) -> Result<Limits, String> {
     let budget = limits.budget.map(|budget| {
         let api::Budget { amount, period: api::BudgetPeriod::Month, at_end } = budget;
         let at_end = match at_end {
@@ -132,22 +127,27 @@ pub(super) fn from_api(limits: api::Limits) -> Result<Limits, String> {
         requests_per_second: limits.requests_per_second,
         in_flight: limits.in_flight,
         budget: budget.transpose()?,
+        secrets: limits.secrets,
     })
 }
 
-pub(super) fn to_api(limits: Limits) -> api::Limits {
-    api::Limits {
-        functions: limits.functions,
-        spec_bytes: limits.spec_bytes,
-        instances: limits.instances,
-        memory_mb: limits.memory_mb,
-        cpu_millis: limits.cpu_millis,
-        package_bytes: limits.package_bytes,
-        changes_per_minute: limits.changes_per_minute,
-        requests_per_second: limits.requests_per_second,
-        in_flight: limits.in_flight,
-        budget: limits.budget.map(budget_to_api),
-    }
+pub(super) fn to_api(limits: Limits) -> api::FullLimits {
+    let mut shown = api::FullLimits::default();
+    Limits {
+        functions: shown.functions,
+        spec_bytes: shown.spec_bytes,
+        instances: shown.instances,
+        memory_mb: shown.memory_mb,
+        cpu_millis: shown.cpu_millis,
+        package_bytes: shown.package_bytes,
+        changes_per_minute: shown.changes_per_minute,
+        requests_per_second: shown.requests_per_second,
+        in_flight: shown.in_flight,
+        secrets: shown.secrets,
+        budget: _,
+    } = limits;
+    shown.budget = limits.budget.map(budget_to_api);
+    shown
 }
 
 fn budget_to_api(budget: Budget) -> api::Budget {

@@ -1,5 +1,8 @@
 //! Secrets: set one, list them, delete one. No answer contains a value.
 
+mod import;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Json;
@@ -25,7 +28,9 @@ use super::paging::{Page, PageParams, Paged};
 const ATTEMPTS_MAX: usize = 5;
 
 pub(super) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new().routes(routes!(list_secrets)).routes(routes!(put_secret, delete_secret))
+    OpenApiRouter::new()
+        .routes(routes!(list_secrets, import::import_secrets))
+        .routes(routes!(put_secret, delete_secret))
 }
 
 /// Sets a secret of the caller's account.
@@ -58,7 +63,7 @@ async fn put_secret(
         return Err(ApiError::BadRequest("the body is empty: send the value of the secret".into()));
     }
     let owner = caller.account.clone();
-    super::functions::launchable::check_new_value(&app, &owner, &name, &value)?;
+    super::functions::launchable::check_new_values(&app, &owner, &[(name.clone(), value.to_vec())].into())?;
     let sealed = app.secrets.seal(&owner, &name, &value).await;
     let (key, sealed) = sealed.map_err(|error| ApiError::Unavailable(error.to_string()))?;
     let existed = app.consensus.with_state(|state| state.secrets.get(&owner, &name).is_some());
@@ -144,11 +149,15 @@ async fn delete_secret(
 }
 
 fn listed(state: &ClusterState, owner: &AccountName) -> Vec<api::Secret> {
+    let mut users = BTreeMap::<_, Vec<String>>::new();
+    for (function, used) in state.secret_uses(owner) {
+        used.into_iter().for_each(|secret| users.entry(secret).or_default().push(function.to_string()));
+    }
     let secrets = state.secrets.owned_by(owner).map(|(name, secret)| api::Secret {
         name: name.to_string(),
         created_at: time(secret.created_at),
         changed_at: time(secret.changed_at),
-        functions: state.functions_with_secret(owner, name).map(ToString::to_string).collect(),
+        functions: users.remove(name).unwrap_or_default(),
     });
     secrets.collect()
 }

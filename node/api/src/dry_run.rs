@@ -3,7 +3,7 @@
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
-use crate::{Action, FullPlan, FullSpec, FunctionSpec, Limits, Plan, Role};
+use crate::{Action, FullLimits, FullPlan, FullSpec, FunctionSpec, Limits, Plan, Role};
 
 /// `POST /v1/dry-run`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -51,6 +51,7 @@ pub enum Change {
         name: String,
         role: Role,
     },
+    #[serde(skip_deserializing)]
     SetLimits {
         name: String,
         limits: Box<Limits>,
@@ -93,12 +94,23 @@ pub enum Change {
         name: String,
         plan: Box<FullPlan>,
     },
+    #[serde(rename = "set_limits")]
+    #[non_exhaustive]
+    SetFullLimits {
+        name: String,
+        limits: Box<FullLimits>,
+    },
 }
 
 impl Change {
     /// A [`Change::PutFullFunction`].
     pub fn put_function(name: &str, spec: FullSpec) -> Self {
         Change::PutFullFunction { name: name.to_owned(), spec: Box::new(spec) }
+    }
+
+    /// A [`Change::SetFullLimits`].
+    pub fn set_limits(name: &str, limits: FullLimits) -> Self {
+        Change::SetFullLimits { name: name.to_owned(), limits: Box::new(limits) }
     }
 
     /// A [`Change::PutFullPlan`].
@@ -113,7 +125,7 @@ impl Serialize for Change {
     }
 }
 
-/// `put_function` and `put_plan` are read as [`Change::PutFunction`] and [`Change::PutPlan`] if that loses nothing.
+/// `put_function`, `put_plan` and `set_limits` are read as the variants without `Full` if that loses nothing.
 impl<'de> Deserialize<'de> for Change {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Ok(match Change::deserialize(deserializer)? {
@@ -122,6 +134,9 @@ impl<'de> Deserialize<'de> for Change {
             }
             Change::PutFullPlan { name, plan } if plan.functions.is_empty() => {
                 Change::PutPlan { name, plan: Box::new(plan.into_base()) }
+            }
+            Change::SetFullLimits { name, limits } if limits.secrets.is_none() => {
+                Change::SetLimits { name, limits: Box::new(limits.into_base()) }
             }
             change => change,
         })

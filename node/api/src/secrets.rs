@@ -15,3 +15,16 @@ pub struct Secret {
     /// The functions that use it.
     pub functions: Vec<String>,
 }
+
+/// The response of `PATCH /v1/secrets`: the names of the secrets, by what has happened to them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ImportedSecrets {
+    pub created: Vec<String>,
+    pub replaced: Vec<String>,
+    /// They had these values already.
+    pub unchanged: Vec<String>,
+    /// The functions that use a secret that was created or replaced.
+    pub functions: Vec<String>,
+}

@@ -9,9 +9,11 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use crate::accounts;
 use crate::ids::{AccountName, ChangeId, InvalidId, SealingKeyId};
 use crate::rejection::{Rejection, ResourceKind};
 use crate::units::Timestamp;
+use crate::version::Version;
 
 /// Bytes of one value: enough for a certificate with its chain.
 pub const VALUE_MAX: usize = 64 * 1024;
@@ -19,8 +21,16 @@ pub const VALUE_MAX: usize = 64 * 1024;
 const SEALING_OVERHEAD_MAX: usize = 64;
 /// Bytes of an encrypted value in one command, which must fit a log record. A larger value is sent in two parts.
 pub const PART_MAX: usize = 40 * 1024;
-/// Secrets of one account. Every node keeps them in memory.
-pub const SECRETS_PER_ACCOUNT_MAX: usize = 100;
+/// From this cluster version on, secrets are imported in one change, and their number is a limit of the account.
+pub const IMPORTS_SINCE: Version = Version(16);
+/// Secrets of one account before [`IMPORTS_SINCE`].
+const FORMER_SECRETS_MAX: u64 = 100;
+/// Bytes of a user's values for each secret that the account may have, on average. Every node keeps them in memory.
+const BYTES_PER_SECRET: u64 = 8 * 1024;
+/// Secrets of one import, so that their names fit a log record beside a part.
+pub const IMPORT_SECRETS_MAX: usize = 256;
+/// Bytes of the values of one import: as many as a function can have as variables.
+pub const IMPORT_BYTES_MAX: usize = 256 * 1024;
 /// Characters in a name, which is also the name of a file.
 const NAME_MAX: usize = 64;
 
@@ -41,15 +51,28 @@ pub enum Command {
     },
     /// Deletes a secret. Without `force` no function may use it.
     Delete { owner: AccountName, name: SecretName, force: bool },
+    /// Adds to what `Begin` has brought, which has `offset` bytes so far.
+    Append { owner: AccountName, change: ChangeId, offset: u32, part: Sealed },
+    /// As `Set` for several secrets: all of them, or none. A function gets one new version.
+    Import {
+        owner: AccountName,
+        change: ChangeId,
+        key: SealingKeyId,
+        /// The length of each value, in the order in which the parts have them. `part` is the last.
+        lengths: Vec<(SecretName, u32)>,
+        part: Sealed,
+    },
 }
 
 impl Command {
     /// The account whose secrets change.
     pub fn owner(&self) -> &AccountName {
         match self {
-            Command::Begin { owner, .. } | Command::Set { owner, .. } | Command::Delete { owner, .. } => {
-                owner
-            }
+            Command::Begin { owner, .. }
+            | Command::Set { owner, .. }
+            | Command::Delete { owner, .. }
+            | Command::Append { owner, .. }
+            | Command::Import { owner, .. } => owner,
         }
     }
 }
@@ -189,6 +212,76 @@ impl Secrets {
         Ok(())
     }
 
+    pub(crate) fn append(
+        &mut self,
+        owner: &AccountName,
+        change: ChangeId,
+        offset: u32,
+        part: &Sealed,
+    ) -> Result<(), Rejection> {
+        let earlier = self.begun_by(owner, change);
+        let whole = [earlier.get(..offset as usize).ok_or_else(interrupted)?, &part.0].concat();
+        if whole.len() > IMPORT_BYTES_MAX + IMPORT_SECRETS_MAX * SEALING_OVERHEAD_MAX {
+            return Err(Rejection::Limit { what: "bytes in an import".into(), max: IMPORT_BYTES_MAX as u64 });
+        }
+        if whole.len() > earlier.len() {
+            self.begun.insert(owner.clone(), (change, Sealed(whole.into())));
+        }
+        Ok(())
+    }
+
+    /// Returns false if the change was made before. After an error, some of the secrets may be set.
+    pub(crate) fn import(
+        &mut self,
+        owner: &AccountName,
+        (change, key): (ChangeId, SealingKeyId),
+        lengths: &[(SecretName, u32)],
+        part: &Sealed,
+        now: Timestamp,
+    ) -> Result<bool, Rejection> {
+        if lengths.iter().any(|(name, _)| self.get(owner, name).is_some_and(|secret| secret.change == change))
+        {
+            return Ok(false);
+        }
+        let whole = [self.begun_by(owner, change), &part.0].concat();
+        let mut rest = whole.as_slice();
+        for (name, length) in lengths {
+            let value = rest.split_off(..*length as usize).ok_or_else(interrupted)?;
+            self.set(owner, name, change, key, (false, &Sealed(value.into())), now)?;
+        }
+        if whole.len() > part.0.len() {
+            self.begun.remove(owner);
+        }
+        Ok(true)
+    }
+
+    fn begun_by(&self, owner: &AccountName, change: ChangeId) -> &[u8] {
+        self.begun.get(owner).filter(|(begun, _)| *begun == change).map_or(&[], |(_, part)| &part.0)
+    }
+
+    /// Refuses what an account has more of than `before`, if it exceeds the limit. `None`: there is no limit.
+    pub(crate) fn check_room(
+        &self,
+        before: &Secrets,
+        owner: &AccountName,
+        limit: Option<u64>,
+        version: Version,
+    ) -> Result<(), Rejection> {
+        let totals = |secrets: &Secrets| {
+            let values = secrets.owned_by(owner).map(|(_, secret)| secret.value.0.len() as u64);
+            values.fold((0, 0), |(count, bytes), more| (count + 1, bytes + more))
+        };
+        let ((count, bytes), (count_before, bytes_before)) = (totals(self), totals(before));
+        if version < IMPORTS_SINCE {
+            let refusal = || Rejection::Limit { what: "secrets per account".into(), max: FORMER_SECRETS_MAX };
+            return if count > FORMER_SECRETS_MAX { Err(refusal()) } else { Ok(()) };
+        }
+        accounts::check_limit("secrets", count, limit.filter(|_| count > count_before))?;
+        let bytes_max =
+            limit.map(|limit| limit.max(accounts::SECRETS_DEFAULT).saturating_mul(BYTES_PER_SECRET));
+        accounts::check_limit("bytes of secrets", bytes, bytes_max.filter(|_| bytes > bytes_before))
+    }
+
     /// Returns false if the change was made before.
     pub(crate) fn set(
         &mut self,
@@ -203,20 +296,13 @@ impl Secrets {
         if existing.is_some_and(|secret| secret.change == change) {
             return Ok(false);
         }
-        if existing.is_none() && self.owned_by(owner).count() >= SECRETS_PER_ACCOUNT_MAX {
-            let max = SECRETS_PER_ACCOUNT_MAX as u64;
-            return Err(Rejection::Limit { what: "secrets per account".into(), max });
-        }
         let created_at = existing.map_or(now, |secret| secret.created_at);
         let value = match (continues, self.begun.get(owner)) {
             (false, _) => part.clone(),
             (true, Some((begun, first))) if *begun == change => {
                 Sealed([first.0.as_ref(), part.0.as_ref()].concat().into())
             }
-            (true, _) => {
-                let why = "the account set another large secret at the same time: try again";
-                return Err(Rejection::Stale(why.into()));
-            }
+            (true, _) => return Err(interrupted()),
         };
         check_size(value.0.len())?;
         if continues {
@@ -243,6 +329,10 @@ impl Secrets {
         }
         self.begun.remove(owner);
     }
+}
+
+fn interrupted() -> Rejection {
+    Rejection::Stale("the account set another large secret at the same time: try again".into())
 }
 
 fn check_size(bytes: usize) -> Result<(), Rejection> {
@@ -280,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn values_and_the_number_of_secrets_are_limited() {
+    fn values_are_limited_and_each_account_has_its_own() {
         let mut secrets = Secrets::default();
         let (alice, bob): (AccountName, AccountName) = ("alice".parse().unwrap(), "bob".parse().unwrap());
         let key = SealingKeyId(1);
@@ -299,7 +389,6 @@ mod tests {
         for number in 0..100 {
             assert_eq!(set(&alice, &format!("s{number}"), 10 + number, 1), Ok(true));
         }
-        assert!(matches!(set(&alice, "one-more", 200, 1), Err(Rejection::Limit { .. })));
         assert_eq!(set(&alice, "s7", 201, 2), Ok(true), "an existing one can be replaced");
         assert_eq!(set(&alice, "s7", 201, 2), Ok(false), "a repetition changes nothing");
         assert_eq!(set(&bob, "s7", 202, 3), Ok(true), "other accounts have their own");

@@ -224,7 +224,7 @@ pub(super) async fn send(client: &Client, change: &Change) -> Result<Option<Func
         Change::DeletePlan { name } => client.delete_plan(name).await?,
         Change::CreateAccount { name, role } => drop(client.create_account(name, *role).await?),
         Change::SetRole { name, role } => drop(client.set_role(name, *role).await?),
-        Change::SetLimits { name, limits } => drop(client.set_limits(name, limits).await?),
+        Change::SetFullLimits { name, limits, .. } => drop(client.set_full_limits(name, limits).await?),
         Change::AssignPlan { name, plan } => drop(client.assign_plan(name, plan, None).await?),
         Change::SchedulePlan(new) => {
             client.assign_plan(&new.account, &new.plan, Some(new.from.clone())).await?;

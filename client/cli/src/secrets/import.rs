@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::io::{IsTerminal, stdin};
 use std::path::PathBuf;
 
+use muster_client::Client;
 use muster_client::api::Secret;
 use muster_core::functions::check_secret_variable;
-use muster_core::secrets::{SECRETS_PER_ACCOUNT_MAX, SecretName};
+use muster_core::secrets::{IMPORTS_SINCE, SecretName};
 
 use super::Dotenv;
 use crate::context::Context;
 use crate::failure::{ErrorContext, Failure};
 use crate::output::note;
+use crate::ticket::patiently;
 use crate::{file, function_file};
 
 #[derive(clap::Args)]
@@ -37,16 +39,36 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     }
     let names = arguments.names(&file)?;
     arguments.check(&names, &context.client.secrets().await.doing("list the secrets")?)?;
-    for (done, (variable, name)) in names.iter().enumerate() {
-        let stopped =
-            |_: &Failure| note(&format!("{done} of {} secrets were stored: repeat the import", names.len()));
-        super::set(&context.client, name, file.variables[*variable].as_bytes()).await.inspect_err(stopped)?;
-    }
+    let values = names.iter().map(|(variable, name)| (name.clone(), file.variables[*variable].clone()));
+    store(&context.client, &values.collect()).await?;
     note(
         "to pass them as variables, add this to the end of function.toml, and move any other `secret_env` into it:",
     );
     let table = BTreeMap::from([("secret_env", names)]);
     context.output.show(&table, || toml::to_string(&table).expect("strings can be written as TOML"))
+}
+
+async fn store(client: &Client, values: &BTreeMap<String, String>) -> Result<(), Failure> {
+    if crate::up::platform(client).await?.cluster_version < Some(IMPORTS_SINCE.0) {
+        for (done, (name, value)) in values.iter().enumerate() {
+            let stopped = |_: &Failure| {
+                note(&format!("{done} of {} secrets were stored: repeat the import", values.len()))
+            };
+            super::set(client, name, value.as_bytes()).await.inspect_err(stopped)?;
+        }
+        return Ok(());
+    }
+    let imported = patiently(|| client.import_secrets(values)).await.changing("import the secrets")?;
+    for (what, names) in [("created", &imported.created), ("replaced", &imported.replaced)] {
+        names.iter().for_each(|name| note(&format!("secret `{name}` {what}")));
+    }
+    if !imported.unchanged.is_empty() {
+        note(&format!("{} of {} secrets are unchanged", imported.unchanged.len(), values.len()));
+    }
+    if !imported.functions.is_empty() {
+        note(&format!("new instances of {} get the new values", imported.functions.join(", ")));
+    }
+    Ok(())
 }
 
 impl Arguments {
@@ -81,14 +103,7 @@ impl Arguments {
     }
 
     fn check(&self, names: &Names<'_>, present: &[Secret]) -> Result<(), Failure> {
-        let replaced =
-            Vec::from_iter(present.iter().filter(|secret| names.values().any(|name| *name == secret.name)));
-        let total = present.len() + names.len() - replaced.len();
-        if total > SECRETS_PER_ACCOUNT_MAX {
-            return Err(Failure::failed(format!(
-                "nothing was stored: the account would have {total} secrets, and at most {SECRETS_PER_ACCOUNT_MAX} are allowed"
-            )));
-        }
+        let replaced = present.iter().filter(|secret| names.values().any(|name| *name == secret.name));
         // Many apps have a `DATABASE_URL`, and a replaced value is lost. A script without a project is taken to rotate its secrets.
         let app = function_file::read(&self.file.with_file_name(function_file::NAME), true).ok();
         let is_of_other = |secret: &Secret| match &app {

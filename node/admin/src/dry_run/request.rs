@@ -1,6 +1,6 @@
 //! The body of a dry run.
 
-use muster_api::{Action, AssignedPlan, FullPlan, Limits, Reschedule, Role};
+use muster_api::{Action, AssignedPlan, FullLimits, FullPlan, Reschedule, Role};
 use muster_wire::{FunctionSpec, Route};
 use serde::{Deserialize, Serialize};
 
@@ -42,7 +42,7 @@ pub(super) enum Change {
     },
     SetLimits {
         name: String,
-        limits: Box<Limits>,
+        limits: Box<FullLimits>,
     },
     AssignPlan {
         name: String,

@@ -1,6 +1,8 @@
 //! Refuses at once what would make every launch fail. Hosts check it again, because the replicated state has neither the values of
 //! secrets nor the settings of nodes.
 
+use std::collections::BTreeMap;
+
 use muster_core::functions::{EngineKind, InvalidSpec, Spec};
 use muster_core::ids::{AccountName, FunctionName};
 use muster_core::rejection::Rejection;
@@ -44,15 +46,18 @@ pub(super) async fn check_secret_env(
     SecretEnv::of(spec, &values).map(drop).map_err(Rejection::Invalid)
 }
 
-/// Refuses a new value that the functions with this secret could not take as a variable.
-pub(crate) fn check_new_value(
+/// Refuses new values that the functions with these secrets could not take as variables. Otherwise returns those functions.
+pub(crate) fn check_new_values(
     app: &App,
     owner: &AccountName,
-    secret: &SecretName,
-    value: &[u8],
-) -> Result<(), Rejection> {
-    let (published, values) = (app.consensus.state(), [(secret.clone(), SecretValue::new(value))].into());
-    for name in published.state.functions_with_secret(owner, secret) {
+    new: &BTreeMap<SecretName, Vec<u8>>,
+) -> Result<Vec<String>, Rejection> {
+    let values = new.iter().map(|(name, value)| (name.clone(), SecretValue::new(value.as_slice()))).collect();
+    let (published, mut users) = (app.consensus.state(), Vec::new());
+    for (name, _) in
+        published.state.secret_uses(owner).filter(|(_, used)| used.iter().any(|it| new.contains_key(*it)))
+    {
+        users.push(name.to_string());
         let Some(function) = published.state.functions.get(name.as_str()) else { continue };
         for version in function.served_versions() {
             SecretEnv::of(&version.spec, &values).map_err(|why| {
@@ -60,5 +65,5 @@ pub(crate) fn check_new_value(
             })?;
         }
     }
-    Ok(())
+    Ok(users)
 }

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Budget, Role};
+use crate::layout::Since;
 use crate::rejection::Rejection;
 use crate::resources::Resources;
 use crate::units::{Millis, Timestamp};
@@ -12,6 +13,8 @@ pub const FUNCTIONS_DEFAULT: u64 = 100;
 /// Bytes of the specs of all kept versions of an account's functions, as
 /// [`Spec::weight`](crate::functions::Spec::weight) counts them. Every node keeps them in memory.
 pub const SPEC_BYTES_DEFAULT: u64 = 8 << 20;
+/// Secrets of one account: 40 variables for each of 50 apps.
+pub const SECRETS_DEFAULT: u64 = 2000;
 /// Live instances of all functions of one account.
 pub const INSTANCES_DEFAULT: u64 = 200;
 /// Bytes of an account's packages on a node's disk: 8 GiB.
@@ -41,6 +44,8 @@ pub struct Limits {
     pub requests_per_second: Option<u64>,
     pub in_flight: Option<u64>,
     pub budget: Option<Budget>,
+    #[serde(with = "Since::<16>")]
+    pub secrets: Option<u64>,
 }
 
 impl Limits {
@@ -59,6 +64,7 @@ impl Limits {
             cpu_millis: self.cpu_millis.or(Some(capacity.cpu_millis / CAPACITY_SHARE)),
             package_bytes: self.package_bytes.or(Some(PACKAGE_BYTES_DEFAULT)),
             changes_per_minute: self.changes_per_minute.or(Some(CHANGES_PER_MINUTE_DEFAULT)),
+            secrets: self.secrets.or(Some(SECRETS_DEFAULT)),
             ..self
         }
     }

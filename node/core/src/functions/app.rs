@@ -8,14 +8,14 @@ use super::{
     Command, InvalidSpec, Payer, Protocol, Purpose, Spec, SpecEdit, TIMEOUT_MAX, WorkerSpec, check, within,
 };
 use crate::layout::Since;
-use crate::secrets::{SECRETS_PER_ACCOUNT_MAX, SecretName};
+use crate::secrets::SecretName;
 use crate::units::Millis;
 use crate::version::Version;
 
 /// Earlier releases cannot decode [`Protocol::None`].
 pub const WORKERS_SINCE: Version = Version(10);
-/// Variables in `secret_env`: one for each secret that an account can have.
-pub const SECRET_ENV_MAX: usize = SECRETS_PER_ACCOUNT_MAX;
+/// Variables in `secret_env`. Each start of an instance decrypts them.
+pub const SECRET_ENV_MAX: usize = 100;
 /// The values of `secret_env` together. Linux usually allows 2 MiB for a process's arguments and environment.
 pub const SECRET_ENV_BYTES_MAX: usize = 256 * 1024;
 const RELEASE_TIMEOUT: Millis = Millis::from_secs(600);

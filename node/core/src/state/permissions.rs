@@ -57,7 +57,7 @@ impl ClusterState {
     }
 
     /// Whether the role of an account allows it to manage functions.
-    pub(super) fn may_manage_any(&self, name: &AccountName) -> bool {
+    pub fn may_manage_any(&self, name: &AccountName) -> bool {
         self.accounts.get(name.as_str()).is_some_and(|account| account.role.may_be_granted(Action::Manage))
     }
 

@@ -1,13 +1,15 @@
 //! Applies the commands of [`secrets`](crate::secrets), and decides which secrets and which other functions a function
 //! may use.
 
+use std::collections::BTreeSet;
+
 use super::{ClusterState, CommandResult, Reply};
 use crate::accounts::Action;
 use crate::functions::{Spec, Version};
 use crate::ids::{AccountName, ChangeId, FunctionName, InstanceId};
 use crate::instances::{DrainReason, Instance};
 use crate::rejection::Rejection;
-use crate::secrets::{Command, SecretName};
+use crate::secrets::{Command, SecretName, Secrets};
 
 impl ClusterState {
     pub(super) fn secrets_command(&mut self, command: &Command) -> CommandResult {
@@ -17,9 +19,19 @@ impl ClusterState {
         match command {
             Command::Begin { owner, change, part } => self.secrets.begin(owner, *change, part)?,
             Command::Set { owner, name, change, key, continues, part } => {
-                let value = (*continues, part);
-                if self.secrets.set(owner, name, *change, *key, value, self.clock)? {
-                    self.replace_users(owner, name, *change);
+                let (value, mut secrets) = ((*continues, part), self.secrets.clone());
+                if secrets.set(owner, name, *change, *key, value, self.clock)? {
+                    self.adopt_secrets(secrets, owner, &[name], *change)?;
+                }
+            }
+            Command::Append { owner, change, offset, part } => {
+                self.secrets.append(owner, *change, *offset, part)?
+            }
+            Command::Import { owner, change, key, lengths, part } => {
+                let mut secrets = self.secrets.clone();
+                if secrets.import(owner, (*change, *key), lengths, part, self.clock)? {
+                    let names = Vec::from_iter(lengths.iter().map(|(name, _)| name));
+                    self.adopt_secrets(secrets, owner, &names, *change)?;
                 }
             }
             Command::Delete { owner, name, force } => {
@@ -47,24 +59,39 @@ impl ClusterState {
         owner: &AccountName,
         secret: &SecretName,
     ) -> impl Iterator<Item = &FunctionName> {
-        let owns_some = self.functions.owned(owner).functions > 0;
-        let functions = self.functions.iter().take_while(move |_| owns_some);
-        functions
-            .filter(move |(_, function)| {
-                function.owner == *owner
-                    && function
-                        .served_versions()
-                        .any(|version| version.spec.needed_secrets().any(|name| name == secret))
-            })
-            .map(|(name, _)| name)
+        self.secret_uses(owner).filter(move |(_, used)| used.contains(secret)).map(|(name, _)| name)
     }
 
-    /// Replaces the instances that have the old value of a secret.
-    fn replace_users(&mut self, owner: &AccountName, secret: &SecretName, change: ChangeId) {
-        let users: Vec<FunctionName> = self.functions_with_secret(owner, secret).cloned().collect();
-        for name in users {
-            self.replace_instances(&name, change, |version| version.spec.reveals(secret));
+    /// Each function of an account, with the secrets that it uses.
+    pub fn secret_uses(
+        &self,
+        owner: &AccountName,
+    ) -> impl Iterator<Item = (&FunctionName, BTreeSet<&SecretName>)> {
+        let owns_some = self.functions.owned(owner).functions > 0;
+        let functions = self.functions.iter().take_while(move |_| owns_some);
+        functions.filter(move |(_, function)| function.owner == *owner).map(|(name, function)| {
+            (name, function.served_versions().flat_map(|version| version.spec.needed_secrets()).collect())
+        })
+    }
+
+    /// Takes over a copy in which some secrets of an account are new, and replaces the instances that have their old values.
+    fn adopt_secrets(
+        &mut self,
+        secrets: Secrets,
+        owner: &AccountName,
+        changed: &[&SecretName],
+        change: ChangeId,
+    ) -> Result<(), Rejection> {
+        secrets.check_room(&self.secrets, owner, self.limits_of(owner).secrets, self.version)?;
+        self.secrets = secrets;
+        let users =
+            self.secret_uses(owner).filter(|(_, used)| changed.iter().any(|secret| used.contains(secret)));
+        for name in Vec::from_iter(users.map(|(name, _)| name.clone())) {
+            self.replace_instances(&name, change, |version| {
+                changed.iter().any(|secret| version.spec.reveals(secret))
+            });
         }
+        Ok(())
     }
 
     /// If the current version of a function is affected, repeats it as a new one, so that its instances are replaced like

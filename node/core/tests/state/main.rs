@@ -9,6 +9,7 @@ mod export;
 mod formats;
 mod generator;
 mod hosting;
+mod imports;
 mod jobs;
 mod month_end;
 mod oracle;

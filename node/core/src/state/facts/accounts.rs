@@ -93,6 +93,7 @@ fn limits_text(limits: &Limits) -> impl fmt::Display {
         requests_per_second,
         in_flight,
         budget,
+        secrets,
     } = limits;
     let all = [
         ("functions", functions),
@@ -104,6 +105,7 @@ fn limits_text(limits: &Limits) -> impl fmt::Display {
         ("changes_per_minute", changes_per_minute),
         ("requests_per_second", requests_per_second),
         ("in_flight", in_flight),
+        ("secrets", secrets),
     ];
     fmt::from_fn(move |f| {
         let mut separator = "";

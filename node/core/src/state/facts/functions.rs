@@ -108,6 +108,17 @@ pub(super) fn secret(command: &secrets::Command) -> Facts<'_> {
         secrets::Command::Set { name, .. } => audited(FIRST, permission, Nothing, move |_| {
             Change::new("secret.set", name, format_args!("of `{owner}`"))
         }),
+        secrets::Command::Append { .. } => unaudited(secrets::IMPORTS_SINCE, permission, Nothing),
+        secrets::Command::Import { lengths, .. } => {
+            audited(secrets::IMPORTS_SINCE, permission, Nothing, move |_| {
+                let names = Vec::from_iter(lengths.iter().map(|(name, _)| name.as_str()));
+                Change::new(
+                    "secret.import",
+                    owner,
+                    format_args!("{} secrets: {}", names.len(), names.join(", ")),
+                )
+            })
+        }
         secrets::Command::Delete { name, .. } => audited(FIRST, permission, Nothing, move |_| {
             Change::new("secret.delete", name, format_args!("of `{owner}`"))
         }),

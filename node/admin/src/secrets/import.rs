@@ -1,0 +1,126 @@
+//! Sets several secrets in one change.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use muster_api as api;
+use muster_core::ids::{AccountName, ChangeId, SealingKeyId};
+use muster_core::secrets::{
+    Command, IMPORT_BYTES_MAX, IMPORT_SECRETS_MAX, PART_MAX, Sealed, SecretName, VALUE_MAX,
+};
+use muster_core::{Command as Any, Rejection};
+use muster_problem::ApiError;
+use muster_util::random;
+
+use super::ATTEMPTS_MAX;
+use crate::app::App;
+use crate::extract::{Caller, NoParams, Params, read_body};
+use crate::functions::launchable;
+
+/// With room for names and escapes.
+const BODY_MAX: usize = 4 * IMPORT_BYTES_MAX;
+
+type Values = BTreeMap<SecretName, Vec<u8>>;
+
+/// Sets several secrets of the caller's account: all of them, or none.
+///
+/// A function that uses any of them gets one new version. A secret that has its value already is left alone, so repeating the
+/// request changes nothing. Needs cluster version 16.
+#[utoipa::path(
+    patch,
+    path = "/v1/secrets",
+    request_body(content = BTreeMap<String, String>, description = "The values by name: at most 256, with 256 KiB together."),
+    responses((status = 200, description = "What has changed.", body = api::ImportedSecrets), (status = 409), (status = 507))
+)]
+pub(super) async fn import_secrets(
+    State(app): State<App>,
+    caller: Caller,
+    _: Params<NoParams>,
+    request: Request<Body>,
+) -> Result<Json<api::ImportedSecrets>, ApiError> {
+    caller.must_have_changes_left(&app)?;
+    app.disk.room_for_change()?;
+    let (mut values, owner) = (parse(&read_body(request, BODY_MAX).await?)?, &caller.account);
+    app.consensus.linearize().await?;
+    // The response tells whether a guess was right, so the right to set secrets is checked even if nothing changes.
+    if !app.consensus.with_state(|state| state.may_manage_any(owner)) {
+        return Err(Rejection::Forbidden(format!("the account `{owner}` may not do this")).into());
+    }
+    let mut result = api::ImportedSecrets::default();
+    for (name, value) in values.clone() {
+        let present = app.secrets.reveal(owner, &BTreeSet::from([name.clone()])).await.unwrap_or_default();
+        let list = if present.get(&name).is_some_and(|present| present.reveal() == value) {
+            values.remove(&name);
+            &mut result.unchanged
+        } else if app.consensus.with_state(|state| state.secrets.get(owner, &name).is_some()) {
+            &mut result.replaced
+        } else {
+            &mut result.created
+        };
+        list.push(name.to_string());
+    }
+    if values.is_empty() {
+        return Ok(Json(result));
+    }
+    result.functions = launchable::check_new_values(&app, owner, &values)?;
+    for attempt in 1.. {
+        match store(&app, &caller, &values).await {
+            Err(ApiError::Rejected(Rejection::Stale(_))) if attempt < ATTEMPTS_MAX => {}
+            stored => return stored.map(|()| Json(result)),
+        }
+    }
+    unreachable!("the last attempt returns")
+}
+
+/// Its errors quote no value.
+fn parse(body: &[u8]) -> Result<Values, ApiError> {
+    let refuse = |why: String| Err(ApiError::BadRequest(format!("nothing was stored: {why}")));
+    let Ok(given) = serde_json::from_slice::<BTreeMap<String, String>>(body) else {
+        return refuse("the body must be a JSON object with a string for each secret".into());
+    };
+    if given.len() > IMPORT_SECRETS_MAX || given.values().map(String::len).sum::<usize>() > IMPORT_BYTES_MAX {
+        return refuse(format!("an import has at most {IMPORT_SECRETS_MAX} secrets, with 256 KiB together"));
+    }
+    let mut values = Values::new();
+    for (name, value) in given {
+        let name: SecretName = name.parse()?;
+        if !(1..=VALUE_MAX).contains(&value.len()) {
+            return refuse(format!("the value of `{name}` is empty, or longer than 64 KiB"));
+        }
+        values.insert(name, value.into_bytes());
+    }
+    Ok(values)
+}
+
+async fn store(app: &App, caller: &Caller, values: &Values) -> Result<(), ApiError> {
+    let (owner, change) = (&caller.account, ChangeId(random::id()));
+    let (key, lengths, whole) = seal(app, owner, values).await?;
+    let (earlier, last) = whole.split_at((whole.len() - 1) / PART_MAX * PART_MAX);
+    for (offset, part) in (0..).step_by(PART_MAX).zip(earlier.chunks(PART_MAX)) {
+        let append = Command::Append { owner: owner.clone(), change, offset, part: Sealed(part.into()) };
+        caller.change(app, Any::Secrets(append)).await?;
+    }
+    let import = Command::Import { owner: owner.clone(), change, key, lengths, part: Sealed(last.into()) };
+    caller.change(app, Any::Secrets(import)).await.map(drop)
+}
+
+async fn seal(
+    app: &App,
+    owner: &AccountName,
+    values: &Values,
+) -> Result<(SealingKeyId, Vec<(SecretName, u32)>, Vec<u8>), ApiError> {
+    let (mut keys, mut lengths, mut whole) = (BTreeSet::new(), Vec::new(), Vec::new());
+    for (name, value) in values {
+        let sealed = app.secrets.seal(owner, name, value).await;
+        let (key, sealed) = sealed.map_err(|error| ApiError::Unavailable(error.to_string()))?;
+        keys.insert(key);
+        lengths.push((name.clone(), u32::try_from(sealed.len()).expect("a value has at most 64 KiB")));
+        whole.extend(sealed);
+    }
+    match keys.pop_first().filter(|_| keys.is_empty()) {
+        Some(key) => Ok((key, lengths, whole)),
+        None => Err(Rejection::Stale("the key for secrets is being replaced: try again".into()).into()),
+    }
+}
