@@ -16,10 +16,12 @@ pub(crate) struct Dotenv {
     pub(super) warnings: Vec<Remark>,
     /// The name of each assignment, and its text without a comment.
     assignments: Vec<(String, String)>,
+    /// Whether `\'` at the end of a line is an apostrophe, and not a backslash before the closing quote.
+    escapes_at_line_end: bool,
 }
 
 /// It quotes nothing: in a broken file, any part may be a secret.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub(super) struct Remark {
     line: usize,
     text: &'static str,
@@ -46,7 +48,11 @@ impl Dotenv {
 
     fn parse(text: &str) -> Result<Dotenv, Remark> {
         let text = text.replace('\r', "\n");
-        let (mut file, mut rest, mut line) = (Dotenv::default(), text.as_str(), 1);
+        Dotenv::parse_as(&text, false).or_else(|mistake| Dotenv::parse_as(&text, true).map_err(|_| mistake))
+    }
+
+    fn parse_as(text: &str, escapes_at_line_end: bool) -> Result<Dotenv, Remark> {
+        let (mut file, mut rest, mut line) = (Dotenv { escapes_at_line_end, ..Dotenv::default() }, text, 1);
         while !rest.is_empty() {
             let end = if is_line_end(rest) {
                 rest
@@ -63,16 +69,13 @@ impl Dotenv {
     /// Reads one assignment, and returns what follows its value.
     fn assign<'a>(&mut self, text: &'a str, line: usize) -> Result<&'a str, &'static str> {
         const EXPECTED: &str = "expected NAME=VALUE; a value with several lines needs quotes";
-        let (name, given) = text.split_once('=').ok_or(EXPECTED)?;
-        let name = name.trim_matches(BLANK);
-        let name = name
-            .strip_prefix("export")
-            .filter(|rest| rest.starts_with(BLANK))
-            .unwrap_or(name)
-            .trim_matches(BLANK);
-        if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c)) {
-            return Err(EXPECTED);
-        }
+        let (name, rest) = name_of(text).ok_or(EXPECTED)?;
+        let Some(given) =
+            rest.strip_prefix('=').or(rest.strip_prefix(':').filter(|rest| rest.starts_with(BLANK)))
+        else {
+            self.warn(line, "a name without `=` sets nothing");
+            return is_line_end(rest).then_some(rest).ok_or(EXPECTED);
+        };
         let start = given.trim_start_matches(BLANK);
         let quote = start.chars().next().filter(|first| "\"'`".contains(*first));
         let (value, rest) = match quote {
@@ -84,10 +87,48 @@ impl Dotenv {
             return Err("only a comment may follow the closing quote");
         }
         if self.variables.insert(name.to_owned(), value).is_some() {
-            self.warnings.push(Remark { line, text: "this replaces an earlier value of the variable" });
+            self.warn(line, "this replaces an earlier value of the variable");
         }
         self.assignments.push((name.to_owned(), text[..text.len() - rest.len()].to_owned()));
         Ok(rest)
+    }
+
+    fn warn(&mut self, line: usize, text: &'static str) {
+        let remark = Remark { line, text };
+        if !self
+            .warnings
+            .iter()
+            .rev()
+            .take_while(|earlier| earlier.line == line)
+            .any(|earlier| *earlier == remark)
+        {
+            self.warnings.push(remark);
+        }
+    }
+
+    /// How other tools read the beginning of `rest`, if they differ from each other.
+    fn difference(&self, rest: &str, quote: Option<char>) -> Option<&'static str> {
+        let mut letters = rest.chars();
+        let (first, second, after) = (letters.next()?, letters.clone().next(), letters.as_str());
+        let is_variable = || {
+            let name =
+                after.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next().unwrap_or_default();
+            name.starts_with(|c: char| c.is_ascii_uppercase()) || self.variables.contains_key(name)
+        };
+        match (first, quote) {
+            ('#', None) => {
+                Some("`#` is kept in the value, but Node's dotenv begins a comment there: quote the value")
+            }
+            ('$', None | Some('"')) if is_variable() => Some(
+                "`$NAME` is kept as it is, but shells and Compose fill it in: write `${NAME}`, or use single quotes",
+            ),
+            ('\\', Some('"')) if matches!(second, Some('n' | 'r')) => None,
+            ('\\', Some('\'')) if !matches!(second, Some('\\' | '\'')) => None,
+            ('\\', _) => {
+                Some("tools differ in how they read this backslash: check the value that the function gets")
+            }
+            _ => None,
+        }
     }
 
     /// Reads up to the closing quote, or without one up to a comment or the end of the line.
@@ -103,7 +144,10 @@ impl Dotenv {
             if quote.is_none() && !rest.starts_with('#') && is_line_end(rest) {
                 return Ok((value, rest));
             }
-            if let Some((meant, after)) = escape(rest, quote) {
+            if let Some(text) = self.difference(rest, quote) {
+                self.warn(line, text);
+            }
+            if let Some((meant, after)) = escape(rest, quote, self.escapes_at_line_end) {
                 value.push(meant);
                 rest = after;
                 continue;
@@ -116,10 +160,7 @@ impl Dotenv {
                     rest = after;
                     continue;
                 }
-                self.warnings.push(Remark {
-                    line,
-                    text: "a reference with `$` names no earlier variable, and is kept as it is",
-                });
+                self.warn(line, "a reference with `$` names no earlier variable, and is kept as it is");
             }
             let next = rest.chars().next().ok_or("the quote is never closed")?;
             rest = &rest[next.len_utf8()..];
@@ -133,8 +174,22 @@ impl Dotenv {
     }
 }
 
+/// The name with which an assignment begins, and what follows it.
+fn name_of(text: &str) -> Option<(&str, &str)> {
+    let text = text.trim_start_matches(BLANK);
+    let exported = text.strip_prefix("export").filter(|rest| rest.starts_with(BLANK));
+    let text = exported
+        .map(|rest| rest.trim_start_matches(BLANK))
+        .filter(|rest| !rest.starts_with('='))
+        .unwrap_or(text);
+    let (quote, text) = text.split_at(usize::from(text.starts_with(['\'', '"'])));
+    let length = text.find(|c: char| !c.is_ascii_alphanumeric() && !"_.-".contains(c)).unwrap_or(text.len());
+    let (name, rest) = text.split_at(length);
+    Some((name, rest.strip_prefix(quote)?.trim_start_matches(BLANK))).filter(|_| !name.is_empty())
+}
+
 /// The character that an escape sequence at the start stands for, and what follows it.
-fn escape(text: &str, quote: Option<char>) -> Option<(char, &str)> {
+fn escape(text: &str, quote: Option<char>, at_line_end: bool) -> Option<(char, &str)> {
     let known: &[(&str, char)] = match quote? {
         '"' => &[
             ("\\n", '\n'),
@@ -146,7 +201,7 @@ fn escape(text: &str, quote: Option<char>) -> Option<(char, &str)> {
             ("\\`", '`'),
         ],
         // Such as `'C:\'`.
-        '\'' if text.strip_prefix("\\'").is_some_and(is_line_end) => &[],
+        '\'' if !at_line_end && text.strip_prefix("\\'").is_some_and(is_line_end) => &[],
         // As python-dotenv and shells write an apostrophe.
         '\'' => &[("\\'", '\''), ("'\\''", '\''), ("'\"'\"'", '\'')],
         _ => &[],
@@ -166,13 +221,19 @@ mod tests {
     fn values_as_tools_write_them() {
         for (text, value, warnings) in [
             ("# it's\n\n  export\tA = b c  # d", "b c", 0),
-            ("A=#a$b=c#d\\n\rB=1", "#a$b=c#d\\n", 0),
+            ("A=#a$b=c#d\\n\rB=1", "#a$b=c#d\\n", 2),
             ("A=\nB=1", "", 0),
             ("A= # none", "", 0),
-            ("A=\" a\n#B=\\\"é\\n\\d\" # c", " a\n#B=\"é\n\\d", 0),
-            (r"A='a\n\'b'\''c\'", r"a\n'b'c\", 0),
+            ("A=\" a\n#B=\\\"é\\n\\d\" # c", " a\n#B=\"é\n\\d", 1),
+            (r"A='a\n\'b'\''c\'", r"a\n'b'c\", 1),
+            ("A='say \\'a\\'\nand b'", "say 'a'\nand b", 1),
+            ("A=\"a\\nb\"\nB='c\\n$D#e'\nC=pa$s", "a\nb", 0),
+            ("b=1\nA=$b/$HOME", "$b/$HOME", 1),
+            ("'A'=1\nB", "1", 1),
+            ("export \"A\" = 1", "1", 0),
+            ("A: b: c", "b: c", 0),
             ("A=`'\"`", "'\"", 0),
-            ("B=1\nA=\"${B}\\${B}${HOME}\"", "1${B}${HOME}", 1),
+            ("B=1\nA=\"${B}\\${B}${HOME}\"", "1${B}${HOME}", 2),
             ("A=1\nA='${A}'", "${A}", 1),
         ] {
             let file = Dotenv::parse(text).unwrap();
@@ -183,7 +244,9 @@ mod tests {
     #[test]
     fn a_mistake_names_its_line() {
         let long = format!("B={}", "x".repeat(VALUE_MAX + 1));
-        for text in ["word\nB=1", "=1", "B C=1", "B='open\nC=1", "B=\"a\"b", "B=\0", &long] {
+        for text in
+            ["two words\nB=1", "B:1", "'B=1", "=1", "B C=1", "B='open\nC=1", "B=\"a\"b", "B=\0", &long]
+        {
             assert_eq!(
                 Dotenv::parse(&format!("A='1\n2'\n{text}")).err().map(|mistake| mistake.line),
                 Some(3)
