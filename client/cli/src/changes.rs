@@ -33,6 +33,8 @@ fn fields(spec: &FunctionSpec) -> Value {
         let value = serde_json::to_value(schedule).expect("a schedule is valid JSON");
         (schedule.name.clone(), value)
     });
+    // It describes the package.
+    fields["commit"] = Value::Null;
     fields["schedules"] = Value::Object(schedules.collect());
     fields
 }

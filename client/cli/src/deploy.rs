@@ -230,6 +230,7 @@ pub(super) fn keep_package(before: &FunctionSpec, spec: &mut FunctionSpec) {
     };
     if keeps {
         spec.package.clone_from(&before.package);
+        spec.commit = spec.commit.take().or_else(|| before.commit.clone());
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod address;
 pub(super) mod chosen_name;
+pub(super) mod commit;
 pub(super) mod overrides;
 mod preview;
 pub(super) mod random_secrets;
@@ -208,6 +209,10 @@ async fn pack_file(dir: &Path, mut file: FunctionFile, nodes: &PlatformDetails) 
     volumes::check_support(&file.spec, nodes)?;
     let fields = Fields::of(nodes);
     file.spec = fields.fit(file.spec);
+    // Before the build, which may change tracked files.
+    if fields.knows_apps() && file.spec.commit.is_none() {
+        file.spec.commit = commit::of(dir).await;
+    }
     let project = Project::build_file(dir, file, Some(nodes.clone())).await?;
     project.warn();
     let Project { name, mut spec, files, .. } = project;

@@ -115,7 +115,8 @@ fn state(current: bool, worked: bool, health: &str) -> &'static str {
 }
 
 fn table(versions: &[Version], public: &[String], health: &str) -> Table {
-    let mut table = Table::new(&[">VERSION", "ALIASES", "?BY", "CREATED", "CODE", "STATE", "CHANGES"]);
+    let mut table =
+        Table::new(&[">VERSION", "ALIASES", "?BY", "CREATED", "CODE", "?COMMIT", "STATE", "CHANGES"]);
     for (at, version) in versions.iter().enumerate() {
         let aliases = version.aliases.iter().map(|(alias, weight)| format!("{alias}={weight}"));
         let state = state(version.current, version.worked, health);
@@ -132,6 +133,7 @@ fn table(versions: &[Version], public: &[String], health: &str) -> Table {
             version.by.clone(),
             moment(&version.created_at),
             code(version),
+            version.spec.commit.as_deref().map(super::up::commit::short).unwrap_or_default(),
             if is_public { format!("{state}, public") } else { state.to_owned() },
             changed,
         ]);

@@ -219,6 +219,10 @@ pub struct FunctionSpec {
     /// `agent.stop_grace_ms`, and for a worker at least 30 seconds. Needs cluster version 16.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_grace_ms: Option<u64>,
+    /// The Git commit of the code, with `-dirty` if tracked files differed from it. `muster up` and `muster apply` set it. Another
+    /// commit alone makes no new version. Needs cluster version 16.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
 }
 
 printed! {
@@ -229,7 +233,7 @@ printed! {
         labels, serve_without_quorum, services, egress, placement, disk_mb, body_max_bytes, startup_probe,
         reuse_connections, affinity, anonymous_in_flight, anonymous_requests_per_second, sends_events_to,
         secret_env, release_timeout_ms,
-        close_old_versions, worker_of, connector, cancel_on_disconnect, units, volumes, workers, stop_grace_ms;
+        close_old_versions, worker_of, connector, cancel_on_disconnect, units, volumes, workers, stop_grace_ms, commit;
     hidden: command, env, annotations, release
 }
 

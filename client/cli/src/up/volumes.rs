@@ -26,7 +26,8 @@ pub(super) async fn before(
     spec: &FunctionSpec,
     confirmation: &Confirmation,
 ) -> Result<(), Failure> {
-    let Some(Function { name, spec: old, .. }) = deployed.filter(|it| it.spec != *spec) else {
+    let differs = |it: &&Function| FunctionSpec { commit: spec.commit.clone(), ..it.spec.clone() } != *spec;
+    let Some(Function { name, spec: old, .. }) = deployed.filter(differs) else {
         return Ok(());
     };
     for left in old.volumes.iter().filter(|old| spec.volumes.iter().all(|new| new.name != old.name)) {

@@ -51,6 +51,7 @@ fn app_from_api(spec: &wire::FunctionSpec) -> Result<functions::App, InvalidSpec
     });
     Ok(functions::App {
         workers: workers.collect(),
+        commit: spec.commit.clone(),
         stop_grace: spec.stop_grace_ms.map(Millis),
         purpose,
         secret_env: secret_env.collect::<Result<_, InvalidSpec>>()?,
@@ -359,7 +360,7 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         cancel_on_disconnect,
         units,
     } = *traffic;
-    let functions::App { secret_env, release, release_timeout, purpose, workers, stop_grace } = *app;
+    let functions::App { secret_env, release, release_timeout, purpose, workers, stop_grace, commit } = *app;
     let workers = workers.into_iter().map(|(key, worker)| {
         let functions::WorkerSpec { command, count, memory_mb, stop_grace } = worker;
         (key, wire::Worker { command, count, memory_mb, stop_grace_ms: stop_grace.map(|grace| grace.0) })
@@ -390,6 +391,7 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         services: private(clearance, services.into_iter().collect()),
         egress: private(clearance, egress),
         workers: private(clearance, workers.collect()),
+        commit: private(clearance, commit),
         // For every account that may see it.
         stop_grace_ms: stop_grace.map(|grace| grace.0),
         image,

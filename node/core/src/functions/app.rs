@@ -38,6 +38,9 @@ pub struct App {
     /// The time between SIGTERM and SIGKILL. `None`: the host decides.
     #[serde(with = "Since::<16>")]
     pub stop_grace: Option<Millis>,
+    /// The Git commit from which the version was deployed.
+    #[serde(with = "Since::<16>")]
+    pub commit: Option<String>,
 }
 
 impl App {
@@ -49,7 +52,7 @@ impl App {
     pub(super) fn texts(&self) -> impl Iterator<Item = &String> {
         let workers = self.workers.iter().flat_map(|(key, worker)| worker.command.iter().chain([key]));
         let purpose = self.purpose.iter().flat_map(Purpose::texts);
-        self.secret_env.keys().chain(&self.release).chain(purpose).chain(workers)
+        self.secret_env.keys().chain(&self.release).chain(&self.commit).chain(purpose).chain(workers)
     }
 }
 
@@ -90,7 +93,13 @@ impl Spec {
     }
 
     pub(super) fn validate_app(&self) -> Result<(), InvalidSpec> {
-        let App { secret_env, release, release_timeout, purpose, stop_grace, .. } = &*self.app;
+        let App { secret_env, release, release_timeout, purpose, stop_grace, commit, workers: _ } =
+            &*self.app;
+        if let Some(digits) = commit.as_ref().map(|commit| commit.strip_suffix("-dirty").unwrap_or(commit)) {
+            let is_hash =
+                (7..=64).contains(&digits.len()) && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+            check(is_hash, "commit", "must be 7 to 64 hexadecimal digits, which `-dirty` may follow")?;
+        }
         within("stop_grace_ms", stop_grace.map_or(0, |grace| grace.0), 0, STOP_GRACE_MAX.0)?;
         self.validate_workers()?;
         match purpose {

@@ -54,11 +54,11 @@ impl Spec {
         self.app.purpose.clone().or_else(|| Purpose::from_labels(&self.labels))
     }
 
-    /// Whether both are equal but for where they hold their purpose, which is no reason to replace instances.
+    /// Whether both are equal but for where they hold their purpose, and for their commit. Neither is a reason to replace instances.
     pub(crate) fn is_equivalent(&self, other: &Spec) -> bool {
         let stored = |spec: &Spec| {
             let mut stored = spec.clone();
-            stored.app.purpose = spec.purpose();
+            (stored.app.purpose, stored.app.commit) = (spec.purpose(), None);
             stored
         };
         stored(self) == stored(other)

@@ -81,6 +81,7 @@ impl Spec {
             app: Box::new(App {
                 secret_env: self.app.secret_env.clone(),
                 purpose: Some(purpose),
+                commit: self.app.commit.clone(),
                 stop_grace: worker.stop_grace.or(self.app.stop_grace),
                 ..App::default()
             }),
