@@ -97,6 +97,38 @@ async fn an_import_makes_one_version_or_none() {
     assert!(table.contains("120") && said.contains("130"), "{table}\n{said}");
 }
 
+#[test(needs(muster_testing::Need::program("git")))]
+async fn production_gets_the_package_of_staging_and_staging_nothing_of_production() {
+    let desk = Desk::new(Engine::Process).await;
+    let file = "command = ['sh', '-c', 'echo $(cat edition .env) $MODE $DB $QUEUE_URL']\nprotocol = 'stdio'\n\
+                env = { MODE = 'live', QUEUE_URL = 'amqp://queue' }\nsecret_env = { DB = 'db', KEY = 'random.shop.KEY' }\n\
+                routes = [{ host = 'shop.example' }]\ncalls = ['shop']\n[environments.staging]\nenv.MODE = 'test'";
+    desk.write("shop", &[("function.toml", file), ("edition", "one"), (".env", "DB=real")]);
+    let git = "git -C shop -c user.name=a -c user.email=a@example.com";
+    let commit =
+        desk.shell(&format!("{git} init -q; {git} add .; {git} commit -qm a; {git} rev-parse HEAD")).0;
+    desk.shell("printf real | muster secret set db; ! muster promote shop --from staging");
+    let (served, said) =
+        desk.shell("muster up shop --environment staging >&2; muster invoke shop-staging -X GET");
+    assert_eq!(served.trim(), "one test");
+    assert!(said.contains("production's `secret_env.DB`, `env.QUEUE_URL`, `calls`, `routes`"), "{said}");
+
+    desk.write("shop", &[("edition", "two")]);
+    let served = desk.shell("muster promote shop --from staging >&2; muster invoke shop -X GET").0;
+    assert_eq!(served.trim(), "one live real amqp://queue");
+    assert!(desk.shell("muster versions shop").0.contains(&format!("{commit:.7} ")));
+    desk.shell("muster up shop; muster up shop --name pr");
+    assert!(desk.shell("muster versions shop").0.contains("-dirty"));
+    assert!(desk.shell(&format!("{git} commit -qam b; muster up shop")).1.contains("unchanged"));
+
+    let secrets = desk.shell("muster delete pr --force; muster delete shop --force; muster secret list").0;
+    assert!(
+        secrets.contains("random.shop.KEY")
+            && secrets.contains("random.shop-staging.KEY")
+            && !secrets.contains(".pr.")
+    );
+}
+
 async fn finishes_its_job_below_a_shell(engine: Engine) {
     let desk = Desk::new(engine).await;
     // Longer than the node's own grace period.

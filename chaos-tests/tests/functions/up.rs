@@ -115,6 +115,10 @@ async fn a_preview_does_not_act_for_production() {
     let all = desk.deployed();
     assert_eq!(Vec::from_iter(all.keys()), ["pr", "shop", "shop-mail"]);
     assert_eq!((&all["shop"]["version"], &all["shop"]["spec"]["public"]), (&json!(1), &json!(false)));
+    assert_eq!(desk.browse("pr.localhost", "/").lines().last(), Some("pr"));
+    // Once it is told, it keeps the secret.
+    desk.shell("muster up shop --name pr --share-production; muster up shop --name pr");
+    assert_eq!(desk.browse("pr.localhost", "/").lines().last(), Some("prlive"));
     for key in ["routes", "schedules", "events"] {
         assert!(all["pr"]["spec"][key].as_array().is_none_or(Vec::is_empty), "{key}");
     }

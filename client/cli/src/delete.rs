@@ -23,6 +23,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let Arguments { name, force, confirmation } = arguments;
     // It can be deployed again, so scripts need no --yes.
     confirmation.ask(&format!("delete function `{name}` with its versions"))?;
+    let before = context.client.wire().function(&name).await.ok();
     let result = context.client.delete_function(&name, force).await;
     if result.as_ref().is_err_and(|error| error.status() == Some(409)) && !force {
         note("use --force to delete it although it has live instances or aliases");
@@ -33,7 +34,14 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     for worker in super::up::workers::deployed(&context.client, &name).await.unwrap_or_default() {
         note(&format!("its worker still runs: `muster delete {} --force` stops it", worker.name));
     }
-    for volume in context.client.volumes(Some(&name)).await.unwrap_or_default() {
+    let volumes = context.client.volumes(Some(&name)).await.unwrap_or_default();
+    // The files in a volume may be encrypted with such a key.
+    for secret in before.iter().filter(|_| volumes.is_empty()).flat_map(super::up::preview::own_secrets) {
+        if context.client.delete_secret(secret, false).await.is_ok() {
+            note(&format!("its random secret `{secret}` is deleted"));
+        }
+    }
+    for volume in volumes {
         note(&format!(
             "the volume `{}` is kept: `muster volume delete {}` deletes it",
             volume.name, volume.id

@@ -1,6 +1,6 @@
 //! `muster deploy`: create or change a function from a file.
 
-mod resolved;
+pub(super) mod resolved;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

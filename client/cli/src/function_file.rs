@@ -1,5 +1,8 @@
 //! Function files: a function's name and spec, as TOML or JSON.
 
+mod environments;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -26,7 +29,14 @@ pub(super) struct FunctionFile {
     /// The Python and Node to run, such as `interpreters.python = "3.13"`: a version, a range, or the directory of an installation.
     /// It overrides what the project's own files declare. Only the file has this key, and `muster deploy` ignores it.
     pub(super) interpreters: super::project::Interpreters,
+    /// Other deployments of the project, such as `[environments.staging]`, with any of the other keys. `muster up --environment`
+    /// deploys one as `NAME-staging`. Only the file has this key.
+    environments: BTreeMap<String, toml::Table>,
     pub(super) spec: FunctionSpec,
+    /// The one of `environments` whose keys it has.
+    pub(super) environment: Option<String>,
+    /// The variables of production that were taken from the spec. A `.env` file in the package must not bring them back.
+    pub(super) withheld: BTreeSet<String>,
     /// The file's path, for messages.
     shown: String,
     text: String,
@@ -80,14 +90,19 @@ impl FunctionFile {
 
     /// Where the file sets a field, such as `scaling.max`.
     pub(super) fn location_of(&self, field: &str) -> Option<String> {
-        let (line, text) = line_of(&self.text, field)?;
+        let own = self.environment.as_ref().filter(|name| self.sets(name, field, None));
+        let field = own.map_or_else(|| field.to_owned(), |name| format!("environments.{name}.{field}"));
+        let (line, text) = line_of(&self.text, &field)?;
         Some(format!("{}, line {line}: {text}", self.shown))
     }
 }
 
 /// The caller appends the error text to "in FILE".
 pub(super) fn parse(text: &str, is_json: bool) -> Result<FunctionFile, String> {
-    let file: FunctionFile = if is_json { file::from_json(text)? } else { file::from_toml(text, |_| ())? };
+    checked(if is_json { file::from_json(text)? } else { file::from_toml(text, |_| ())? })
+}
+
+fn checked(file: FunctionFile) -> Result<FunctionFile, String> {
     for (key, muster_wire::Worker { command, .. }) in &file.spec.workers {
         FunctionName::new(key).map_err(|why| format!(": field `workers`: {why}"))?;
         if command.first().is_none_or(String::is_empty) {
@@ -146,6 +161,7 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for OnlySpec<'_, A> {
             match key.as_str() {
                 "name" => *self.name = Some(self.map.next_value()?),
                 "build" => self.file.build = Some(self.map.next_value()?),
+                "environments" => self.file.environments = self.map.next_value()?,
                 "interpreters" => self.file.interpreters = self.map.next_value()?,
                 _ => return seed.deserialize(StringDeserializer::new(key)).map(Some),
             }

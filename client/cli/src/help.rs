@@ -7,7 +7,21 @@ use super::output::Terminal;
 /// Every command is in one group.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Get started", &["login", "logout", "new", "run", "dev", "completion"]),
-    ("Deploy", &["up", "apply", "deploy", "build", "functions", "versions", "rollback", "alias", "delete"]),
+    (
+        "Deploy",
+        &[
+            "up",
+            "promote",
+            "apply",
+            "deploy",
+            "build",
+            "functions",
+            "versions",
+            "rollback",
+            "alias",
+            "delete",
+        ],
+    ),
     ("Configure", &["secret", "service", "volume", "connect", "retarget", "domains", "packages"]),
     ("Invoke", &["invoke", "exec", "calls", "result", "redrive", "cancel", "schedule", "bench"]),
     ("Observe", &["status", "top", "requests", "logs", "instances", "decisions"]),

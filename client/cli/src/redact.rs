@@ -6,7 +6,7 @@ use serde_json::Value;
 
 /// Whether a path such as `schedules[0].body.token` leads to or through a field whose value may be a secret.
 pub(super) fn is_private(path: &str) -> bool {
-    FunctionSpec::printing(path) == Printing::Hidden
+    path.starts_with("environments.") || FunctionSpec::printing(path) == Printing::Hidden
 }
 
 /// A line with an unknown key, which may be a private one that is misspelled or in the wrong table.

@@ -3,8 +3,10 @@
 mod address;
 pub(super) mod chosen_name;
 pub(super) mod commit;
+mod isolation;
 pub(super) mod overrides;
-mod preview;
+pub(super) mod preview;
+pub(super) mod promote;
 pub(super) mod random_secrets;
 mod targets;
 mod volumes;
@@ -43,20 +45,32 @@ const WAIT_MARGIN: Duration = Duration::from_secs(30);
 /// that `.musterignore` lists are left out. Without a `function.toml`, it recognizes common kinds of projects and writes one.
 #[derive(clap::Args)]
 #[command(
-    after_help = "Examples:\n  muster up\n  muster up shop --public --env TZ=UTC\n  muster up shop --public --name shop-pr-12"
+    after_help = "Examples:\n  muster up\n  muster up shop --public --env TZ=UTC\n  muster up shop --environment staging\n  muster up shop --public --name shop-pr-12"
 )]
 pub(super) struct Arguments {
     /// The directory of the function or project
     #[arg(default_value = ".", value_name = "DIR")]
     dir: PathBuf,
     #[command(flatten)]
+    options: Options,
+    #[command(flatten)]
+    owners: Owners,
+}
+
+#[derive(clap::Args, Default)]
+struct Options {
+    /// Deploy `[environments.NAME]` of function.toml as a function of its own, instead of production
+    #[arg(long, value_name = "NAME")]
+    environment: Option<String>,
+    #[command(flatten)]
     overrides: Overrides,
     #[command(flatten)]
     preview: Preview,
     #[command(flatten)]
-    owners: Owners,
-    #[command(flatten)]
     confirmation: Confirmation,
+    /// The environment whose code is deployed, instead of the directory's.
+    #[arg(skip)]
+    promoted_from: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -88,8 +102,17 @@ pub(super) struct Packed {
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
-    let Arguments { dir, overrides, preview, owners, confirmation } = arguments;
-    let deployed = deploy_with(context, &dir, &owners, &overrides, &preview, &confirmation).await?;
+    deploy_and_report(context, &arguments.dir, &arguments.owners, &arguments.options).await
+}
+
+async fn deploy_and_report(
+    context: &Context,
+    dir: &Path,
+    owners: &Owners,
+    options: &Options,
+) -> Result<(), Failure> {
+    let dir = project::locate(&project::folder(dir)?)?;
+    let deployed = deploy_with(context, &dir, owners, options).await?;
     address::announce(&context.client, &deployed).await;
     if context.access.lacks_key {
         note("for the next commands, set MUSTER_KEY to your API key:");
@@ -103,33 +126,33 @@ pub(super) async fn deploy(
     dir: &Path,
     owners: &Owners,
 ) -> Result<DeployedFunction, Failure> {
-    deploy_with(context, dir, owners, &Overrides::default(), &Preview::default(), &Confirmation::default())
-        .await
+    deploy_with(context, &project::locate(&project::folder(dir)?)?, owners, &Options::default()).await
 }
 
 async fn deploy_with(
     context: &Context,
     dir: &Path,
     owners: &Owners,
-    overrides: &Overrides,
-    preview: &Preview,
-    confirmation: &Confirmation,
+    options: &Options,
 ) -> Result<DeployedFunction, Failure> {
-    let (client, dir) = (&context.client, project::locate(&project::folder(dir)?)?);
+    let (client, Options { overrides, preview, confirmation, .. }) = (&context.client, options);
     if let Some(name) = &preview.name {
         FunctionName::new(name).map_err(|why| Failure::Usage(format!("--name: {why}")))?;
     }
     // Mistakes in the folder are reported without a cluster too.
-    let mut file = function_file::read(&project::ensure_function_file(&dir)?, false)?;
+    let (mut file, source) = options.files(dir)?;
     let ticket = Ticket::take(client, false).await?;
     let mut targets = Targets::find(client, &file, preview.name.as_deref()).await?;
     overrides.apply(targets.app.as_ref().map(|before| &before.spec), &mut file)?;
-    preview.apply(client, &mut file).await?;
+    preview.apply(client, &mut file, targets.app.as_ref()).await?;
     let nodes = platform(client).await?;
     targets.find_workers(client, &file, Fields::of(&nodes)).await?;
     targets.check_owners(&ticket, owners, &file).await?;
 
-    let Packed { name, spec, workers, packages, fields } = pack_file(&dir, file, &nodes).await?;
+    let Packed { name, spec, workers, packages, fields } = match &source {
+        Some(source) => promote::pack(client, source, file, &nodes).await?,
+        None => pack_file(dir, file, &nodes).await?,
+    };
     for package in packages {
         package.upload(client).await?;
     }
@@ -170,6 +193,22 @@ async fn deploy_with(
         }
     }
     Ok(deployed)
+}
+
+impl Options {
+    /// The file to deploy, and that of the environment from which it is promoted.
+    fn files(&self, dir: &Path) -> Result<(FunctionFile, Option<FunctionFile>), Failure> {
+        let path = match self.environment.is_some() || self.promoted_from.is_some() {
+            true => function_file::locate(Some(dir))?,
+            false => project::ensure_function_file(dir)?,
+        };
+        let production = function_file::read(&path, false)?;
+        let source = self.promoted_from.as_ref().map(|name| production.in_environment(name)).transpose()?;
+        match &self.environment {
+            Some(name) => Ok((isolation::environment(&production, name)?, source)),
+            None => Ok((production, source)),
+        }
+    }
 }
 
 async fn wait(

@@ -6,7 +6,7 @@ use muster_wire::FunctionSpec;
 /// Where a package has Python's dependencies.
 const PACKAGES: [&str; 2] = ["packages", "python_packages"];
 
-pub(super) fn keep(before: &FunctionSpec, spec: &mut FunctionSpec) {
+pub(crate) fn keep(before: &FunctionSpec, spec: &mut FunctionSpec) {
     if spec.package.is_none() || spec.package != before.package {
         return;
     }

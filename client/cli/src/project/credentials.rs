@@ -6,6 +6,7 @@ use std::path::Path;
 use super::Files;
 use super::tools::{self, cannot_write};
 use crate::failure::Failure;
+use crate::function_file::FunctionFile;
 use crate::output::note;
 
 /// The files of package managers, besides those with requirements.
@@ -46,12 +47,13 @@ pub(super) fn remove(files: &mut Files) -> Result<(), Failure> {
 }
 
 /// Packs `.env` files without the variables that the function gets as secrets, because nodes store packages unencrypted.
-pub(super) fn remove_variables(files: &mut Files, spec: &muster_wire::FunctionSpec) -> Result<(), Failure> {
+pub(super) fn remove_variables(files: &mut Files, file: &FunctionFile) -> Result<(), Failure> {
+    let names = file.spec.secret_env.keys().chain(&file.withheld).cloned().collect();
     for path in std::mem::take(&mut files.own) {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let is_dotenv = name.split('.').skip(1).any(|part| part == "env");
         let read = is_dotenv.then(|| crate::secrets::Dotenv::read(&files.dir.join(&path)).ok());
-        match read.flatten().and_then(|file| file.without(&spec.secret_env)) {
+        match read.flatten().and_then(|dotenv| dotenv.without(&names)) {
             None => files.own.push(path),
             Some(text) => {
                 note(&format!(

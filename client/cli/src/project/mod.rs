@@ -139,7 +139,7 @@ async fn build_package(dir: &Path, file: &mut FunctionFile, target: &Target) -> 
     }
     let mut files = Files::list(dir, built)?;
     credentials::remove(&mut files)?;
-    credentials::remove_variables(&mut files, &file.spec)?;
+    credentials::remove_variables(&mut files, file)?;
     php::add_empty_dotenv(&mut files, &file.spec)?;
     python::add_bytecode(&mut files, &interpreter).await?;
     Ok(files)

@@ -2,7 +2,7 @@
 //!
 //! The crate `dotenvy` would fill in this process's variables, which corrupts passwords with `$`, and its errors quote values.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use muster_core::secrets::VALUE_MAX;
@@ -39,10 +39,9 @@ impl Dotenv {
     }
 
     /// The file without these variables, and without comments, which often hold earlier values. `None` if it sets none of them.
-    pub(crate) fn without(&self, names: &BTreeMap<String, String>) -> Option<String> {
-        let kept = self.assignments.iter().filter(|(name, _)| !names.contains_key(name));
-        let has_some =
-            self.variables.iter().any(|(name, value)| names.contains_key(name) && !value.is_empty());
+    pub(crate) fn without(&self, names: &BTreeSet<String>) -> Option<String> {
+        let kept = self.assignments.iter().filter(|(name, _)| !names.contains(name));
+        let has_some = self.variables.iter().any(|(name, value)| names.contains(name) && !value.is_empty());
         has_some.then(|| kept.flat_map(|(_, text)| [text.as_str(), "\n"]).collect())
     }
 

@@ -29,6 +29,13 @@ pub(super) fn mark_of<'a>(name: &str, spec: &'a FunctionSpec) -> Option<&'a str>
     spec.annotations.get(ANNOTATION)?.strip_prefix(name)?.strip_prefix(':')
 }
 
+/// For another function of the same project.
+pub(super) fn rename(spec: &mut FunctionSpec, from: &str, to: &str) {
+    if let Some(mark) = mark_of(from, spec).map(|mark| format!("{to}:{mark}")) {
+        spec.annotations.insert(ANNOTATION.to_owned(), mark);
+    }
+}
+
 /// Whether Muster chose the name, and the function that has it is from another project.
 pub(super) fn is_taken(name: &str, own: &FunctionSpec, deployed: &FunctionSpec) -> bool {
     mark_of(name, own).is_some_and(|mark| mark_of(name, deployed) != Some(mark))

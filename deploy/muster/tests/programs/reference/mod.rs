@@ -61,6 +61,7 @@ fn the_function_toml_page_is_current() {
     page.add_key("FunctionFile", "name", "required");
     page.add_key("FunctionFile", "build", "unset");
     page.add_key("FunctionFile", "interpreters", "unset");
+    page.add_key("FunctionFile", "environments", "unset");
     check("function-toml.md", &page.render::<FunctionSpec>(FUNCTION_TABLES));
     for mut example in examples("function-toml.md") {
         assert!(example.remove("name").is_some(), "an example has no `name`");

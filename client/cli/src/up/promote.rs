@@ -1,0 +1,95 @@
+//! `muster promote`: deploys the code that one environment has run, with the settings of another.
+
+use std::path::PathBuf;
+
+use muster_client::Client;
+use muster_client::api::PlatformDetails;
+use muster_wire::{FunctionSpec, Version};
+
+use super::{Options, Packed, commit, volumes};
+use crate::confirm::Confirmation;
+use crate::context::Context;
+use crate::failure::{ErrorContext, Failure};
+use crate::function_file::FunctionFile;
+use crate::output::note;
+use crate::ownership::Owners;
+use crate::purpose::Fields;
+
+/// Deploy the package that an environment runs to production, without building it again
+///
+/// The settings are those of production in the directory's `function.toml`.
+#[derive(clap::Args)]
+#[command(
+    after_help = "Examples:\n  muster up shop --environment staging\n  muster promote shop --from staging"
+)]
+pub(crate) struct Arguments {
+    /// The directory of the project
+    #[arg(default_value = ".", value_name = "DIR")]
+    dir: PathBuf,
+    /// The environment whose package is deployed
+    #[arg(long, value_name = "ENVIRONMENT")]
+    from: String,
+    /// Deploy to this environment instead of production
+    #[arg(long, value_name = "ENVIRONMENT")]
+    to: Option<String>,
+    #[command(flatten)]
+    owners: Owners,
+    #[command(flatten)]
+    confirmation: Confirmation,
+}
+
+pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
+    let Arguments { dir, from, to, owners, confirmation } = arguments;
+    if to.as_ref() == Some(&from) {
+        return Err(Failure::Usage("--from and --to name the same environment".into()));
+    }
+    let options = Options { environment: to, promoted_from: Some(from), confirmation, ..Options::default() };
+    super::deploy_and_report(context, &dir, &owners, &options).await
+}
+
+/// `file` with the code of `source`, which is the file of another environment.
+pub(super) async fn pack(
+    client: &Client,
+    source: &FunctionFile,
+    file: FunctionFile,
+    nodes: &PlatformDetails,
+) -> Result<Packed, Failure> {
+    let (from, fields) = (&source.name, Fields::of(nodes));
+    volumes::check_support(&file.spec, nodes)?;
+    let versions = client.wire().versions(from).await.doing(format_args!("list the versions of `{from}`"))?;
+    let Some(ran) = versions.first().filter(|newest| newest.worked) else {
+        return Err(Failure::failed(format!(
+            "nothing was changed: the current version of `{from}` has never been ready\n  deploy it again, or roll it back"
+        )));
+    };
+    let mut spec = fields.fit(file.spec);
+    take_code(ran, &mut spec)
+        .map_err(|why| Failure::failed(format!("nothing was changed: `{from}` {why}")))?;
+    let commit = spec.commit.as_deref().map(|commit| format!(", commit {}", commit::short(commit)));
+    note(&format!("promoting the code of `{from}`, version {}{}", ran.version, commit.unwrap_or_default()));
+    let commands = |spec: &FunctionSpec| (spec.command.clone(), spec.release.clone(), spec.workers.clone());
+    if fields.knows_apps() && commands(&source.spec) != commands(&ran.spec) {
+        note(&format!("warning: function.toml has other commands than `{from}` has run with"));
+    }
+    if source.build.is_some() && (source.build != file.build || ran.spec.env != spec.env) {
+        note(&format!("  `build` does not run again, so its output has the variables of `{from}`"));
+    }
+    let workers = fields.take_workers(&mut spec);
+    Ok(Packed { name: file.name, spec, workers, packages: Vec::new(), fields })
+}
+
+fn take_code(ran: &Version, spec: &mut FunctionSpec) -> Result<(), &'static str> {
+    if ran.spec.image.is_some() != spec.image.is_some() {
+        return Err("and this environment must both have an `image`, or both a `command`");
+    }
+    // A tag may have moved since.
+    if ran.spec.package.is_none() && !ran.spec.image.as_ref().is_some_and(|image| image.contains('@')) {
+        return Err(
+            "has no package: only a package, or an image with a digest in its name, is sure to be the same code",
+        );
+    }
+    (spec.package, spec.image) = (ran.spec.package.clone(), ran.spec.image.clone());
+    spec.commit.clone_from(&ran.spec.commit);
+    crate::deploy::resolved::keep(&ran.spec, spec);
+    Ok(())
+}
