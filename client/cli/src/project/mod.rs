@@ -145,6 +145,22 @@ async fn build_package(dir: &Path, file: &mut FunctionFile, target: &Target) -> 
     Ok(files)
 }
 
+/// Runs a build for this machine, before there is a function file.
+fn build_once(dir: &Path, line: &str) -> Result<(), Failure> {
+    let building = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.map_err(|why| Failure::failed(format!("cannot start: {why}")))?.block_on(async {
+            let (mut file, mut built) = (FunctionFile::default(), Built::default());
+            file.build = Some(line.to_owned());
+            node::install(dir, &file, &Words::default(), &Target::new(None), &mut built).await?;
+            tools::run_build(dir, &file, &built).await
+        })
+    };
+    // Detection is not async, and may be called within a runtime.
+    std::thread::scope(|scope| scope.spawn(building).join())
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
 /// The dependencies of a static site are only for its `build`, so they are installed for this machine, and not packed.
 async fn build_site(dir: &Path, file: &mut FunctionFile) -> Result<Files, Failure> {
     if file.build.is_some() {

@@ -87,12 +87,16 @@ impl Manager {
         }
     }
 
-    fn program(self) -> String {
-        platform::node_tool(match self {
+    fn name(self) -> &'static str {
+        match self {
             Manager::Npm { .. } => "npm",
             Manager::Pnpm => "pnpm",
             Manager::Yarn1 | Manager::YarnBerry => "yarn",
-        })
+        }
+    }
+
+    fn program(self) -> String {
+        platform::node_tool(self.name())
     }
 
     fn command(self, step: Step, dir: &Path) -> Command {
@@ -238,6 +242,12 @@ async fn install_modules(
     }
     built.add_dependencies(MODULES, copy.join(MODULES));
     Ok(())
+}
+
+/// The package manager that installs a project's dependencies. Another one may not find them.
+pub(super) fn manager_of(dir: &Path) -> &'static str {
+    let of_root = |root: &Path| Some(Manager::of(root, &NpmInputs::read(root).ok()?).0.name());
+    workspace(dir).ok().and_then(|workspace| of_root(&workspace.root)).unwrap_or("npm")
 }
 
 pub(super) fn read_package(dir: &Path) -> Result<Value, Failure> {

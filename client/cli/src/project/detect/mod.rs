@@ -3,9 +3,11 @@
 //! Each kind of project has a file that looks at the [`tree`] and returns [`settings`]. A [`procfile`] replaces the command, and
 //! [`sleep`] decides whether instances may be frozen. [`volumes`] finds the files to keep.
 //! [`helpers`] has the scripts that some commands name, and [`declared`] finds
-//! what is left unused. Nothing here runs the project's code, except for the trial of a [`dockerfile`].
+//! what is left unused. Nothing here runs the project's code, except for the trial of a [`dockerfile`], and the build
+//! whose [`build_output`] decides.
 
 mod app_json;
+mod build_output;
 mod declared;
 mod distributions;
 mod django;
@@ -88,7 +90,7 @@ pub(crate) fn locate(dir: &Path) -> Result<PathBuf, Failure> {
         if tree.has("Dockerfile") && dockerfile::builds(dir) {
             return Ok(dir.to_owned());
         }
-        write(&inner, &inner.join(FUNCTION_FILE), &name_of(dir), &found)?;
+        write(&inner, &inner.join(FUNCTION_FILE), &name_of(dir), found)?;
     }
     note(&format!("deploying the project in {below}/; nothing outside of it is used"));
     declared::of_other_platforms(&tree, &BTreeSet::new(), |_, _| false)
@@ -131,7 +133,7 @@ pub(super) fn write_function_file(dir: &Path, file: &Path) -> Result<(), Failure
             file.display()
         )));
     };
-    write(dir, file, &name_of(dir), &found)
+    write(dir, file, &name_of(dir), found)
 }
 
 /// The path and the code of each Python file that may be part of the app.
@@ -180,7 +182,24 @@ fn by_kind(tree: &Tree) -> Found {
     Ok(Some(found))
 }
 
-fn write(dir: &Path, file: &Path, name: &str, found: &Detected) -> Result<(), Failure> {
+/// Builds a project once, if its settings depend on that.
+fn complete(dir: &Path, found: Detected) -> Result<Detected, Failure> {
+    let Some(line) = found.more.get("build").and_then(toml::Value::as_str).filter(|_| found.awaits_build)
+    else {
+        return Ok(found);
+    };
+    note("building the project once, to see how it is served");
+    let tree = Tree::read(dir)?;
+    from_sources(&tree.after_build(build_output::observe(dir, line)?))?.ok_or_else(|| {
+        Failure::Usage(format!(
+            "`{line}` has written no index.html and no server that Muster recognizes\n  add a `start` script to package.json, \
+             or write {FUNCTION_FILE}"
+        ))
+    })
+}
+
+fn write(dir: &Path, file: &Path, name: &str, found: Detected) -> Result<(), Failure> {
+    let found = complete(dir, found)?;
     if let Some(text) = &found.requirements {
         let list = dir.join(requirements::FILE);
         fs::write(&list, text).map_err(|why| cannot_write(&list, &why))?;

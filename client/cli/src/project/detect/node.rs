@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::settings::{Detected, Server};
 use super::tree::{Tree, capture, matches, regex};
-use super::{Found, functions_framework, helpers, shell};
+use super::{Found, build_output, functions_framework, helpers, shell};
 
 const FRAMEWORKS: &str = "express fastify koa hono @hapi/hapi @nestjs/core next";
 /// Servers for development, or for files only. Their projects are static sites.
@@ -22,6 +22,13 @@ pub(super) fn detect(tree: &Tree) -> Found {
         let line = expand_scripts(tree, &format!("npm run {start}"));
         if is_preview(tree, &line) && matches!(super::static_site::detect(tree), Ok(Some(_))) {
             return Ok(None);
+        }
+        // A framework's own command, such as `next start`, may not be the one for what it has built.
+        if let Some(found) =
+            build_output::pending(tree, Server::Unknown).or_else(|| build_output::detect(tree))
+            && !starts_own_file(tree, &line)
+        {
+            return Ok(Some(found));
         }
         Detected::new(&format!("an npm `{start}` script"), &line, 256, 32)
     } else if let Some(found) = functions_framework::in_node(tree) {
@@ -44,6 +51,10 @@ pub(super) fn detect(tree: &Tree) -> Found {
     found.set("env.NODE_ENV", "production");
     add_build(tree, &mut found);
     Ok(Some(found))
+}
+
+fn starts_own_file(tree: &Tree, line: &str) -> bool {
+    matches(r"(^|\s)node\s", line) || line.split_whitespace().any(|word| tree.dir.join(word).is_file())
 }
 
 /// Whether a line starts a server for a site's files, directly or through a script.
@@ -96,14 +107,19 @@ pub(super) fn expand_scripts(tree: &Tree, line: &str) -> String {
     capture(r"^nodemon ([\w./-]+)$", &line).map(|file| format!("node {file}")).unwrap_or(line)
 }
 
-/// Puts the project's build script before any other `build`.
-pub(super) fn add_build(tree: &Tree, found: &mut Detected) {
+/// The project's build script, with its own package manager.
+pub(super) fn build(tree: &Tree) -> Option<String> {
     let name =
-        ["heroku-postbuild", "build", "gcp-build"].into_iter().find(|name| script(tree, name).is_some());
-    match (name, found.more.get("build").and_then(toml::Value::as_str)) {
-        (Some(name), None) => found.set("build", format!("npm run {name}")),
-        (Some(name), Some(other)) if !other.starts_with("npm ") => {
-            found.set("build", format!("npm run {name} && ({other})"))
+        ["heroku-postbuild", "build", "gcp-build"].into_iter().find(|name| script(tree, name).is_some())?;
+    Some(format!("{} run {name}", crate::project::node::manager_of(&tree.dir)))
+}
+
+/// Puts that before any other `build`.
+pub(super) fn add_build(tree: &Tree, found: &mut Detected) {
+    match (build(tree), found.more.get("build").and_then(toml::Value::as_str)) {
+        (Some(own), None) => found.set("build", own),
+        (Some(own), Some(other)) if !other.starts_with(&own) => {
+            found.set("build", format!("{own} && ({other})"))
         }
         _ => {}
     }

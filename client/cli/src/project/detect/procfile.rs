@@ -1,5 +1,7 @@
 //! A Procfile: `web` is the command, `release` runs before each version, and the other lines are workers.
 
+use std::collections::BTreeSet;
+
 use super::settings::{Detected, Server};
 use super::tree::{Tree, capture, matches, regex};
 use super::{Found, go, migrations, node, php, servers, shell};
@@ -103,6 +105,11 @@ fn has_default(kind: &Detected, workers: &[(String, String)]) -> bool {
 }
 
 fn with_line(tree: &Tree, kind: Found, line: String) -> Detected {
+    // The Procfile says what to start, so nothing depends on what the build writes.
+    let kind = match kind {
+        Ok(Some(kind)) if kind.awaits_build => node::detect(&tree.after_build(BTreeSet::new())),
+        kind => kind,
+    };
     let kind = kind.ok().flatten().filter(|kind| kind.server != Server::Files);
     let mut found = kind.unwrap_or_else(|| Detected::new("", "", 0, 8));
     found.what =

@@ -17,6 +17,8 @@ pub(super) struct Detected {
     pub(super) memory_mb: u32,
     pub(super) concurrency: u32,
     pub(super) server: Server,
+    /// Whether only `build` is known, and the rest depends on what that writes.
+    pub(super) awaits_build: bool,
     /// Further settings, by their dotted keys.
     pub(super) more: BTreeMap<String, Value>,
     /// The variables that get a secret with a random value.

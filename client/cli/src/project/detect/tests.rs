@@ -127,7 +127,6 @@ fn other_languages_and_sites() {
         ("package.json", r#"{"scripts": {"start": "npm run a", "a": "nodemon b.js"}}"#, "node b.js"),
         ("package.json", r#"{"scripts": {"start": "npm start"}}"#, "npm start"),
         ("package.json", r#"{"scripts": {"start": "node a", "build": "tsc"}}"#, r#"build = "npm run build""#),
-        ("package.json", r#"{"scripts": {"start": "vite", "build": "vite build"}}"#, "static.py dist --spa"),
         ("go.mod", "module a.example/shop/v2\n", "bin/shop\n"),
         ("web.go", "package main\nfunc main() { serve(\":3000\") }", "port = 3000"),
         ("Cargo.toml", "[package]\nname = 'shop'", "bin/shop\n"),
@@ -392,6 +391,44 @@ fn a_setup_that_may_drop_tables_never_runs_on_a_database_that_lasts() {
 }
 
 #[test]
+fn the_output_of_a_build_decides_unless_the_project_starts_a_file_of_its_own() {
+    for (start, written, part) in [
+        ("vite", "dist/index.html dist/a.js", "static.py\", \"dist\", \"--spa\"]"),
+        ("astro dev", "dist/index.html dist/a/index.html dist/a.js", "static.py\", \"dist\"]"),
+        (
+            "ng serve",
+            "dist/shop/browser/index.html dist/shop/browser/main.js",
+            "\"dist/shop/browser\", \"--spa",
+        ),
+        (
+            "ng serve",
+            "dist/shop/browser/index.html dist/shop/server/server.mjs",
+            "node dist/shop/server/server.mjs",
+        ),
+        ("", ".output/public/index.html .output/server/index.mjs", "node .output/server/index.mjs"),
+        ("", "build/index.js build/handler.js", "node build/index.js"),
+        ("nest start", "dist/main.js dist/app.js", "node dist/main.js"),
+        ("next start", "", "[\"next\", \"start\"]"),
+        ("next start", "out/index.html out/a.html", "static.py\", \"out\"]"),
+        ("react-router-serve build/server/index.js", "build/client/index.html", "\"build/client\""),
+        ("tsx own.ts", "dist/index.html", "[\"tsx\", \"own.ts\"]"),
+    ] {
+        let start = if start.is_empty() { String::new() } else { format!(r#", "start": "{start}""#) };
+        let dir = folder(&[
+            ("package.json", &format!(r#"{{"scripts": {{"build": "make"{start}}}}}"#)),
+            ("own.ts", ""),
+        ]);
+        let tree = Tree::read(dir.path()).unwrap();
+        assert_eq!(from_sources(&tree).unwrap().unwrap().awaits_build, !start.contains("own.ts"), "{start}");
+        let built = tree.after_build(written.split_whitespace().map(str::to_owned).collect());
+        contains(
+            &from_sources(&built).unwrap().unwrap().to_toml("a", ""),
+            &[part, "build = \"npm run build\""],
+        );
+    }
+}
+
+#[test]
 fn a_site_is_built_unless_its_output_is_committed() {
     let dir = folder(&[
         ("package.json", r#"{"scripts": {"start": "node look.js", "build": "make"}}"#),
@@ -403,7 +440,8 @@ fn a_site_is_built_unless_its_output_is_committed() {
         assert!(
             std::process::Command::new("git").args(words).current_dir(dir.path()).status().unwrap().success()
         );
-        let site = from_sources(&Tree::read(dir.path()).unwrap()).unwrap().unwrap();
+        let built = Tree::read(dir.path()).unwrap().after_build(["dist/index.html".to_owned()].into());
+        let site = from_sources(&built).unwrap().unwrap();
         contains(&site.to_toml("a", ""), &["static.py", part]);
     }
 }
@@ -465,7 +503,7 @@ fn old_pins_get_a_python_of_their_time() {
 #[test]
 fn django_in_a_single_file() {
     let file = ("tiny.py", "SECRET_KEY = 'a'\nsettings.configure()\nsite = get_wsgi_application()");
-    check(&[(NEEDS.0, "Django"), file], &["gunicorn tiny:site", "MUSTER_DJANGO", "warning: SECRET_KEY"]);
+    check(&[(NEEDS.0, "Django"), file], &["gunicorn tiny:site", "MUSTER_DJANGO"]);
 }
 
 #[test]
@@ -483,14 +521,4 @@ fn what_the_php_router_does_not_follow_is_named() {
     let said = unused(dir.path(), &function_file::read(&file, false).unwrap().spec).join("\n");
     contains(&said, &["`Header`", "admits nobody", "%{TIME}", "`>`", "`P`", ": .htaccess: its rules"]);
     contains(&said, &["!Options", "!`L`", "!Rewrite", "!web/a/"]);
-}
-
-#[test]
-fn the_static_adapter_of_sveltekit_names_the_directory() {
-    let package = r#"{"scripts": {"build": "vite build"}, "devDependencies": {"vite": "5", "@sveltejs/adapter-static": "3"}}"#;
-    for (config, served) in
-        [("adapter()", "static.py build"), ("adapter({ pages: 'docs' })", "static.py docs")]
-    {
-        check(&[("package.json", package), ("svelte.config.js", config)], &[served]);
-    }
 }

@@ -29,6 +29,8 @@ pub(super) struct Tree {
     pub(super) dir: PathBuf,
     /// By their paths with `/`. Each is read when it is first needed.
     files: BTreeMap<String, OnceCell<String>>,
+    /// The pages and scripts that the project's build has written. `None` if it has not run.
+    pub(super) written: Option<BTreeSet<String>>,
     /// The words in the manifests, in lower case and with `-` for `_`.
     needs: OnceCell<BTreeSet<String>>,
 }
@@ -51,14 +53,23 @@ impl Tree {
             (!kind.is_dir() || is_searched()) && !rules.matched(&absolute, kind.is_dir()).is_ignore()
         })?;
         let files = paths.iter().map(|path| (path.to_string_lossy().replace('\\', "/"), OnceCell::new()));
-        Ok(Tree { dir: dir.to_owned(), files: files.collect(), needs: OnceCell::new() })
+        Ok(Tree { dir: dir.to_owned(), files: files.collect(), written: None, needs: OnceCell::new() })
     }
 
     /// As it will be once a file is written.
     pub(super) fn with(&self, path: &str, text: &str) -> Tree {
         let mut files = self.files.clone();
         files.insert(path.to_owned(), OnceCell::from(text.to_owned()));
-        Tree { dir: self.dir.clone(), files, needs: OnceCell::new() }
+        Tree { dir: self.dir.clone(), files, written: self.written.clone(), needs: OnceCell::new() }
+    }
+
+    pub(super) fn after_build(&self, written: BTreeSet<String>) -> Tree {
+        Tree {
+            dir: self.dir.clone(),
+            files: self.files.clone(),
+            written: Some(written),
+            needs: OnceCell::new(),
+        }
     }
 
     pub(super) fn has(&self, path: &str) -> bool {
