@@ -1,13 +1,15 @@
 //! The requests about functions with the types of `muster-wire`, for the CLI. Not covered by the compatibility promise.
 
-use http::{Method, StatusCode};
+use http::header::HOST;
+use http::{HeaderValue, Method, StatusCode};
 use muster_api::{ChangeOwner, Rollback};
 use muster_wire::{EditFunction, Function, FunctionSettings, FunctionSpec, Version};
 
 use crate::client::route;
+use crate::invoke::InvocationPath;
 use crate::lists::list;
 use crate::transport::RetryRule;
-use crate::{Body, Client, Error, List};
+use crate::{Body, Client, Error, Invocation, List, Request};
 
 /// Its methods do what those of [`Client`] with the same names do.
 #[derive(Clone, Copy, Debug)]
@@ -64,6 +66,11 @@ impl Wire<'_> {
     pub async fn start_function(self, name: &str) -> Result<Function, Error> {
         let path = route(&["v1", "functions", name, "start"], &[])?;
         self.0.call(Method::POST, path, Body::empty(), RetryRule::Harmless).await?.json()
+    }
+
+    /// Requests a page of an app through the client's node, so that the app's host name need not resolve here.
+    pub async fn get_at_host(self, host: HeaderValue, path: &str) -> Result<Invocation, Error> {
+        self.0.invoke_at(InvocationPath::Exact(path.to_owned()), Request::get().header(HOST, host)).await
     }
 
     pub async fn function_settings(self, name: &str) -> Result<FunctionSettings, Error> {

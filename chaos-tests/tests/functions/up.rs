@@ -79,6 +79,20 @@ async fn a_host_stays_with_the_route_or_function_that_had_it_first() {
     assert!(desk.shell("! muster rollback site").1.contains("is the host name of the function `www`"));
 }
 
+#[test(needs(PYTHON))]
+async fn a_first_page_that_fails_is_reported() {
+    let desk = desk().await;
+    let app = "import os, wsgiref.simple_server\ndef app(request, respond):\n    \
+               status = '302 Found' if request['PATH_INFO'] == '/' else os.environ['STATUS'] + ' Any'\n    \
+               respond(status, [('Location', '/login?next=/')])\n    return []\n\
+               wsgiref.simple_server.make_server('', int(os.environ['PORT']), app).serve_forever()";
+    desk.write("a", &[("function.toml", "command = ['python3', 'app.py']"), ("app.py", app)]);
+    for (status, is_reported) in [(500, true), (200, false), (404, false)] {
+        let said = desk.shell(&format!("muster up a --env STATUS={status}")).1;
+        assert_eq!(said.contains("GET /login?next=/ returns"), is_reported, "{said}");
+    }
+}
+
 #[test(needs(CURL))]
 async fn options_last_until_they_are_undone() {
     let desk = desk().await;

@@ -1,6 +1,7 @@
 //! `muster up`: from a function's folder to a running function.
 
 mod address;
+mod checks;
 pub(super) mod chosen_name;
 pub(super) mod commit;
 mod isolation;
@@ -114,6 +115,7 @@ async fn deploy_and_report(
     let dir = project::locate(&project::folder(dir)?)?;
     let deployed = deploy_with(context, &dir, owners, options).await?;
     address::announce(&context.client, &deployed).await;
+    checks::run(&context.client, &dir, &deployed).await;
     if context.access.lacks_key {
         note("for the next commands, set MUSTER_KEY to your API key:");
     }

@@ -36,7 +36,7 @@ use std::path::{Path, PathBuf};
 use muster_client::api::PlatformDetails;
 use muster_wire::FunctionSpec;
 
-pub(super) use detect::locate;
+pub(super) use detect::{django_entry, locate};
 pub(super) use files::Files;
 pub(super) use interpreters::Interpreters;
 pub(super) use walk::{IGNORE_FILE, Rules};

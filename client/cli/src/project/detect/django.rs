@@ -5,25 +5,37 @@ use super::settings::Detected;
 use super::tree::{Tree, below, capture, matches, parent, regex, stem};
 use super::{helpers, imports, python, shell, volumes};
 
+const APPLICATION: &str = r"^(\w+) *= *(?:get_wsgi_application|WSGIHandler)\(";
 /// The code before the last string of the setting, and that string.
 const MEDIA: &str = r#"^MEDIA_ROOT *(=.*)["']([\w/-]+)["']\)* *$"#;
 
-pub(super) fn detect(tree: &Tree) -> Option<Detected> {
+/// The directory of `manage.py`, and the file with the application.
+pub(super) fn entry(tree: &Tree) -> Option<(&str, &str)> {
     // Flask-Script has a file of this name too.
     let is_django = |path: &&str| tree.text(path).contains("DJANGO") || tree.needs("django").is_some();
     let Some(manage) = tree.sources(r"(^|/)manage\.py$").into_iter().find(is_django) else {
-        return single_file(tree);
+        return Some(("", tree.needs("django").and_then(|_| tree.find(r"^[^/]+\.py$", APPLICATION))?));
     };
-    let root = parent(manage);
+    let (root, wanted) = (parent(manage), if tree.needs("channels").is_some() { "asgi" } else { "wsgi" });
+    let entries = tree.sources(r"(^|/)[aw]sgi\.py$").into_iter().filter(|path| path.starts_with(root));
+    Some((root, entries.min_by_key(|path| stem(path) != wanted)?))
+}
+
+pub(super) fn module(root: &str, entry: &str) -> String {
+    imports::name_of(below("src", below(root, entry)))
+}
+
+pub(super) fn detect(tree: &Tree) -> Option<Detected> {
+    let (root, entry) = entry(tree)?;
+    if root.is_empty() && !tree.has("manage.py") {
+        return single_file(tree, entry);
+    }
     let files = tree.sources(r"(settings[^/]*|settings/[^/]+|production)\.py$");
     let settings: String = files.iter().map(|path| tree.text(path)).collect();
-    let wanted = if tree.needs("channels").is_some() { "asgi" } else { "wsgi" };
-    let entries = tree.sources(r"(^|/)[aw]sgi\.py$").into_iter().filter(|path| path.starts_with(root));
-    let entry = entries.min_by_key(|path| stem(path) != wanted)?;
 
     let what =
         if root.is_empty() { "a Django project".to_owned() } else { format!("a Django project in {root}/") };
-    let module = imports::name_of(below("src", below(root, entry)));
+    let module = module(root, entry);
     let object =
         format!("{module}:{}", capture(r"^(application|app) *=", tree.text(entry)).unwrap_or("application"));
     let mut found = match stem(entry) {
@@ -70,9 +82,7 @@ pub(super) fn detect(tree: &Tree) -> Option<Detected> {
 }
 
 /// A file that has its own settings and views.
-fn single_file(tree: &Tree) -> Option<Detected> {
-    const APPLICATION: &str = r"^(\w+) *= *(?:get_wsgi_application|WSGIHandler)\(";
-    let file = tree.needs("django").and_then(|_| tree.find(r"^[^/]+\.py$", APPLICATION))?;
+fn single_file(tree: &Tree, file: &str) -> Option<Detected> {
     let object = format!("{}:{}", stem(file), capture(APPLICATION, tree.text(file))?);
     let mut found = python::gunicorn(tree, &format!("a Django app in {file}"), &object);
     complete(tree.text(file), false, &mut found);
@@ -97,16 +107,5 @@ fn complete(settings: &str, is_migrated: bool, found: &mut Detected) {
         found
             .notes
             .push(format!("to serve the uploads in MEDIA_ROOT to every visitor, add `media` to {variable}"));
-    }
-    if matches(r"^\s*DEBUG *=( *|.*default=)True", settings) {
-        found.notes.push(
-            "warning: with `DEBUG = True`, Django's error pages show code and settings to every visitor"
-                .to_owned(),
-        );
-    }
-    if matches(r#"^SECRET_KEY *= *["']"#, settings) {
-        found.notes.push(
-            "warning: SECRET_KEY is in the settings, so their readers can forge what Django signs; read it from `secret_env`".to_owned(),
-        );
     }
 }

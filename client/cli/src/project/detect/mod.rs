@@ -145,6 +145,13 @@ pub(super) fn python_sources(dir: &Path) -> Vec<(String, String)> {
         .collect()
 }
 
+/// The directory of a Django project's `manage.py`, and the module with its application.
+pub(crate) fn django_entry(dir: &Path) -> Option<(String, String)> {
+    let tree = Tree::read(dir).ok()?;
+    let (root, entry) = django::entry(&tree)?;
+    Some((root.to_owned(), django::module(root, entry)))
+}
+
 /// A Dockerfile says most about a project. If it cannot be built, it counts only if nothing else does.
 fn detect(tree: &Tree, builds: fn(&Path) -> bool) -> Found {
     match (from_sources(tree), dockerfile::detect(tree)) {
