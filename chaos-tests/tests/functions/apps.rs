@@ -129,6 +129,43 @@ async fn production_gets_the_package_of_staging_and_staging_nothing_of_productio
     );
 }
 
+/// Each handler returns its name and a part of its event.
+async fn serves_a_serverless_project(runtime: &str, code: (&str, &str)) {
+    let desk = Desk::new(Engine::Process).await;
+    let file = format!(
+        "provider: {{ name: aws, runtime: {runtime} }}\nfunctions:\n  \
+         user: {{ handler: api.user, events: [{{ http: 'GET users/{{id}}' }}] }}\n  \
+         other: {{ handler: api.other, events: [{{ httpApi: 'GET /users/me' }}, {{ schedule: rate(1 day) }}, {{ sqs: a }}] }}"
+    );
+    desk.write("shop", &[("serverless.yml", &file), code]);
+    assert!(desk.shell("muster up shop").1.contains("not used: serverless.yml: the `sqs` event of other"));
+    let get = |path: &str| {
+        desk.shell(&format!("muster invoke shop -X GET --path {path} || true")).0.trim().to_owned()
+    };
+    assert_eq!(
+        ["/users/a%20b", "/users/me", "/users"].map(get),
+        ["GET a b", "other GET /users/me", r#"{"message":"Not Found"}"#]
+    );
+    desk.shell("muster schedule run shop other-1");
+    desk.eventually("muster logs shop", "from aws.events");
+}
+
+#[test(needs(super::projects::PYTHON))]
+async fn a_serverless_project_in_python_routes_its_events() {
+    let code = "def user(event, context):\n    \
+                return {'statusCode': 200, 'body': event['httpMethod'] + ' ' + event['pathParameters']['id']}\n\
+                def other(event, context):\n    print('from', event.get('source'))\n    \
+                return {'statusCode': 200, 'body': f\"other {event.get('routeKey')}\"}";
+    serves_a_serverless_project("python3.11", ("api.py", code)).await;
+}
+
+#[test(needs(muster_testing::Need::program("node")))]
+async fn a_serverless_project_in_node_routes_its_events() {
+    let code = "exports.user = (event, _, done) => done(null, { statusCode: 200, body: `${event.httpMethod} ${event.pathParameters.id}` });\n\
+                exports.other = async (event) => (console.log('from', event.source), { statusCode: 200, body: `other ${event.routeKey}` });";
+    serves_a_serverless_project("nodejs20.x", ("api.js", code)).await;
+}
+
 async fn finishes_its_job_below_a_shell(engine: Engine) {
     let desk = Desk::new(engine).await;
     // Longer than the node's own grace period.

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::procfile::Procfile;
 use super::shell::words_of;
 use super::tree::{self, Tree, matches, regex};
-use super::{helpers, htaccess, variables};
+use super::{helpers, htaccess, serverless, variables};
 use crate::function_file::{self, FunctionFile};
 use crate::output::escaped;
 use crate::project::walk::IGNORE_FILE;
@@ -48,9 +48,19 @@ pub(in crate::project) fn unused(dir: &Path, spec: &FunctionSpec) -> Vec<String>
     let set: BTreeSet<&str> = spec.env.keys().chain(spec.secret_env.keys()).map(String::as_str).collect();
     let mut all = of_procfile(&tree, &file);
     let has_commands = file.spec.schedules.iter().any(|schedule| schedule.command.is_some());
+    let service =
+        serverless::read(&tree).ok().flatten().filter(|_| helpers::routes_lambda(spec)).map(|(_, it)| it);
     all.extend(of_other_platforms(&tree, &set, |path, key| {
         has_commands && (path, key) == ("app.json", "cron")
+            || service.as_ref().is_some_and(|it| it.file == path)
     }));
+    if let Some(serverless::Service { file, unused, .. }) = service {
+        let is_set =
+            |part: &String| part.strip_prefix("the variable ").is_some_and(|name| set.contains(name));
+        all.extend(
+            unused.into_iter().filter(|part| !is_set(part)).filter_map(|part| message(&file, &[part])),
+        );
+    }
     let commands = tree::read(&dir.join(function_file::NAME));
     let followed =
         if commands.contains(helpers::PHP_ROUTER) { tree.paths(r"(^|/)\.htaccess$") } else { Vec::new() };

@@ -31,6 +31,7 @@ mod python_script;
 mod requirements;
 mod ruby;
 mod rust;
+mod serverless;
 mod servers;
 mod settings;
 mod shell;
@@ -63,9 +64,11 @@ use tree::{Tree, is_committed, parent};
 
 type Found = Result<Option<Detected>, Failure>;
 
-/// Node comes late, because projects in every language have a `package.json` for their assets.
-const KINDS: [fn(&Tree) -> Found; 9] = [
+/// Node comes late, because projects in every language have a `package.json` for their assets. A web framework needs no handler
+/// of Lambda around it.
+const KINDS: [fn(&Tree) -> Found; 11] = [
     python::detect,
+    serverless::detect,
     ruby::detect,
     go::detect,
     rust::detect,
@@ -74,6 +77,7 @@ const KINDS: [fn(&Tree) -> Found; 9] = [
     jar::detect,
     python_script::detect,
     static_site::detect,
+    serverless::refuse,
 ];
 /// Marks a project that is one or two levels down.
 const MANIFEST_BELOW: &str = r"^([^/]+/){1,2}(Procfile|Pipfile|Gemfile|requirements\.txt|pyproject\.toml|(package|composer)\.json|go\.mod|Cargo\.toml)$";

@@ -11,6 +11,8 @@ pub(in crate::project) const STATIC: &str = ".muster/helpers/static.py";
 pub(super) const PHP_ROUTER: &str = ".muster/helpers/router.php";
 pub(super) const LISTEN_PYTHON: &str = ".muster/helpers/listen.py";
 pub(super) const LISTEN_NODE: &str = ".muster/helpers/listen.cjs";
+/// A handler of Lambda is a module, so this one is at the top of the package.
+pub(super) const LAMBDA_ROUTER: &str = "muster_routes.handle";
 pub(super) const DJANGO_VARIABLE: &str = "MUSTER_DJANGO";
 
 const SCRIPTS: [(&str, &str); 4] = [
@@ -35,11 +37,19 @@ pub(in crate::project) fn is_php(spec: &FunctionSpec) -> bool {
     spec.command.iter().flatten().any(|word| word.contains(PHP_ROUTER))
 }
 
+pub(super) fn routes_lambda(spec: &FunctionSpec) -> bool {
+    spec.command.iter().flatten().any(|word| word == LAMBDA_ROUTER)
+}
+
 pub(in crate::project) fn add(spec: &FunctionSpec, built: &mut Built) -> Result<(), Failure> {
     let is_named = |(path, _): &(&str, &str)| spec.command.iter().flatten().any(|word| word.contains(path));
     let mut files = Vec::from_iter(SCRIPTS.into_iter().filter(is_named));
     if is_php(spec) {
         files.push((".muster/helpers/htaccess.php", include_str!("htaccess.php")));
+    }
+    if routes_lambda(spec) {
+        files.push(("muster_routes.py", include_str!("muster_routes.py")));
+        files.push(("muster_routes.cjs", include_str!("muster_routes.cjs")));
     }
     if spec.env.contains_key(DJANGO_VARIABLE) {
         files.extend(DJANGO);
