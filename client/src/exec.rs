@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use http::Method;
-use muster_api::{EXEC_STDIN_MAX, ExecInput, ExecOutput, ExecRequest, ExecStarted};
+use muster_api::{EXEC_STDIN_MAX, ExecInput, ExecOutput, ExecRequest, ExecStarted, ExecTerminal};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::client::{admin, json, route};
@@ -42,11 +42,21 @@ pub enum AttachError {
 impl Client {
     /// Starts a command in a new instance of `function`, which is `NAME`, `NAME:VERSION` or `NAME:ALIAS`.
     pub async fn exec(&self, function: &str, command: &[impl AsRef<str>]) -> Result<Execution, Error> {
+        self.exec_in(function, command, None).await
+    }
+
+    /// As [`exec`](Self::exec), perhaps in a terminal.
+    pub async fn exec_in(
+        &self,
+        function: &str,
+        command: &[impl AsRef<str>],
+        terminal: Option<ExecTerminal>,
+    ) -> Result<Execution, Error> {
         let (name, version) =
             function.split_once(':').map_or((function, None), |(name, of)| (name, Some(of)));
         let mut request = ExecRequest::default();
         request.command = command.iter().map(|word| word.as_ref().to_owned()).collect();
-        request.version = version.map(str::to_owned);
+        (request.version, request.terminal) = (version.map(str::to_owned), terminal);
         let path = route(&["v1", "functions", name, "exec"], &[])?;
         let call = admin(&self.transport, Method::POST, path, json(&request)?, RetryRule::IfNotStarted);
         let call = Call { limit: None, ..call };
@@ -79,6 +89,11 @@ impl Execution {
     /// Sends the Linux signal with this number to the command and its children.
     pub async fn signal(&self, number: u8) -> Result<(), Error> {
         self.exchange(|input| input.signal = Some(number)).await.map(drop)
+    }
+
+    /// Gives the command's terminal another size.
+    pub async fn resize(&self, terminal: ExecTerminal) -> Result<(), Error> {
+        self.exchange(|input| input.terminal = Some(terminal)).await.map(drop)
     }
 
     /// Kills the command and ends its instance without the delay that dropping this would have.

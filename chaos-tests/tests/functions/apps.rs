@@ -166,6 +166,43 @@ async fn a_serverless_project_in_node_routes_its_events() {
     serves_a_serverless_project("nodejs20.x", ("api.js", code)).await;
 }
 
+/// Runs `muster exec` in a terminal, changes its size, and presses Ctrl-C. Prints what it has shown, and the exit code.
+const AT_A_TERMINAL: &str = r#"
+import os, pty, subprocess, sys, termios
+screen, terminal = pty.openpty()
+termios.tcsetwinsize(terminal, (30, 90))
+line = "trap 'exit 7' INT; stty size; read name </dev/tty; echo hello $name; while sleep 0.1; do stty size; done"
+cli = subprocess.Popen(["muster", "exec", "shop", "sh", "-c", line], stdin=terminal, stdout=terminal, stderr=terminal)
+os.close(terminal)
+def see(text, shown=b""):
+    while text not in shown:
+        shown += os.read(screen, 999)
+see(b"30 90\r\n")
+os.write(screen, b"Ada\r")
+see(b"hello Ada")
+termios.tcsetwinsize(screen, (40, 100))
+see(b"40 100")
+os.write(screen, b"\x03")
+print(cli.wait(), bool(termios.tcgetattr(screen)[3] & termios.ECHO))
+"#;
+
+async fn runs_in_a_terminal(engine: Engine) {
+    let desk = Desk::new(engine).await;
+    desk.up("shop", &[("function.toml", WEB), ("edition", "one"), ("person.py", AT_A_TERMINAL)]);
+    assert_eq!(desk.shell("python3 shop/person.py").0, "7 True\n");
+    assert_eq!(desk.shell("! muster exec shop tty").0, "not a tty\n");
+}
+
+#[test(needs(super::projects::PYTHON))]
+async fn a_command_in_a_process_gets_a_terminal() {
+    runs_in_a_terminal(Engine::Process).await;
+}
+
+#[test(needs(SANDBOX, super::projects::PYTHON))]
+async fn a_command_in_a_sandbox_gets_a_terminal() {
+    runs_in_a_terminal(Engine::Sandbox).await;
+}
+
 async fn finishes_its_job_below_a_shell(engine: Engine) {
     let desk = Desk::new(engine).await;
     // Longer than the node's own grace period.

@@ -1,7 +1,9 @@
 //! `muster exec`.
 
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, IsTerminal};
+use std::time::Duration;
 
+use muster_client::api::ExecTerminal;
 use muster_client::{AttachError, Execution};
 use muster_core::with_causes;
 use tokio::io::{stderr, stdin, stdout};
@@ -11,16 +13,23 @@ use super::completion;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
+use super::purpose::Fields;
+use super::terminal::RawModeGuard;
 
 /// The numbers that Linux has for them, whatever this system is.
 const SIGINT: u8 = 2;
 const SIGPIPE: u8 = 13;
 /// The exit code if the executable does not exist.
 const NOT_FOUND: u8 = 127;
+/// Windows has no signal for a new size.
+const SIZE_CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// Run a command in a new instance of a function, and exit with its exit code
 #[derive(clap::Args)]
 pub(super) struct Arguments {
+    /// Give the command no terminal, even if standard input, output and error are one
+    #[arg(long, short = 'T')]
+    no_tty: bool,
     /// The function: NAME, NAME:VERSION or NAME:ALIAS
     #[arg(value_name = "NAME", add = completion::functions())]
     name: String,
@@ -29,14 +38,25 @@ pub(super) struct Arguments {
     command: Vec<String>,
 }
 
-pub(super) async fn run(context: &Context, Arguments { name, command }: Arguments) -> Result<(), Failure> {
+pub(super) async fn run(
+    context: &Context,
+    Arguments { no_tty, name, command }: Arguments,
+) -> Result<(), Failure> {
     let doing = format!("run the command in `{name}`");
-    let execution = context.client.exec(&name, &command).await.changing(&doing)?;
+    let is_interactive =
+        !no_tty && io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal();
+    let has_terminal =
+        is_interactive && Fields::of(&super::up::platform(&context.client).await?).knows_apps();
+    let terminal = has_terminal.then(own_terminal);
+    let execution = context.client.exec_in(&name, &command, terminal.clone()).await.changing(&doing)?;
+    let raw = has_terminal.then(RawModeGuard::transparent);
     let ended = tokio::select! {
         biased;
+        never = forward_sizes(&execution, terminal) => match never {},
         Ok(signal) = forward_signal(&execution) => Ok(128 + signal),
         ended = execution.attach(stdin(), stdout(), stderr()) => ended,
     };
+    drop(raw);
     match ended {
         Ok(0) => Ok(()),
         Ok(NOT_FOUND) if command.first().is_some_and(|word| is_assignment(word)) => {
@@ -52,6 +72,25 @@ pub(super) async fn run(context: &Context, Arguments { name, command }: Argument
             Err(Failure::Exited(128 + SIGPIPE))
         }
         Err(error) => Err(Failure::failed(with_causes(&error))),
+    }
+}
+
+fn own_terminal() -> ExecTerminal {
+    let mut terminal = ExecTerminal::default();
+    (terminal.columns, terminal.rows) =
+        terminal_size::terminal_size().map_or((80, 24), |(width, height)| (width.0, height.0));
+    terminal.term = std::env::var("TERM").unwrap_or_default();
+    terminal
+}
+
+async fn forward_sizes(execution: &Execution, sent: Option<ExecTerminal>) -> std::convert::Infallible {
+    let Some(mut sent) = sent else { return std::future::pending().await };
+    loop {
+        tokio::time::sleep(SIZE_CHECK_EVERY).await;
+        let present = own_terminal();
+        if present != sent && execution.resize(present.clone()).await.is_ok() {
+            sent = present;
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::io::{self, Read, Write};
 
 #[cfg(unix)]
-use nix::sys::termios::{LocalFlags, SetArg, Termios, tcgetattr, tcsetattr};
+use nix::sys::termios::{LocalFlags, SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
 
 const INTERRUPT: u8 = 3;
 const END_OF_INPUT: u8 = 4;
@@ -20,10 +20,21 @@ impl RawModeGuard {
     /// # Errors
     /// If standard input is no terminal.
     pub(super) fn begin() -> io::Result<Self> {
+        Self::with(|settings| {
+            settings.local_flags.remove(LocalFlags::ICANON | LocalFlags::ECHO | LocalFlags::ISIG)
+        })
+    }
+
+    /// Changes no byte in either direction, for a terminal elsewhere that does so.
+    pub(super) fn transparent() -> io::Result<Self> {
+        Self::with(cfmakeraw)
+    }
+
+    fn with(change: fn(&mut Termios)) -> io::Result<Self> {
         let stdin = io::stdin();
         let before = tcgetattr(&stdin)?;
         let mut silent = before.clone();
-        silent.local_flags.remove(LocalFlags::ICANON | LocalFlags::ECHO | LocalFlags::ISIG);
+        change(&mut silent);
         tcsetattr(&stdin, SetArg::TCSADRAIN, &silent)?;
         Ok(RawModeGuard { before })
     }
@@ -45,6 +56,10 @@ impl RawModeGuard {
         // This also turns on escape sequences, with which `muster top` draws.
         let _is_supported = crossterm::ansi_support::supports_ansi();
         crossterm::terminal::enable_raw_mode().map(|()| RawModeGuard {})
+    }
+
+    pub(super) fn transparent() -> io::Result<Self> {
+        Self::begin()
     }
 }
 

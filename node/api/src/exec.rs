@@ -16,6 +16,21 @@ pub struct ExecRequest {
     /// The number of a version, or an alias for its version with the largest share. The default is the current version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
+    /// Runs the command in a terminal, which has its output and its errors in one stream. Needs cluster version 16.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub terminal: Option<ExecTerminal>,
+}
+
+/// The terminal of a command.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct ExecTerminal {
+    pub rows: u16,
+    pub columns: u16,
+    /// The value of `TERM`. If it is empty, `xterm`.
+    pub term: String,
 }
 
 /// A command that was started.
@@ -49,6 +64,9 @@ pub struct ExecInput {
     pub signal: Option<u8>,
     /// Ends the instance, and kills the command if it still runs.
     pub stop: bool,
+    /// The new size of the command's terminal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub terminal: Option<ExecTerminal>,
 }
 
 /// The state of a command.

@@ -32,7 +32,8 @@ const MAPPED: &str = "mapped";
 
 /// For a plan that names no size.
 const VOLUME_MB: u32 = 16;
-const DEVICES: [&str; 5] = ["full", "null", "random", "urandom", "zero"];
+/// A sandbox has a session of its own, so `tty` never leads to the node's terminal.
+const DEVICES: [&str; 6] = ["full", "null", "random", "tty", "urandom", "zero"];
 /// Entries of `/proc` that describe the host.
 const HIDDEN: [&str; 12] = [
     "acpi",

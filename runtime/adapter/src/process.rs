@@ -32,6 +32,8 @@ const KILL_ROUNDS: usize = 10;
 pub(crate) enum Group {
     /// The process leads a new group, which ends with it.
     Own,
+    /// As `Own`, for a command that makes itself the leader of a session.
+    Session,
     /// The process is in the adapter's group. So the node reaches it when it pauses or ends the whole instance.
     Adapter,
 }
@@ -116,7 +118,7 @@ impl Process {
         if self.child.is_some() {
             // This fails only if the process has just ended.
             let _ended = match self.group {
-                Group::Own => killpg(self.pid, signal),
+                Group::Own | Group::Session => killpg(self.pid, signal),
                 Group::Adapter => kill(self.pid, signal),
             };
         }

@@ -4,6 +4,7 @@
 //! has died. The adapter exits with code 0 whatever the command did: the result travels only in a response.
 
 mod streams;
+mod terminal;
 
 use std::io::{self, ErrorKind};
 use std::os::unix::process::ExitStatusExt;
@@ -12,7 +13,7 @@ use std::process::{Command, ExitCode, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_api::ExecMessage;
+use muster_api::{ExecMessage, ExecTerminal};
 use muster_runtime::Server;
 use nix::sys::prctl::{get_pdeathsig, set_pdeathsig};
 use nix::sys::signal::Signal;
@@ -23,6 +24,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 
 use self::streams::Streams;
+use self::terminal::Terminal;
 use crate::StartupFailure;
 use crate::process::{self, Group, Process};
 
@@ -32,7 +34,8 @@ const CONNECTION_LIMIT: Duration = Duration::from_secs(10);
 const ORDERS_MAX: usize = 16;
 
 enum Order {
-    Start { words: Vec<String>, is_logged: bool },
+    Start { words: Vec<String>, is_logged: bool, terminal: Option<ExecTerminal> },
+    Resize(ExecTerminal),
     Signal(Signal),
 }
 
@@ -113,7 +116,10 @@ async fn respond(session: Arc<Session>, mut connection: TcpStream) -> io::Result
         return Err(ErrorKind::PermissionDenied.into());
     }
     session.renewed.notify_one();
-    let start = (!start.is_empty()).then_some(Order::Start { words: start, is_logged });
+    let start = match input.terminal.clone() {
+        terminal if start.is_empty() => terminal.map(Order::Resize),
+        terminal => Some(Order::Start { words: start, is_logged, terminal }),
+    };
     let signal = input.signal.and_then(|number| Signal::try_from(i32::from(number)).ok());
     for order in start.into_iter().chain(signal.map(Order::Signal)) {
         let _has_ended = session.orders.try_send(order);
@@ -128,10 +134,18 @@ async fn respond(session: Arc<Session>, mut connection: TcpStream) -> io::Result
 
 /// Returns the exit code, as a shell reports it. Dropping the future kills the command.
 async fn run(streams: &Streams, mut orders: mpsc::Receiver<Order>, own: &str) -> u8 {
-    let Some(Order::Start { words, is_logged }) = orders.recv().await else { return 1 };
-    let started = Process::start(command(&words, own), Group::Own, Vec::new())
-        .and_then(|(mut process, stdin, stdout)| Ok((process.stderr()?, process, stdin, stdout)));
-    let (stderr, mut process, stdin, stdout) = match started {
+    let Some(Order::Start { words, is_logged, terminal }) = orders.recv().await else { return 1 };
+    let started = match &terminal {
+        Some(wanted) => Terminal::start(command(&words, own), wanted)
+            .and_then(|(process, terminal)| Ok((process, terminal.streams()?, None, Some(terminal)))),
+        None => Process::start(command(&words, own), Group::Own, Vec::new()).and_then(
+            |(mut process, stdin, stdout)| {
+                let stderr = process.stderr()?;
+                Ok((process, (stdin, stdout), Some(stderr), None))
+            },
+        ),
+    };
+    let (mut process, (stdin, stdout), stderr, terminal) = match started {
         Ok(started) => started,
         Err(error) => {
             let code = if error.kind() == ErrorKind::NotFound { crate::CANNOT_START } else { 126 };
@@ -149,8 +163,10 @@ async fn run(streams: &Streams, mut orders: mpsc::Receiver<Order>, own: &str) ->
         loop {
             tokio::select! {
                 () = process.ended() => break,
-                Some(order) = orders.recv() => if let Order::Signal(signal) = order {
-                    process.signal(signal);
+                Some(order) = orders.recv() => match order {
+                    Order::Signal(signal) => process.signal(signal),
+                    Order::Resize(size) => terminal.iter().for_each(|terminal| terminal.resize(&size)),
+                    Order::Start { .. } => {}
                 },
             }
         }
@@ -159,12 +175,13 @@ async fn run(streams: &Streams, mut orders: mpsc::Receiver<Order>, own: &str) ->
         let status = process.reap().ok()?;
         u8::try_from(status.code().or(status.signal().map(|signal| 128 + signal))?).ok()
     };
-    let (code, ..) = tokio::join!(
-        supervising,
-        streams.feed(stdin),
-        streams.collect(stdout, false, is_logged),
-        streams.collect(stderr, true, is_logged)
-    );
+    let errors = async {
+        if let Some(stderr) = stderr {
+            streams.collect(stderr, true, is_logged).await;
+        }
+    };
+    let (code, ..) =
+        tokio::join!(supervising, streams.feed(stdin), streams.collect(stdout, false, is_logged), errors);
     code.unwrap_or(1)
 }
 
