@@ -75,7 +75,7 @@ async fn secret_variables_follow_the_rules_for_secrets() {
         (r"printf 'sesame\377' | muster secret set word", "could not start"),
         ("muster owner a eve", "without `secret_env`"),
         ("muster secret import c/.env", "--prefix"),
-        (r"printf 'A=1\nsesame' | muster secret import -", "line 2"),
+        (r"printf 'A=1\nopen sesame' | muster secret import -", "line 2"),
     ] {
         refuses(&desk, line, why);
     }
@@ -99,7 +99,7 @@ async fn apply_deploys_workers_and_edits_keep_their_settings() {
     desk.write("a", &[("function.toml", &settings)]);
     desk.shell("printf sesame | muster secret set word; muster apply .");
     let (out, errors) = desk.shell("muster apply . --prune");
-    assert!((out + &errors).contains("no changes, 2 unchanged"), "{errors}");
+    assert!((out + &errors).contains("no changes, 1 unchanged"), "{errors}");
 
     let client = desk.cluster.client();
     client.update_function("a-idle", |spec| spec.memory_mb = 64).await.unwrap();

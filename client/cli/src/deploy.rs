@@ -129,7 +129,7 @@ pub(super) async fn wait(context: &Context, function: &Function) -> Result<Funct
     Ok(ready)
 }
 
-async fn wait_for_one(context: &Context, function: &Function) -> Result<Function, Failure> {
+pub(super) async fn wait_for_one(context: &Context, function: &Function) -> Result<Function, Failure> {
     let name = &function.name;
     let startup = Duration::from_millis(function.spec.startup_timeout_ms);
     let within = context.timeout.unwrap_or(startup + WAIT_MARGIN);

@@ -46,6 +46,12 @@ pub(super) async fn all(
     for (done, step) in updates.iter().enumerate() {
         workers::await_release(context, step, steps).await.inspect_err(|_| stopped(done))?;
         let deployed = one(context, client, step, &mut builds).await.inspect_err(|_| stopped(done))?;
+        // Scripts expect that the workers exist when the command ends.
+        if let Some(app) =
+            deployed.as_ref().filter(|it| it.spec.release.is_some() && !it.spec.workers.is_empty())
+        {
+            deploy::wait_for_one(context, app).await.inspect_err(|_| stopped(done + 1))?;
+        }
         if deployed.is_some() && prunes {
             // Now, so that a repeated run finds it starting or failing. The wait below reports an error.
             let _started = client.wire().start_function(&step.name).await;

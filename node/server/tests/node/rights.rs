@@ -135,6 +135,7 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("DELETE", "/v1/services/db", "", "admin"),
     ("GET", "/v1/secrets", "", ALL),
     ("PUT", "/v1/secrets/s", "x", "user operator developer billing admin"),
+    ("PATCH", "/v1/secrets", r#"{"s":"y"}"#, "user operator developer billing admin"),
     ("DELETE", "/v1/secrets/s", "", "user operator developer billing admin"),
     ("GET", "/v1/accounts/root/webhook-secret", "", "admin"),
     ("POST", "/v1/accounts/root/webhook-secret", "", "admin"),
