@@ -54,7 +54,12 @@ pub(super) fn withhold<'k>(
             removed.push(format!("`{key}`"));
         }
     }
+    let had_webhook = file.spec.webhook.is_some();
     file.spec = serde_json::from_value(fields).expect("every field has a default");
+    // A webhook refuses unsigned requests even if the function is public.
+    if had_webhook && file.spec.webhook.is_none() && std::mem::take(&mut file.spec.public) {
+        removed.push("`public`".to_owned());
+    }
     removed
 }
 
@@ -82,6 +87,23 @@ pub(super) fn give_own_keys(file: &mut FunctionFile, is_told: impl Fn(&str) -> b
     for (variable, secret) in &mut file.spec.secret_env {
         if random_secrets::is_random(secret) && !is_told(variable) {
             *secret = random_secrets::name_for(&file.name, variable);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_function_that_loses_its_webhook_is_not_left_open() {
+        const WEBHOOK: &str = "webhook = { scheme = 'github', secret = 'hook' }";
+        for (more, is_told, is_public) in [(WEBHOOK, false, false), (WEBHOOK, true, true), ("", false, true)]
+        {
+            let text = format!("name = 'a'\ncommand = ['b']\npublic = true\n{more}");
+            let mut file = crate::function_file::parse(&text, false).unwrap();
+            withhold(&mut file, &REACHING, |_, _| is_told);
+            assert_eq!(file.spec.public, is_public, "{more}, told: {is_told}");
         }
     }
 }
