@@ -14,7 +14,7 @@ use muster_wire::{Function, FunctionSpec};
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
-use super::packages::PackageFile;
+use super::project::package::PackageFile;
 use super::{function_file, functions, packages};
 
 /// `--wait` waits this much longer than the function's own start-up timeout.
@@ -194,14 +194,14 @@ async fn pack(
                 )));
             }
         }
-        spec.package = Some(archive.upload(&context.client).await?);
+        spec.package = Some(packages::upload_file(&context.client, archive).await?);
     } else if let Some(package) = &arguments.package {
         if spec.command.is_none() {
             return Err(Failure::Usage(
                 "`--package` needs a function with a `command`, but this one has an `image`".into(),
             ));
         }
-        spec.package = Some(packages::upload(&context.client, package).await?);
+        spec.package = Some(packages::upload_file(&context.client, PackageFile::open(package)?).await?);
     }
     Ok(())
 }

@@ -73,6 +73,15 @@ impl std::error::Error for Failure {
     }
 }
 
+impl From<muster_project::Failure> for Failure {
+    fn from(failure: muster_project::Failure) -> Self {
+        match failure {
+            muster_project::Failure::Usage(message) => Failure::Usage(message),
+            other => Failure::Failed(other.to_string()),
+        }
+    }
+}
+
 /// For errors of writing to standard output. Other IO errors need a message of their own.
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {

@@ -5,6 +5,8 @@ use std::time::Duration;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{RoundMode, SignedDuration, Span, SpanRound, Timestamp, Unit};
+pub(super) use muster_project::terminal::bytes;
+use muster_project::terminal::scaled;
 
 use super::output::Terminal;
 
@@ -97,11 +99,6 @@ fn friendly(duration: SignedDuration, smallest: Unit) -> String {
     span.map_or_else(|_| format!("{duration:#}"), |span| format!("{span:#}"))
 }
 
-/// Bytes: `12 B`, `3.4 KiB`.
-pub(super) fn bytes(count: u64) -> String {
-    scaled(count, &["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"])
-}
-
 /// Memory given in MiB.
 pub(super) fn memory(mb: u64) -> String {
     scaled(mb, &["MiB", "GiB", "TiB", "PiB", "EiB"])
@@ -110,17 +107,6 @@ pub(super) fn memory(mb: u64) -> String {
 /// Memory multiplied by time, as it is billed.
 pub(super) fn memory_time(mb_ms: u64) -> String {
     scaled(mb_ms / 1000, &["MiB·s", "GiB·s", "TiB·s", "PiB·s", "EiB·s"])
-}
-
-/// `count` in the largest of `units` that it reaches; each is 1024 times the one before.
-fn scaled(count: u64, units: &[&str]) -> String {
-    let power = (1..units.len()).take_while(|power| count >> (10 * power) > 0).count();
-    // Wide, so that ten times the count fits.
-    let tenths = (u128::from(count) * 10) >> (10 * power);
-    match power {
-        0 => format!("{count} {}", units[0]),
-        _ => format!("{}.{} {}", tenths / 10, tenths % 10, units[power]),
-    }
 }
 
 /// Processor cores, given in thousandths.

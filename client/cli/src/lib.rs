@@ -29,8 +29,6 @@ mod domains;
 mod examples;
 mod exec;
 mod failure;
-mod file;
-mod function_file;
 mod functions;
 mod grants;
 mod help;
@@ -57,10 +55,7 @@ mod paging;
 mod pin;
 mod plans;
 mod private;
-mod progress;
-mod project;
 mod purpose;
-mod redact;
 mod requests;
 mod retarget;
 mod rollback;
@@ -86,6 +81,7 @@ mod volumes;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
+use muster_project::{self as project, file, function_file, redact};
 
 use context::{Context, GlobalOptions, context};
 use failure::Failure;

@@ -1,15 +1,14 @@
 //! Output of data: tables for people, JSON or YAML for programs.
 
-mod text;
-
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 
 use clap::ValueEnum;
 use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Width, presets};
+use muster_project::terminal;
+pub(super) use muster_project::terminal::{escaped, is_unprintable, message, note, printable};
 use serde::Serialize;
 
-pub(super) use self::text::{escaped, is_unprintable, message, printable};
 use super::failure::Failure;
 
 const WIDTH_DEFAULT: usize = 80;
@@ -53,7 +52,7 @@ impl Output {
     pub(super) fn show<T: Serialize>(&self, value: &T, text: impl FnOnce() -> String) -> Result<(), Failure> {
         let text = match self.format {
             Format::Table => printable(&text()),
-            Format::Json => text::json(&serde_json::to_string_pretty(value).map_err(io::Error::from)?),
+            Format::Json => terminal::json(&serde_json::to_string_pretty(value).map_err(io::Error::from)?),
             Format::Yaml => serde_norway::to_string(value).map_err(io::Error::other)?,
         };
         let mut stdout = io::stdout().lock();
@@ -106,12 +105,6 @@ impl Terminal {
             unicode: locale.contains("utf-8") || locale.contains("utf8"),
         }
     }
-}
-
-/// Prints a message to standard error.
-pub(super) fn note(text: &str) {
-    // If standard error is closed, the command continues.
-    let _ = writeln!(io::stderr(), "{}", message(text));
 }
 
 /// A table whose columns are aligned with spaces. Headers that start with `>` belong to right-aligned columns. If the

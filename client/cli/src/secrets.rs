@@ -1,6 +1,5 @@
 //! `muster secret`: set, list and delete secrets.
 
-mod dotenv;
 mod import;
 
 use std::io::{self, IsTerminal, Read};
@@ -16,7 +15,6 @@ use super::nouns;
 use super::output::{Table, note};
 use super::paging::Paging;
 use super::ticket::patiently;
-pub(super) use dotenv::Dotenv;
 
 /// The cluster accepts 64 KiB. More is read so that the cluster can reject the value with its own message.
 const VALUE_MAX: u64 = 128 * 1024;

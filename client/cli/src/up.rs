@@ -2,13 +2,12 @@
 
 mod address;
 mod checks;
-pub(super) mod chosen_name;
 pub(super) mod commit;
 mod isolation;
 pub(super) mod overrides;
 pub(super) mod preview;
 pub(super) mod promote;
-pub(super) mod random_secrets;
+mod random_secrets;
 mod targets;
 mod volumes;
 pub(super) mod workers;
@@ -29,8 +28,8 @@ use super::failure::{ErrorContext, Failure};
 use super::function_file::{self, FunctionFile};
 use super::output::note;
 use super::ownership::Owners;
-use super::packages::{PackageFile, Upload};
-use super::project::{self, Project};
+use super::project::package::{PackageFile, Upload};
+use super::project::{self, Project, chosen_name};
 use super::purpose::{Fields, Workers};
 use super::ticket::Ticket;
 use overrides::Overrides;
@@ -156,7 +155,7 @@ async fn deploy_with(
         None => pack_file(dir, file, &nodes).await?,
     };
     for package in packages {
-        package.upload(client).await?;
+        super::packages::upload(client, package).await?;
     }
     volumes::before(client, targets.app.as_ref(), &spec, confirmation).await?;
     random_secrets::create_missing(&ticket, &spec, targets.app.as_ref()).await?;

@@ -119,7 +119,7 @@ async fn one(
     builds: &mut Builds,
 ) -> Result<Option<Function>, Failure> {
     for package in builds.take_packages(step) {
-        package.upload(client).await?;
+        crate::packages::upload(client, package).await?;
     }
     if let Some(spec) = step.spec().filter(|_| step.has_drift) {
         patiently(|| drift::reset(client, &step.name, spec))

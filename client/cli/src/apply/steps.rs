@@ -16,7 +16,7 @@ use super::directory::{Content, Directory, Resource};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;
-use crate::packages::Upload;
+use crate::project::package::Upload;
 use crate::purpose::Fields;
 use crate::up::{self, Packed};
 use crate::{deploy, project};

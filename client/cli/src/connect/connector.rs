@@ -42,7 +42,7 @@ pub(crate) struct Connector {
 impl Connector {
     /// Without the key `name`, a connector is named after its file, or after the directory of a `connector.toml`.
     pub(crate) fn read(path: &Path) -> Result<Connector, Failure> {
-        file::read(path, |text| {
+        let read = file::read(path, |text| {
             let settings: Settings = file::from_toml(text, |_| ())?;
             let absolute = dunce::canonicalize(path).unwrap_or_default();
             let named = if path.ends_with(FILE) {
@@ -62,7 +62,8 @@ impl Connector {
                 }
                 None => Ok(connector),
             }
-        })
+        });
+        Ok(read?)
     }
 
     pub(super) fn new(name: String, mut settings: Settings) -> Result<Connector, String> {

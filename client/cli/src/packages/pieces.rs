@@ -7,13 +7,13 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use muster_client::{Client, Error};
 use muster_pieces::{Piece, digest_of};
+use muster_project::layer::Pieced;
+use muster_project::progress::Progress;
 use tokio::sync::mpsc;
 
 use crate::failure::{ErrorContext, Failure};
 use crate::human::bytes;
 use crate::output::note;
-use crate::progress::Progress;
-use crate::project::layer::Pieced;
 
 const PIECES_AT_ONCE: usize = 4;
 /// Attempts in a row that bring no piece to the cluster. Together they outlast an election.
@@ -102,5 +102,6 @@ async fn send(
         .map(Ok)
         .try_for_each_concurrent(PIECES_AT_ONCE, put)
         .await;
-    making.await.expect("packing does not panic").map(|()| sent)
+    making.await.expect("packing does not panic")?;
+    Ok(sent)
 }

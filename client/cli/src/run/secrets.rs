@@ -8,7 +8,7 @@ use muster_wire::FunctionSpec;
 use super::super::failure::Failure;
 use super::super::output::note;
 use super::super::project;
-use super::super::secrets::Dotenv;
+use crate::project::dotenv::Dotenv;
 
 pub(super) const FOLDER_VARIABLE: &str = "MUSTER_SECRETS_DIR";
 /// The folder for secrets in [`project::BUILD_DIR`], which is neither packed nor in version control.

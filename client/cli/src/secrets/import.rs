@@ -8,8 +8,8 @@ use muster_client::Client;
 use muster_client::api::Secret;
 use muster_core::functions::check_secret_variable;
 use muster_core::secrets::{IMPORTS_SINCE, SecretName};
+use muster_project::dotenv::Dotenv;
 
-use super::Dotenv;
 use crate::context::Context;
 use crate::failure::{ErrorContext, Failure};
 use crate::output::note;

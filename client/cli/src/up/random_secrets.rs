@@ -1,30 +1,12 @@
-//! Keys that an app needs, but that nobody has to know, such as the one that signs its cookies.
+//! Creates the secrets with random values that a function names.
 
 use data_encoding::HEXLOWER;
+pub(super) use muster_project::random_secrets::{is_random, name_for};
 use muster_wire::{Function, FunctionSpec};
-use sha2::{Digest, Sha256};
 
 use crate::failure::{ErrorContext, Failure};
 use crate::output::note;
 use crate::ticket::{Ticket, patiently};
-
-/// A missing secret whose name begins with this is created.
-const PREFIX: &str = "random.";
-/// The cluster's limit for the name of a secret.
-const NAME_MAX: usize = 64;
-
-/// Functions share no key, so that a cookie of one is not valid for another.
-pub(crate) fn name_for(function: &str, variable: &str) -> String {
-    let name = format!("{PREFIX}{function}.{variable}");
-    match name.len() <= NAME_MAX {
-        true => name,
-        false => format!("{name:.47}.{}", HEXLOWER.encode(&Sha256::digest(&name)[..8])),
-    }
-}
-
-pub(super) fn is_random(secret: &str) -> bool {
-    secret.starts_with(PREFIX)
-}
 
 /// `deployed`: the function that `spec` replaces.
 pub(super) async fn create_missing(
@@ -55,17 +37,4 @@ pub(super) async fn create_missing(
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use muster_core::secrets::SecretName;
-
-    use super::*;
-
-    #[test]
-    fn long_names_stay_valid_and_distinct() {
-        let [one, other] = ["1", "2"].map(|end| name_for(&("a".repeat(63) + end), "KEY"));
-        assert!(one != other && is_random(&one) && one.parse::<SecretName>().is_ok(), "{one}");
-    }
 }

@@ -56,7 +56,7 @@ fn the_cli_page_is_current() {
 
 #[test]
 fn the_function_toml_page_is_current() {
-    let sources = Sources::below(&["node/wire/src", "client/cli/src"]);
+    let sources = Sources::below(&["node/wire/src", "client/cli/src", "client/project/src"]);
     let mut page = Page::new(&sources);
     page.add_key("FunctionFile", "name", "required");
     page.add_key("FunctionFile", "build", "unset");

@@ -1,0 +1,208 @@
+//! Finds the files that an app must keep: what the project declares for other platforms, its SQLite database, and its uploads.
+//!
+//! A wrong guess costs little, because `muster up` reports what instances write outside of a volume.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use muster_core::volumes::is_database;
+use muster_wire::FunctionSpec;
+use serde_json::Value;
+
+use super::paths::{Scope, joined};
+use super::settings::{Detected, Server};
+use super::tree::{Tree, capture, matches, parent, regex};
+use crate::volumes::{add, covers};
+
+const CODE: &str = r"\.(py|rb|php|[cm]?js|ts|go)$";
+/// Where images usually have their app.
+const APP_ROOTS: &str = r"^/(?:app|code|rails|workspace|(?:usr/src|srv|opt|home/node)/app|var/www/(?:html|app)|opt/render/project/src)(?:/|$)(.*)";
+/// Volumes that only save work, or serve another container.
+const DISPOSABLE: &str = r"(?i)(^|/)\.?(node_modules|vendor|bundle|v?env|next|caches?|te?mp|logs?|static\w*|assets|run|etc|dev|proc|sys)(/|$)";
+/// A string that names an SQLite file, with what precedes it in its line.
+const DATABASE: &str = r#"^(.*?)(?:sqlite(?:\+\w+)?:///|["']|\}/)([\w./-]*\w\.(?:db3?|sqlite3?))["']"#;
+/// A setting for uploads, up to the name of their directory.
+const UPLOADS: &str = r#"(?i)upload\w*(?:folder|dir|path)\w*\b([^=\n]*=(?:.*\n)??.*?[^\[\n]|[^=\n]*=)["']([\w./-]*uploads?)/?["']"#;
+
+pub(super) fn apply(tree: &Tree, found: &mut Detected) {
+    if found.server == Server::Files {
+        return;
+    }
+    let is_image = found.line.is_empty();
+    let mut paths = Vec::from_iter(declared(tree).iter().filter_map(|path| match is_image {
+        true => in_project(tree, path).is_none_or(|own| is_data(tree, &own)).then(|| path.clone()),
+        false => in_project(tree, path).or_else(|| is_named(tree, path).then(|| path.clone())),
+    }));
+    let directory = capture(r"^cd ([\w./-]+) &&", &found.line).unwrap_or_default().to_owned();
+    if !is_image {
+        let database = found.database.clone().or_else(|| database(tree, &directory));
+        paths.extend(database.as_ref().map(|file| volume_for(tree, file)));
+        paths.append(&mut found.uploads);
+        paths.extend(uploads(tree, &directory));
+        found.database = database;
+    }
+    paths.retain(|path| is_data(tree, path));
+    let is_within = |path: &&String| paths.iter().any(|other| path.starts_with(&format!("{other}/")));
+    for path in paths.iter().filter(|path| !is_within(path)) {
+        add(&mut found.volumes, path);
+    }
+    if !found.volumes.is_empty() {
+        found.notes.push(
+            "`volumes` keep these paths from now on, and tie the app's instances to one host at a time; remove those that it \
+             does not need, as with a database server"
+                .to_owned(),
+        );
+    }
+    let is_kept = |file: &String| found.volumes.iter().any(|volume| covers(volume, file));
+    if found.uses_sqlite && !found.database.as_ref().is_some_and(is_kept) {
+        found.notes.push(
+            "warning: an SQLite database is lost whenever its instance ends, unless its path is in one of the `volumes`".to_owned(),
+        );
+    }
+}
+
+/// A warning for each way in which a function would damage the data in its volumes.
+pub(crate) fn risks(dir: &Path, spec: &FunctionSpec) -> Vec<String> {
+    let Some(tree) = spec.volumes.first().and_then(|_| Tree::read(dir).ok()) else { return Vec::new() };
+    let database = database(&tree, "");
+    let shared = spec.volumes.iter().filter(|volume| {
+        volume.shared && (is_database(&volume.path) || database.as_ref().is_some_and(|it| covers(volume, it)))
+    });
+    let mut all = Vec::from_iter(shared.map(|volume| {
+        format!(
+            "warning: the volume `{}` is shared, and SQLite may corrupt a database on a network file system: remove `shared`, \
+             or use a database server",
+            volume.name
+        )
+    }));
+    let command = spec.command.as_deref().unwrap_or_default().join(" ");
+    let setup = capture(r"\b((?:init|create|setup)[-_]?db) &&", &command).filter(|_| !command.contains("||"));
+    all.extend(setup.map(|setup| {
+        format!("warning: `command` runs `{setup}` at each start: if that drops tables, it erases the data in the volume")
+    }));
+    all
+}
+
+/// Whether [`apply`] will find volumes that the project declares.
+pub(super) fn are_declared(tree: &Tree) -> bool {
+    !declared(tree).is_empty()
+}
+
+/// Absolute paths in the app's own container.
+fn declared(tree: &Tree) -> Vec<String> {
+    let yaml = |path: &str| serde_norway::from_str::<Value>(tree.text(path)).unwrap_or_default();
+    let mut paths = Vec::new();
+    for file in tree.paths(r"^(docker-)?compose\.ya?ml$").into_iter().map(yaml) {
+        let services = file["services"].as_object().into_iter().flatten();
+        let own = services.filter(|(name, service)| {
+            let context = service["build"].as_str().or(service["build"]["context"].as_str());
+            context.map_or(matches("^(app|web)$", name), |context| matches(r"^\./?$", context))
+        });
+        paths.extend(own.flat_map(|(_, service)| items(&service["volumes"])).filter_map(compose_target));
+    }
+    let (fly, render) =
+        (toml::from_str::<Value>(tree.text("fly.toml")).unwrap_or_default(), yaml("render.yaml"));
+    let mounts = items(&fly["mounts"]).iter().map(|mount| &mount["destination"]);
+    let disks = items(&render["services"]).iter().filter(|service| service["image"].is_null());
+    let mounts = mounts.chain(disks.map(|service| &service["disk"]["mountPath"]));
+    paths.extend(mounts.filter_map(|path| Some(path.as_str()?.to_owned())));
+    for line in regex(r"(?i)^\s*VOLUME\s(.*)").captures_iter(last_stage(tree)) {
+        paths.extend(line[1].split([' ', '\t', '[', ']', ',', '"']).map(str::to_owned));
+    }
+    let paths = paths.iter().map(|path| path.trim_end_matches('/').to_owned());
+    paths.filter(|path| matches(r"\A(/\.?\w[\w.-]*)+\z", path) && !matches(DISPOSABLE, path)).collect()
+}
+
+fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+}
+
+/// A directory of the project that is mounted for development is no volume, unless it has a name for data.
+fn compose_target(entry: &Value) -> Option<String> {
+    let (source, target, is_read_only) = match entry.as_str().map(|text| Vec::from_iter(text.split(':'))) {
+        Some(parts) => (parts[0], *parts.get(1)?, parts.get(2).is_some_and(|options| options.contains("ro"))),
+        None => (entry["source"].as_str()?, entry["target"].as_str()?, entry["read_only"] == true),
+    };
+    let is_kept = matches(r"^\w[\w.-]*$|(^|/)\.?(data|db|media|storage|uploads|instance)(/|$)", source);
+    (is_kept && !is_read_only).then(|| target.to_owned())
+}
+
+fn last_stage(tree: &Tree) -> &str {
+    let text = tree.text("Dockerfile");
+    &text[regex(r"(?i)^FROM\s").find_iter(text).last().map_or(0, |found| found.start())..]
+}
+
+/// The path in the project of a path in its container. Empty for the project itself.
+fn in_project(tree: &Tree, path: &str) -> Option<String> {
+    let roots = regex(r"(?i)^WORKDIR\s+(/\S*[^/\s])");
+    let own = roots.captures_iter(last_stage(tree)).last().and_then(|root| {
+        let rest = path.strip_prefix(&root[1])?;
+        rest.strip_prefix('/').or(rest.is_empty().then_some(""))
+    });
+    own.or_else(|| capture(APP_ROOTS, path)).map(str::to_owned)
+}
+
+/// Whether the app writes to an absolute path without being told so by its container's variables.
+fn is_named(tree: &Tree, path: &str) -> bool {
+    tree.find(CODE, &format!(r#"["':]/*{}[/"']"#, regex_lite::escape(path))).is_some()
+}
+
+/// A volume would keep code as it was at the first deployment.
+fn is_data(tree: &Tree, path: &str) -> bool {
+    let is_file = tree.dir.join(path).is_file() && !path.starts_with('/');
+    let code = format!(r"^{}/.*({CODE}|\.(html|css)$)", regex_lite::escape(path));
+    !path.is_empty() && (!is_file || is_database(path)) && tree.paths(&code).is_empty()
+}
+
+/// The directory of a database, unless that has code.
+fn volume_for(tree: &Tree, file: &str) -> String {
+    if is_data(tree, parent(file)) { parent(file) } else { file }.to_owned()
+}
+
+/// The path of the app's only SQLite file, if it writes to one. `directory`: its working directory.
+pub(super) fn database(tree: &Tree, directory: &str) -> Option<String> {
+    if tree.needs("sqlite3 better-sqlite3").is_none() {
+        tree.find(CODE, "(?i)sqlite")?;
+    }
+    let (pattern, mut paths) = (regex(DATABASE), BTreeSet::new());
+    let files = tree.sources(CODE).into_iter().map(|file| (file, tree.text(file)));
+    for (file, code) in files.filter(|(_, code)| code.contains(".db") || code.contains(".sqlite")) {
+        for found in pattern.captures_iter(&code.replace("backends.sqlite3", "")) {
+            let (line, [before, name]) = found.extract();
+            if !matches(r"(?i)sqlite|database|db_?(path|file|name)|\bdb *=|\bname.:", line)
+                || name.contains("test")
+            {
+                continue;
+            }
+            let is_in_instance = before.contains("instance_path")
+                || line.ends_with(&format!("sqlite:///{name}{}", &line[line.len() - 1..]))
+                    && has_instance_folder(tree);
+            paths.insert(match is_in_instance {
+                true => joined(directory, &format!("instance/{name}")),
+                false => Scope { tree, file, directory }.path(before, name),
+            });
+        }
+    }
+    let path = paths.pop_first().filter(|_| paths.is_empty())??;
+    // Otherwise it is a data set, which each deployment may update.
+    let writes = || tree.find(CODE, r"(?i)\binsert\s|django\.contrib|\.(commit|save|create)\(").is_some();
+    (!tree.has(&path) || writes()).then_some(path)
+}
+
+/// Flask-SQLAlchemy has put relative paths there since version 3.
+fn has_instance_folder(tree: &Tree) -> bool {
+    tree.needs("flask-sqlalchemy").is_some()
+        && !matches(r"(?i)^flask.sqlalchemy *([=~]= *[012]|< *3)", tree.text("requirements.txt"))
+}
+
+fn uploads(tree: &Tree, directory: &str) -> Option<String> {
+    if tree.has("artisan") {
+        return tree.find(r"^app/.*\.php$", r"->store(As)?\(|Storage::").map(|_| "storage/app".to_owned());
+    }
+    let pattern = regex(UPLOADS);
+    let files = tree.sources(CODE).into_iter().map(|file| (file, tree.text(file)));
+    files.filter(|(_, code)| code.contains("pload") || code.contains("PLOAD")).find_map(|(file, code)| {
+        let (_, [before, name]) = pattern.captures(code)?.extract();
+        Scope { tree, file, directory }.path(before, name)
+    })
+}

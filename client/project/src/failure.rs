@@ -1,0 +1,17 @@
+//! Why a project cannot be read or built.
+
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
+    /// The user's files or arguments are wrong.
+    #[error("{0}")]
+    Usage(String),
+    /// A tool or this machine has failed.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl Failure {
+    pub(crate) fn failed(message: impl Into<String>) -> Self {
+        Failure::Failed(message.into())
+    }
+}

@@ -1,0 +1,260 @@
+//! Function files: a function's name and spec, as TOML or JSON.
+
+mod environments;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use muster_core::ids::FunctionName;
+use muster_wire::FunctionSpec;
+use serde::Deserialize;
+use serde::de::value::{MapAccessDeserializer, StringDeserializer};
+use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, Visitor};
+
+use crate::failure::Failure;
+use crate::file::{self, line_of};
+
+/// The function file in a folder.
+pub const NAME: &str = "function.toml";
+
+#[derive(Debug, Default)]
+pub struct FunctionFile {
+    /// The function's name: 1 to 64 of `A-Z`, `a-z`, `0-9`, `-` and `_`, case-sensitive. Only the file has this key;
+    /// the HTTP API takes the name from the path.
+    pub name: String,
+    /// A shell command, such as `npm run build`, that runs in the function's directory after the dependencies are installed
+    /// and before the files are packed. Only the file has this key, and `muster deploy` ignores it.
+    pub build: Option<String>,
+    /// The Python and Node to run, such as `interpreters.python = "3.13"`: a version, a range, or the directory of an installation.
+    /// It overrides what the project's own files declare. Only the file has this key, and `muster deploy` ignores it.
+    pub interpreters: crate::Interpreters,
+    /// Other deployments of the project, such as `[environments.staging]`, with any of the other keys. `muster up --environment`
+    /// deploys one as `NAME-staging`. Only the file has this key.
+    environments: BTreeMap<String, toml::Table>,
+    pub spec: FunctionSpec,
+    /// The one of `environments` whose keys it has.
+    pub environment: Option<String>,
+    /// The variables of production that were taken from the spec. A `.env` file in the package must not bring them back.
+    pub withheld: BTreeSet<String>,
+    /// The file's path, for messages.
+    shown: String,
+    text: String,
+}
+
+/// The function file that an argument means: a file, the file in a folder, or without an argument the one in this folder.
+pub fn locate(argument: Option<&Path>) -> Result<PathBuf, Failure> {
+    let missing = |what: String| {
+        Failure::Usage(format!(
+            "{what}: name a function file or its directory, or create one with `muster new NAME`"
+        ))
+    };
+    match argument {
+        None if Path::new(NAME).exists() => Ok(NAME.into()),
+        None => Err(missing(format!("there is no {NAME} in this directory"))),
+        Some(folder) if folder.is_dir() => match folder.join(NAME) {
+            file if file.exists() => Ok(file),
+            _ => Err(missing(format!("there is no {NAME} in the directory {}", folder.display()))),
+        },
+        Some(file) => match file.with_extension("toml") {
+            meant if !file.exists() && file != Path::new("-") && meant.exists() => Err(Failure::Usage(
+                format!("there is no file {}; did you mean {}?", file.display(), meant.display()),
+            )),
+            _ => Ok(file.to_owned()),
+        },
+    }
+}
+
+/// Reads a function file; `-` is TOML from standard input. Errors name the file and, where possible, the field and its
+/// line. With `source_follows`, the file may omit both `image` and `command`.
+pub fn read(path: &Path, source_follows: bool) -> Result<FunctionFile, Failure> {
+    let is_json = path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json"));
+    let file = file::read(path, |text| {
+        Ok(FunctionFile { shown: file::shown(path), text: text.to_owned(), ..parse(text, is_json)? })
+    })?;
+    if !source_follows {
+        file.check_source()?;
+    }
+    Ok(file)
+}
+
+impl FunctionFile {
+    /// # Errors
+    /// If the function has neither an image nor a command.
+    pub fn check_source(&self) -> Result<(), Failure> {
+        match self.spec.image.is_none() && self.spec.command.is_none() {
+            true => Err(Failure::Usage(format!("in {}: `image` or `command` is missing", self.shown))),
+            false => Ok(()),
+        }
+    }
+
+    /// Where the file sets a field, such as `scaling.max`.
+    pub fn location_of(&self, field: &str) -> Option<String> {
+        let own = self.environment.as_ref().filter(|name| self.sets(name, field, None));
+        let field = own.map_or_else(|| field.to_owned(), |name| format!("environments.{name}.{field}"));
+        let (line, text) = line_of(&self.text, &field)?;
+        Some(format!("{}, line {line}: {text}", self.shown))
+    }
+}
+
+/// The caller appends the error text to "in FILE".
+pub fn parse(text: &str, is_json: bool) -> Result<FunctionFile, String> {
+    checked(if is_json { file::from_json(text)? } else { file::from_toml(text, |_| ())? })
+}
+
+fn checked(file: FunctionFile) -> Result<FunctionFile, String> {
+    for (key, muster_wire::Worker { command, .. }) in &file.spec.workers {
+        FunctionName::new(key).map_err(|why| format!(": field `workers`: {why}"))?;
+        if command.first().is_none_or(String::is_empty) {
+            return Err(format!(": field `workers.{key}`: the command must begin with an executable"));
+        }
+    }
+    // TOML has `nan` and `inf`, and JSON does not.
+    if !file.spec.scaling.target_utilization.is_finite() {
+        return Err(": field `scaling.target_utilization`: must be between 0.001 and 1".to_owned());
+    }
+    match file.spec.image.is_some() && file.spec.command.is_some() {
+        true => Err(": give `image` or `command`, not both".to_owned()),
+        false => Ok(file),
+    }
+}
+
+impl<'de> Deserialize<'de> for FunctionFile {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(FileVisitor)
+    }
+}
+
+struct FileVisitor;
+
+impl<'de> Visitor<'de> for FileVisitor {
+    type Value = FunctionFile;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a function's name and spec")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<FunctionFile, A::Error> {
+        let (mut name, mut file) = (None, FunctionFile::default());
+        let spec = FunctionSpec::deserialize(MapAccessDeserializer::new(OnlySpec {
+            map,
+            name: &mut name,
+            file: &mut file,
+        }))?;
+        let name = name.ok_or_else(|| A::Error::missing_field("name"))?;
+        Ok(FunctionFile { name, spec, ..file })
+    }
+}
+
+/// Removes the keys that only the file has from a map. The rest is a spec, which refuses unknown fields.
+struct OnlySpec<'a, A> {
+    map: A,
+    name: &'a mut Option<String>,
+    file: &'a mut FunctionFile,
+}
+
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for OnlySpec<'_, A> {
+    type Error = A::Error;
+
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, A::Error> {
+        while let Some(key) = self.map.next_key::<String>()? {
+            match key.as_str() {
+                "name" => *self.name = Some(self.map.next_value()?),
+                "build" => self.file.build = Some(self.map.next_value()?),
+                "environments" => self.file.environments = self.map.next_value()?,
+                "interpreters" => self.file.interpreters = self.map.next_value()?,
+                _ => return seed.deserialize(StringDeserializer::new(key)).map(Some),
+            }
+        }
+        Ok(None)
+    }
+
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, A::Error> {
+        self.map.next_value_seed(seed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_in_both_forms() {
+        let toml = "name = 'a'\nimage = 'b'\npublic = true\n[env]\nname = 'c'\n[cors]\norigins = ['*']\n[scaling]\nmax = 3\n";
+        let json = r#"{"image":"b","public":true,"scaling":{"max":3},"cors":{"origins":["*"]},"env":{"name":"c"},"name":"a"}"#;
+        let (toml, json) = (parse(toml, false).unwrap(), parse(json, true).unwrap());
+        assert_eq!((&toml.name, &toml.spec), (&json.name, &json.spec));
+        assert_eq!((toml.name.as_str(), toml.spec.scaling.max, toml.spec.scaling.min), ("a", 3, 0));
+        assert_eq!(toml.spec.env["name"], "c");
+    }
+
+    #[test]
+    fn durations_and_sizes_may_have_units() {
+        let toml = "name = 'a'\nimage = 'b'\nmemory_mb = '1.5GiB'\nscaling = { keep_alive_ms = \"10m\", sleep_after_ms = 'adaptive' }\n\
+                    [env]\nwait_ms = '30s'\n[[schedules]]\nname = 's'\ncron = '@daily'\nbody = { wait_ms = '30s' }";
+        let json = r#"{"name":"a", "image":"b", "env":{"wait_ms":"30s"},
+            "memory_mb": "1536MiB", "scaling":{"keep_alive_ms":"600s","sleep_after_ms":"adaptive"},
+            "schedules":[{"name":"s","cron":"@daily","body":{"wait_ms":"30s"}}]}"#;
+        let (toml, json) = (parse(toml, false).unwrap().spec, parse(json, true).unwrap().spec);
+        assert_eq!(toml, json);
+        assert_eq!((toml.memory_mb, toml.scaling.keep_alive_ms), (1536, 600_000.into()));
+        assert_eq!(toml.env["wait_ms"], "30s");
+        assert_eq!(toml.schedules[0].body, Some(serde_json::json!({"wait_ms": "30s"})));
+    }
+
+    #[test]
+    fn mistakes_name_the_field_and_its_line() {
+        for (is_json, text, named) in [
+            (
+                false,
+                "name = 'a'\nimage = 'b'\nmemory = 1",
+                ", line 3: there is no field `memory`; did you mean `memory_mb`?",
+            ),
+            (false, "name = 'a'\nimage = 'b'\nmemory_mb = 'lots'", ", line 3: field `memory_mb`: "),
+            (false, "name = 'a'\nimage = 'b'\nmemory_mb = -1", ", line 3: field `memory_mb`: "),
+            (
+                false,
+                "name = 'a'\nimage = 'b'\n[scaling]\nmaximum = 1",
+                "line 4: there is no field `scaling.maximum`; did you mean `scaling.max`?",
+            ),
+            (
+                false,
+                "name = 'a'\nmin = 1\nimage = 'b'",
+                "line 2: there is no field `min`; did you mean `scaling.min`?",
+            ),
+            (
+                false,
+                "name = 'a'\nimage = 'b'\nzzz = 1",
+                "line 3: there is no field `zzz`; the fields are image, command",
+            ),
+            (false, "name = 'a'\nimage = 'b'\n[scaling]\n\nmax = 'x'", "line 5: field `scaling.max`: "),
+            (false, "name = 'a'\nimage = 'b'\npayer = 'me'", "line 3: field `payer`: "),
+            (false, "name = 'a'\ncommand = ['a', 1]", "line 2: field `command[1]`: "),
+            (
+                false,
+                "timeout_ms = '1s'\nmemory_mb = '30s'",
+                "line 2: field `memory_mb`: \"30s\" is not a size",
+            ),
+            (false, "memory_mb = '4096TiB'", "line 1: field `memory_mb`: \"4096TiB\" is too large"),
+            (false, "scaling.keep_alive_ms = 'adaptiv'", "d and w, or \"adaptive\""),
+            (false, "name = 'a'\nscaling.target_utilization = nan", "`scaling.target_utilization`"),
+            (false, "port = '30s'", "field `port`: invalid type"),
+            (true, r#"{"timeout_ms":"1s","disk_mb":"1KiB"}"#, "`disk_mb`: \"1KiB\" is not a whole number"),
+            (true, r#"{"memory_mb":"4096TiB"}"#, "\"4096TiB\" is too large"),
+            (false, "name = 1\nimage = 'b'", "`name`"),
+            (false, "image = 'b'", "`name`"),
+            (false, "name = 'a'\nworkers.b = []", "`workers.b`"),
+            (false, "name = 'a'\nworkers.'b c' = ['d']", "`workers`"),
+            (false, "name = 'a'\nrelese = 'b'", "did you mean `release`?"),
+            (false, "name = 'a'\nrelease_timeout_ms = '1GiB'", "line 2: field `release_timeout_ms`"),
+            (false, "name = 'a'\nimage = 'b'\ncommand = ['c']", "`command`"),
+            (false, "name = 'a'\nimage = ", "line 2"),
+            (true, r#"{"name":"a","image":"b","queue":{"max_waiting":"x"}}"#, "`queue.max_waiting`"),
+            (true, r#"{"name":"a","image":"b"} x"#, "line 1"),
+            (true, "[]", "function"),
+        ] {
+            let mistake = parse(text, is_json).unwrap_err();
+            assert!(mistake.contains(named), "{text}\n{mistake}");
+        }
+    }
+}

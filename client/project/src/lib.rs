@@ -1,0 +1,208 @@
+//! A function's folder: its `function.toml`, its files, and its build output. Nothing here talks to a cluster, and progress is
+//! reported on the [`terminal`].
+//!
+//! `detect` writes a missing [`function_file`]. `python`, `node` and `compiled` run the `tools` of each language for the nodes'
+//! `platform`, if their `inputs` have changed. `files` has an `entry` for what `walk` lists. [`layer`] checks their `sizes` and
+//! packs the dependencies apart, a large [`package`] in `parts`. `warnings` names what is probably a mistake. `interpreters`
+//! chooses Python and Node, and `credentials` keeps the logins of indexes out of the package. `site` checks what a static site
+//! would publish.
+
+pub mod chosen_name;
+mod commands;
+mod compiled;
+mod credentials;
+mod detect;
+mod document;
+pub mod dotenv;
+mod entry;
+mod failure;
+pub mod file;
+mod files;
+pub mod function_file;
+mod inputs;
+mod interpreters;
+pub mod layer;
+mod node;
+pub mod package;
+mod parts;
+mod php;
+mod platform;
+pub mod progress;
+mod python;
+pub mod random_secrets;
+mod range;
+pub mod redact;
+mod ruby;
+mod rustflags;
+pub mod similar;
+mod site;
+mod sizes;
+pub mod terminal;
+mod tools;
+pub mod volumes;
+mod walk;
+mod warnings;
+mod workspace;
+
+use std::path::{Path, PathBuf};
+
+use muster_api::PlatformDetails;
+use muster_wire::FunctionSpec;
+
+pub use detect::{django_entry, locate};
+pub use failure::Failure;
+pub use files::Files;
+#[cfg(target_os = "linux")]
+pub use files::{State, state};
+pub use interpreters::Interpreters;
+pub use tools::prepare;
+pub use walk::{BUILD_DIR, IGNORE_FILE, Rules};
+
+use commands::Words;
+use function_file::FunctionFile;
+use platform::Target;
+use terminal::note;
+use tools::Built;
+
+const FUNCTION_FILE: &str = "function.toml";
+
+/// A function's folder, with everything that it needs to run.
+#[derive(Debug)]
+pub struct Project {
+    pub name: String,
+    pub spec: FunctionSpec,
+    pub dir: PathBuf,
+    /// The files of the package. `None` if the function is an image.
+    pub files: Option<Files>,
+    /// Whether a `build` command has run, which may have changed the folder.
+    #[cfg(target_os = "linux")]
+    pub has_build: bool,
+}
+
+impl Project {
+    /// Reads a function's folder, installs its dependencies and compiles it. Without `nodes`, that is done for this machine.
+    #[cfg(target_os = "linux")]
+    pub async fn build(dir: &Path, nodes: Option<PlatformDetails>) -> Result<Project, Failure> {
+        Project::build_file(dir, function_file::read(&ensure_function_file(dir)?, false)?, nodes).await
+    }
+
+    /// Builds a folder whose function file has been read, and perhaps changed.
+    pub async fn build_file(
+        dir: &Path,
+        mut file: FunctionFile,
+        nodes: Option<PlatformDetails>,
+    ) -> Result<Project, Failure> {
+        let files = match &file.spec.image {
+            Some(image) => {
+                tools::run_build(dir, &file, &Built::default()).await?;
+                if dir.join("Dockerfile").is_file() {
+                    tools::build_image(dir, image).await?;
+                }
+                None
+            }
+            None if detect::helpers::is_static(dir, &file.spec) => Some(build_site(dir, &mut file).await?),
+            None => Some(build_package(dir, &mut file, &Target::new(nodes)).await?),
+        };
+        if let (Some(files), Some(command)) = (&files, &file.spec.command) {
+            site::check(files, command)?;
+        }
+        Ok(Project {
+            name: file.name,
+            spec: file.spec,
+            dir: dir.to_owned(),
+            files,
+            #[cfg(target_os = "linux")]
+            has_build: file.build.is_some(),
+        })
+    }
+
+    /// Names what the project declares in vain, and the files that should probably not be uploaded as they are.
+    pub fn warn(&self) {
+        detect::unused(&self.dir, &self.spec).iter().for_each(|message| note(message));
+        detect::risks(&self.dir, &self.spec).iter().for_each(|message| note(message));
+        if let Some(files) = &self.files {
+            warnings::of_package(files, self.spec.command.as_deref().unwrap_or_default());
+        }
+    }
+}
+
+/// The path of a folder's function file, which is written if it is missing.
+pub fn ensure_function_file(dir: &Path) -> Result<PathBuf, Failure> {
+    let file = dir.join(FUNCTION_FILE);
+    if file.symlink_metadata().is_err() {
+        detect::write_function_file(dir, &file)?;
+    }
+    Ok(file)
+}
+
+async fn build_package(dir: &Path, file: &mut FunctionFile, target: &Target) -> Result<Files, Failure> {
+    let (mut built, words) = (Built::default(), Words::of(dir, file));
+    let interpreter = python::install(dir, file, &words, target, &mut built).await?;
+    node::install(dir, file, &words, target, &mut built).await?;
+    ruby::install(dir, &file.spec, target, &mut built).await?;
+    php::install(dir, &file.spec, &mut built).await?;
+    detect::helpers::add(&file.spec, &mut built)?;
+    tools::run_build(dir, file, &built).await?;
+    compiled::build(dir, target, &mut built).await?;
+    match target.creates_environments {
+        true => built.describe_environment()?,
+        false => built.put_environment_in(dir, file),
+    }
+    let mut files = Files::list(dir, built)?;
+    credentials::remove(&mut files)?;
+    credentials::remove_variables(&mut files, file)?;
+    php::add_empty_dotenv(&mut files, &file.spec)?;
+    python::add_bytecode(&mut files, &interpreter).await?;
+    Ok(files)
+}
+
+/// Runs a build for this machine, before there is a function file.
+fn build_once(dir: &Path, line: &str) -> Result<(), Failure> {
+    let building = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.map_err(|why| Failure::failed(format!("cannot start: {why}")))?.block_on(async {
+            let (mut file, mut built) = (FunctionFile::default(), Built::default());
+            file.build = Some(line.to_owned());
+            node::install(dir, &file, &Words::default(), &Target::new(None), &mut built).await?;
+            tools::run_build(dir, &file, &built).await
+        })
+    };
+    // Detection is not async, and may be called within a runtime.
+    std::thread::scope(|scope| scope.spawn(building).join())
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+/// The dependencies of a static site are only for its `build`, so they are installed for this machine, and not packed.
+async fn build_site(dir: &Path, file: &mut FunctionFile) -> Result<Files, Failure> {
+    if file.build.is_some() {
+        build_package(dir, file, &Target::new(None)).await?;
+    }
+    let mut built = Built::default();
+    built.left_out.push("node_modules".into());
+    detect::helpers::add(&file.spec, &mut built)?;
+    let mut files = Files::list(dir, built)?;
+    credentials::remove(&mut files)?;
+    Ok(files)
+}
+
+/// The absolute path of a folder that exists.
+pub fn folder(dir: &Path) -> Result<PathBuf, Failure> {
+    dunce::canonicalize(dir)
+        .ok()
+        .filter(|dir| dir.is_dir())
+        .ok_or_else(|| Failure::Usage(format!("there is no directory {}", dir.display())))
+}
+
+#[cfg(test)]
+mod tests {
+    /// A temporary folder with these files.
+    pub(super) fn folder(files: &[(&str, &str)]) -> tempfile::TempDir {
+        let dir = tempfile::tempdir().unwrap();
+        for (path, text) in files {
+            let path = dir.path().join(path);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        }
+        dir
+    }
+}

@@ -1,0 +1,322 @@
+//! Installs the dependencies of a `package.json` with npm, Yarn or pnpm.
+
+mod member;
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+use tokio::process::Command;
+
+pub(super) use member::workspace;
+
+use super::commands::Words;
+use super::credentials;
+use super::inputs::{self, NpmInputs};
+use super::interpreters::{self, Language};
+use super::platform::{self, Target};
+use super::tools::{self, Built, cannot_write, check};
+use super::walk;
+use crate::failure::Failure;
+use crate::function_file::FunctionFile;
+use crate::terminal::note;
+
+const PACKAGE: &str = "package.json";
+const MODULES: &str = "node_modules";
+/// A project's own scripts that run during an installation.
+const LIFECYCLE: [&str; 4] = ["preinstall", "install", "postinstall", "prepare"];
+/// The ends of the names of other files that decide what is installed.
+const MANIFESTS: [&str; 6] =
+    [PACKAGE, "yarn.lock", "pnpm-lock.yaml", "pnpm-workspace.yaml", ".yarnrc.yml", ".patch"];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Manager {
+    /// `is_locked`: whether it installs exactly the lock file.
+    Npm {
+        is_locked: bool,
+    },
+    Pnpm,
+    Yarn1,
+    /// Yarn 2 and later.
+    YarnBerry,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    All,
+    Production,
+    /// Removes the development dependencies after [`Step::All`], and runs no scripts.
+    Prune,
+}
+
+/// A package manager, run by the Node that will run the function.
+struct Installer<'a> {
+    manager: Manager,
+    target: &'a Target,
+    /// The major version of that Node, if it is known.
+    major: Option<u64>,
+    variables: Vec<(String, String)>,
+}
+
+impl Step {
+    fn all(has_scripts: bool) -> &'static [Step] {
+        if has_scripts { &[Step::All, Step::Prune] } else { &[Step::Production] }
+    }
+}
+
+impl Manager {
+    /// Also the lock file that npm cannot follow, if its own manager cannot be used.
+    fn of(dir: &Path, npm: &NpmInputs) -> (Manager, Option<&'static str>) {
+        let fallback = Manager::Npm { is_locked: npm.has_lock && !npm.has_local };
+        let is_berry =
+            || tools::read(&dir.join("yarn.lock")).is_ok_and(|text| text.contains("\n__metadata:"));
+        let (manager, lock) = match ["pnpm-lock.yaml", "yarn.lock"]
+            .into_iter()
+            .find(|lock| dir.join(lock).is_file())
+        {
+            _ if npm.has_lock => return (fallback, None),
+            None => return (fallback, None),
+            Some(lock @ "yarn.lock") => (if is_berry() { Manager::YarnBerry } else { Manager::Yarn1 }, lock),
+            Some(lock) => (Manager::Pnpm, lock),
+        };
+        // Only npm is told where local dependencies are, seen from the copy of the project.
+        match platform::is_installed(&manager.program()) && !npm.has_local {
+            true => (manager, None),
+            false => (fallback, Some(lock)),
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Manager::Npm { .. } => "npm",
+            Manager::Pnpm => "pnpm",
+            Manager::Yarn1 | Manager::YarnBerry => "yarn",
+        }
+    }
+
+    fn program(self) -> String {
+        platform::node_tool(self.name())
+    }
+
+    fn command(self, step: Step, dir: &Path) -> Command {
+        use {Manager as M, Step as S};
+        let words = match (self, step) {
+            (M::Npm { is_locked: true }, S::All) => "ci --include=dev",
+            (M::Npm { is_locked: true }, S::Production) => "ci --omit=dev",
+            (M::Npm { .. }, S::All) => "install --no-save --include=dev",
+            (M::Npm { .. }, S::Production) => "install --no-save --omit=dev",
+            (M::Npm { .. }, S::Prune) => "prune --no-save --omit=dev --ignore-scripts",
+            (M::Pnpm, S::All) => "install --frozen-lockfile --prod=false",
+            (M::Pnpm, S::Production) => "install --frozen-lockfile --prod",
+            (M::Pnpm, S::Prune) => "prune --prod --ignore-scripts",
+            (M::Yarn1, S::All) => "install --frozen-lockfile --production=false",
+            (M::Yarn1, S::Production) => "install --frozen-lockfile --production",
+            (M::Yarn1, S::Prune) => "install --frozen-lockfile --production --ignore-scripts",
+            (M::YarnBerry, S::All) => "install --immutable",
+            (M::YarnBerry, S::Production | S::Prune) => "workspaces focus --all --production",
+        };
+        let mut command = Command::new(self.program());
+        command.args(words.split(' ')).current_dir(dir);
+        if matches!(self, M::Npm { .. }) {
+            command.args(["--no-audit", "--no-fund", "--loglevel=error"]);
+        }
+        // Husky would install Git hooks.
+        command.env("HUSKY", "0");
+        command
+    }
+}
+
+pub(super) async fn install(
+    dir: &Path,
+    file: &FunctionFile,
+    words: &Words,
+    target: &Target,
+    built: &mut Built,
+) -> Result<(), Failure> {
+    let (has_package, setting) = (dir.join(PACKAGE).is_file(), file.interpreters.node.as_deref());
+    if !has_package && setting.is_none() && !words.has("node") {
+        return Ok(());
+    }
+    let chosen = interpreters::choose(Language::Node, dir, setting, target).await?;
+    match &chosen.packed {
+        Some(packed) => {
+            packed.pack(dir, target, built, async |_| ()).await?;
+            built.programs.push((packed.packed_as(), "bin"));
+            let here = target.is_native().then(|| built.folders[packed.packed_as()].join("bin"));
+            built.for_build.paths.entry("PATH".to_owned()).or_default().extend(here);
+        }
+        None => {
+            let used = ["node", "npm", "npx"].into_iter().filter(|name| *name == "node" || words.has(name));
+            built.environment.host_programs.extend(used.map(str::to_owned));
+        }
+    }
+    match has_package {
+        true => {
+            install_modules(dir, target, chosen.version.first().copied(), file.build.is_some(), built).await
+        }
+        false => Ok(()),
+    }
+}
+
+/// `has_build`: whether a `build` command follows, which needs the development dependencies in the function's folder.
+async fn install_modules(
+    dir: &Path,
+    target: &Target,
+    major: Option<u64>,
+    has_build: bool,
+    built: &mut Built,
+) -> Result<(), Failure> {
+    let (build, workspace) = (built.lock(dir).await?, workspace(dir)?);
+    let root = &workspace.root;
+    let mut npm = NpmInputs::read(root)?;
+    let (manager, unused_lock) = Manager::of(root, &npm);
+    let installer = Installer {
+        manager,
+        target,
+        major,
+        variables: built.for_build.variables(|name| std::env::var(name).ok()),
+    };
+    if let Some(lock) = unused_lock {
+        let why = if npm.has_local {
+            "the project has local dependencies"
+        } else {
+            "its package manager is not installed"
+        };
+        note(&format!("warning: npm may choose other versions than {lock}; it is used because {why}"));
+    }
+    let mut sources = walk::sources(root, &[MODULES])?;
+    let nested = Vec::from_iter(
+        workspace.members.iter().filter_map(|member| Some(member.strip_prefix(root).ok()?.join(MODULES))),
+    );
+    sources.retain(|path| !nested.iter().any(|modules| path.starts_with(modules)));
+    npm.inputs.extend(sources.iter().filter(|path| is_manifest(path)).map(|path| root.join(path)));
+    if has_build {
+        installer.install_for_build(root, &build.join("node-dev"), &npm).await?;
+    }
+    built.programs.push((MODULES, ".bin"));
+    if root != dir {
+        let programs = [dir, root].map(|level| level.join(MODULES).join(".bin"));
+        built.for_build.paths.entry("PATH".to_owned()).or_default().extend(programs);
+        return member::install(dir, &workspace, &installer, &npm, built).await;
+    }
+    built.left_out.extend(nested);
+
+    let package = read_package(dir)?;
+    let has_scripts = LIFECYCLE.iter().any(|name| package["scripts"].get(name).is_some());
+    // Scripts may read any file.
+    npm.inputs.extend(has_scripts.then(|| dir.to_owned()));
+    let is_plain = matches!(manager, Manager::Npm { .. })
+        && unused_lock.is_none()
+        && package.get("workspaces").is_none();
+    let sources = if is_plain && !has_scripts { Vec::new() } else { sources };
+    let to = build.join("node");
+    let copy = to.join("project");
+    let wanted = inputs::hash(&installer.describe(), &npm.inputs)?;
+    if !tools::is_current(&to, &wanted) {
+        tools::begin(&to)?;
+        note("installing the dependencies in package.json");
+        let cannot = |why| cannot_write(&copy, &why);
+        fs::create_dir(&copy).map_err(cannot)?;
+        sources
+            .iter()
+            .try_for_each(|path| platform::copy(&dir.join(path), &copy.join(path)))
+            .map_err(cannot)?;
+        npm.write(&copy).map_err(cannot)?;
+        for step in Step::all(has_scripts) {
+            check(installer.for_package(*step, &copy, &npm), PACKAGE).await?;
+        }
+        remove_logins(&copy.join(MODULES))?;
+        // Without dependencies, the managers create no folder.
+        fs::create_dir_all(copy.join(MODULES)).map_err(cannot)?;
+        remove_unchanged(dir, &copy, &sources).map_err(cannot)?;
+        tools::finish(&to, &wanted)?;
+    }
+    // Members have their own folders for the versions that differ from the root's.
+    if has_scripts || workspace.members.len() > 1 {
+        let managers_own =
+            [MODULES, "npm-shrinkwrap.json", PACKAGE, "package-lock.json", "yarn.lock", ".npmrc", ".yarn"];
+        let generated =
+            walk::files(&copy, |path, _| !managers_own.iter().any(|name| path == Path::new(name)))?;
+        built.files.extend(generated.into_iter().map(|path| (path.clone(), copy.join(path))));
+    }
+    built.add_dependencies(MODULES, copy.join(MODULES));
+    Ok(())
+}
+
+/// The package manager that installs a project's dependencies. Another one may not find them.
+pub(super) fn manager_of(dir: &Path) -> &'static str {
+    let of_root = |root: &Path| Some(Manager::of(root, &NpmInputs::read(root).ok()?).0.name());
+    workspace(dir).ok().and_then(|workspace| of_root(&workspace.root)).unwrap_or("npm")
+}
+
+pub(super) fn read_package(dir: &Path) -> Result<Value, Failure> {
+    let path = dir.join(PACKAGE);
+    serde_json::from_str(&tools::read(&path)?)
+        .map_err(|why| Failure::Usage(format!("in {}: {why}", path.display())))
+}
+
+fn is_manifest(path: &Path) -> bool {
+    MANIFESTS.iter().any(|end| path.to_string_lossy().ends_with(end))
+}
+
+/// The managers note the URLs from which they have installed.
+fn remove_logins(modules: &Path) -> Result<(), Failure> {
+    let notes =
+        [".modules.yaml", ".package-lock.json", ".pnpm/lock.yaml", ".yarn-integrity", ".yarn-state.yml"];
+    notes.iter().try_for_each(|name| credentials::remove_from(&modules.join(name)))
+}
+
+impl Installer<'_> {
+    /// Differs whenever an installation would.
+    fn describe(&self) -> String {
+        format!("{:?} {} {:?}", self.manager, self.target.architecture, self.major)
+    }
+
+    /// Makes a manager write plain folders with the nodes' binaries. Links would lead out of the package.
+    fn for_package(&self, step: Step, dir: &Path, npm: &NpmInputs) -> Command {
+        let Installer { manager, target, .. } = self;
+        let mut command = manager.command(step, dir);
+        command.envs(self.variables.clone());
+        match manager {
+            Manager::Npm { .. } => {
+                let cpu = format!("--cpu={}", target.architecture_as(["x64", "arm64"]));
+                let foreign =
+                    ["--os=linux", "--libc=glibc", &cpu].into_iter().filter(|_| !target.is_native());
+                command.args(foreign).args(npm.has_local.then_some("--install-links"))
+            }
+            Manager::Pnpm => {
+                command.args(["--config.node-linker=hoisted", "--config.confirm-modules-purge=false"])
+            }
+            Manager::Yarn1 => command.arg("--non-interactive"),
+            Manager::YarnBerry => command.env("YARN_NODE_LINKER", "node-modules"),
+        };
+        command
+    }
+
+    /// Installs in the function's own folder, as its developer would.
+    async fn install_for_build(&self, dir: &Path, stamps: &Path, npm: &NpmInputs) -> Result<(), Failure> {
+        let (manager, wanted) = (self.manager, inputs::hash(&self.describe(), &npm.inputs)?);
+        if tools::is_current(stamps, &wanted) && dir.join(MODULES).is_dir() {
+            return Ok(());
+        }
+        tools::begin(stamps)?;
+        note("installing the development dependencies in package.json");
+        // `npm ci` would delete the developer's folder first.
+        let manager =
+            if matches!(manager, Manager::Npm { .. }) { Manager::Npm { is_locked: false } } else { manager };
+        let mut command = manager.command(Step::All, dir);
+        command.envs(self.variables.clone());
+        check(command, PACKAGE).await?;
+        tools::finish(stamps, &wanted)
+    }
+}
+
+/// Leaves only what scripts have written in the copy of a project.
+fn remove_unchanged(dir: &Path, copy: &Path, sources: &[PathBuf]) -> io::Result<()> {
+    let is_same = |path: &&PathBuf| {
+        copy.join(path).symlink_metadata().is_ok()
+            && fs::read(dir.join(path)).ok() == fs::read(copy.join(path)).ok()
+    };
+    sources.iter().filter(is_same).try_for_each(|path| fs::remove_file(copy.join(path)))
+}

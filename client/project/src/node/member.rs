@@ -1,0 +1,130 @@
+//! Installs the dependencies of a member of a workspace, by the workspace's lock file.
+//!
+//! Which version a module gets depends on its place in the workspace's tree. So that tree is kept below the member's
+//! `node_modules`, which links to what the member sees in it.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::super::document::{self, entries, text, texts};
+use super::super::inputs::{self, NpmInputs};
+use super::super::tools::{self, Built, cannot_write, check};
+use super::super::workspace::Workspace;
+use super::super::{credentials, platform, walk};
+use super::{Installer, LIFECYCLE, MODULES, Manager, PACKAGE, Step, is_manifest, read_package};
+use crate::failure::Failure;
+use crate::terminal::note;
+
+const TREE: &str = ".workspace";
+
+pub(crate) fn workspace(dir: &Path) -> Result<Workspace, Failure> {
+    Workspace::of(dir, PACKAGE, |root| {
+        let package = document::json(&root.join(PACKAGE)).unwrap_or_default();
+        let pnpm = tools::read(&root.join("pnpm-workspace.yaml")).ok();
+        let pnpm = pnpm.and_then(|text| serde_norway::from_str(&text).ok()).unwrap_or_default();
+        let patterns = texts(&package, "workspaces").chain(texts(&package, "workspaces.packages"));
+        patterns.chain(texts(&pnpm, "packages")).map(str::to_owned).collect()
+    })
+}
+
+pub(super) async fn install(
+    dir: &Path,
+    workspace: &Workspace,
+    installer: &Installer<'_>,
+    npm: &NpmInputs,
+    built: &mut Built,
+) -> Result<(), Failure> {
+    let (root, package) = (&workspace.root, read_package(dir)?);
+    let member = dir.strip_prefix(root).expect("a member is in its workspace");
+    let mut needed = dependencies_among_members(dir, workspace)?;
+    let has_scripts =
+        |package: &serde_json::Value| LIFECYCLE.iter().any(|name| package["scripts"].get(name).is_some());
+    needed.extend(has_scripts(&package).then(|| dir.to_owned()));
+    let runs_scripts = needed.iter().any(|dir| read_package(dir).is_ok_and(|package| has_scripts(&package)));
+    let mut sources = walk::sources(root, &[MODULES])?;
+    let is_needed =
+        |path: &Path| needed.iter().any(|dir| root.join(path).starts_with(dir)) && !path.ends_with(".env");
+    sources.retain(|path| {
+        let is_shared = is_manifest(path)
+            || path.starts_with(".yarn/releases")
+            || path.to_string_lossy().starts_with("tsconfig");
+        !path.iter().any(|part| part == MODULES) && (is_shared || is_needed(path))
+    });
+    let all = sources.iter().map(|path| root.join(path)).chain(npm.inputs.iter().cloned()).collect();
+    let wanted = inputs::hash(&installer.describe(), &all)?;
+    let to = built.lock(dir).await?.join("node");
+    let modules = to.join(MODULES);
+    if !tools::is_current(&to, &wanted) {
+        tools::begin(&to)?;
+        note(&format!("installing the dependencies in package.json, as a member of {}", root.display()));
+        let (tree, cannot) = (to.join("workspace"), |why| cannot_write(&to, &why));
+        sources
+            .iter()
+            .try_for_each(|path| platform::copy(&root.join(path), &tree.join(path)))
+            .map_err(cannot)?;
+        npm.write(&tree).map_err(cannot)?;
+        // The root's scripts are for the whole repository, of which this is only a part.
+        if let Some(mut top) = document::json(&tree.join(PACKAGE))?.as_object().cloned() {
+            top.remove("scripts");
+            fs::write(tree.join(PACKAGE), serde_json::Value::from(top).to_string()).map_err(cannot)?;
+        }
+        for step in Step::all(runs_scripts) {
+            let mut command = installer.for_package(*step, &tree, npm);
+            if matches!(installer.manager, Manager::Npm { .. }) {
+                command.args(["--include-workspace-root", "--workspace"]).arg(member);
+            }
+            check(command, PACKAGE).await?;
+        }
+        sources.iter().try_for_each(|path| credentials::remove_in(&tree, path))?;
+        npm.names().try_for_each(|name| credentials::remove_in(&tree, Path::new(name)))?;
+        super::remove_logins(&tree.join(MODULES))?;
+        fs::create_dir(&modules).and_then(|()| fs::rename(&tree, modules.join(TREE))).map_err(cannot)?;
+        for level in member.ancestors() {
+            link_modules(&modules, &Path::new(TREE).join(level).join(MODULES)).map_err(cannot)?;
+        }
+        tools::finish(&to, &wanted)?;
+    }
+    if has_scripts(&package) {
+        let copy = modules.join(TREE).join(member);
+        let generated =
+            walk::files(&copy, |path, _| !path.ends_with(MODULES) && !sources.contains(&member.join(path)))?;
+        built.files.extend(generated.into_iter().map(|path| (path.clone(), copy.join(path))));
+    }
+    built.add_dependencies(MODULES, modules);
+    Ok(())
+}
+
+/// The directories of the other members that one needs, also indirectly.
+fn dependencies_among_members(dir: &Path, workspace: &Workspace) -> Result<Vec<PathBuf>, Failure> {
+    let mut others = BTreeMap::new();
+    for member in workspace.members.iter().filter(|member| *member != dir && **member != workspace.root) {
+        others.extend(text(&read_package(member)?, "name").map(|name| (name.to_owned(), member.clone())));
+    }
+    let (mut needed, mut unread) = (Vec::new(), vec![dir.to_owned()]);
+    while let Some(next) = unread.pop() {
+        let package = read_package(&next)?;
+        let lists = ["dependencies", "optionalDependencies", "peerDependencies"];
+        unread.extend(
+            lists.iter().flat_map(|list| entries(&package, list)).filter_map(|(name, _)| others.remove(name)),
+        );
+        needed.extend(Some(next).filter(|next| next != dir));
+    }
+    Ok(needed)
+}
+
+/// Adds links to `modules` for what it lacks of `from`, a path that is relative to it.
+fn link_modules(modules: &Path, from: &Path) -> io::Result<()> {
+    for entry in walk::entries(&modules.join(from)) {
+        let name = entry.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let link = modules.join(&name);
+        if name.starts_with('@') || name == ".bin" {
+            fs::create_dir_all(&link)?;
+            link_modules(&link, &Path::new("..").join(from).join(name))?;
+        } else if entry.exists() && !link.is_symlink() {
+            platform::link(from.join(name).as_path(), &link)?;
+        }
+    }
+    Ok(())
+}

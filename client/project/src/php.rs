@@ -1,0 +1,76 @@
+//! Installs the dependencies of a `composer.json`.
+
+use std::path::Path;
+
+use muster_wire::FunctionSpec;
+use serde_json::Value;
+use tokio::process::Command;
+
+use super::tools::{self, Built, cannot_write, check};
+use super::{Files, detect, inputs, platform, walk};
+use crate::failure::Failure;
+use crate::terminal::note;
+
+const MANIFEST: &str = "composer.json";
+const VENDOR: &str = "vendor";
+
+pub(super) async fn install(dir: &Path, spec: &FunctionSpec, built: &mut Built) -> Result<(), Failure> {
+    if !spec.command.iter().flatten().any(|word| word.contains("php")) {
+        return Ok(());
+    }
+    built.environment.host_programs.insert("php".to_owned());
+    if !dir.join(MANIFEST).is_file() || dir.join("vendor/autoload.php").is_file() {
+        return Ok(());
+    }
+    let text = tools::read(&dir.join(MANIFEST))?;
+    let manifest: Value = serde_json::from_str(if text.trim().is_empty() { "{}" } else { &text })
+        .map_err(|why| Failure::Usage(format!("in {}: {why}", dir.join(MANIFEST).display())))?;
+    if let Some(version) = manifest["require"]["php"].as_str() {
+        note(&format!(
+            "not used: {MANIFEST}: the version `{version}`: the function runs with the nodes' PHP"
+        ));
+    }
+    // Buildpacks ask for the file even if it lists nothing.
+    let has_libraries =
+        manifest["require"].as_object().is_some_and(|all| all.keys().any(|name| name.contains('/')));
+    if !has_libraries && manifest.get("autoload").is_none() {
+        return Ok(());
+    }
+    if manifest["scripts"].as_object().is_some_and(|all| all.keys().any(|name| name.starts_with("post-"))) {
+        note(&format!("not used: {MANIFEST}: `scripts`; put what the app needs into `command` or `release`"));
+    }
+
+    let to = built.lock(dir).await?.join("php");
+    let (copy, sources) = (to.join("project"), walk::sources(dir, &[VENDOR, "node_modules"])?);
+    // Class maps and local packages are made from the project's own files.
+    let reads_sources = text.contains("\"classmap") || text.contains("\"path\"");
+    let listed =
+        sources.iter().filter(|path| reads_sources || path.to_string_lossy().starts_with("composer."));
+    let wanted = inputs::hash("", &listed.map(|path| dir.join(path)).collect())?;
+    if !tools::is_current(&to, &wanted) {
+        tools::begin(&to)?;
+        note("installing the dependencies in composer.json");
+        let copied = sources.iter().try_for_each(|path| platform::copy(&dir.join(path), &copy.join(path)));
+        copied.map_err(|why| cannot_write(&copy, &why))?;
+        let mut composer = Command::new(if cfg!(windows) { "composer.bat" } else { "composer" });
+        composer.args(["install", "--no-dev", "--no-scripts", "--no-interaction", "--no-progress"]);
+        // Links would lead out of the package.
+        composer.current_dir(&copy).env("COMPOSER_MIRROR_PATH_REPOS", "1").env("COMPOSER_VENDOR_DIR", VENDOR);
+        check(composer, MANIFEST).await?;
+        tools::finish(&to, &wanted)?;
+    }
+    built.add_dependencies(VENDOR, copy.join(VENDOR));
+    built.environment.add_path("PATH", "vendor/bin");
+    Ok(())
+}
+
+/// PHP's loaders for `.env` fail without the file, even if the environment has every variable.
+pub(super) fn add_empty_dotenv(files: &mut Files, spec: &FunctionSpec) -> Result<(), Failure> {
+    let path = Path::new(".env");
+    let is_expected = [".env", ".env.example"].iter().any(|name| files.dir.join(name).is_file());
+    let is_packed = files.own.iter().any(|own| own.starts_with(path)) || files.built.files.contains_key(path);
+    if detect::helpers::is_php(spec) && is_expected && !is_packed {
+        files.built.add_file(path, b"")?;
+    }
+    Ok(())
+}
