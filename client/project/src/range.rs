@@ -1,64 +1,62 @@
-//! Ranges of versions, as PEP 440, Poetry and npm write them. Only the numbers of a version count.
+//! The versions of an interpreter that a project accepts.
 
-use std::cmp::Ordering;
+use pep440_rs::VersionSpecifiers;
 
-const OPERATORS: [&str; 12] = ["===", "==", "!=", "<=", ">=", "~=", "<", ">", "=", "~", "^", ""];
-
-/// Alternatives, each with bounds that must all hold.
-#[derive(Clone, Debug)]
-pub(super) struct Range(Vec<Vec<Bound>>);
+use crate::detect::capture;
+use crate::python::poetry;
 
 #[derive(Clone, Debug)]
-struct Bound {
-    operator: &'static str,
-    version: Vec<u64>,
-    has_wildcard: bool,
+pub(crate) enum Range {
+    /// One version, such as `3.12` or `v20.1.0`, which stands for all that begin with it.
+    Pinned(Vec<u64>),
+    /// Alternatives, which Poetry has beyond PEP 440.
+    Python(Vec<VersionSpecifiers>),
+    Node(nodejs_semver::Range),
 }
 
 impl Range {
-    pub(super) fn parse(text: &str) -> Option<Range> {
+    /// In the syntax of PEP 440 or of Poetry.
+    pub(crate) fn of_python(text: &str) -> Option<Range> {
+        let alternative = |text: &str| {
+            let bounds = poetry::specifiers(text).into_iter().map(|(operator, version)| {
+                let is_series = operator == "==" && version.split('.').count() < 3 && !version.ends_with('*');
+                format!("{operator}{version}{}", if is_series { ".*" } else { "" })
+            });
+            let bounds = Vec::from_iter(bounds).join(",");
+            bounds.parse().ok().filter(|_| !bounds.is_empty() || matches!(text.trim(), "" | "*"))
+        };
         let alternatives = text.split('|').filter(|part| !part.is_empty() || text.is_empty());
-        alternatives.map(bounds).collect::<Option<_>>().map(Range)
+        Range::single(text)
+            .or_else(|| alternatives.map(alternative).collect::<Option<_>>().map(Range::Python))
     }
 
-    pub(super) fn allows(&self, version: &[u64]) -> bool {
-        self.0.iter().any(|bounds| bounds.iter().all(|bound| bound.allows(version)))
+    pub(crate) fn of_node(text: &str) -> Option<Range> {
+        Range::single(text).or_else(|| nodejs_semver::Range::parse(text).ok().map(Range::Node))
     }
 
-    /// The version, if the range names just one, such as `3.12` or `v20.1.0`.
-    pub(super) fn pinned(&self) -> Option<&[u64]> {
-        let [bounds] = &self.0[..] else { return None };
-        let [bound] = &bounds[..] else { return None };
-        bound.operator.trim_matches('=').is_empty().then_some(&bound.version)
+    fn single(text: &str) -> Option<Range> {
+        capture(r"\A\s*=* *(v?\d[^\s,|<>]*)\s*\z", text).map(|version| Range::Pinned(numbers(version)))
     }
-}
 
-impl Bound {
-    fn allows(&self, version: &[u64]) -> bool {
-        let given = self.version.len();
-        let up_to = |parts: usize| -> Ordering {
-            let padded =
-                |numbers: &[u64]| Vec::from_iter((0..parts).map(|at| numbers.get(at).copied().unwrap_or(0)));
-            padded(version).cmp(&padded(&self.version))
-        };
-        let exactly = up_to(if self.has_wildcard { given } else { given.max(version.len()) });
-        let fixed = match self.operator {
-            "<" => return exactly.is_lt(),
-            ">" => return exactly.is_gt(),
-            "!=" => return exactly.is_ne(),
-            "<=" => return up_to(given).is_le(),
-            ">=" => 0,
-            "~=" => given.saturating_sub(1),
-            "~" => given.min(2),
-            "^" => self.version.iter().position(|number| *number != 0).map_or(given, |at| at + 1),
-            _ => given,
-        };
-        exactly.is_ge() && up_to(fixed).is_eq()
+    pub(crate) fn allows(&self, version: &[u64]) -> bool {
+        let part = |at: usize| version.get(at).copied().unwrap_or(0);
+        let [major, minor, patch] = [0, 1, 2].map(part);
+        match self {
+            Range::Pinned(pinned) => pinned.iter().enumerate().all(|(at, number)| part(at) == *number),
+            Range::Python(all) => {
+                all.iter().any(|one| one.contains(&pep440_rs::Version::new([major, minor, patch])))
+            }
+            Range::Node(range) => range.satisfies(&(major, minor, patch).into()),
+        }
+    }
+
+    pub(crate) fn pinned(&self) -> Option<&[u64]> {
+        if let Range::Pinned(version) = self { Some(version) } else { None }
     }
 }
 
 /// The numbers with which a version begins.
-pub(super) fn numbers(version: &str) -> Vec<u64> {
+pub(crate) fn numbers(version: &str) -> Vec<u64> {
     let numeric = version
         .trim()
         .trim_start_matches('v')
@@ -67,26 +65,8 @@ pub(super) fn numbers(version: &str) -> Vec<u64> {
 }
 
 /// The first `parts` numbers of a version.
-pub(super) fn dotted(version: &[u64], parts: usize) -> String {
+pub(crate) fn dotted(version: &[u64], parts: usize) -> String {
     Vec::from_iter(version.iter().take(parts).map(u64::to_string)).join(".")
-}
-
-fn bounds(text: &str) -> Option<Vec<Bound>> {
-    let text =
-        text.split_once(" - ").map_or_else(|| text.to_owned(), |(from, to)| format!(">={from} <={to}"));
-    let (mut found, mut rest) = (Vec::new(), text.trim());
-    while !rest.is_empty() {
-        let operator = OPERATORS.into_iter().find(|operator| rest.starts_with(operator))?;
-        let after = rest[operator.len()..].trim_start();
-        let (word, more) = after.split_once([' ', ',']).unwrap_or((after, ""));
-        let version = numbers(word);
-        if version.is_empty() && !["*", "x", "X"].contains(&word) {
-            return None;
-        }
-        found.push(Bound { operator, version, has_wildcard: word.ends_with(['*', 'x', 'X']) });
-        rest = more.trim_start_matches([' ', ',']);
-    }
-    Some(found)
 }
 
 #[cfg(test)]
@@ -94,8 +74,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_of_all_three_dialects() {
-        for (range, inside, outside) in [
+    fn each_dialect_has_its_own_rules() {
+        let python = [
             (">= 3.10, <4.0", "3.11.7", "3.9.1"),
             (">3.11", "3.11.7", "3.11.0"),
             ("~=3.10", "3.13.0rc1", "4"),
@@ -103,14 +83,28 @@ mod tests {
             ("==3.12.*", "3.12.1", "3.11"),
             (">=3.8,!=3.9.*", "3.10", "3.9.2"),
             ("^0.2.3", "0.2.9", "0.3"),
+            ("3.9 || 3.11", "3.11.7", "3.10.1"),
+            (">=3.9 <3.12", "3.11.7", "3.12.0"),
+        ];
+        let node = [
+            (">20", "21.0.0", "20.1.0"),
+            ("<=20", "20.19.0", "21.0.0"),
+            (">= 18.2", "18.2.0", "18.1.9"),
             ("~20.1", "v20.1.5", "20.2"),
             ("^18.2 || 22.x", "22.3.0", "20.0.0"),
             ("16 - 20", "20.9.0", "21"),
-        ] {
-            let parsed = Range::parse(range).unwrap();
+            ("v20.x", "20.9.0", "21"),
+        ];
+        let python = python.map(|case| (Range::of_python(case.0), case));
+        for (parsed, (range, inside, outside)) in
+            python.into_iter().chain(node.map(|case| (Range::of_node(case.0), case)))
+        {
+            let parsed = parsed.expect(range);
             assert!(parsed.allows(&numbers(inside)) && !parsed.allows(&numbers(outside)), "{range}");
         }
-        assert!(["", "*"].iter().all(|any| Range::parse(any).unwrap().allows(&[1])));
-        assert!(Range::parse("pypy3.9").is_none() && Range::parse(">=").is_none());
+        for parse in [Range::of_python, Range::of_node] {
+            assert!(["", "*"].iter().all(|any| parse(any).unwrap().allows(&[1])));
+            assert!(["pypy3.9", ">=", "own", "node-22"].iter().all(|text| parse(text).is_none()));
+        }
     }
 }

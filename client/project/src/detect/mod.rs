@@ -50,7 +50,7 @@ use std::path::{Path, PathBuf};
 
 pub(super) use declared::unused;
 pub(super) use requirements::{OLD_FLASK, OLD_STARLETTE};
-pub(super) use tree::{matches, regex};
+pub(super) use tree::{capture, matches, regex};
 pub(super) use volumes::risks;
 
 use super::FUNCTION_FILE;

@@ -137,7 +137,7 @@ pub(crate) fn matches(pattern: &str, text: &str) -> bool {
 }
 
 /// The first group that takes part in the first match.
-pub(super) fn capture<'t>(pattern: &str, text: &'t str) -> Option<&'t str> {
+pub(crate) fn capture<'t>(pattern: &str, text: &'t str) -> Option<&'t str> {
     regex(pattern).captures(text)?.iter().skip(1).flatten().next().map(|group| group.as_str())
 }
 

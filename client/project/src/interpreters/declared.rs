@@ -32,7 +32,8 @@ impl Declared {
             .iter()
             .fold(text.as_str(), |rest, start| rest.trim_start_matches(start));
         let text = named.map_or_else(|| plain.to_owned(), |(major, _): (u32, _)| major.to_string());
-        let range = Range::parse(&text).filter(|_| !text.is_empty() && !text.contains(['/', '\\']))?;
+        let parse = if language == Language::Python { Range::of_python } else { Range::of_node };
+        let range = parse(&text).filter(|_| !text.is_empty() && !text.contains(['/', '\\']))?;
         Some(Declared { language, file, text, range })
     }
 

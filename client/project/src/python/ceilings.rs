@@ -57,7 +57,7 @@ pub(super) fn of(dir: &Path, needs: &Dependencies) -> Vec<(&'static str, String)
         // A compatible release, such as `~=1.1.2`, stays in its series.
         let series =
             versions.strip_prefix("~=").and_then(|rest| Some(rest.rsplit_once('.')?.0.to_owned() + ".999"));
-        let range = Range::parse(&series.unwrap_or_else(|| versions.replace('*', "999")));
+        let range = Range::of_python(&series.unwrap_or_else(|| versions.replace('*', "999")));
         if range.is_some_and(|range| range.pinned().is_some_and(|pinned| pinned < release)) {
             all.push((bounds, format!("{name}{versions}")));
         }

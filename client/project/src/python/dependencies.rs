@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use pep440_rs::{Version, VersionSpecifiers};
+
 use super::super::range::Range;
 use super::indexes::Indexes;
 use super::line::{self, distribution};
@@ -81,18 +83,19 @@ impl Dependencies {
     }
 
     /// The distributions of which a lock file has no version that the project accepts. `locked` gives the versions of one.
-    pub(super) fn outdated(
+    pub(super) fn outdated<'a>(
         &mut self,
         lock_file: &str,
-        locked: impl Fn(&str) -> Vec<Vec<u64>>,
+        locked: impl Fn(&str) -> Vec<&'a str>,
     ) -> Vec<String> {
         let is_outdated = |line: &&String| {
             let (versions, wanted) = (locked(&distribution(line)), line::versions(line));
-            // Pre-releases and URLs cannot be compared by their numbers.
-            let range = Range::parse(wanted).filter(|_| !wanted.contains(char::is_alphabetic));
-            let suits = |version: &Vec<u64>| {
-                version.is_empty() || range.as_ref().is_none_or(|range| range.allows(version))
-            };
+            // A URL has no version to compare.
+            let suits =
+                |version: &&str| match (wanted.parse::<VersionSpecifiers>(), version.parse::<Version>()) {
+                    (Ok(wanted), Ok(version)) => wanted.contains(&version),
+                    _ => true,
+                };
             line::marker(line).is_none() && !versions.iter().any(suits)
         };
         let names =

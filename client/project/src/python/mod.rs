@@ -29,7 +29,7 @@ use muster_files::environment::{Python, is_name};
 pub(super) use bytecode::add_bytecode;
 pub(super) use dependencies::Dependencies;
 pub(super) use interpreter::Interpreter;
-pub(super) use pyproject::workspace;
+pub(super) use pyproject::{poetry, workspace};
 
 use super::commands::Words;
 use super::interpreters::{self, Chosen, Language};

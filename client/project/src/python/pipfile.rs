@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::Value;
 
 use super::super::document::{self, entries, list, text, texts};
-use super::super::range::{Range, numbers};
+use super::super::range::Range;
 use super::line::{self, distribution};
 use super::{Dependencies, sources};
 use crate::failure::Failure;
@@ -41,7 +41,7 @@ pub(super) fn read(dir: &Path) -> Result<Dependencies, Failure> {
     if lock.is_null() {
         return Ok(needs);
     }
-    let version = |pin: &Value| numbers(text(pin, "version").unwrap_or_default().trim_start_matches('='));
+    let version = |pin| text(pin, "version").unwrap_or_default().trim_start_matches('=');
     let outdated = needs.outdated(lock_name, |name| Vec::from_iter(pin_of(name).map(version)));
     let mut locked = Vec::new();
     for (name, entry) in entries(&lock, "default").filter(|(name, _)| !outdated.contains(&distribution(name)))
@@ -52,7 +52,7 @@ pub(super) fn read(dir: &Path) -> Result<Dependencies, Failure> {
     }
     if outdated.is_empty() {
         (needs.file, needs.locked) = (lock_name, Some(locked));
-        needs.locked_for = text(&lock, "_meta.requires.python_version").and_then(Range::parse);
+        needs.locked_for = text(&lock, "_meta.requires.python_version").and_then(Range::of_python);
     }
     Ok(needs)
 }

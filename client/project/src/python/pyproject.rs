@@ -1,6 +1,6 @@
 //! Reads where the dependencies in `pyproject.toml` come from, by the sections of uv and Poetry. Neither tool has to be installed.
 
-pub(super) mod poetry;
+pub(crate) mod poetry;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

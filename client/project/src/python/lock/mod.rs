@@ -27,8 +27,10 @@ pub(super) fn follow(
     let Some((base, file)) = files.find(|(base, file)| base.join(file).is_file()) else { return Ok(()) };
     let lock = document::toml(&base.join(file))?;
     let packages = list(&lock, "package").as_slice();
-    let versions =
-        |name: &str| packages.iter().filter(|package| name_of(package) == name).map(version_of).collect();
+    let versions = |name: &str| {
+        let named = packages.iter().filter(|package| name_of(package) == name);
+        named.map(|package| text(package, "version").unwrap_or_default()).collect()
+    };
     let outdated = needs.outdated(file, versions);
     let is_own = |package: &Value| {
         sources::path(base, &package["source"]).is_some_and(|path| sources::is_same(&path, dir))
@@ -69,8 +71,9 @@ pub(super) fn follow(
     }
     if is_exact {
         (needs.file, needs.locked) = (file, Some(locked));
-        needs.locked_for =
-            text(&lock, "requires-python").or(text(&lock, "metadata.python-versions")).and_then(Range::parse);
+        needs.locked_for = text(&lock, "requires-python")
+            .or(text(&lock, "metadata.python-versions"))
+            .and_then(Range::of_python);
     }
     Ok(())
 }
@@ -106,7 +109,7 @@ fn every_fork<'a>(packages: &'a [Value], project: &Value) -> Vec<(&'a Value, Str
             let choices = wanted.filter(|(key, choices)| distribution(key) == name && choices.is_array());
             markers.extend(choices.take(1).flat_map(|(_, choices)| one_or_many(choices)).filter_map(
                 |choice| {
-                    let range = Range::parse(text(choice, "version")?)?;
+                    let range = Range::of_python(text(choice, "version")?)?;
                     let is_chosen =
                         forks.iter().filter(|fork| range.allows(fork)).max() == Some(&version_of(package));
                     poetry::marker(choice).filter(|_| is_chosen).map(|marker| format!("({marker})"))
