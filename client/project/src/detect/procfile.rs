@@ -26,7 +26,9 @@ impl Procfile {
         for text in
             tree.text("Procfile").replace("\\\n", " ").lines().map(str::trim).filter(|text| !text.is_empty())
         {
-            let text = shell::without_comment(text);
+            // Text that is copied from a web page has no-break spaces.
+            let text = shell::replace(text, "[\u{a0}\u{202f}]", " ");
+            let text = shell::without_comment(&text);
             let Some((_, [name, line])) = entry.captures(text).map(|found| found.extract()) else {
                 let start = capture(r"^([\w-]*)", text).unwrap_or_default();
                 file.skipped

@@ -2,7 +2,7 @@
 
 use super::settings::{Detected, Server};
 use super::shell::{self, ADDRESS};
-use super::tree::{Tree, capture, matches, regex};
+use super::tree::{Tree, capture, matches};
 
 /// They need hundreds of MiB once they are imported and used.
 const LARGE: &str = "chromadb gradio langchain matplotlib next numpy onnxruntime opencv-python opencv-python-headless pandas \
@@ -34,7 +34,7 @@ pub(super) fn with_address(line: &str) -> String {
     let known = OPTIONS.iter().find(|(server, ..)| starts(server, last) && !matches("[^&]&[^&]| -- ", line));
     let Some((_, address, port)) = known else { return line.to_owned() };
     let set = |command: &str, option: &str, value: &str| {
-        let rest = regex(&format!(r"\s({option})(=|\s+)\S+")).replace_all(command, "");
+        let rest = shell::replace(command, &format!(r"\s({option})(=|\s+)\S+"), "");
         format!("{rest} {} {value}", option.split('|').next().unwrap_or_default())
     };
     before.to_owned()

@@ -39,11 +39,23 @@ pub(super) fn interpreter(line: &str) -> &'static str {
     if matches(r"(^|[\s;&])source |\[\[|&>|<\(|<<<|\$\{\w+/|pipefail|wait -n", line) { "bash" } else { "sh" }
 }
 
+/// A line with `x` in place of what is quoted or escaped. It has the same length, so that positions hold for both.
+pub(super) fn masked(line: &str) -> String {
+    let quoted = regex(r#"'[^']*'|"(?:[^"\\]|\\.)*"|\$\{[^}]*\}|\\."#);
+    quoted.replace_all(line, |found: &regex_lite::Captures<'_>| "x".repeat(found[0].len())).into_owned()
+}
+
+/// Replaces what matches outside of quotes.
+pub(super) fn replace(line: &str, pattern: &str, with: &str) -> String {
+    let (mut text, places) =
+        (line.to_owned(), Vec::from_iter(regex(pattern).find_iter(&masked(line)).map(|it| it.range())));
+    places.into_iter().rev().for_each(|place| text.replace_range(place, with));
+    text
+}
+
 /// Splits a line before the program that it ends with. The second part is empty if that is no simple command.
 pub(super) fn last_command(line: &str) -> (&str, &str) {
-    // Of the same length, so that positions hold for both.
-    let masked = regex(r#"'[^']*'|"(?:[^"\\]|\\.)*"|\$\{[^}]*\}|\\."#)
-        .replace_all(line, |found: &regex_lite::Captures<'_>| "x".repeat(found[0].len()));
+    let masked = masked(line);
     let start = regex(r"^(.*[;&])?\s*(\w+=\S*\s+)*(exec\s+)?").find(&masked).map_or(0, |found| found.end());
     let is_simple = !matches(r"[`(]|>&", &masked)
         && !matches(r"[|<>}#]|^(done|fi|esac|wait|exit|eval|source|\.)(\s|$)", &masked[start..]);

@@ -45,6 +45,20 @@ fn a_model_server_gets_time_and_memory_for_its_weights() {
 }
 
 #[test]
+fn only_what_is_outside_of_quotes_is_changed_in_a_procfile() {
+    for (line, part) in [
+        (
+            "web:\u{a0}gunicorn\u{a0}app -n 'a\u{a0}b'",
+            "\"gunicorn\", \"app\", \"-n\", \"a\u{a0}b\", \"--bind\"",
+        ),
+        ("web: gunicorn app -n 'a -b c' -b :80", r#""-n", "a -b c", "--bind""#),
+        ("web: gunicorn --bind \"[::]:80 \" app", r#""gunicorn", "app", "--bind""#),
+    ] {
+        check(&[NEEDS, ("Procfile", line)], &[part]);
+    }
+}
+
+#[test]
 fn python_applications_and_their_factories() {
     for (path, source, part) in [
         ("main.py", "app = FastAPI()", "uvicorn main:app --host $MUSTER_BIND_ADDRESS --port $PORT"),
