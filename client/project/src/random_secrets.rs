@@ -1,12 +1,23 @@
 //! Keys that an app needs, but that nobody has to know, such as the one that signs its cookies.
 
-use data_encoding::HEXLOWER;
+use data_encoding::{BASE64, HEXLOWER};
 use sha2::{Digest, Sha256};
 
 /// A missing secret whose name begins with this is created.
 const PREFIX: &str = "random.";
 /// The cluster's limit for the name of a secret.
 const NAME_MAX: usize = 64;
+
+pub(crate) const LARAVEL_KEY: &str = "APP_KEY";
+
+/// Laravel accepts only a key of the cipher's length, in its own notation.
+pub fn value_for(variable: &str, random: &[u8; 32]) -> String {
+    if variable == LARAVEL_KEY {
+        format!("base64:{}", BASE64.encode(random))
+    } else {
+        HEXLOWER.encode(random)
+    }
+}
 
 /// Functions share no key, so that a cookie of one is not valid for another.
 pub fn name_for(function: &str, variable: &str) -> String {
@@ -26,6 +37,12 @@ mod tests {
     use muster_core::secrets::SecretName;
 
     use super::*;
+
+    #[test]
+    fn a_key_has_the_form_that_its_reader_expects() {
+        assert_eq!(value_for("APP_KEY", &[0; 32]), format!("base64:{}=", "A".repeat(43)));
+        assert_eq!(value_for("SECRET_KEY", &[0; 32]), "0".repeat(64));
+    }
 
     #[test]
     fn long_names_stay_valid_and_distinct() {

@@ -1,6 +1,6 @@
 //! Creates the secrets with random values that a function names.
 
-use data_encoding::HEXLOWER;
+use muster_project::random_secrets::value_for;
 pub(super) use muster_project::random_secrets::{is_random, name_for};
 use muster_wire::{Function, FunctionSpec};
 
@@ -31,7 +31,7 @@ pub(super) async fn create_missing(
             let mut bytes = [0; 32];
             getrandom::fill(&mut bytes)
                 .map_err(|why| Failure::failed(format!("no random numbers: {why}")))?;
-            let set = patiently(|| client.set_secret(name, HEXLOWER.encode(&bytes).into_bytes())).await;
+            let set = patiently(|| client.set_secret(name, value_for(variable, &bytes).into_bytes())).await;
             set.changing(format_args!("set secret `{name}`"))?;
             note(&format!("created the secret `{name}` with a random value for {variable}"));
         }

@@ -4,6 +4,7 @@ use super::settings::{Detected, Server};
 use super::shell::{self, ADDRESS};
 use super::tree::{Tree, capture};
 use super::{Found, helpers, node};
+use crate::random_secrets::LARAVEL_KEY;
 
 /// The top comes after those that exist to keep the rest private.
 const ROOTS: [&str; 10] =
@@ -26,12 +27,35 @@ pub(super) fn detect(tree: &Tree) -> Found {
         found.set("env.MUSTER_PHP_INDEX", only);
     }
     node::add_build(tree, &mut found);
+    if tree.has("artisan") && tree.needs("laravel/framework").is_some() {
+        add_laravel(tree, &mut found);
+    }
     if let Some(file) = tree.find(r"\.php$", r"session_start\(|sqlite:|SQLite3|file_put_contents\(") {
         found.single_instance(&format!(
             "{file} keeps sessions or data in files, which end with their instance unless they are in a volume"
         ));
     }
     Ok(Some(found))
+}
+
+fn add_laravel(tree: &Tree, found: &mut Detected) {
+    found.what = "a Laravel app".to_owned();
+    found.random.insert(LARAVEL_KEY.to_owned());
+    // Its default is a file in the instance.
+    found.set("env.LOG_CHANNEL", "stderr");
+    if tree.paths(r"^database/migrations/.*\.php$").is_empty() {
+        return;
+    }
+    let default = capture(r#"env\(["']DB_CONNECTION["'], *["'](\w+)"#, tree.text("config/database.php"));
+    if default.is_none_or(|name| name == "sqlite") {
+        found.database = Some("database/database.sqlite".to_owned());
+        found.sqlite();
+    } else {
+        found.notes.push(
+            "the migrations need a database: set DB_HOST and the like in `env` and `secret_env`".to_owned(),
+        );
+    }
+    found.set("release", "php artisan migrate --force");
 }
 
 fn line(root: &str) -> String {

@@ -59,6 +59,27 @@ fn only_what_is_outside_of_quotes_is_changed_in_a_procfile() {
 }
 
 #[test]
+fn laravel_gets_a_key_and_its_migrations() {
+    let app = |default: &'static str, env: &'static str| {
+        let manifest = ("composer.json", r#"{"require": {"laravel/framework": "^12"}}"#);
+        let migration = ("database/migrations/1_users.php", "");
+        [
+            ("artisan", ""),
+            ("public/index.php", ""),
+            manifest,
+            migration,
+            ("config/database.php", default),
+            (".env", env),
+        ]
+    };
+    let (key, release) =
+        ("secret_env.APP_KEY = \"random.My_App.APP_KEY\"", "release = \"php artisan migrate --force\"");
+    check(&app("env('DB_CONNECTION', 'sqlite')", ""), &[key, release, "path = \"database/database.sqlite\""]);
+    check(&app("env('DB_CONNECTION', 'mysql')", "APP_KEY=own"), &["!APP_KEY", release, "![[volumes]]"]);
+    check(&[("public/index.php", "")], &["!APP_KEY", "!release"]);
+}
+
+#[test]
 fn python_applications_and_their_factories() {
     for (path, source, part) in [
         ("main.py", "app = FastAPI()", "uvicorn main:app --host $MUSTER_BIND_ADDRESS --port $PORT"),
