@@ -27,7 +27,8 @@ pub struct FunctionFile {
     /// and before the files are packed. Only the file has this key, and `muster deploy` ignores it.
     pub build: Option<String>,
     /// The Python and Node to run, such as `interpreters.python = "3.13"`: a version, a range, or the directory of an installation.
-    /// It overrides what the project's own files declare. Only the file has this key, and `muster deploy` ignores it.
+    /// It overrides what the project's own files declare. With `interpreters.node = "none"`, `package.json` is not installed. Only
+    /// the file has this key, and `muster deploy` ignores it.
     pub interpreters: crate::Interpreters,
     /// Other deployments of the project, such as `[environments.staging]`, with any of the other keys. `muster up --environment`
     /// deploys one as `NAME-staging`. Only the file has this key.

@@ -24,8 +24,10 @@ use crate::terminal::note;
 
 const PACKAGE: &str = "package.json";
 const MODULES: &str = "node_modules";
+/// The value of `interpreters.node` for a project whose `package.json` only serves its developers.
+pub(crate) const UNUSED: &str = "none";
 /// A project's own scripts that run during an installation.
-const LIFECYCLE: [&str; 4] = ["preinstall", "install", "postinstall", "prepare"];
+pub(crate) const LIFECYCLE: [&str; 4] = ["preinstall", "install", "postinstall", "prepare"];
 /// The ends of the names of other files that decide what is installed.
 const MANIFESTS: [&str; 6] =
     [PACKAGE, "yarn.lock", "pnpm-lock.yaml", "pnpm-workspace.yaml", ".yarnrc.yml", ".patch"];
@@ -135,7 +137,7 @@ pub(super) async fn install(
     built: &mut Built,
 ) -> Result<(), Failure> {
     let (has_package, setting) = (dir.join(PACKAGE).is_file(), file.interpreters.node.as_deref());
-    if !has_package && setting.is_none() && !words.has("node") {
+    if setting == Some(UNUSED) || !has_package && setting.is_none() && !words.has("node") {
         return Ok(());
     }
     let chosen = interpreters::choose(Language::Node, dir, setting, target).await?;

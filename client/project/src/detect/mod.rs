@@ -186,6 +186,7 @@ fn by_kind(tree: &Tree) -> Found {
     app_json::apply(tree, &mut found);
     variables::apply(tree, &mut found);
     old_pins::apply(tree, &mut found);
+    node::skip_if_unused(tree, &mut found);
     servers::fit(tree, &mut found);
     models::apply(tree, &mut found);
     sleep::apply(tree, &mut found);

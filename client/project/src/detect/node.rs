@@ -113,6 +113,28 @@ pub(super) fn build(tree: &Tree) -> Option<String> {
     Some(format!("{} run {name}", crate::node::manager_of(&tree.dir)))
 }
 
+/// Spares a Python app the installation of a `package.json` that nothing in it refers to.
+pub(super) fn skip_if_unused(tree: &Tree, found: &mut Detected) {
+    const USES: &str = r#"node_modules|(^|["'\s])(node|npm|npx|yarn|pnpm)["' ]"#;
+    if !tree.has("package.json")
+        || found.server == Server::Files
+        || !matches(super::python::PROGRAMS, &found.line)
+    {
+        return;
+    }
+    let commands = format!("{} {:?}", found.line, found.more);
+    let is_used = matches(USES, &commands)
+        || crate::node::LIFECYCLE.iter().any(|name| script(tree, name).is_some())
+        || tree.needs("django-compressor django-pipeline flask-assets").is_some()
+        || tree.find(r"\.(py|html|j2|jinja2?|cfg|ini)$", r#"node_modules|["'](node|npm|npx)["' ]"#).is_some();
+    if !is_used {
+        found.set("interpreters.node", crate::node::UNUSED);
+        found.notes.push(
+            "nothing seems to use package.json: to have it installed, remove `interpreters.node`".to_owned(),
+        );
+    }
+}
+
 /// Puts that before any other `build`.
 pub(super) fn add_build(tree: &Tree, found: &mut Detected) {
     match (build(tree), found.more.get("build").and_then(toml::Value::as_str)) {

@@ -80,6 +80,21 @@ fn laravel_gets_a_key_and_its_migrations() {
 }
 
 #[test]
+fn a_python_app_installs_its_package_json_only_if_it_uses_it() {
+    let (tools, none) =
+        (("package.json", r#"{"dependencies": {"rollup": "3"}}"#), "interpreters.node = \"none\"");
+    check(&[NEEDS, FLASK, tools], &[none]);
+    for using in [
+        ("templates/a.html", "<script src=/node_modules/a.js>"),
+        ("pdf.py", "run(['node', 'pdf.js'])"),
+        ("Procfile", "web: gunicorn app\nworker: node work.js"),
+        ("package.json", r#"{"scripts": {"postinstall": "a"}}"#),
+    ] {
+        check(&[NEEDS, FLASK, tools, using], &["!interpreters.node"]);
+    }
+}
+
+#[test]
 fn python_applications_and_their_factories() {
     for (path, source, part) in [
         ("main.py", "app = FastAPI()", "uvicorn main:app --host $MUSTER_BIND_ADDRESS --port $PORT"),

@@ -28,7 +28,7 @@ pub struct Interpreters {
     /// what the project's own files declare.
     pub python: Option<String>,
     /// A version of Node such as `"22"`, a range, or the directory of an installation for the nodes' platform. It overrides what
-    /// the project's own files declare.
+    /// the project's own files declare. With `"none"`, `package.json` is not installed.
     pub node: Option<String>,
 }
 
