@@ -68,6 +68,14 @@ impl Indexes {
         self.before.extend(primary);
     }
 
+    /// A source with the name `pypi` replaces PyPI. PDM would take the highest version of all, but here the others come first.
+    pub(super) fn add_of_pdm(&mut self, dir: &Path, file: &Value) {
+        for entry in list(file, "tool.pdm.source") {
+            let index = Index { is_flat: entry["type"] == "find_links", ..self.declare(dir, entry) };
+            if index.name == "pypi" { self.default = Some(index) } else { self.before.push(index) }
+        }
+    }
+
     /// Sources after the first serve only the distributions that name them.
     pub(super) fn add_of_pipenv<'a>(&mut self, dir: &Path, sources: impl Iterator<Item = &'a Value>) {
         for entry in sources {

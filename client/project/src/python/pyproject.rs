@@ -67,6 +67,9 @@ impl Pyproject {
             needs.indexes.add_of_uv(&self.root, &self.of_root["tool"]["uv"]);
         }
         needs.indexes.add_of_poetry(dir, &self.file);
+        if follows_lock && dir.join(lock::PDM).is_file() {
+            needs.indexes.add_of_pdm(dir, &self.file);
+        }
         let (mut seen, mut unread) = (BTreeSet::new(), vec![(dir.to_owned(), needs.requirements.clone())]);
         if needs.own.as_ref().is_some_and(|own| own.needs_backend) {
             // Any of them may turn out to be needed.

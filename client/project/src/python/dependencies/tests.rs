@@ -62,6 +62,45 @@ fn the_project_itself_is_neither_fetched_nor_an_input_of_the_layer() {
 }
 
 #[test]
+fn a_build_hook_needs_the_backend() {
+    let needs_backend = |more: &str| {
+        read(&[("pyproject.toml", &format!("project = {{ name = 'a', version = '1' }}\n{more}"))])
+            .own
+            .unwrap()
+            .needs_backend
+    };
+    assert!(
+        needs_backend("[tool.hatch.build.hooks.custom]")
+            && needs_backend("[tool.hatch.build.targets.wheel.hooks.b]")
+    );
+    assert!(!needs_backend("[tool.hatch.build.targets.wheel]"));
+}
+
+#[test]
+fn the_default_group_of_pdm_is_installed() {
+    let lock = r#"metadata.targets = [{ requires_python = ">=3.12" }]
+    package = [
+        { name = "A", version = "1.0", groups = ["default"], files = [{ file = "a.whl", hash = "sha256:1" }] },
+        { name = "A", version = "1.0", extras = ["x"], groups = ["default"], files = [{ file = "a.whl", hash = "sha256:1" }] },
+        { name = "b", version = "2rc1", groups = ["default", "test"], marker = "os_name == 'nt'" },
+        { name = "c", version = "3", groups = ["default"], git = "https://a.example/c", ref = "main", revision = "abc" },
+        { name = "pytest", version = "8", groups = ["test"] }]"#;
+    let with = |wanted: &str| {
+        let project = format!(
+            "project.dependencies = ['{wanted}']\n[[tool.pdm.source]]\nname = 'own'\nurl = '{OWN_INDEX}'"
+        );
+        read(&[("pyproject.toml", &project), ("pdm.lock", lock)])
+    };
+    let needs = with("a[x]>=1");
+    assert!(needs.indexes.has_private() && !needs.locked_for.unwrap().allows(&[3, 11]));
+    assert_eq!(
+        needs.locked.unwrap(),
+        ["a==1.0 --hash=sha256:1", "b==2rc1 ; os_name == 'nt'", "c @ git+https://a.example/c@abc"]
+    );
+    assert!(with("a>=1.1rc1").warnings[0].starts_with("pdm.lock is out of date"));
+}
+
+#[test]
 fn a_member_gets_its_part_of_the_workspaces_lock_file() {
     let lock = r#"package = [
         { name = "app", source = { editable = "apps/app" }, dependencies = [{ name = "lib", extra = ["x"], marker = "L" }, { name = "tool" }], dev-dependencies = { dev = [{ name = "pytest" }] } },

@@ -1,9 +1,10 @@
-//! Follows `uv.lock` or `poetry.lock`.
+//! Follows `uv.lock`, `poetry.lock` or `pdm.lock`.
 //!
 //! Where a lock file tells what production needs, exactly that is installed and its hashes are checked. Otherwise, and if it is
 //! out of date, its versions constrain the installer's choice. Markers are left to the installer.
 
 mod graph;
+mod pdm;
 
 use std::path::Path;
 
@@ -16,6 +17,8 @@ use super::pyproject::poetry;
 use super::{Dependencies, sources};
 use crate::failure::Failure;
 
+pub(super) const PDM: &str = "pdm.lock";
+
 /// `root` is the directory of the project's workspace.
 pub(super) fn follow(
     dir: &Path,
@@ -23,9 +26,12 @@ pub(super) fn follow(
     project: &Value,
     needs: &mut Dependencies,
 ) -> Result<(), Failure> {
-    let mut files = [(root, "uv.lock"), (dir, "poetry.lock")].into_iter();
+    let mut files = [(root, "uv.lock"), (dir, "poetry.lock"), (dir, PDM)].into_iter();
     let Some((base, file)) = files.find(|(base, file)| base.join(file).is_file()) else { return Ok(()) };
-    let lock = document::toml(&base.join(file))?;
+    let mut lock = document::toml(&base.join(file))?;
+    if file == PDM {
+        pdm::convert(&mut lock);
+    }
     let packages = list(&lock, "package").as_slice();
     let versions = |name: &str| {
         let named = packages.iter().filter(|package| name_of(package) == name);
@@ -62,7 +68,8 @@ pub(super) fn follow(
             (None, None) => return Err(Failure::Usage(format!("in {file}: `{name}` has no version"))),
         };
         let index = text(source, "registry").or(text(source, "url"));
-        if url.is_none() && (is_exact || index.is_none_or(|index| index.contains("://"))) {
+        // PDM does not lock the index.
+        if url.is_none() && file != PDM && (is_exact || index.is_none_or(|index| index.contains("://"))) {
             needs.indexes.bind_by_url(base, &name, marker, index);
         }
         let files = ["sdist", "wheels", "files"].into_iter().flat_map(|key| list(package, key));

@@ -22,6 +22,9 @@ use crate::terminal::note;
 pub(super) const SITE: &str = ".muster/site";
 /// Build backends that compile.
 const COMPILING: [&str; 3] = ["maturin", "mesonpy", "scikit_build_core.build"];
+/// The settings of steps that generate files.
+const HOOKS: [&str; 3] =
+    ["tool.hatch.build.hooks", "tool.hatch.build.targets.wheel.hooks", "tool.poetry.build"];
 /// Where backends are told the directories with the modules. The first has the key `""`.
 const ROOT_SETTINGS: [&str; 4] = [
     "tool.setuptools.package-dir.",
@@ -61,10 +64,11 @@ impl Own {
             .filter_map(|path| Some(path.trim_end_matches('/').rsplit_once('/')?.0));
         let of_poetry = list(file, "tool.poetry.packages").filter_map(|package| text(package, "from"));
         let roots = ROOT_SETTINGS.iter().flat_map(|key| texts(file, key)).chain(of_hatch).chain(of_poetry);
+        let has_hook = HOOKS.iter().any(|key| at(file, key).is_some()) || dir.join("pdm_build.py").is_file();
         Some(Own {
             file: name,
             metadata: Metadata::of_pyproject(file),
-            needs_backend: !can_do_without || has_setup || !dynamic.is_empty(),
+            needs_backend: !can_do_without || has_setup || has_hook || !dynamic.is_empty(),
             can_do_without,
             roots: roots.map(str::to_owned).collect(),
         })
