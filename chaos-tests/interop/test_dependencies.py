@@ -14,6 +14,7 @@ from support import BIN, Cluster, lacks, need_docker, run, tool
 # `run.sh` installs conda-forge's Python 3.14 and Node 22 there.
 INTERPRETERS = Path(os.environ.get("MUSTER_TEST_INTERPRETERS", "/nonexistent"))
 PROJECT = '[project]\nname = "shop"\nversion = "1"\ndependencies = ["own", "common"]\n'
+MODERN = "Metadata-Version: 2.1\nName: modern\nVersion: 1\nRequires-Python: >=3.14\n"
 UV_INDEX = '[[tool.uv.index]]\nname = "ours"\nurl = "{url}/private"\n'
 BOUND = '[tool.uv.sources]\nown.index = "ours"\n' + UV_INDEX + "explicit = true\n"
 POETRY = """[tool.poetry]
@@ -42,6 +43,7 @@ def url(tmp_path_factory):
     wheel(top / "public/marked", "marked", 1, ["own ; python_version >= '3.14'", "common ; python_version < '3.14'"])
     wheel(top / "public/gunicorn", "gunicorn", 20, files={"gunicorn.py": "import pkg_resources\ndef main(): print('serves')"})
     wheel(top / "public/setuptools", "setuptools", 80, files={"pkg_resources/__init__.py": ""})
+    wheel(top / "public/modern", "modern", 1, files={"modern-1.dist-info/METADATA": MODERN})
     with serve(top) as served:
         yield served
 
@@ -205,6 +207,17 @@ print(sys.version_info[1], own.WHO, zoneinfo.ZoneInfo("Asia/Tokyo"), bool(ssl.cr
     assert desk.up(["python", "a.py"], files) == ["14 1 private Asia/Tokyo True"]
     assert desk.up(["own"], {"a.py": ""}) == ["1 private"]
     assert "already has the dependencies" in desk.said
+
+
+@pytest.mark.slow
+def test_a_dependency_gets_the_later_python_that_it_needs(desk, installer):
+    desk.env["MUSTER_INTERPRETERS"] = str(interpreter("python"))
+    assert desk.up("common", {"requirements.txt": "common"}) == ["1 public"]
+    assert "trying Python" not in desk.said
+    [version] = desk.up("python -V", {"requirements.txt": "modern"})
+    assert version.startswith("Python 3.14")
+    desk.up("python -V", {"pyproject.toml": '[project]\nname = "shop"\nversion = "1"\nrequires-python = "<3.14"'}, works=False)
+    assert "may need Python 3.14 or later" in desk.said
 
 
 @pytest.mark.slow

@@ -8,6 +8,9 @@ pub enum Failure {
     /// A tool or this machine has failed.
     #[error("{0}")]
     Failed(String),
+    /// An installer has refused a dependency because of the interpreter. The number is the minor version that it asks for.
+    #[error("{1}: a dependency may need Python 3.{0} or later")]
+    PythonTooOld(u64, String),
 }
 
 impl Failure {

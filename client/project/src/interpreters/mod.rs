@@ -149,6 +149,24 @@ pub(super) async fn choose(
     Ok(chosen)
 }
 
+/// A Python of at least 3.`minor`, if there is one that the project's own files allow.
+pub(super) async fn later_python(dir: &Path, minor: u64, target: &Target) -> Option<Chosen> {
+    let language = Language::Python;
+    let needed = Declared::new(language, "a dependency", &format!(">=3.{minor}"));
+    let declared = Vec::from_iter(needed.into_iter().chain(declared::read(language, dir).ok()?));
+    let has_room =
+        (minor..minor + 10).any(|minor| declared.iter().all(|one| one.accepts(&[3, minor, u64::MAX])));
+    if !has_room || !target.creates_environments {
+        return None;
+    }
+    let found = search(language, &declared, Chosen::of_nodes(language.program(), target), target).await;
+    declared.iter().all(|one| one.accepts(&found.version)).then(|| {
+        let (used, series) = (found.describe(language), dotted(&found.version, 2));
+        note(&format!("a dependency asks for Python 3.{minor}: trying {used}\n  to begin with it, write {series} into .python-version"));
+        found
+    })
+}
+
 async fn search(language: Language, declared: &[Declared], default: Chosen, target: &Target) -> Chosen {
     let others = target.interpreters.keys().filter(|name| name.starts_with(language.program()));
     let mut candidates = vec![default.clone()];

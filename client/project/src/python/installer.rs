@@ -6,6 +6,7 @@ use std::path::Path;
 use serde_json::json;
 use tokio::process::Command;
 
+use super::super::detect::regex;
 use super::super::platform;
 use super::super::range::dotted;
 use super::super::tools::{self, cannot_write, check, output_of};
@@ -161,7 +162,7 @@ impl Installer<'_> {
         if has_uv && !has_several_indexes {
             let mut uv = self.uv(&settings).await;
             uv.args(arguments).current_dir(self.dir);
-            let result = check(uv, self.needs.file).await;
+            let result = self.check(uv, work).await;
             if result.is_ok() || !self.has_pip().await {
                 return result;
             }
@@ -170,7 +171,21 @@ impl Installer<'_> {
         }
         let mut pip = self.pip(&settings, has_several_indexes, work).await?;
         pip.args(arguments).current_dir(self.dir);
-        check(pip, self.needs.file).await
+        self.check(pip, work).await
+    }
+
+    /// Runs an installer, and learns from its errors whether a later Python would do.
+    async fn check(&self, mut installer: Command, work: &Path) -> Result<(), Failure> {
+        let log = work.join("errors");
+        installer.stderr(fs::File::create(&log).map_err(|why| cannot_write(&log, &why))?);
+        let result = check(installer, self.needs.file).await;
+        let said = String::from_utf8_lossy(&fs::read(&log).unwrap_or_default()).into_owned();
+        said.lines().for_each(note);
+        let version = self.interpreter.version().await;
+        result.map_err(|failure| match wanted_python(&said, version) {
+            Some(minor) => Failure::PythonTooOld(minor, failure.to_string()),
+            None => failure,
+        })
     }
 
     async fn pip(
@@ -307,6 +322,13 @@ impl PipSettings {
         let value = [":env:", "install", "global"].into_iter().find_map(in_section)?;
         Some(value.trim_matches('\'').replace("\\n", " ").trim().to_owned())
     }
+}
+
+/// The nearest later Python that the errors of pip or uv ask for.
+fn wanted_python(said: &str, used: &[u64]) -> Option<u64> {
+    let asked = regex(r"(?:Requires-Python|not in '|satisfy\s+Python)\s*[^\s>]*(?:>=|~=)\s?3\.(\d+)");
+    let minors = asked.captures_iter(said).filter_map(|found| found[1].parse().ok());
+    minors.filter(|minor| Some(minor) > used.get(1)).min()
 }
 
 /// Whether a line says how to install, rather than what.

@@ -60,23 +60,29 @@ pub(super) async fn install(
         return Ok(Interpreter::new(Chosen::of_nodes("python3", target), target));
     }
     let program = file.spec.command.iter().flatten().next().and_then(|program| program.rsplit('/').next());
-    let chosen = match program.filter(|name| name.starts_with("python3.") && setting.is_none()) {
+    let mut chosen = match program.filter(|name| name.starts_with("python3.") && setting.is_none()) {
         Some(name) => Chosen::of_nodes(name, target),
         None => interpreters::choose(Language::Python, dir, setting, target).await?,
     };
     let of_nodes = Chosen::of_nodes("python3", target);
-    let may_be_stale =
-        setting.is_none() && chosen.version < of_nodes.version && chosen.version[..] < MAINTAINED_MIN[..];
-    match install_for(chosen, needs.clone(), (dir, file, words), target, built).await {
-        Err(Failure::Failed(_)) if may_be_stale && !words.pythons().any(|word| word.contains("python3.")) => {
-            let version = super::range::dotted(&of_nodes.version, 3);
-            note(&format!(
-                "warning: the dependencies cannot be installed for so old a Python: using the nodes' Python {version} instead"
-            ));
-            *built = Built::default();
-            install_for(of_nodes, needs, (dir, file, words), target, built).await
-        }
-        result => result,
+    let is_free = setting.is_none() && !words.pythons().any(|word| word.contains("python3."));
+    // Each round has a later Python.
+    loop {
+        let may_be_stale = chosen.version < of_nodes.version && chosen.version[..] < MAINTAINED_MIN[..];
+        chosen = match install_for(chosen, needs.clone(), (dir, file, words), target, built).await {
+            Err(Failure::Failed(_) | Failure::PythonTooOld(..)) if is_free && may_be_stale => {
+                let version = super::range::dotted(&of_nodes.version, 3);
+                note(&format!(
+                    "warning: the dependencies cannot be installed for so old a Python: using the nodes' Python {version} instead"
+                ));
+                of_nodes.clone()
+            }
+            Err(failure @ Failure::PythonTooOld(minor, _)) if is_free => {
+                interpreters::later_python(dir, minor, target).await.ok_or(failure)?
+            }
+            result => return result,
+        };
+        *built = Built::default();
     }
 }
 
