@@ -4,7 +4,10 @@ import base64
 import contextlib
 import functools
 import http.server
+import io
+import json
 import threading
+from pathlib import Path
 
 from support import zip_of
 
@@ -39,6 +42,20 @@ class Handler(http.server.SimpleHTTPRequestHandler):
         if self.path.startswith("/private") and self.headers["Authorization"] != login:
             return self.send_error(401)
         return super().send_head()
+
+    def list_directory(self, path):
+        """Distributions whose names begin with `dated` have dates: version 1 is from 2021, and 2 from 2022."""
+        if not Path(path).name.startswith("dated"):
+            return super().list_directory(path)
+        files = [
+            {"filename": file.name, "url": file.name, "hashes": {}, "upload-time": f"202{file.name.split('-')[1]}-01-01T00:00:00Z"}
+            for file in Path(path).iterdir()
+        ]
+        body = json.dumps({"meta": {"api-version": "1.0"}, "name": Path(path).name, "files": files}).encode()
+        self.send_response(200)
+        self.send_header("Content-Type", "application/vnd.pypi.simple.v1+json")
+        self.end_headers()
+        return io.BytesIO(body)
 
     def log_message(self, *_):
         pass

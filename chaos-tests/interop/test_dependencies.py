@@ -44,6 +44,10 @@ def url(tmp_path_factory):
     wheel(top / "public/gunicorn", "gunicorn", 20, files={"gunicorn.py": "import pkg_resources\ndef main(): print('serves')"})
     wheel(top / "public/setuptools", "setuptools", 80, files={"pkg_resources/__init__.py": ""})
     wheel(top / "public/modern", "modern", 1, files={"modern-1.dist-info/METADATA": MODERN})
+    wheel(top / "public/datedlib", "datedlib", 1, files={"datedlib/__init__.py": "REMOVED = WHO = '1'\ndef main(): print(WHO)"})
+    wheel(top / "public/datedlib", "datedlib", 2)
+    for name, code in [("datedgood", "import datedlib"), ("datedold", "from datedlib import REMOVED"), ("datedbad", "import absent")]:
+        wheel(top / "public" / name, name, 1, ["datedlib"], {f"{name}.py": code})
     with serve(top) as served:
         yield served
 
@@ -164,6 +168,12 @@ def test_dynamic_metadata_comes_from_the_backend(desk, installer):
 
 def test_an_old_server_that_is_not_listed_runs(desk, installer):
     assert desk.up("gunicorn", {"requirements/production.txt": "common"}) == ["serves"]
+
+
+@pytest.mark.parametrize(("pin", "version"), [("datedold", "1"), ("datedgood", "2 public"), ("datedbad", "2 public")])
+def test_only_a_pin_that_fails_gets_the_dependencies_of_its_time(desk, installer, pin, version):
+    assert desk.up("datedlib", {"requirements.txt": f"{pin}==1"}) == [version]
+    assert ("may lack security fixes" in desk.said) == (pin == "datedold")
 
 
 def test_a_missing_version_is_named(desk, installer):

@@ -1,4 +1,7 @@
 //! Upper bounds for distributions that a project leaves open, although it cannot run with their latest releases.
+//!
+//! These tables do not grow, because [`super::dated`] finds such breaks by itself. They remain for where it cannot: without
+//! pins, without an index that has dates, and on a machine that differs from the nodes.
 
 use std::cell::LazyCell;
 use std::path::Path;

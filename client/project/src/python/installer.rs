@@ -15,6 +15,7 @@ use super::{Dependencies, Interpreter, implied, site};
 use crate::failure::Failure;
 use crate::terminal::note;
 
+const PYPI: &str = "https://pypi.org/simple";
 const RUN_PIP: &str = include_str!("run_pip.py");
 /// The minor versions of glibc 2 for which uv knows a platform.
 const UV_GLIBC: [u32; 12] = [17, 28, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40];
@@ -151,10 +152,26 @@ impl Installer<'_> {
         Ok(())
     }
 
-    async fn run(&self, arguments: &[std::path::PathBuf], work: &Path, added: &Path) -> Result<(), Failure> {
-        let has_uv = platform::is_installed("uv");
+    /// The index that all distributions come from, unless it needs a login. No other may learn their names.
+    pub(super) async fn only_index(&self) -> Option<String> {
+        let (settings, mut indexes) = (self.settings().await, self.needs.indexes.clone());
+        let of_uv = indexes.add_those_of_user(self.dir).ok()?;
+        let is_other = indexes.has_private()
+            || ["-i", "--index-url", "--extra-index-url", "--no-index"]
+                .iter()
+                .any(|name| self.has_option(name))
+            || ["extra-index-url", "no-index"].iter().any(|name| settings.get(name).is_some());
+        let url = of_uv.or(settings.get("index-url")).unwrap_or_else(|| PYPI.to_owned());
+        (!is_other && !url.contains('@')).then_some(url)
+    }
+
+    async fn settings(&self) -> PipSettings {
         let listed = output_of(Command::new(self.python().await).args(["-m", "pip", "config", "list"])).await;
-        let settings = PipSettings(listed.unwrap_or_default());
+        PipSettings(listed.unwrap_or_default())
+    }
+
+    async fn run(&self, arguments: &[std::path::PathBuf], work: &Path, added: &Path) -> Result<(), Failure> {
+        let (has_uv, settings) = (platform::is_installed("uv"), self.settings().await);
         // The options of `uv pip` cannot bind a distribution to an index, and PyPI would win as an extra index.
         let has_several_indexes = self.needs.indexes.has_private()
             || self.has_option("--extra-index-url")

@@ -3,10 +3,11 @@
 //! [`dependencies`] says what it needs, from [`requirements`], [`pyproject`] with its [`lock`] file, or [`pipfile`], and from
 //! which [`indexes`] and other [`sources`]. The [`installer`] fetches that for the [`interpreter`], with what is [`implied`], into
 //! a [`site`] directory that versions share. The project's [`own`] metadata goes with its code, and [`bytecode`] compiles.
-//! [`ceilings`] keeps out the releases that old code cannot use.
+//! [`ceilings`] and [`dated`] keep out the releases that old code cannot use.
 
 mod bytecode;
 mod ceilings;
+mod dated;
 mod dependencies;
 mod implied;
 mod indexes;
@@ -39,6 +40,7 @@ use super::{inputs, walk};
 use crate::failure::Failure;
 use crate::function_file::FunctionFile;
 use crate::terminal::note;
+use dated::Breakage;
 use installer::Installer;
 
 /// A project that declares an earlier Python may have forgotten that file, while its dependencies have moved on.
@@ -154,15 +156,40 @@ async fn fill(packages: &Path, installer: &Installer<'_>, words: &Words) -> Resu
     if tools::is_current(to, &wanted) {
         return Ok(());
     }
+    let mut is_complete = install_into(packages, installer, &servers).await?;
+    if let Some(broken) = Breakage::find(installer, packages).await {
+        let names = Vec::from_iter(broken.failing.iter().cloned()).join(", ");
+        note(&format!(
+            "{names} cannot be imported with the latest dependencies: trying those of {}",
+            broken.day
+        ));
+        let (needs, other) = (&broken.avoided_in(needs), to.with_file_name("python-dated").join(name));
+        match install_into(&other, &Installer { needs, ..*installer }, &servers).await {
+            Ok(complete) if broken.is_less_in(installer, &other).await => {
+                let replaced = fs::remove_dir_all(packages).and_then(|()| fs::rename(&other, packages));
+                replaced.map_err(|why| cannot_write(packages, &why))?;
+                is_complete = complete;
+                note(&format!("warning: using those, which may lack security fixes: update {names}"));
+            }
+            _ => note("that does not help: using the latest"),
+        }
+        let _may_not_exist = fs::remove_dir_all(&other);
+    }
+    // Otherwise the next run tries again.
+    if is_complete { tools::finish(to, &wanted) } else { Ok(()) }
+}
+
+/// Returns whether nothing is missing.
+async fn install_into(packages: &Path, installer: &Installer<'_>, servers: &[&str]) -> Result<bool, Failure> {
+    let (to, name) = packages.parent().zip(packages.file_name()).expect("it is in the build directory");
     let cannot = |why| cannot_write(packages, &why);
     tools::begin(to)?;
     fs::create_dir(packages).map_err(cannot)?;
     installer.install_declared(packages).await?;
-    let is_complete = implied::install(installer, &servers, packages).await?;
+    let is_complete = implied::install(installer, servers, packages).await?;
     site::complete(packages).and_then(|()| site::add_hook(packages)).map_err(cannot)?;
-    bytecode::compile_folder(to, &name.to_string_lossy(), interpreter).await;
-    // Otherwise the next run tries again.
-    if is_complete { tools::finish(to, &wanted) } else { Ok(()) }
+    bytecode::compile_folder(to, &name.to_string_lossy(), installer.interpreter).await;
+    Ok(is_complete)
 }
 
 /// `folder` is a site directory that is called `name` in the package.
