@@ -154,17 +154,46 @@ struct OnlySpec<'a, A> {
     file: &'a mut FunctionFile,
 }
 
+enum Key<F> {
+    Name,
+    Build,
+    Environments,
+    Interpreters,
+    OfSpec(F),
+}
+
+/// Asks the spec while the parser is at the key, so that the error for an unknown one has its place.
+struct KeySeed<'a, K>(&'a mut Option<K>);
+
+impl<'de, K: DeserializeSeed<'de>> DeserializeSeed<'de> for KeySeed<'_, K> {
+    type Value = Key<K::Value>;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+        let key = String::deserialize(deserializer)?;
+        Ok(match key.as_str() {
+            "name" => Key::Name,
+            "build" => Key::Build,
+            "environments" => Key::Environments,
+            "interpreters" => Key::Interpreters,
+            _ => Key::OfSpec(
+                self.0.take().expect("one key is asked for").deserialize(StringDeserializer::new(key))?,
+            ),
+        })
+    }
+}
+
 impl<'de, A: MapAccess<'de>> MapAccess<'de> for OnlySpec<'_, A> {
     type Error = A::Error;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, A::Error> {
-        while let Some(key) = self.map.next_key::<String>()? {
-            match key.as_str() {
-                "name" => *self.name = Some(self.map.next_value()?),
-                "build" => self.file.build = Some(self.map.next_value()?),
-                "environments" => self.file.environments = self.map.next_value()?,
-                "interpreters" => self.file.interpreters = self.map.next_value()?,
-                _ => return seed.deserialize(StringDeserializer::new(key)).map(Some),
+        let mut seed = Some(seed);
+        while let Some(key) = self.map.next_key_seed(KeySeed(&mut seed))? {
+            match key {
+                Key::Name => *self.name = Some(self.map.next_value()?),
+                Key::Build => self.file.build = Some(self.map.next_value()?),
+                Key::Environments => self.file.environments = self.map.next_value()?,
+                Key::Interpreters => self.file.interpreters = self.map.next_value()?,
+                Key::OfSpec(field) => return Ok(Some(field)),
             }
         }
         Ok(None)
@@ -201,6 +230,27 @@ mod tests {
         assert_eq!((toml.memory_mb, toml.scaling.keep_alive_ms), (1536, 600_000.into()));
         assert_eq!(toml.env["wait_ms"], "30s");
         assert_eq!(toml.schedules[0].body, Some(serde_json::json!({"wait_ms": "30s"})));
+    }
+
+    #[test]
+    fn letter_case_and_quotes_matter_only_where_the_text_is_free() {
+        let typed = "Name = 'Shop'\nIMAGE = 'B'\nProtocol = 'STDIO'\npublic = 'true'\nport = \"8080\"\ntimeout_ms = '500'\n\
+                     Env.PIN = '1'\nEnv.Mode = 'On'\n[Scaling]\nMax = '3'\ntarget_utilization = '0.5'\nkeep_alive_ms = 'Adaptive'";
+        let plain = "name = 'Shop'\nimage = 'B'\nprotocol = 'stdio'\npublic = true\nport = 8080\ntimeout_ms = 500\n\
+                     env = { PIN = '1', Mode = 'On' }\nscaling = { max = 3, target_utilization = 0.5, keep_alive_ms = 'adaptive' }";
+        let (typed, plain) = (parse(typed, false).unwrap(), parse(plain, false).unwrap());
+        assert_eq!((typed.name, typed.spec), (plain.name, plain.spec));
+        for (text, named) in [
+            ("name = 'a'\nName = 'b'", "duplicate"),
+            ("name = 'a'\nMemori = 1", "line 2: there is no field `Memori`"),
+            ("port = '080'", "field `port`"),
+            ("port = '1,000'", "field `port`"),
+            ("port = '70000'", "field `port`"),
+            ("protocol = 'FTP'", "`FTP`"),
+        ] {
+            let mistake = parse(text, false).unwrap_err();
+            assert!(mistake.contains(named), "{text}\n{mistake}");
+        }
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Durations and sizes with units in TOML and JSON files: `timeout_ms = "30s"`, `memory_mb = "1.5GiB"`.
 //!
 //! The end of a key's name gives the unit of its number. A string is converted only where the file's parser has refused it,
-//! so the values of free tables such as `env` stay strings, and the types that the files describe stay numbers.
+//! so the values of free tables such as `env` stay strings, and the types that the files describe stay numbers. The same holds for
+//! a number in quotes, and for a key or a keyword in another letter case.
 
 use std::ops::Range;
 
@@ -28,7 +29,7 @@ pub struct Refused<E> {
 }
 
 /// Parses `text`, with numbers in place of the durations and sizes that `parse` refuses as strings. With its error, `parse`
-/// returns the offset at which the refused value ends, if it knows one.
+/// returns the offset at which the refused key or value ends, if it knows one.
 ///
 /// # Errors
 /// The first error that is not about a valid duration or size.
@@ -37,29 +38,69 @@ pub fn parse<T, E>(
     parse: impl Fn(&str) -> Result<T, (E, Option<usize>)>,
 ) -> Result<T, Refused<E>> {
     let mut text = text.to_owned();
-    // The end of the last number that was put in, with the error and the string that it replaced.
-    let mut last: Option<(usize, E, String)> = None;
+    // The end of the last replacement, and what to report if that is refused too.
+    let mut last: Option<(usize, Refused<E>)> = None;
     loop {
         let (error, end) = match parse(&text) {
             Ok(parsed) => return Ok(parsed),
             Err(refused) => refused,
         };
-        if let Some((_, error, value)) = last.filter(|(at, ..)| end == Some(*at)) {
-            return Err(Refused { error, why: Some(format!("\"{value}\" is too large")) });
+        if let Some((_, refused)) = last.filter(|(at, _)| end == Some(*at)) {
+            return Err(refused);
         }
-        let Some((key, span)) = end.and_then(|end| string_before(&text, end)) else {
-            return Err(Refused { error, why: None });
-        };
-        let value = text[span.start + 1..span.end - 1].to_owned();
-        match convert(key, &value) {
-            Some(Ok(number)) => {
-                let number = number.to_string();
-                last = Some((span.start + number.len(), error, value));
-                text.replace_range(span, &number);
+        match end.and_then(|end| replacement(&text, end)) {
+            Some(Ok((span, meant, why))) => {
+                last = Some((span.start + meant.len(), Refused { error, why }));
+                text.replace_range(span, &meant);
             }
             other => return Err(Refused { error, why: other.and_then(Result::err) }),
         }
     }
+}
+
+/// A place, what was probably meant there, and the explanation in case that does not fit either.
+type Replacement = (Range<usize>, String, Option<String>);
+
+/// For the key or value that ends at `end`.
+fn replacement(text: &str, end: usize) -> Option<Result<Replacement, String>> {
+    if let Some((key, span)) = string_before(text, end) {
+        let value = &text[span.start + 1..span.end - 1];
+        if is_literal(value) {
+            return Some(Ok((span, value.to_owned(), None)));
+        }
+        // Besides an amount, such a field may take a keyword.
+        match convert(key, value) {
+            Some(Ok(number)) => {
+                return Some(Ok((span, number.to_string(), Some(format!("\"{value}\" is too large")))));
+            }
+            Some(Err(why)) => {
+                return Some(
+                    lower_case(text, end).map(|(span, word, _)| (span, word, Some(why.clone()))).ok_or(why),
+                );
+            }
+            None => {}
+        }
+    }
+    lower_case(text, end).map(Ok)
+}
+
+/// With a leading zero, it may be meant as octal.
+fn is_literal(value: &str) -> bool {
+    let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+    let (whole, fraction) = value.split_once('.').unwrap_or((value, "0"));
+    matches!(value, "true" | "false")
+        || is_digits(whole) && is_digits(fraction) && (whole == "0" || !whole.starts_with('0'))
+}
+
+/// For a single word with capitals, which may be in quotes.
+fn lower_case(text: &str, end: usize) -> Option<Replacement> {
+    let head = text.get(..end)?;
+    let inner = head.strip_suffix(['"', '\'']).unwrap_or(head);
+    let before = inner.trim_end_matches(|c: char| c.is_ascii_alphabetic() || c == '_' || c == '-');
+    let is_whole = before.ends_with(&head[inner.len()..]) && !before.ends_with(|c: char| c.is_ascii_digit());
+    let word = &head[before.len()..];
+    (is_whole && word.contains(|c: char| c.is_ascii_uppercase()))
+        .then(|| (before.len()..end, word.to_ascii_lowercase(), None))
 }
 
 /// The key, and the place of its value with the quotes, if `key = "value"` or `"key": "value"` ends at `end`.

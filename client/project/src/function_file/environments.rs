@@ -50,7 +50,10 @@ impl FunctionFile {
     /// Whether an environment itself sets a key, or one entry of it.
     pub fn sets(&self, environment: &str, key: &str, entry: Option<&str>) -> bool {
         let own = self.environments.get(environment);
-        let value = own.and_then(|own| own.get(key).or(own.get("route").filter(|_| key == "routes")));
+        let is_key = |name: &str| {
+            name.eq_ignore_ascii_case(key) || key == "routes" && name.eq_ignore_ascii_case("route")
+        };
+        let value = own.into_iter().flatten().find(|(name, _)| is_key(name)).map(|(_, value)| value);
         value.is_some_and(|value| entry.is_none_or(|entry| value.get(entry).is_some()))
     }
 }
