@@ -52,6 +52,23 @@ async fn workers_follow_a_rollback_and_a_deployment_whose_cli_has_died() {
 }
 
 #[test]
+async fn a_key_that_ends_during_the_release_leaves_no_doubt_about_the_deployment() {
+    let desk = Desk::new(Engine::Process).await;
+    let gate = desk.dir.path().join("gate");
+    let file =
+        format!("{WEB}release = 'echo migrating; until [ -e {} ]; do sleep 0.1; done'", gate.display());
+    desk.write("shop", &[("function.toml", &file), ("edition", "one")]);
+    let (_, said) = desk.shell(
+        "muster accounts create ci --grant shop --action manage --key-file ci.key
+         muster up shop --key-file ci.key & until muster logs shop | grep migrating; do sleep 0.2; done
+         muster keys revoke ci $(muster keys list ci -o json | grep -m1 '\"id\"' | cut -d'\"' -f4); ! wait $!",
+    );
+    assert!(said.contains("the cluster has version 1 of `shop`, and puts it into service"), "{said}");
+    fs::write(&gate, "").unwrap();
+    desk.eventually("muster invoke shop -X GET", "one");
+}
+
+#[test]
 async fn a_scheduled_command_runs_with_the_code_of_the_version_in_service() {
     let desk = Desk::new(Engine::Process).await;
     let file = |more: &str| {

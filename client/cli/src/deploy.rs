@@ -142,8 +142,19 @@ pub(super) async fn wait_for_one(context: &Context, function: &Function) -> Resu
         Err(error @ Error::NotReady { .. }) => Err(Failure::failed(format!(
             "{error}\n  `muster logs {name}` shows its output; the function stays deployed"
         ))),
-        ready => ready.doing(format_args!("wait for function `{name}`")),
+        ready => ready.map_err(|error| unobserved(name, function.version, error)),
     }
+}
+
+/// For a wait that ends early, as when the token of a CI job expires. That does not stop the deployment.
+pub(super) fn unobserved(name: &str, version: u64, error: Error) -> Failure {
+    if error.status() != Some(404) {
+        note(&format!(
+            "the cluster has version {version} of `{name}`, and puts it into service if it starts: `muster versions {name}` shows \
+             the result"
+        ));
+    }
+    Failure::Request { what: format!("wait for function `{name}`"), changes: false, error }
 }
 
 /// `NAME=VALUE`, or a `NAME` whose value is in this program's environment, where other users cannot read it.

@@ -222,7 +222,7 @@ async fn wait(
     let observed = |why: &str| note(&format!("not ready yet: {why}"));
     let function = match context.client.wire().wait_ready(name, within, observed).await {
         Err(error @ Error::NotReady { .. }) => return Err(Failure::failed(error.to_string())),
-        ready => ready.doing(format_args!("wait for function `{name}`"))?,
+        ready => ready.map_err(|error| super::deploy::unobserved(name, version.number, error))?,
     };
     note(&match version.unchanged {
         true => format!("`{name}` is unchanged: version {} is ready", version.number),
