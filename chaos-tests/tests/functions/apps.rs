@@ -93,6 +93,19 @@ async fn a_scheduled_command_runs_with_the_code_of_the_version_in_service() {
 }
 
 #[test]
+async fn a_rollback_names_the_volume_that_it_leaves_behind() {
+    let desk = Desk::new(Engine::Process).await;
+    let with_volume = format!("{WEB}volumes = [{{ name = 'data', path = 'data' }}]");
+    for (file, edition) in [(WEB, "one"), (&with_volume, "two"), (&with_volume, "three")] {
+        desk.up("shop", &[("function.toml", file), ("edition", edition)]);
+    }
+    let warns = |to: u64| {
+        desk.shell(&format!("muster rollback shop --to {to}")).1.contains("not get the volume `data`")
+    };
+    assert_eq!([warns(2), warns(1)], [false, true]);
+}
+
+#[test]
 async fn an_import_makes_one_version_or_none() {
     let desk = Desk::new(Engine::Process).await;
     // Several records of the log, and more secrets than a cluster of release 1.0 allows.

@@ -31,6 +31,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     if !changes.is_empty() {
         note(&format!("  changed: {}", changes.join(", ")));
     }
+    super::up::volumes::warn_of_dropped(&name, &before, &function.spec);
     let routes = function.spec.routes.iter().map(|route| format!("{}{}", route.host, route.path));
     if !function.spec.routes.is_empty() {
         note(&format!("  routes: {}", Vec::from_iter(routes).join(", ")));

@@ -9,7 +9,7 @@ pub(super) mod preview;
 pub(super) mod promote;
 mod random_secrets;
 mod targets;
-mod volumes;
+pub(super) mod volumes;
 pub(super) mod workers;
 
 use std::path::{Path, PathBuf};

@@ -30,12 +30,7 @@ pub(super) async fn before(
     let Some(Function { name, spec: old, .. }) = deployed.filter(differs) else {
         return Ok(());
     };
-    for left in old.volumes.iter().filter(|old| spec.volumes.iter().all(|new| new.name != old.name)) {
-        note(&format!(
-            "warning: the new version does not get the volume `{0}`, which keeps its files until `muster volume delete {name}/{0}`",
-            left.name
-        ));
-    }
+    warn_of_dropped(name, old, spec);
     let paths = unsaved(client, name).await;
     if paths.is_empty() {
         return Ok(());
@@ -46,6 +41,15 @@ pub(super) async fn before(
         advice(&paths, spec)
     ));
     confirmation.ask("deploy, and lose these files")
+}
+
+pub(crate) fn warn_of_dropped(name: &str, old: &FunctionSpec, new: &FunctionSpec) {
+    for left in old.volumes.iter().filter(|old| new.volumes.iter().all(|new| new.name != old.name)) {
+        note(&format!(
+            "warning: the new version does not get the volume `{0}`, which keeps its files until `muster volume delete {name}/{0}`",
+            left.name
+        ));
+    }
 }
 
 pub(super) fn after_failure(name: &str, spec: &FunctionSpec) {
