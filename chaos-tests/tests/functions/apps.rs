@@ -80,6 +80,7 @@ async fn a_scheduled_command_runs_with_the_code_of_the_version_in_service() {
     };
     desk.up("shop", &[("function.toml", &file("")), ("edition", "one")]);
     desk.eventually("muster logs shop", "cleaned one");
+    assert!(desk.shell("muster schedule show shop tick").0.starts_with("Command  echo cleaned"));
     desk.write("shop", &[("function.toml", &file("release = 'false'")), ("edition", "two")]);
     desk.shell("! muster up shop; muster schedule run shop broken");
     desk.eventually("muster calls -o json", "the command exited with code 3");

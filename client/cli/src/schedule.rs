@@ -3,12 +3,13 @@
 use clap::Subcommand;
 use muster_client::List;
 use muster_client::api::ScheduleStatus;
+use muster_outbound::redact::tokens;
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::moment;
 use super::nouns;
-use super::output::{Table, note};
+use super::output::{Table, escaped, note};
 use super::paging::Paging;
 
 /// Show, run, pause and resume schedules
@@ -66,7 +67,13 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             let found = found.into_iter().find(|known| known.name == schedule).ok_or_else(|| {
                 Failure::failed(format!("cannot {doing}: the function has no schedule with this name"))
             })?;
-            output.show(&found, || details(&found))
+            let spec = client.wire().function(&function).await.ok().map(|function| function.spec);
+            let command =
+                spec.into_iter().flat_map(|spec| spec.schedules).find(|known| known.name == schedule);
+            let command = command
+                .and_then(|known| known.command)
+                .map(|line| format!("Command  {}\n\n", escaped(&tokens(&line))));
+            output.show(&found, || command.unwrap_or_default() + &details(&found))
         }
         Action::Run(ScheduleArguments { function, schedule }) => {
             let doing = format!("run the schedule `{schedule}` of `{function}`");
