@@ -168,8 +168,10 @@ async fn php_has_its_extensions_and_libraries() {
         ),
         ("data.sqlite", ""),
         ("a.css", "styles"),
+        ("session.php", "<?php session_start(); echo session_write_close() ? 'stored' : 'lost';"),
     ];
     assert_eq!(desk.up("a", &files).0, "word1/");
+    assert!(get(&desk, "a", "/session.php").ends_with("stored"));
     assert!(get(&desk, "a", "/feed.xml").ends_with("word1/feed.xml"));
     assert!(get(&desk, "a", "/a.css").ends_with("styles"));
     for path in

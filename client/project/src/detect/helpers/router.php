@@ -29,6 +29,14 @@ function describe_origin(): void
     $_SERVER['SERVER_PORT'] = (string) ($host['port'] ?? (isset($_SERVER['HTTPS']) ? 443 : 80));
 }
 
+/** Distributions name a directory of the host, which a sandbox or a container does not have. */
+function keep_sessions(): void
+{
+    if (ini_get('session.save_handler') === 'files' && !@is_writable(preg_replace('~.*;~', '', ini_get('session.save_path')))) {
+        ini_set('session.save_path', sys_get_temp_dir());
+    }
+}
+
 /** Ends the request unless visitors may have the path. Returns its directives. */
 function admit(string $path): array
 {
@@ -104,6 +112,7 @@ function prepare(string $path): void
 }
 
 describe_origin();
+keep_sessions();
 if (!route()) {
     return false;
 }
