@@ -179,6 +179,13 @@ async fn php_has_its_extensions_and_libraries() {
     {
         assert!(get(&desk, "a", path).starts_with("HTTP/1.1 404"), "{path}");
     }
+
+    // In a directory of the project's choice, first installed and then committed.
+    let manifest = manifest.replacen('{', r#"{"config": {"vendor-dir": "lib/own"}, "#, 1);
+    let index = ("index.php", "<?php require 'lib/own/autoload.php'; echo WORD;");
+    assert_eq!(desk.up("b", &[("composer.json", &manifest), files[1], files[2], index]).0, "word");
+    let (served, said) = desk.up("b", &[("lib/own/autoload.php", "<?php const WORD = 'committed';")]);
+    assert!(served == "committed" && !said.contains("installing"), "{served}\n{said}");
 }
 
 #[test(slow, needs(SANDBOX, BUNDLER))]

@@ -1,6 +1,6 @@
 //! Installs the dependencies of a `composer.json`.
 
-use std::path::Path;
+use std::path::{Component, Path};
 
 use muster_wire::FunctionSpec;
 use serde_json::Value;
@@ -25,6 +25,17 @@ pub(super) async fn install(dir: &Path, spec: &FunctionSpec, built: &mut Built) 
     let text = tools::read(&dir.join(MANIFEST))?;
     let manifest: Value = serde_json::from_str(if text.trim().is_empty() { "{}" } else { &text })
         .map_err(|why| Failure::Usage(format!("in {}: {why}", dir.join(MANIFEST).display())))?;
+    let vendor = manifest["config"]["vendor-dir"]
+        .as_str()
+        .unwrap_or(VENDOR)
+        .trim_start_matches("./")
+        .trim_end_matches('/');
+    if dir.join(vendor).join("autoload.php").is_file() {
+        return Ok(());
+    }
+    // Only what is in the project can be packed.
+    let is_inside = Path::new(vendor).components().all(|part| matches!(part, Component::Normal(_)));
+    let vendor = if is_inside && !vendor.is_empty() { vendor } else { VENDOR };
     if let Some(version) = manifest["require"]["php"].as_str() {
         note(&format!(
             "not used: {MANIFEST}: the version `{version}`: the function runs with the nodes' PHP"
@@ -46,7 +57,7 @@ pub(super) async fn install(dir: &Path, spec: &FunctionSpec, built: &mut Built) 
     let reads_sources = text.contains("\"classmap") || text.contains("\"path\"");
     let listed =
         sources.iter().filter(|path| reads_sources || path.to_string_lossy().starts_with("composer."));
-    let wanted = inputs::hash("", &listed.map(|path| dir.join(path)).collect())?;
+    let wanted = inputs::hash(vendor, &listed.map(|path| dir.join(path)).collect())?;
     if !tools::is_current(&to, &wanted) {
         tools::begin(&to)?;
         note("installing the dependencies in composer.json");
@@ -55,12 +66,18 @@ pub(super) async fn install(dir: &Path, spec: &FunctionSpec, built: &mut Built) 
         let mut composer = Command::new(if cfg!(windows) { "composer.bat" } else { "composer" });
         composer.args(["install", "--no-dev", "--no-scripts", "--no-interaction", "--no-progress"]);
         // Links would lead out of the package.
-        composer.current_dir(&copy).env("COMPOSER_MIRROR_PATH_REPOS", "1").env("COMPOSER_VENDOR_DIR", VENDOR);
+        composer.current_dir(&copy).env("COMPOSER_MIRROR_PATH_REPOS", "1").env("COMPOSER_VENDOR_DIR", vendor);
         check(composer, MANIFEST).await?;
         tools::finish(&to, &wanted)?;
     }
-    built.add_dependencies(VENDOR, copy.join(VENDOR));
-    built.environment.add_path("PATH", "vendor/bin");
+    let installed = copy.join(vendor);
+    if vendor == VENDOR {
+        built.add_dependencies(VENDOR, installed);
+    } else {
+        let files = walk::files(&installed, |_, _| true)?;
+        built.files.extend(files.iter().map(|path| (Path::new(vendor).join(path), installed.join(path))));
+    }
+    built.environment.add_path("PATH", &format!("{vendor}/bin"));
     Ok(())
 }
 
