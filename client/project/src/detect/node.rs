@@ -113,20 +113,20 @@ pub(super) fn build(tree: &Tree) -> Option<String> {
     Some(format!("{} run {name}", crate::node::manager_of(&tree.dir)))
 }
 
-/// Spares a Python app the installation of a `package.json` that nothing in it refers to.
+/// Spares an app in Python or PHP the installation of a `package.json` that nothing in it refers to.
 pub(super) fn skip_if_unused(tree: &Tree, found: &mut Detected) {
     const USES: &str = r#"node_modules|(^|["'\s])(node|npm|npx|yarn|pnpm)["' ]"#;
-    if !tree.has("package.json")
-        || found.server == Server::Files
-        || !matches(super::python::PROGRAMS, &found.line)
-    {
+    let is_other = matches(super::python::PROGRAMS, &found.line) || found.line.contains(helpers::PHP_ROUTER);
+    if !tree.has("package.json") || found.server == Server::Files || !is_other {
         return;
     }
     let commands = format!("{} {:?}", found.line, found.more);
     let is_used = matches(USES, &commands)
         || crate::node::LIFECYCLE.iter().any(|name| script(tree, name).is_some())
         || tree.needs("django-compressor django-pipeline flask-assets").is_some()
-        || tree.find(r"\.(py|html|j2|jinja2?|cfg|ini)$", r#"node_modules|["'](node|npm|npx)["' ]"#).is_some();
+        || tree
+            .find(r"\.(py|php|html|j2|jinja2?|cfg|ini)$", r#"node_modules|["'](node|npm|npx)["' ]"#)
+            .is_some();
     if !is_used {
         found.set("interpreters.node", crate::node::UNUSED);
         found.notes.push(

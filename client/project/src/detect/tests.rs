@@ -84,6 +84,7 @@ fn a_python_app_installs_its_package_json_only_if_it_uses_it() {
     let (tools, none) =
         (("package.json", r#"{"dependencies": {"rollup": "3"}}"#), "interpreters.node = \"none\"");
     check(&[NEEDS, FLASK, tools], &[none]);
+    check(&[("index.php", ""), tools], &[none]);
     for using in [
         ("templates/a.html", "<script src=/node_modules/a.js>"),
         ("pdf.py", "run(['node', 'pdf.js'])"),
