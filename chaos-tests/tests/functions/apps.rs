@@ -160,6 +160,14 @@ async fn production_gets_the_package_of_staging_and_staging_nothing_of_productio
     );
 }
 
+#[test]
+async fn the_secrets_of_staging_are_in_no_other_package() {
+    let desk = Desk::new(Engine::Process).await;
+    let file = "command = ['cat', '.env.staging', '.env']\nprotocol = 'stdio'\nenvironments.staging.secret_env.DB = 'test-db'";
+    let files = [("function.toml", file), (".env.staging", "DB=secret\nMODE=test"), (".env", "DB=own")];
+    assert_eq!(desk.up("shop", &files).0, "MODE=test\nDB=own");
+}
+
 /// Each handler returns its name and a part of its event.
 async fn serves_a_serverless_project(runtime: &str, code: (&str, &str)) {
     let desk = Desk::new(Engine::Process).await;

@@ -48,10 +48,12 @@ pub(super) fn remove(files: &mut Files) -> Result<(), Failure> {
 
 /// Packs `.env` files without the variables that the function gets as secrets, because nodes store packages unencrypted.
 pub(super) fn remove_variables(files: &mut Files, file: &FunctionFile) -> Result<(), Failure> {
-    let names = file.spec.secret_env.keys().chain(&file.withheld).cloned().collect();
     for path in std::mem::take(&mut files.own) {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let is_dotenv = name.split('.').skip(1).any(|part| part == "env");
+        // A file such as `.env.staging` is also in the packages of production and of previews.
+        let of_others = name.split('.').flat_map(|part| file.secret_variables_of(part));
+        let names = file.spec.secret_env.keys().chain(&file.withheld).chain(of_others).cloned().collect();
         let read = is_dotenv.then(|| crate::dotenv::Dotenv::read(&files.dir.join(&path)).ok());
         match read.flatten().and_then(|dotenv| dotenv.without(&names)) {
             None => files.own.push(path),

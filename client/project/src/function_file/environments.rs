@@ -49,12 +49,24 @@ impl FunctionFile {
 
     /// Whether an environment itself sets a key, or one entry of it.
     pub fn sets(&self, environment: &str, key: &str, entry: Option<&str>) -> bool {
-        let own = self.environments.get(environment);
+        self.own(environment, key).is_some_and(|value| entry.is_none_or(|entry| value.get(entry).is_some()))
+    }
+
+    pub(crate) fn secret_variables_of<'a>(
+        &'a self,
+        environment: &str,
+    ) -> impl Iterator<Item = &'a String> + use<'a> {
+        self.own(environment, "secret_env")
+            .and_then(toml::Value::as_table)
+            .into_iter()
+            .flat_map(toml::Table::keys)
+    }
+
+    fn own(&self, environment: &str, key: &str) -> Option<&toml::Value> {
         let is_key = |name: &str| {
             name.eq_ignore_ascii_case(key) || key == "routes" && name.eq_ignore_ascii_case("route")
         };
-        let value = own.into_iter().flatten().find(|(name, _)| is_key(name)).map(|(_, value)| value);
-        value.is_some_and(|value| entry.is_none_or(|entry| value.get(entry).is_some()))
+        self.environments.get(environment)?.iter().find(|(name, _)| is_key(name)).map(|(_, value)| value)
     }
 }
 
