@@ -63,7 +63,13 @@ enum Mistake {
 /// With the position, but without the line itself, which may hold a secret.
 fn syntax_mistake(error: &toml::de::Error) -> Mistake {
     let whole = error.to_string();
-    Mistake::Syntax(format!("{}: {}", whole.lines().next().unwrap_or_default(), error.message()))
+    let hint = match error.message() {
+        "duplicate key" => {
+            "\n  each key and each table may be defined only once: move the entries of a table to one place"
+        }
+        _ => "",
+    };
+    Mistake::Syntax(format!("{}: {}{hint}", whole.lines().next().unwrap_or_default(), error.message()))
 }
 
 fn explain(toml: Option<&str>, Refused { error, why }: Refused<Mistake>) -> String {

@@ -300,6 +300,7 @@ mod tests {
             (false, "name = 'a'\nrelease_timeout_ms = '1GiB'", "line 2: field `release_timeout_ms`"),
             (false, "name = 'a'\nimage = 'b'\ncommand = ['c']", "`command`"),
             (false, "name = 'a'\nimage = ", "line 2"),
+            (false, "env.A = 'a'\n[env]\nB = 'b'", "move the entries of a table to one place"),
             (true, r#"{"name":"a","image":"b","queue":{"max_waiting":"x"}}"#, "`queue.max_waiting`"),
             (true, r#"{"name":"a","image":"b"} x"#, "line 1"),
             (true, "[]", "function"),

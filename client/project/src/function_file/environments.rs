@@ -29,7 +29,9 @@ impl FunctionFile {
         let mut file = FunctionFile {
             shown: self.shown.clone(),
             text: self.text.clone(),
-            ..merged.and_then(checked).map_err(mistake)?
+            ..merged
+                .and_then(checked)
+                .map_err(|text| mistake(format!(" with `[{KEY}.{environment}]`{text}")))?
         };
         if !self.sets(environment, "name", None) {
             file.name = format!("{}-{environment}", self.name);
@@ -133,6 +135,7 @@ mod tests {
     fn mistakes_are_named() {
         for (own, part) in [
             ("memory = 1", "did you mean `memory_mb`"),
+            ("workers.gone.count = 1", "with `[environments.test]`"),
             ("name = 'a'", "would replace"),
             ("name = 'a-w'", "would replace"),
         ] {
