@@ -150,6 +150,10 @@ async fn production_gets_the_package_of_staging_and_staging_nothing_of_productio
     assert!(desk.shell("muster versions shop").0.contains(&format!("{commit:.7} ")));
     desk.shell("muster up shop; muster up shop --name pr");
     assert!(desk.shell("muster versions shop").0.contains("-dirty"));
+    for line in ["muster versions shop --limit 1", "muster versions show shop 2"] {
+        let shown = desk.shell(line).0;
+        assert!(shown.contains("package") && !shown.contains("command"), "{shown}");
+    }
     assert!(desk.shell(&format!("{git} commit -qam b; muster up shop")).1.contains("unchanged"));
 
     let secrets = desk.shell("muster delete pr --force; muster delete shop --force; muster secret list").0;

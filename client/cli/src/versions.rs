@@ -60,12 +60,12 @@ impl Verb {
             Verb::Show(Chosen { name, number }) => {
                 let what = format!("version {number} of function `{name}`");
                 let all = context.client.wire().versions(&name).await.doing(format_args!("show {what}"))?;
-                let version = nouns::find(all, &what, |version| version.version == number)?;
+                let version = nouns::find(all.clone(), &what, |version| version.version == number)?;
                 let public = public_by_settings(context, &name).await?;
                 let health = health(context, &name).await?;
-                context
-                    .output
-                    .show(&version, || table(std::slice::from_ref(&version), &public, &health).only_row())
+                context.output.show(&version, || {
+                    table(std::slice::from_ref(&version), &all, &public, &health).only_row()
+                })
             }
             Verb::Delete { chosen: Chosen { name, number }, confirmation } => {
                 let what = format!("version {number} of function `{name}`");
@@ -82,11 +82,17 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let name = arguments.name;
     let versions = arguments.paging.read(&context.client, Wire::version_list(&name)).await;
     let versions = versions.doing(format_args!("list the versions of function `{name}`"))?;
+    let all = context
+        .client
+        .wire()
+        .versions(&name)
+        .await
+        .doing(format_args!("list the versions of function `{name}`"))?;
     let public = public_by_settings(context, &name).await?;
     let health = health(context, &name).await?;
-    context
-        .output
-        .list(&versions, &format!("versions of function `{name}`"), || table(&versions, &public, &health))
+    context.output.list(&versions, &format!("versions of function `{name}`"), || {
+        table(&versions, &all, &public, &health)
+    })
 }
 
 /// The versions and aliases that their own settings make public.
@@ -114,13 +120,14 @@ fn state(current: bool, worked: bool, health: &str) -> &'static str {
     }
 }
 
-fn table(versions: &[Version], public: &[String], health: &str) -> Table {
+/// `all` also has the versions before those that are shown, the newest first.
+fn table(versions: &[Version], all: &[Version], public: &[String], health: &str) -> Table {
     let mut table =
-        Table::new(&[">VERSION", "ALIASES", "?BY", "CREATED", "CODE", "?COMMIT", "STATE", "CHANGES"]);
-    for (at, version) in versions.iter().enumerate() {
+        Table::new(&[">VERSION", "ALIASES", "?BY", "CREATED", "CODE", "COMMIT", "STATE", "CHANGES"]);
+    for version in versions {
         let aliases = version.aliases.iter().map(|(alias, weight)| format!("{alias}={weight}"));
         let state = state(version.current, version.worked, health);
-        let changed = match (version.restores, versions.get(at + 1)) {
+        let changed = match (version.restores, all.iter().find(|other| other.version < version.version)) {
             (Some(restored), _) => format!("restores {restored}"),
             (None, Some(before)) => changes(&before.spec, &version.spec).join(", "),
             (None, None) => program(&version.spec),
