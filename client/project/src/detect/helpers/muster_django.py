@@ -2,6 +2,7 @@
 
 # Old projects run this with Python 3.6.
 import fcntl
+import logging
 import os
 from concurrent.futures import ThreadPoolExecutor
 from importlib import import_module
@@ -16,6 +17,11 @@ def django(module: str) -> Any:
     return import_module(f"django.{module}")
 
 
+def is_of_visitor(record: logging.LogRecord) -> bool:
+    """The startup probe names the instance's address. As an error, that would be mailed to ADMINS at each start."""
+    return getattr(getattr(record, "request", None), "path", "") != "/.well-known/muster-probe"
+
+
 def complete(settings: Any) -> None:
     unknown = set(PARTS) - {"hosts", "static", "media", "sqlite"}
     if unknown:
@@ -23,6 +29,7 @@ def complete(settings: Any) -> None:
     if "hosts" in PARTS:
         own = filter(None, os.environ.get("MUSTER_HOSTS", "").split(","))
         settings.ALLOWED_HOSTS = [*settings.ALLOWED_HOSTS, *own, ".localhost", "127.0.0.1"]
+        logging.getLogger("django.security.DisallowedHost").addFilter(is_of_visitor)
     middleware = list(settings.MIDDLEWARE or [])
     if "static" in PARTS and not (settings.STATIC_ROOT and any("whitenoise" in name for name in middleware)):
         middleware.insert(0, f"{__name__}.static_files")
