@@ -1,4 +1,4 @@
-//! Finds the databases and uploads that an instance has written outside of its volumes, and that end with it.
+//! Finds the databases, uploads and settings that an instance has written outside of its volumes, and that end with it.
 
 use std::fs::File;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -33,7 +33,7 @@ struct Search {
 }
 
 impl Processes {
-    /// Paths below the working directory: SQLite files, and directories with uploads. `volumes`: their absolute paths. Blocks.
+    /// Paths below the working directory: SQLite files, settings, and directories with uploads. `volumes`: their absolute paths. Blocks.
     pub fn written_data(&self, since: Since, volumes: &[String]) -> Vec<String> {
         let Some(path) = self.pids.iter().min().map(|pid| format!("/proc/{pid}/cwd")) else {
             return Vec::new();
@@ -104,7 +104,16 @@ fn data_at(path: &[&str]) -> Option<String> {
         return Some(path[..=at].join("/") + "/");
     }
     let file = path.join("/");
-    Some(file.strip_suffix("-wal").unwrap_or(&file).to_owned()).filter(|file| is_database(file))
+    Some(file.strip_suffix("-wal").unwrap_or(&file).to_owned())
+        .filter(|file| is_database(file) || is_setting(path))
+}
+
+/// What the installer of a PHP app writes. Without it, the next visitor gets the installer.
+fn is_setting(path: &[&str]) -> bool {
+    let is_named =
+        |part: &&str| ["conf", "settings"].iter().any(|word| part.to_ascii_lowercase().contains(word));
+    path.last()
+        .is_some_and(|name| *name == ".htaccess" || name.ends_with(".php") && path.iter().any(is_named))
 }
 
 #[cfg(test)]
@@ -114,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_new_databases_and_uploads_are_found() {
+    fn only_new_databases_uploads_and_settings_are_found() {
         let (directory, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let write = |path: &str, time: u64| {
             let path = directory.path().join(path);
@@ -125,11 +134,17 @@ mod tests {
         ["db.sqlite3-wal", "a/uploads/1/x.png", "a/uploads/y", "app.log", "kept/k.db", "node_modules/n.db"]
             .into_iter()
             .for_each(|path| write(path, 2_000));
+        ["wp-config.php", "conf/local.php", ".htaccess", "views/1f.php", "cache/config.php", "config.json"]
+            .into_iter()
+            .for_each(|path| write(path, 2_000));
         write("old.db", 999);
         std::fs::write(directory.path().join("shop"), b"SQLite format 3\0").unwrap();
         write("media/logo.png", 1_001);
         let found =
             search(File::open(&directory).unwrap().as_fd(), Since { launched: 1_000, file_time: 1_001 });
-        assert_eq!(found, ["a/uploads/", "db.sqlite3", "shop"]);
+        assert_eq!(
+            found,
+            [".htaccess", "a/uploads/", "conf/local.php", "db.sqlite3", "shop", "wp-config.php"]
+        );
     }
 }

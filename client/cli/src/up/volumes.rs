@@ -79,8 +79,18 @@ async fn unsaved(client: &Client, name: &str) -> Vec<String> {
 }
 
 fn advice(paths: &[String], spec: &FunctionSpec) -> String {
+    let is_setting = |path: &&String| path.ends_with(".php") || path.ends_with(".htaccess");
+    let (settings, data): (Vec<_>, Vec<_>) = paths.iter().partition(is_setting);
+    let of_settings = "  an installer's settings last only in a volume, or if you write them into the project's own files; without \
+                       them, any visitor may get the installer";
+    let of_settings = (!settings.is_empty()).then(|| of_settings.to_owned());
+    Vec::from_iter(of_settings.into_iter().chain((!data.is_empty()).then(|| advice_for_data(&data, spec))))
+        .join("\n")
+}
+
+fn advice_for_data(paths: &[&String], spec: &FunctionSpec) -> String {
     let mut all = spec.volumes.clone();
-    let (possible, others): (Vec<_>, Vec<_>) =
+    let (possible, others): (Vec<&String>, Vec<_>) =
         paths.iter().partition(|path| path.ends_with('/') || is_database(path));
     possible.iter().for_each(|path| crate::project::volumes::add(&mut all, path.trim_end_matches('/')));
     match crate::project::volumes::to_toml(&all[spec.volumes.len()..]) {
