@@ -172,6 +172,23 @@ async fn the_secrets_of_staging_are_in_no_other_package() {
     assert_eq!(desk.up("shop", &files).0, "MODE=test\nDB=own");
 }
 
+#[test]
+async fn a_preview_neither_replaces_staging_nor_gets_the_secrets_of_a_production_to_come() {
+    let desk = Desk::new(Engine::Process).await;
+    let file = "command = ['sh', '-c', 'echo db=$DB']\nprotocol = 'stdio'\nsecret_env.DB = 'db'\n";
+    desk.write("alone", &[("function.toml", file)]);
+    desk.write("shop", &[("function.toml", &format!("{file}[environments.staging]"))]);
+    desk.shell("printf real | muster secret set db");
+    let deploy = |dir: &str| {
+        desk.shell(&format!("muster up {dir} --name {dir}-pr >&2; muster invoke {dir}-pr -X GET"))
+    };
+    assert_eq!(deploy("shop").0.trim(), "db=");
+    let (served, said) = deploy("alone");
+    assert!(served.trim() == "db=real" && said.contains("is taken for the app itself"), "{served}\n{said}");
+    assert!(desk.shell("! muster up shop --name shop-staging").1.contains("is the environment `staging`"));
+    assert!(desk.shell("! muster up shop --environment staging --name shop").1.contains("`production`"));
+}
+
 /// Each handler returns its name and a part of its event.
 async fn serves_a_serverless_project(runtime: &str, code: (&str, &str)) {
     let desk = Desk::new(Engine::Process).await;

@@ -40,12 +40,19 @@ impl Preview {
         deployed: Option<&Function>,
     ) -> Result<(), Failure> {
         let Some(name) = self.name.as_ref().filter(|name| **name != file.name) else { return Ok(()) };
+        if let Some(environment) = file.environment_named(name) {
+            return Err(Failure::Usage(format!(
+                "--name: `{name}` is the environment `{environment}`, which a preview would replace"
+            )));
+        }
         let original = std::mem::replace(&mut file.name, name.clone());
         let has_original = match client.wire().function(&original).await {
             Err(error) if error.status() == Some(404) => false,
             Err(error) if error.status() == Some(403) => true,
             found => found.map(|_| true).doing(format_args!("look up function `{original}`"))?,
         };
+        // Without either, `--name` may only be the user's name for the app itself.
+        let has_original = has_original || file.has_environments();
         isolation::give_own_keys(file, |_| false);
         let spec = &mut file.spec;
         spec.annotations.remove(chosen_name::ANNOTATION);
@@ -65,6 +72,11 @@ impl Preview {
         }
         if has_original {
             self.keep_apart(file, &original, deployed);
+        } else if let Some(key) = way_to_data(&file.spec) {
+            note(&format!(
+                "warning: `{original}` is not deployed, so `{name}` is taken for the app itself: it gets the file's `{key}`, and keeps \
+                 that if `{original}` is deployed later"
+            ));
         }
         Ok(())
     }

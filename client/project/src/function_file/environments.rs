@@ -49,6 +49,24 @@ impl FunctionFile {
         Ok(file)
     }
 
+    pub fn has_environments(&self) -> bool {
+        !self.environments.is_empty()
+    }
+
+    /// The environment that is deployed as this function, which may be `production`.
+    pub fn environment_named(&self, function: &str) -> Option<String> {
+        let original = super::parse(&self.text, false).ok()?.name;
+        let is_it = |environment: &&String| match self.own(environment, "name") {
+            Some(name) => name.as_str() == Some(function),
+            None => function == format!("{original}-{environment}"),
+        };
+        self.environments
+            .keys()
+            .find(is_it)
+            .cloned()
+            .or_else(|| (function == original).then(|| "production".to_owned()))
+    }
+
     /// Whether an environment itself sets a key, or one entry of it.
     pub fn sets(&self, environment: &str, key: &str, entry: Option<&str>) -> bool {
         self.own(environment, key).is_some_and(|value| entry.is_none_or(|entry| value.get(entry).is_some()))

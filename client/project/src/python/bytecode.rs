@@ -9,9 +9,9 @@ use tokio::process::Command;
 
 use super::super::tools::with_progress;
 use super::super::{Files, walk};
+use super::Interpreter;
 use crate::failure::Failure;
 use crate::terminal::note;
-use super::Interpreter;
 
 /// Compiles the files that `sources` lists into the same places below the folder that has this list. Python checks their
 /// hashes, because an instance may rewrite its own files.
