@@ -69,8 +69,8 @@ fn add_route(handler: &mut Handler, event: &Value, is_rest: bool, has_policy: bo
 }
 
 fn add_schedules(handler: &mut Handler, event: &Value) -> Option<&'static str> {
-    if event["enabled"] == false {
-        return Some(", which is disabled");
+    if let Some(why) = super::why_not_enabled(&event["enabled"]) {
+        return Some(why);
     }
     let rates = event.get("rate").unwrap_or(event);
     for rate in rates.as_array().map_or(std::slice::from_ref(rates), Vec::as_slice) {

@@ -93,6 +93,15 @@ fn parse(tree: &Tree, file: &str) -> Result<Value, Failure> {
     serde_json::to_value(document).map_err(|why| mistake(&why))
 }
 
+/// For the switch of a schedule. One that depends on the stage may be meant for production alone.
+fn why_not_enabled(switch: &Value) -> Option<&'static str> {
+    match switch.to_string().trim_matches('"').to_ascii_lowercase().as_str() {
+        "null" | "true" | "enabled" => None,
+        "false" | "disabled" => Some(", which is disabled"),
+        _ => Some(", because it is not known whether it is enabled"),
+    }
+}
+
 fn entries(table: &Value) -> impl Iterator<Item = (&String, &Value)> {
     table.as_object().into_iter().flatten()
 }

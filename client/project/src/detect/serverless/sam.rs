@@ -63,8 +63,11 @@ fn add_event(handler: &mut Handler, kind: &str, event: &Value, template: &Value)
             path: text("Path").filter(|path| *path != "$default").unwrap_or("{proxy*}").to_owned(),
             is_rest: kind == "Api" || text("PayloadFormatVersion") == Some("1.0"),
         }),
-        "Schedule" | "ScheduleV2" if event["Enabled"] == false || event["State"] == "DISABLED" => {
-            return Some(", which is disabled");
+        "Schedule" | "ScheduleV2"
+            if let Some(why) =
+                ["Enabled", "State"].iter().find_map(|key| super::why_not_enabled(&event[key])) =>
+        {
+            return Some(why);
         }
         "Schedule" | "ScheduleV2" => handler.schedules.push(Schedule {
             expression: text("Schedule").or(text("ScheduleExpression")).unwrap_or_default().to_owned(),

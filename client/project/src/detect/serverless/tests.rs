@@ -52,6 +52,23 @@ fn a_template_has_directories_tags_and_guarded_apis() {
 }
 
 #[test]
+fn a_schedule_runs_only_if_it_is_known_to_be_enabled() {
+    for (switch, count) in
+        [("true", 1), ("'${self:custom.on}'", 1), ("false", 0), ("'false'", 0), ("'${env:ON}'", 0)]
+    {
+        let file = format!(
+            "custom: {{on: true}}\nprovider: {{runtime: python3.11}}\n\
+             functions: {{a: {{handler: a.run, events: [{{schedule: {{rate: rate(1 day), enabled: {switch}}}}}]}}}}"
+        );
+        assert_eq!(
+            converted(&[("serverless.yml", &file), ("a.py", "")]).0.schedules.len(),
+            count,
+            "{switch}"
+        );
+    }
+}
+
+#[test]
 fn schedules_keep_their_times_or_are_refused() {
     for (expression, cron) in [
         ("rate(1 minute)", Some("@every 1m")),
