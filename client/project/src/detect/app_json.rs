@@ -11,7 +11,7 @@ pub(super) fn apply(tree: &Tree, found: &mut Detected) {
     let entries = file["cron"].as_array().into_iter().flatten();
     let schedules = Vec::from_iter((1..).zip(entries).filter_map(|(number, entry)| {
         let (name, cron) = (format!("cron-{number}"), entry["schedule"].as_str()?);
-        let command = super::procfile::translate(tree, entry["command"].as_str()?);
+        let command = super::procfile::resolve(tree, entry["command"].as_str()?);
         Some(toml::Value::from(toml::toml! { name = name cron = cron command = command }))
     }));
     if !schedules.is_empty() {

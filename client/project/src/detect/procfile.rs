@@ -41,7 +41,7 @@ impl Procfile {
                 "release" if shell::interpreter(&line) == "sh" => file.release = Some(line),
                 "release" => file.release = Some(format!("bash -c {}", shell::quote(&line))),
                 name if matches(ONE_OFF, name) => {
-                    file.skipped.push(format!("`{name}`, which `muster exec` can run"))
+                    file.skipped.push(format!("`{name}`, whose command `muster exec` can run"))
                 }
                 _ => {
                     file.workers.retain(|(earlier, _)| earlier != name);
@@ -58,6 +58,13 @@ impl Procfile {
         }
         file
     }
+}
+
+/// As for Dokku, a command may begin with the name of a line.
+pub(super) fn resolve(tree: &Tree, command: &str) -> String {
+    let (name, arguments) = command.split_at(command.find(' ').unwrap_or(command.len()));
+    let line = capture(&format!(r"^{}\s*:\s*(\S.*)$", regex_lite::escape(name)), tree.text("Procfile"));
+    translate(tree, &format!("{}{arguments}", line.map_or(name, shell::without_comment)))
 }
 
 /// Replaces the programs that only a buildpack or a developer's machine has.

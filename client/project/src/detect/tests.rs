@@ -96,6 +96,13 @@ fn a_python_app_installs_its_package_json_only_if_it_uses_it() {
 }
 
 #[test]
+fn a_cron_entry_may_name_a_line_of_the_procfile() {
+    let cron = r#"{"cron": [{"schedule": "@daily", "command": "seed -v"}, {"schedule": "@daily", "command": "seeds"}]}"#;
+    let files = [("Procfile", "web: serve\nseed: python seed.py # all"), ("app.json", cron)];
+    check(&files, &["command = \"python seed.py -v\"", "command = \"seeds\""]);
+}
+
+#[test]
 fn python_applications_and_their_factories() {
     for (path, source, part) in [
         ("main.py", "app = FastAPI()", "uvicorn main:app --host $MUSTER_BIND_ADDRESS --port $PORT"),
