@@ -181,6 +181,10 @@ def test_a_missing_version_is_named(desk, installer):
     assert "asks for Python 3.29" in desk.said and f"{version} instead" in desk.said
 
 
+def test_development_dependencies_alone_need_no_registry(desk):
+    assert desk.up("node -p 1+1", {"package.json": {"devDependencies": {"absent": "1"}}}) == ["2"]
+
+
 def test_a_member_of_an_npm_workspace_gets_the_members_that_it_needs(desk):
     desk.write({
         "../package.json": {"workspaces": ["app", "libs/*"], "scripts": {"prepare": "false"}},

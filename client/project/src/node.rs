@@ -225,7 +225,13 @@ async fn install_modules(
             .try_for_each(|path| platform::copy(&dir.join(path), &copy.join(path)))
             .map_err(cannot)?;
         npm.write(&copy).map_err(cannot)?;
-        for step in Step::all(has_scripts) {
+        // The managers would ask their registry even about the development dependencies that they leave out.
+        let has_work = has_scripts
+            || workspace.members.len() > 1
+            || ["dependencies", "optionalDependencies", "peerDependencies"]
+                .iter()
+                .any(|list| package[list].as_object().is_some_and(|all| !all.is_empty()));
+        for step in Step::all(has_scripts).iter().filter(|_| has_work) {
             check(installer.for_package(*step, &copy, &npm), PACKAGE).await?;
         }
         remove_logins(&copy.join(MODULES))?;
