@@ -103,6 +103,21 @@ fn a_cron_entry_may_name_a_line_of_the_procfile() {
 }
 
 #[test]
+fn data_outside_of_the_project_gets_a_warning_and_no_wrong_volume() {
+    let needs = ("requirements.txt", "flask-sqlalchemy");
+    check(
+        &[needs, FLASK, ("settings.py", "URI = 'sqlite:///shop.db'")],
+        &["path = \"instance\"", "!warning"],
+    );
+    check(
+        &[needs, FLASK, ("settings.py", "URI = 'sqlite:////tmp/shop.db'")],
+        &["![[volumes]]", "SQLite database is lost"],
+    );
+    let compose = ("compose.yaml", "services: {app: {volumes: ['data:/store']}}");
+    check(&[NEEDS, FLASK, compose], &["![[volumes]]", "container keeps /store"]);
+}
+
+#[test]
 fn python_applications_and_their_factories() {
     for (path, source, part) in [
         ("main.py", "app = FastAPI()", "uvicorn main:app --host $MUSTER_BIND_ADDRESS --port $PORT"),

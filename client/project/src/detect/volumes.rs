@@ -29,10 +29,18 @@ pub(super) fn apply(tree: &Tree, found: &mut Detected) {
         return;
     }
     let is_image = found.line.is_empty();
-    let mut paths = Vec::from_iter(declared(tree).iter().filter_map(|path| match is_image {
-        true => in_project(tree, path).is_none_or(|own| is_data(tree, &own)).then(|| path.clone()),
-        false => in_project(tree, path).or_else(|| is_named(tree, path).then(|| path.clone())),
-    }));
+    let mut paths = Vec::new();
+    for path in declared(tree) {
+        match (in_project(tree, &path), is_image) {
+            (own, true) => paths.extend(own.is_none_or(|own| is_data(tree, &own)).then_some(path)),
+            (Some(own), false) => paths.push(own),
+            (None, false) if is_named(tree, &path) => paths.push(path),
+            (None, false) => found.notes.push(format!(
+                "warning: the project's container keeps {path}, but its code does not name that path: add a volume for the app's \
+                 data, and configure the app to use it"
+            )),
+        }
+    }
     let directory = capture(r"^cd ([\w./-]+) &&", &found.line).unwrap_or_default().to_owned();
     if !is_image {
         let database = found.database.clone().or_else(|| database(tree, &directory));
@@ -176,6 +184,7 @@ pub(super) fn database(tree: &Tree, directory: &str) -> Option<String> {
             }
             let is_in_instance = before.contains("instance_path")
                 || line.ends_with(&format!("sqlite:///{name}{}", &line[line.len() - 1..]))
+                    && !name.starts_with('/')
                     && has_instance_folder(tree);
             paths.insert(match is_in_instance {
                 true => joined(directory, &format!("instance/{name}")),
