@@ -221,7 +221,9 @@ async fn wait(
     let within = context.timeout.unwrap_or(Duration::from_millis(spec.startup_timeout_ms) + WAIT_MARGIN);
     let observed = |why: &str| note(&format!("not ready yet: {why}"));
     let function = match context.client.wire().wait_ready(name, within, observed).await {
-        Err(error @ Error::NotReady { .. }) => return Err(Failure::failed(error.to_string())),
+        Err(error @ Error::NotReady { .. }) => {
+            return Err(Failure::failed(format!("{error}\n  `muster logs {name}` shows its output")));
+        }
         ready => ready.map_err(|error| super::deploy::unobserved(name, version.number, error))?,
     };
     note(&match version.unchanged {
