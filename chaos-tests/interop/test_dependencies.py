@@ -166,6 +166,15 @@ def test_dynamic_metadata_comes_from_the_backend(desk, installer):
     assert desk.up("shop; common", {"pyproject.toml": project, "backend.py": BACKEND, "shop.py": code}) == ["edited 7", "1 public"]
 
 
+def test_a_script_of_setup_py_is_built_beside_a_requirements_file(desk):
+    wheel(desk.folder / "app", "shop", 7)
+    files = {"requirements.txt": "common", "pyproject.toml": BUILD_SYSTEM, "backend.py": BACKEND}
+    files["setup.py"] = "import setuptools\nsetuptools.setup(entry_points={'console_scripts': ['shop=shop:main']})"
+    assert desk.up("common", files) == ["1 public"]
+    assert "building the project itself" not in desk.said
+    assert desk.up("shop", {"shop.py": "def main(): print('runs')"}) == ["runs"]
+
+
 def test_an_old_server_that_is_not_listed_runs(desk, installer):
     assert desk.up("gunicorn", {"requirements/production.txt": "common"}) == ["serves"]
 

@@ -108,6 +108,9 @@ async fn install_for(
     let mut for_build = None;
     if let Some(mut needs) = needs.or_else(|| chosen.packed.map(|_| Dependencies::of("function.toml"))) {
         let build = built.lock(dir).await?;
+        if own::has_script(dir, words) {
+            needs.own_extras.get_or_insert_default();
+        }
         own::install(dir, &mut needs, &interpreter, built).await?;
         needs.ceilings = ceilings::of(dir, &needs);
         let name = if dir.join("packages").exists() { "python_packages" } else { "packages" };

@@ -11,6 +11,8 @@ use serde_json::Value;
 
 pub(super) use metadata::Metadata;
 
+use super::super::commands::Words;
+use super::super::detect::regex;
 use super::super::document::{at, list, text, texts};
 use super::super::tools::{self, Built, cannot_write};
 use super::super::{credentials, inputs, walk};
@@ -73,6 +75,13 @@ impl Own {
             roots: roots.map(str::to_owned).collect(),
         })
     }
+}
+
+/// Whether a command starts a script that only the build backend can make.
+pub(super) fn has_script(dir: &Path, words: &Words) -> bool {
+    let script = regex(r#"(?:^|["'\s])([\w.-]+) *= *[\w.]+:\w"#);
+    let texts = ["setup.py", "setup.cfg"].map(|name| tools::read_lines(&dir.join(name)).unwrap_or_default());
+    texts.iter().flat_map(|text| script.captures_iter(text)).any(|found| words.has(&found[1]))
 }
 
 /// Also adds the requirements that only the build backend knows to `needs`.
