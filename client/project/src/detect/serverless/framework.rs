@@ -24,8 +24,8 @@ pub(super) fn read(file: &str, written: &Value) -> Service {
             name: name.clone(),
             entry: function["handler"].as_str().unwrap_or_default().trim_start_matches("./").to_owned(),
             runtime: own_or_common("runtime").as_str().unwrap_or("nodejs").to_owned(),
-            memory_mb: own_or_common("memorySize").as_u64(),
-            timeout_s: own_or_common("timeout").as_u64(),
+            memory_mb: super::number(own_or_common("memorySize")),
+            timeout_s: super::number(own_or_common("timeout")),
             variables: variables.map(|(name, value)| (name.clone(), value.clone())).collect(),
             ..Handler::default()
         };

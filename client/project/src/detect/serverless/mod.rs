@@ -102,6 +102,11 @@ fn why_not_enabled(switch: &Value) -> Option<&'static str> {
     }
 }
 
+/// Also in quotes, as a variable gives it.
+fn number(value: &Value) -> Option<u64> {
+    value.as_u64().or_else(|| value.as_str()?.trim().parse().ok())
+}
+
 fn entries(table: &Value) -> impl Iterator<Item = (&String, &Value)> {
     table.as_object().into_iter().flatten()
 }

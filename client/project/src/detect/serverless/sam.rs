@@ -28,8 +28,8 @@ pub(super) fn read(file: &str, template: &Value) -> Service {
                 .join("/"),
             entry: text("Handler").trim_start_matches("./").to_owned(),
             runtime: text("Runtime").to_owned(),
-            memory_mb: own_or_common("MemorySize").as_u64(),
-            timeout_s: own_or_common("Timeout").as_u64(),
+            memory_mb: super::number(own_or_common("MemorySize")),
+            timeout_s: super::number(own_or_common("Timeout")),
             variables: variables.map(|(name, value)| (name.clone(), with_default(value, template))).collect(),
             ..Handler::default()
         };

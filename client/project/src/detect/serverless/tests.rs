@@ -13,7 +13,7 @@ fn converted(files: &[(&str, &str)]) -> (muster_wire::FunctionSpec, String) {
 #[test]
 fn a_service_keeps_its_open_routes_and_names_the_rest() {
     let file = "service: shop\ncustom: {table: '${self:service}-${opt:stage, \"dev\"}'}\nresources: {}\n\
-        provider: {name: aws, runtime: python3.11, timeout: 9, environment: {TABLE: '${self:custom.table}', KEY: '${ssm:key}'}}\n\
+        provider: {name: aws, runtime: python3.11, timeout: '9', environment: {TABLE: '${self:custom.table}', KEY: '${ssm:key}'}}\n\
         functions:\n  get: {handler: api/users.get, events: [{http: 'GET users/{id}'}, {httpApi: '*'}, {sqs: a}]}\n  \
         admin: {handler: api/users.admin, events: [{http: {path: admin, method: post, private: true}}]}\n  \
         clean: {handler: api/users.clean, memorySize: 512, events: [{schedule: rate(2 days)}]}\n  \
