@@ -186,6 +186,9 @@ async fn php_has_its_extensions_and_libraries() {
     assert_eq!(desk.up("b", &[("composer.json", &manifest), files[1], files[2], index]).0, "word");
     let (served, said) = desk.up("b", &[("lib/own/autoload.php", "<?php const WORD = 'committed';")]);
     assert!(served == "committed" && !said.contains("installing"), "{served}\n{said}");
+    let files =
+        [("composer.json", "broken"), (".musterignore", "composer.json"), ("index.php", "<?php echo 1;")];
+    assert_eq!(desk.up("c", &files).0, "1");
 }
 
 #[test(slow, needs(SANDBOX, BUNDLER))]

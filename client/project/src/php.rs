@@ -7,6 +7,7 @@ use serde_json::Value;
 use tokio::process::Command;
 
 use super::tools::{self, Built, cannot_write, check};
+use super::walk::{IGNORE_FILE, Rules};
 use super::{Files, detect, inputs, platform, walk};
 use crate::failure::Failure;
 use crate::terminal::note;
@@ -19,7 +20,8 @@ pub(super) async fn install(dir: &Path, spec: &FunctionSpec, built: &mut Built) 
         return Ok(());
     }
     built.environment.host_programs.insert("php".to_owned());
-    if !dir.join(MANIFEST).is_file() || dir.join("vendor/autoload.php").is_file() {
+    let is_ignored = Rules::new(dir, IGNORE_FILE).matched(&dir.join(MANIFEST), false).is_ignore();
+    if !dir.join(MANIFEST).is_file() || is_ignored || dir.join("vendor/autoload.php").is_file() {
         return Ok(());
     }
     let text = tools::read(&dir.join(MANIFEST))?;
