@@ -55,7 +55,8 @@ fn private_files(dir: &Path, files: &[PathBuf], global: &Gitignore) -> BTreeSet<
     let mut git = [".gitignore", ".git/info/exclude"].map(|name| Rules::new(repository, name));
     let mut own = Rules::new(dir, IGNORE_FILE);
     let mut found = BTreeSet::new();
-    for file in files {
+    // Leaving it out would open the directory that it guards.
+    for file in files.iter().filter(|file| !file.ends_with(".htaccess")) {
         let mut path = PathBuf::new();
         for part in file {
             path.push(part);
@@ -104,7 +105,7 @@ mod tests {
         let repository = folder(&[
             (".git/info/exclude", "notes.txt"),
             (".gitignore", "\u{feff}*.key\r\n!public.key\r\n"),
-            ("f/.gitignore", "/data/\ndist\n*.log"),
+            ("f/.gitignore", "/data/\ndist\n*.log\nguarded/*"),
             ("f/.musterignore", "!dist\n*.log"),
             ("f/a.log", ""),
             ("f/app.py", ""),
@@ -112,6 +113,7 @@ mod tests {
             ("f/data/b", ""),
             ("f/dist/app.js", ""),
             ("f/hf/hub/a", ""),
+            ("f/guarded/.htaccess", ""),
             ("f/hf/token", ""),
             ("f/lib/token", ""),
             ("f/lib/.env", ""),
