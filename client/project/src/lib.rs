@@ -92,6 +92,9 @@ impl Project {
         mut file: FunctionFile,
         nodes: Option<PlatformDetails>,
     ) -> Result<Project, Failure> {
+        if file.spec.image.is_none() {
+            volumes::check(dir, &file.spec.volumes)?;
+        }
         let files = match &file.spec.image {
             Some(image) => {
                 tools::run_build(dir, &file, &Built::default()).await?;

@@ -2,9 +2,11 @@
 
 use std::path::Path;
 
-use muster_core::volumes::MOUNTS_MAX;
+use muster_core::volumes::{MOUNTS_MAX, is_database};
 use muster_wire::VolumeSpec;
 use toml::Value;
+
+use crate::failure::Failure;
 
 /// Adds a volume with a name of its own, unless its path overlaps that of another.
 pub fn add(all: &mut Vec<VolumeSpec>, path: &str) {
@@ -20,6 +22,19 @@ pub fn add(all: &mut Vec<VolumeSpec>, path: &str) {
     all.push(VolumeSpec { name, path: path.to_owned(), ..VolumeSpec::default() });
 }
 
+/// A node would refuse such a volume too, but only after it is created.
+pub(crate) fn check(dir: &Path, volumes: &[VolumeSpec]) -> Result<(), Failure> {
+    let is_file =
+        |path: &str| Path::new(path).is_relative() && dir.join(path).is_file() && !is_database(path);
+    match volumes.iter().find(|volume| is_file(&volume.path)) {
+        None => Ok(()),
+        Some(VolumeSpec { name, path, .. }) => Err(Failure::Usage(format!(
+            "the volume `{name}` is the file `{path}`, but only a directory or an SQLite file can be one\n  \
+             move the file into a volume's directory, and put a symbolic link in its place"
+        ))),
+    }
+}
+
 pub(super) fn covers(volume: &VolumeSpec, path: &str) -> bool {
     Path::new(path).starts_with(volume.path.trim_start_matches("./"))
 }
@@ -30,4 +45,18 @@ pub fn to_toml(volumes: &[VolumeSpec]) -> String {
         format!("\n[[volumes]]\nname = \"{name}\"\npath = {}\n", Value::from(path.as_str()))
     };
     volumes.iter().map(table).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_only_file_that_can_be_a_volume_is_a_database() {
+        let dir = crate::tests::folder(&[("conf/a.php", ""), ("a.db", "")]);
+        for (path, is_valid) in [("conf", true), ("a.db", true), ("new", true), ("conf/a.php", false)] {
+            let volume = VolumeSpec { path: path.to_owned(), ..VolumeSpec::default() };
+            assert_eq!(check(dir.path(), &[volume]).is_ok(), is_valid, "{path}");
+        }
+    }
 }
