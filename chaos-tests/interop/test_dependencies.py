@@ -179,10 +179,12 @@ def test_an_old_server_that_is_not_listed_runs(desk, installer):
     assert desk.up("gunicorn", {"requirements/production.txt": "common"}) == ["serves"]
 
 
-@pytest.mark.parametrize(("pin", "version"), [("datedold", "1"), ("datedgood", "2 public"), ("datedbad", "2 public")])
-def test_only_a_pin_that_fails_gets_the_dependencies_of_its_time(desk, installer, pin, version):
-    assert desk.up("datedlib", {"requirements.txt": f"{pin}==1"}) == [version]
-    assert ("may lack security fixes" in desk.said) == (pin == "datedold")
+@pytest.mark.parametrize(("pin", "is_used", "version"), [
+    ("datedold", True, "1"), ("datedold", False, "2 public"), ("datedgood", True, "2 public"), ("datedbad", True, "2 public"),
+])
+def test_only_a_pin_that_fails_gets_the_dependencies_of_its_time(desk, installer, pin, is_used, version):
+    assert desk.up("datedlib", {"requirements.txt": f"{pin}==1", "app.py": f"import {pin}" * is_used}) == [version]
+    assert ("may lack security fixes" in desk.said) == (version == "1")
 
 
 def test_a_missing_version_is_named(desk, installer):

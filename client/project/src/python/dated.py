@@ -1,16 +1,19 @@
 """Finds the pinned distributions that cannot be imported, and the releases of their dependencies that came after them.
 
-Arguments: the directory with the distributions, the URL of an index or nothing, and the names of the pinned ones. Prints JSON.
+Arguments: the directories of the project and of the distributions, the URL of an index or nothing, and the names of the pinned
+distributions. Prints JSON.
 """
 
 from __future__ import annotations
 
 import json
+import os
 import re
 import subprocess
 import sys
 from datetime import date, timedelta
 from importlib import metadata
+from pathlib import Path
 from urllib.request import Request, urlopen
 
 IMPORT = "import importlib, site, sys; site.addsitedir(sys.argv[1]); importlib.import_module(sys.argv[2])"
@@ -19,6 +22,8 @@ VERSION = re.compile(r"-(\d+(?:\.\d+)*(?:(?:a|b|rc|\.post|\.dev)\d+)*)(?:-.*\.wh
 # A project and its libraries are often released together.
 MARGIN = timedelta(days=7)
 LIMIT_SECONDS = 60
+# They hold only data, which must be current.
+TIMELESS = {"certifi", "pytz", "tzdata"}
 
 
 def name_of(requirement: str) -> str:
@@ -36,9 +41,20 @@ def needed_by(name: str, installed: dict[str, metadata.Distribution]) -> set[str
     return found
 
 
-def fails(name: str, distribution: metadata.Distribution, packages: str) -> bool:
+def words_in(project: str) -> set[bytes]:
+    words: set[bytes] = set()
+    for folder, folders, files in os.walk(project):
+        is_own = "pyvenv.cfg" not in files
+        folders[:] = [name for name in folders if is_own and not name.startswith(".") and name != "node_modules"]
+        paths = (Path(folder, name) for name in files if name.endswith(".py") or name == "function.toml")
+        words.update(word for path in paths if path.is_file() for word in re.findall(rb"\w+", path.read_bytes()))
+    return words
+
+
+def fails(name: str, distribution: metadata.Distribution, packages: str, used: set[bytes]) -> bool:
+    """A project may well run with a broken distribution that it never names."""
     matches = (re.fullmatch(r"([A-Za-z]\w*)(/__init__)?\.py", path.as_posix()) for path in distribution.files or [])
-    modules = sorted(match[1] for match in matches if match)
+    modules = sorted(match[1] for match in matches if match and match[1].encode() in used)
     if not modules:
         return False
     module = next((module for module in modules if name_of(module) == name), modules[0])
@@ -58,10 +74,11 @@ def releases(index: str, name: str) -> dict[str, date]:
     return {version[1]: date.fromisoformat(day) for version, day in versions if version}
 
 
-def main(packages: str, index: str, *pinned: str) -> None:
+def main(project: str, packages: str, index: str, *pinned: str) -> None:
     installed = {name_of(found.metadata["Name"]): found for found in metadata.distributions(path=[packages])}
-    open_of = {name: needed_by(name, installed) - set(pinned) for name in pinned if name in installed}
-    failing = [name for name, others in open_of.items() if others and fails(name, installed[name], packages)]
+    open_of = {name: needed_by(name, installed) - set(pinned) - TIMELESS for name in pinned if name in installed}
+    used = words_in(project)
+    failing = [name for name, others in open_of.items() if others and fails(name, installed[name], packages, used)]
     constraints, day = [], None
     if failing and index:
         day = max(releases(index, name)[installed[name].version] for name in failing) + MARGIN

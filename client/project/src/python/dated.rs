@@ -47,7 +47,7 @@ impl Breakage {
 
 async fn look(installer: &Installer<'_>, packages: &Path, index: &str) -> Option<Breakage> {
     let mut python = Command::new(installer.interpreter.same_version().await?);
-    python.args(["-Ic", SCRIPT]).arg(packages).arg(index).args(pinned(installer.needs));
+    python.args(["-Ic", SCRIPT]).arg(installer.dir).arg(packages).arg(index).args(pinned(installer.needs));
     serde_json::from_str(&with_progress("import", output_of(&mut python)).await?).ok()
 }
 
