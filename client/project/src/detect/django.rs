@@ -75,6 +75,12 @@ pub(super) fn detect(tree: &Tree) -> Option<Detected> {
         let (_, [before, name]) = regex(MEDIA).captures(tree.text(file))?.extract();
         Scope { tree, file, directory: root }.path(before, name)
     });
+    if has_uploads && media.is_none() && matches("^MEDIA_ROOT", &settings) {
+        found.notes.push(
+            "warning: uploads are lost with their instance, unless you add a volume for MEDIA_ROOT"
+                .to_owned(),
+        );
+    }
     found.uploads.extend(media.filter(|_| has_uploads && !matches("^DEFAULT_FILE_STORAGE", &settings)));
     let is_migrated = found.database.is_some() && !tree.has("Procfile");
     complete(&settings, is_migrated, &mut found);
