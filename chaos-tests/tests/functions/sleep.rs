@@ -48,8 +48,10 @@ async fn desk(settings: Settings) -> Desk {
     desk
 }
 
+/// `muster up` sends the server its first request.
 fn deploy(desk: &Desk, name: &str, more: &str) {
-    desk.up(name, &[("function.toml", &format!("{SETTINGS}{more}")), ("server.py", SERVER)]);
+    desk.write(name, &[("function.toml", &format!("{SETTINGS}{more}")), ("server.py", SERVER)]);
+    desk.shell(&format!("muster up {name}"));
 }
 
 /// Waits until the function has one instance, which sleeps.
