@@ -76,7 +76,7 @@ class TestEachBroker:
             assert (first["ce-type"], first["content-type"]) == (f"dev.muster.{kind}.message.v1", "application/json")
             assert first["ce-source"].startswith(f"{kind}://my-bus.internal:") and first["ce-partitionkey"].endswith("k0")
             until(lambda: status(cluster, "feed")["lag"] == (None if kind == "mqtt" else 0))
-            assert re.search(rf"feed +\S+ +{kind} +connected", cluster.cli("connect", "list"))
+            until(lambda: re.search(rf"feed +\S+ +{kind} +connected", cluster.cli("connect", "list")))
             public = cluster.cli("functions", "feed", "-o", "json") + cluster.cli("logs", "feed") + shown + json.dumps(first)
             assert "s3cr3t" not in public
 
