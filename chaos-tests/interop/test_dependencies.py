@@ -170,9 +170,9 @@ def test_a_script_of_setup_py_is_built_beside_a_requirements_file(desk):
     wheel(desk.folder / "app", "shop", 7)
     files = {"requirements.txt": "common", "pyproject.toml": BUILD_SYSTEM, "backend.py": BACKEND}
     files["setup.py"] = "import setuptools\nsetuptools.setup(entry_points={'console_scripts': ['shop=shop:main']})"
-    assert desk.up("common", files) == ["1 public"]
+    assert desk.up(["common", "-A", "shop"], files) == ["1 public"]
     assert "building the project itself" not in desk.said
-    assert desk.up("shop", {"shop.py": "def main(): print('runs')"}) == ["runs"]
+    assert desk.up(["shop"], {"shop.py": "def main(): print('runs')"}) == ["runs"]
 
 
 def test_an_old_server_that_is_not_listed_runs(desk, installer):

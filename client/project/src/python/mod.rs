@@ -108,7 +108,7 @@ async fn install_for(
     let mut for_build = None;
     if let Some(mut needs) = needs.or_else(|| chosen.packed.map(|_| Dependencies::of("function.toml"))) {
         let build = built.lock(dir).await?;
-        if own::has_script(dir, words) {
+        if own::has_script(dir, &file.spec) {
             needs.own_extras.get_or_insert_default();
         }
         own::install(dir, &mut needs, &interpreter, built).await?;

@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use muster_wire::FunctionSpec;
 use serde_json::Value;
 
 pub(super) use metadata::Metadata;
 
-use super::super::commands::Words;
 use super::super::detect::regex;
 use super::super::document::{at, list, text, texts};
 use super::super::tools::{self, Built, cannot_write};
@@ -77,11 +77,13 @@ impl Own {
     }
 }
 
-/// Whether a command starts a script that only the build backend can make.
-pub(super) fn has_script(dir: &Path, words: &Words) -> bool {
+/// Whether a command begins with a script that only the build backend can make. An argument, as in `celery -A shop`, is none.
+pub(super) fn has_script(dir: &Path, spec: &FunctionSpec) -> bool {
+    let commands = spec.command.iter().chain(spec.workers.values().map(|worker| &worker.command));
+    let programs = Vec::from_iter(commands.filter_map(|command| command.first()).map(String::as_str));
     let script = regex(r#"(?:^|["'\s])([\w.-]+) *= *[\w.]+:\w"#);
     let texts = ["setup.py", "setup.cfg"].map(|name| tools::read_lines(&dir.join(name)).unwrap_or_default());
-    texts.iter().flat_map(|text| script.captures_iter(text)).any(|found| words.has(&found[1]))
+    texts.iter().flat_map(|text| script.captures_iter(text)).any(|found| programs.contains(&&found[1]))
 }
 
 /// Also adds the requirements that only the build backend knows to `needs`.
