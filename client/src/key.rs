@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use http::HeaderValue;
+use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 
 use crate::Error;
 
@@ -13,7 +13,10 @@ const SCHEME: &str = "Bearer ";
 
 /// An API key, `mk_…`. It never appears in `Debug` output or errors.
 #[derive(Clone)]
-pub struct Key(HeaderValue);
+pub struct Key {
+    bearer: HeaderValue,
+    acting: Option<HeaderValue>,
+}
 
 impl Key {
     /// Parses a key. Surrounding white space is ignored.
@@ -32,20 +35,35 @@ impl Key {
         match (rule, header) {
             (None, Ok(mut header)) => {
                 header.set_sensitive(true);
-                Ok(Key(header))
+                Ok(Key { bearer: header, acting: None })
             }
             (rule, _) => Err(Error::invalid("the key", rule.unwrap_or("it is not a valid header value"))),
         }
     }
 
-    /// The key itself, for other programs.
-    pub fn secret(&self) -> &str {
-        self.0.to_str().ok().and_then(|header| header.strip_prefix(SCHEME)).unwrap_or_default()
+    /// The same key, with which every request acts as another account: a team of the key's account, or any for an admin.
+    ///
+    /// Nodes before cluster version 17 ignore this, and use the key's own account. [`Client::caller`](crate::Client::caller)
+    /// fails there.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the string cannot be a name.
+    pub fn acting_as(self, account: &str) -> Result<Self, Error> {
+        let name =
+            HeaderValue::try_from(account).map_err(|_| Error::invalid("the account", "it is not a name"))?;
+        Ok(Key { acting: Some(name), ..self })
     }
 
-    /// The value of the `Authorization` header, marked as sensitive.
-    pub(crate) fn header(&self) -> HeaderValue {
-        self.0.clone()
+    /// The key itself, for other programs.
+    pub fn secret(&self) -> &str {
+        self.bearer.to_str().ok().and_then(|header| header.strip_prefix(SCHEME)).unwrap_or_default()
+    }
+
+    pub(crate) fn authorize(&self, headers: &mut HeaderMap) {
+        headers.insert(AUTHORIZATION, self.bearer.clone());
+        if let Some(account) = &self.acting {
+            headers.insert(muster_api::headers::AS, account.clone());
+        }
     }
 }
 
@@ -63,10 +81,10 @@ mod tests {
     fn keys_are_trimmed_checked_and_never_shown() {
         let key = Key::new(" mk_1_secret\n").unwrap();
         assert_eq!(
-            (key.header(), key.secret()),
+            (key.bearer.clone(), key.secret()),
             (HeaderValue::from_static("Bearer mk_1_secret"), "mk_1_secret")
         );
-        assert!(!format!("{key:?} {:?}", key.header()).contains("secret"));
+        assert!(!format!("{key:?} {:?}", key.bearer.clone()).contains("secret"));
         for bad in ["", "  ", "mk 1", "mk_é", "mk_\u{7}", &"x".repeat(KEY_MAX + 1)] {
             let error = Key::new(bad).unwrap_err();
             assert!(bad.trim().is_empty() || !format!("{error} {error:?}").contains(bad), "{error:?}");

@@ -52,6 +52,7 @@ mod series;
 mod services;
 mod sessions;
 mod sign_in;
+mod teams;
 mod tickets;
 mod tls;
 mod transport;

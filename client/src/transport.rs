@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
-use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap};
+use http::header::{CONTENT_TYPE, HeaderMap};
 use http::{Method, StatusCode};
 use muster_api::{ErrorCode, InvocationState, PROBLEM_JSON, Problem, ProblemDetails, headers, view};
 use muster_outbound::Proxy;
@@ -238,7 +238,7 @@ impl Transport {
         };
         let mut headers = call.headers.clone();
         if let Some(key) = &self.key {
-            headers.insert(AUTHORIZATION, key.header());
+            key.authorize(&mut headers);
         }
         let mut request = self.http.request(call.method.clone(), url).headers(headers);
         if !call.body.is_empty() {

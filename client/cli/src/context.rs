@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use muster_client::{Client, Consistency, Key, Options};
+use muster_client::api::ErrorCode;
+use muster_client::{Client, Consistency, DetailedError, Key, Options, detailed};
 
-use super::failure::Failure;
+use super::failure::{ErrorContext, Failure};
 use super::logins::Logins;
 use super::output::{Format, Output, note};
 use super::shell::ShellAccess;
@@ -40,6 +41,9 @@ pub(super) struct GlobalOptions {
     /// File with the API key [env: MUSTER_KEY_FILE]
     #[arg(long, global = true, value_name = "FILE")]
     pub(super) key_file: Option<PathBuf>,
+    /// Act as this account: a team of yours, or any account for an admin
+    #[arg(long = "as", global = true, env = "MUSTER_AS", hide_env_values = true, value_name = "ACCOUNT")]
+    pub(super) acting: Option<String>,
     /// PEM file with the certificate authorities to trust for https:// nodes, instead of the system's
     #[arg(long, global = true, env = "MUSTER_CA_FILE", hide_env_values = true, value_name = "FILE")]
     pub(super) ca_file: Option<PathBuf>,
@@ -67,12 +71,32 @@ pub(super) struct Context {
     /// The arguments of `client`, for commands that create more clients.
     pub(super) urls: Vec<String>,
     pub(super) key: Option<Key>,
+    /// The value of `--as`, which `key` sends.
+    pub(super) acting: Option<String>,
     pub(super) options: Options,
     /// The value of `--timeout`.
     pub(super) timeout: Option<Duration>,
     pub(super) output: Output,
     /// For commands that the user may run next.
     pub(super) access: ShellAccess,
+}
+
+impl Context {
+    /// Nodes of earlier releases ignore `--as`, and would change the caller's own account.
+    pub(super) async fn check_acting(&self) -> Result<(), Failure> {
+        let Some(account) = &self.acting else { return Ok(()) };
+        // The status of the cluster is needed most when there is no quorum.
+        let client = self.client.clone().with_consistency(Consistency::Local);
+        let Err(DetailedError { error, problem, .. }) = detailed(client.caller()).await else {
+            return Ok(());
+        };
+        match error.status() == Some(404)
+            && problem.is_none_or(|problem| problem.code != ErrorCode::NoAccount)
+        {
+            true => Err(Failure::failed("the nodes are too old for --as: upgrade them")),
+            false => Err(error).doing(format_args!("act as `{account}`")),
+        }
+    }
 }
 
 pub(super) fn context(global: &GlobalOptions) -> Result<Context, Failure> {
@@ -101,6 +125,13 @@ pub(super) fn context(global: &GlobalOptions) -> Result<Context, Failure> {
     let options = options(&urls, ca_file, global.timeout);
     let key = key.or_else(|| login.map(|login| login.key.clone()));
     let key = key.map(|key| parse_key(&key, "the API key")).transpose()?;
+    let acting = global.acting.clone().filter(|account| !account.is_empty());
+    let key = match (key, &acting) {
+        (Some(key), Some(account)) => {
+            Some(key.acting_as(account).map_err(|error| Failure::Usage(format!("in --as: {error}")))?)
+        }
+        (key, _) => key,
+    };
     let consistency = match global.consistency {
         ConsistencyName::Linearizable => Consistency::Linearizable,
         ConsistencyName::Local => Consistency::Local,
@@ -112,7 +143,7 @@ pub(super) fn context(global: &GlobalOptions) -> Result<Context, Failure> {
         note(&format!("warning: {fault}"));
     }
     let (output, access) = (Output::new(global.output), ShellAccess::new(global));
-    Ok(Context { client, urls, key, options, timeout: global.timeout, output, access })
+    Ok(Context { client, urls, key, acting, options, timeout: global.timeout, output, access })
 }
 
 pub(super) fn urls_of<'a>(given: impl Iterator<Item = &'a str>) -> Vec<String> {

@@ -48,6 +48,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
         ],
     ),
     ("keys", &["muster keys list dave", "muster keys create dave --expires 30d > dave.key"]),
+    ("members", &["muster members add shop dave --role manager", "muster members remove shop dave"]),
     ("grant", &["muster grant dave hello", "muster grant dave 'team-*' --action manage"]),
     ("revoke", &["muster revoke dave hello", "muster revoke dave 'team-*'"]),
     ("limit", &["muster limit dave", "muster limit dave --instances 20 --functions default"]),

@@ -25,7 +25,10 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Configure", &["secret", "service", "volume", "connect", "retarget", "domains", "packages"]),
     ("Invoke", &["invoke", "exec", "calls", "result", "redrive", "cancel", "schedule", "bench"]),
     ("Observe", &["status", "top", "requests", "logs", "instances", "decisions"]),
-    ("Manage access", &["accounts", "keys", "sessions", "grant", "revoke", "limit", "owner", "audit"]),
+    (
+        "Manage access",
+        &["accounts", "members", "keys", "sessions", "grant", "revoke", "limit", "owner", "audit"],
+    ),
     ("Bill", &["usage", "plans", "statement", "correct", "margin"]),
     ("Operate the cluster", &["cluster", "nodes"]),
 ];

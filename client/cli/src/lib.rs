@@ -43,6 +43,7 @@ mod login;
 mod logins;
 mod logs;
 mod margin;
+mod members;
 mod new;
 mod nodes;
 mod nouns;
@@ -132,6 +133,7 @@ enum Command {
     Volume(volumes::Arguments),
     Connect(connect::Arguments),
     Accounts(accounts::Arguments),
+    Members(members::Arguments),
     Keys(keys::Arguments),
     Sessions(sessions::Arguments),
     Grant(grants::GrantArguments),
@@ -236,6 +238,7 @@ fn on_cluster(mut global: GlobalOptions, mut command: Command) -> ExitCode {
 }
 
 async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+    context.check_acting().await?;
     let command = match command {
         Command::Ambiguous(line) => line.decide(context).await?,
         command => command,
@@ -271,6 +274,7 @@ async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Service(arguments) => services::run(context, arguments).await,
         Command::Volume(arguments) => volumes::run(context, arguments).await,
         Command::Accounts(arguments) => accounts::run(context, arguments).await,
+        Command::Members(arguments) => members::run(context, arguments).await,
         Command::Keys(arguments) => keys::run(context, arguments).await,
         Command::Grant(arguments) => grants::grant(context, arguments).await,
         Command::Revoke(arguments) => grants::revoke(context, arguments).await,

@@ -28,6 +28,7 @@ const SPELLINGS: &[(&str, &[&str])] = &[
     ("instances", &["instance"]),
     ("keys", &["key"]),
     ("limit", &["limits"]),
+    ("members", &["member"]),
     ("nodes", &["node"]),
     ("packages", &["package"]),
     ("plans", &["plan"]),

@@ -24,6 +24,7 @@ impl ShellAccess {
         for (option, value, variable) in [
             ("url", urls, set("MUSTER_URL")),
             ("cluster", global.cluster.clone().map(OsString::from), None),
+            ("as", global.acting.clone().map(OsString::from), set("MUSTER_AS")),
             ("ca-file", path(global.ca_file.as_deref()), set("MUSTER_CA_FILE")),
             ("key-file", path(global.key_file.as_deref()), None),
         ] {

@@ -30,6 +30,7 @@ class Client:
     """A connection to a cluster. Threads may share it.
 
     `url` has the URLs of nodes, as a list or separated by commas, and defaults to MUSTER_URL. `key` defaults to MUSTER_KEY.
+    `acting_as` or MUSTER_AS names a team of the key's account, whose rights the requests use and which pays for them.
     `timeout` limits each silence of an invocation in seconds; without it, the function's own limit decides. A request that has not
     run is retried for up to `patience` seconds. `verify` or MUSTER_CA_FILE replaces the trusted certificate authorities.
     """
@@ -42,16 +43,18 @@ class Client:
         timeout: float | None = None,
         patience: float = 10.0,
         verify: ssl.SSLContext | None = None,
+        acting_as: str | None = None,
     ) -> None:
         url = os.environ.get("MUSTER_URL", "") if url is None else url
         urls = [one.strip().rstrip("/") for one in (url.split(",") if isinstance(url, str) else url) if one.strip()]
         if not urls or not all(one.startswith(("http://", "https://")) for one in urls):
             raise ValueError("give the URLs of nodes, beginning with http:// or https://, in `url` or MUSTER_URL")
         key = (os.environ.get("MUSTER_KEY", "") if key is None else key).strip()
+        acting_as = os.environ.get("MUSTER_AS", "") if acting_as is None else acting_as
         authority = os.environ.get("MUSTER_CA_FILE")
         http = httpx.Client(
             # The header `Authorization` stays free for the function.
-            headers={"x-muster-key": key} if key else {},
+            headers={name: value for name, value in [("x-muster-key", key), ("muster-as", acting_as)] if value},
             timeout=httpx.Timeout(timeout, connect=CONNECT_S),
             limits=httpx.Limits(max_connections=None),
             verify=verify or (ssl.create_default_context(cafile=authority) if authority else True),

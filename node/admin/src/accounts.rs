@@ -182,19 +182,23 @@ pub(super) fn account(
 ) -> api::Account {
     api::Account {
         name: name.to_string(),
-        role: match account.role {
-            accounts::Role::Admin => api::Role::Admin,
-            accounts::Role::User => api::Role::User,
-            accounts::Role::Operator => api::Role::Operator,
-            accounts::Role::Developer => api::Role::Developer,
-            accounts::Role::Invoker => api::Role::Invoker,
-            accounts::Role::Billing => api::Role::Billing,
-            accounts::Role::Auditor => api::Role::Auditor,
-        },
+        role: role_to_api(account.role),
         created_at: time(account.created_at),
         plan: state.plans.of(name, now).0.to_string(),
         keys: keys::keys(account),
         grants: account.grants.iter().map(|(pattern, actions)| grants::grant(pattern, *actions)).collect(),
+    }
+}
+
+pub(super) fn role_to_api(role: accounts::Role) -> api::Role {
+    match role {
+        accounts::Role::Admin => api::Role::Admin,
+        accounts::Role::User => api::Role::User,
+        accounts::Role::Operator => api::Role::Operator,
+        accounts::Role::Developer => api::Role::Developer,
+        accounts::Role::Invoker => api::Role::Invoker,
+        accounts::Role::Billing => api::Role::Billing,
+        accounts::Role::Auditor => api::Role::Auditor,
     }
 }
 

@@ -103,7 +103,12 @@ async fn get_invocation(
 ) -> Result<Json<api::InvocationStatus>, ApiError> {
     let (id, call) = find(&app, &caller, &id, read).await?;
     // The status is returned even if the request cannot be read.
-    let request = app.calls.read_request(&call, &caller.account).await.ok();
+    let request = app
+        .calls
+        .read_request(&call, &caller.account)
+        .await
+        .ok()
+        .filter(|_| caller.must_be_developer().is_ok());
     let (method, path) = request.map(|(head, _)| (head.method, head.target)).unzip();
     // The function's managers see a callback too, but the credentials in its URL are the sender's.
     let is_foreign = call.is_callback() && call.account != caller.account && !caller.admin;
@@ -124,6 +129,7 @@ async fn get_request(
     Path(id): Path<String>,
     Params(read): Params<Read>,
 ) -> Result<Response<Body>, ApiError> {
+    caller.must_be_developer()?;
     let (_, call) = find(&app, &caller, &id, read).await?;
     let (head, body) = app.calls.read_request(&call, &caller.account).await?;
     let mut response = Response::new(Body::from(body));
@@ -164,6 +170,7 @@ async fn get_result(
     Path(text): Path<String>,
     Params(params): Params<ResultParams>,
 ) -> Result<Response<Body>, ApiError> {
+    caller.must_be_developer()?;
     let (wait, read) = (parse_wait(params.wait.as_deref())?, Read { consistency: params.consistency });
     let (id, call) = find(&app, &caller, &text, read).await?;
     if wait.is_zero() || call.phase.is_ended() {
@@ -234,6 +241,7 @@ async fn get_webhook_secret(
 ) -> Result<Json<api::WebhookSecret>, ApiError> {
     let name = AccountName::new(&name)?;
     caller.must_be_or_have(&name, Right::ManageAccounts)?;
+    caller.must_be_developer()?;
     read.consistency.wait_for_state(&app).await?;
     let secret = app.calls.webhook_secret(&name).await?;
     Ok(Json(api::WebhookSecret { secret: reveal(secret) }))

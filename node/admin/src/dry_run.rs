@@ -95,8 +95,8 @@ fn attempt(
     sequence: u64,
 ) -> Result<(), ApiError> {
     // Not as `Command::By`, which would count against the changes per minute as if all came at once.
-    state
-        .check_rights(&muster_core::Caller { account: caller.account.clone(), key: caller.key }, &command)?;
+    let actor = caller.actor();
+    state.check_rights(&state.actor(&actor.caller(), actor.acting())?, &command)?;
     app.consensus.check(&command)?;
     // No node has this id.
     let proposal = ProposalId { node: NodeId(u64::MAX), incarnation: Incarnation(0), sequence };

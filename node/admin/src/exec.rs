@@ -104,7 +104,7 @@ async fn exchange_with_command(
     let output = app.commands.exchange(id, ExecMessage::new(Vec::new(), input)).await;
     // The output may be from after a revocation.
     must_manage(&app, &caller, &name).await?;
-    if !app.consensus.with_state(|state| state.accounts.has_key(&caller.account, caller.key)) {
+    if !app.consensus.with_state(|state| caller.is_valid(state)) {
         return Err(Rejection::KeyRevoked.into());
     }
     output.map(Json).map_err(|error| ApiError::Unavailable(with_causes(&error)))

@@ -127,7 +127,7 @@ fn shown(
     name: &FunctionName,
     function: &Function,
 ) -> wire::FunctionSettings {
-    let clearance = state.clearance(&caller.account, name);
+    let clearance = caller.spec_clearance(state, name);
     let provisioned = function.all_settings().filter(|(_, settings)| settings.provisioned > 0);
     let provisioning = provisioned.map(|(of, settings)| {
         (of.to_string(), provisioning(state, caller, name, function, of, settings.provisioned))

@@ -389,7 +389,7 @@ fn function(
         restores: current.restores,
         created_at: time(function.created_at),
         changed_at: time(current.created_at),
-        spec: spec::to_api(&current.spec, clearance),
+        spec: spec::to_api(&current.spec, caller.spec_clearance(state, name)),
         instances,
         health: match (health.is_crash_loop() || function.has_given_way(), failing) {
             _ if current.release.has_failed() => "release_failed".to_owned(),

@@ -38,7 +38,7 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 
 /// Creates an API key.
 ///
-/// For admins.
+/// For admins, and the managers of a team. A manager's key is revoked when the manager leaves.
 #[utoipa::path(
     post,
     path = "/v1/accounts/{name}/keys",
@@ -56,7 +56,6 @@ async fn create_key(
     _: Params<NoParams>,
     JsonBody(body): JsonBody<api::CreateKey>,
 ) -> Result<(StatusCode, Json<api::CreatedKey>), ApiError> {
-    caller.must_have(Right::ManageAccounts)?;
     let account = AccountName::new(&name)?;
     let expires_at = match body.expires_in_ms.map(Millis) {
         Some(span) if span == Millis::ZERO || span > KEY_LIFETIME_MAX => {
@@ -68,8 +67,14 @@ async fn create_key(
     let name = body.name.map(|name| check_name(&name)).transpose()?;
     let (id, key, hash) = new_key();
     let encrypted = if body.signing { Some(encrypt(&app, id, &key).await?) } else { None };
-    let command = Command::CreateKey { account, id, hash, expires_at, name, encrypted };
-    caller.change(&app, Any::Accounts(command)).await?;
+    let command = Command::CreateKey { account: account.clone(), id, hash, expires_at, name, encrypted };
+    let caller = caller.in_team(&app, &account);
+    // The state allows this for a sign-in, which has its own route.
+    if caller.key == accounts::NO_KEY && caller.person.is_none() && caller.account == account {
+        caller.must_have(Right::ManageAccounts)?;
+    }
+    let refusal = || format!("only admins and the managers of `{account}` may create its keys");
+    caller.change_if_allowed(&app, Any::Accounts(command), refusal).await?;
     let created = api::CreatedKey { id: id.to_string(), key, expires_at: expires_at.map(time) };
     Ok((StatusCode::CREATED, Json(created)))
 }
@@ -106,7 +111,7 @@ pub(super) fn new_key() -> (KeyId, String, KeyHash) {
 
 /// Rotates an API key.
 ///
-/// For admins. The new key has the same name and lifetime. The old one still works for a while, so that its users can
+/// For admins, and the managers of a team. The new key has the same name and lifetime. The old one still works for a while, so that its users can
 /// change to the new one without an interruption.
 #[utoipa::path(
     post,
@@ -125,7 +130,6 @@ async fn rotate_key(
     _: Params<NoParams>,
     JsonBody(body): JsonBody<api::RotateKey>,
 ) -> Result<(StatusCode, Json<api::CreatedKey>), ApiError> {
-    caller.must_have(Right::ManageAccounts)?;
     let (account, old) = (AccountName::new(&name)?, id.parse::<KeyId>()?);
     let overlap = body.overlap_ms.map_or(OVERLAP, Millis);
     if overlap > OVERLAP_MAX {
@@ -140,7 +144,8 @@ async fn rotate_key(
         app.consensus.with_state(|state| state.accounts.key(old).is_some_and(|old| old.encrypted.is_some()));
     let encrypted = if signs { Some(encrypt(&app, id, &key).await?) } else { None };
     let command = Command::RotateKey { account: account.clone(), old, id, hash, overlap, encrypted };
-    caller.change(&app, Any::Accounts(command)).await?;
+    let refusal = || format!("only admins and the managers of `{account}` may rotate its keys");
+    caller.in_team(&app, &account).change_if_allowed(&app, Any::Accounts(command), refusal).await?;
     let expires_at = app.consensus.with_state(|state| {
         let account = state.accounts.get(account.as_str())?;
         account.keys.get(&id)?.expires_at
@@ -165,7 +170,7 @@ async fn list_keys(
     Paged(params, paging): Paged<Read>,
 ) -> Result<Page<api::Key>, ApiError> {
     let name = AccountName::new(&name)?;
-    caller.must_be(&name)?;
+    caller.in_team(&app, &name).must_be(&name)?;
     params.consistency.wait_for_state(&app).await?;
     Ok(paging.by_name(read(&app, &name, |_, account| keys(account))?, |key| key.id.as_str()))
 }
@@ -185,6 +190,7 @@ async fn revoke_key(
     _: Params<NoParams>,
 ) -> Result<StatusCode, ApiError> {
     let account = AccountName::new(&name)?;
+    let caller = caller.in_team(&app, &account);
     caller.must_be(&account)?;
     let id = id.parse::<KeyId>()?;
     let revoke = |id| Any::Accounts(Command::RevokeKey { account: account.clone(), id });

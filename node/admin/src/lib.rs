@@ -13,6 +13,7 @@ mod applied;
 mod audit;
 mod backup;
 mod blocking_body;
+mod caller;
 mod calls;
 mod cluster;
 mod decisions;
@@ -59,6 +60,7 @@ mod sign_in;
 mod start;
 mod statements;
 mod streams;
+mod teams;
 mod tickets;
 mod usage;
 mod usage_webhook;
@@ -126,6 +128,7 @@ const ADMIN: &[Resource] = &[
     sign_in::routes,
     start::routes,
     statements::routes,
+    teams::routes,
     tickets::routes,
     usage::routes,
     usage_webhook::routes,

@@ -42,6 +42,7 @@ async fn download_package(
     Path(digest): Path<String>,
     _: Params<NoParams>,
 ) -> Result<Response, ApiError> {
+    caller.must_be_developer()?;
     let package: PackageDigest = digest.parse()?;
     app.consensus.linearize().await?;
     // The same error as for an unknown package, so that nobody learns what others have uploaded.

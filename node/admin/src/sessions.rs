@@ -48,6 +48,10 @@ async fn create_session(
     headers: HeaderMap,
     _: Params<NoParams>,
 ) -> Result<(StatusCode, Json<api::CreatedSession>), ApiError> {
+    if caller.person.is_some() {
+        let detail = "a session belongs to the account of its key: create it without `Muster-As`";
+        return Err(ApiError::Forbidden(detail.into()));
+    }
     if is_session(&app, caller.key) {
         return Err(ApiError::Forbidden("a session cannot create another one: sign in again".into()));
     }
@@ -108,7 +112,8 @@ async fn current_session(
 ) -> Result<Json<api::Session>, ApiError> {
     params.consistency.wait_for_state(&app).await?;
     let id = caller.key.to_string();
-    let found = sessions(&app, &caller.account)?.into_iter().find(|session| session.id == id);
+    let found =
+        sessions(&app, &caller.actor().caller().account)?.into_iter().find(|session| session.id == id);
     found.map(Json).ok_or_else(no_current)
 }
 

@@ -52,7 +52,7 @@ async fn list_versions(
     let function = function
         .ok_or_else(|| Rejection::NotFound { kind: ResourceKind::Function, name: name.to_string() })?;
     must_manage(&app, &caller, &name).await?;
-    let clearance = app.consensus.with_state(|state| state.clearance(&caller.account, &name));
+    let clearance = app.consensus.with_state(|state| caller.spec_clearance(state, &name));
     Ok(paging
         .by_falling_number(function.versions().iter().rev(), |found| found.number)?
         .map(|found| version(function, found, clearance)))

@@ -289,6 +289,7 @@ fn visible(state: &ClusterState, caller: &Caller, id: VolumeId) -> Result<Arc<Vo
 }
 
 async fn managed(app: &App, caller: &Caller, id: &str) -> Result<(VolumeId, Arc<Volume>), ApiError> {
+    caller.must_be_developer()?;
     let id = id.parse()?;
     app.consensus.linearize().await?;
     let state = app.consensus.cluster_state();

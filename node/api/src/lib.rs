@@ -44,6 +44,7 @@ mod services;
 mod settings;
 mod sign_in;
 mod statements;
+mod teams;
 mod tickets;
 mod traffic;
 mod usage;
@@ -84,6 +85,7 @@ pub use services::*;
 pub use settings::*;
 pub use sign_in::*;
 pub use statements::*;
+pub use teams::*;
 pub use tickets::*;
 pub use traffic::*;
 pub use usage::*;
@@ -106,6 +108,8 @@ pub mod headers {
     pub const WAKE: &str = "muster-wake";
     /// The caller's account. The function receives it instead of the caller's credentials.
     pub const ACCOUNT: &str = "muster-account";
+    /// Makes a request with the rights of another account: a team of the caller, or any account for an admin.
+    pub const AS: &str = "muster-as";
     /// The [code](crate::ErrorCode) of an error of Muster. A function cannot set it.
     pub const ERROR_CODE: &str = "muster-error-code";
     /// Marks an error of the gateway, unlike one of the function. Clients of OpenFaaS know this name.

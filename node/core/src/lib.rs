@@ -3,8 +3,8 @@
 //!
 //! Read [`state`] first: it shows what is replicated and how it changes. The modules are:
 //!
-//! * the parts of the state: [`functions`], [`packages`], [`secrets`], [`accounts`], [`nodes`], [`members`], [`instances`],
-//!   [`volumes`], [`ledger`], [`calls`], [`certificates`], [`idle_histogram`] and [`audit`];
+//! * the parts of the state: [`functions`], [`packages`], [`secrets`], [`accounts`], [`teams`], [`nodes`], [`members`],
+//!   [`instances`], [`volumes`], [`ledger`], [`calls`], [`certificates`], [`idle_histogram`] and [`audit`];
 //! * scaling: [`planner`] computes the leader's next commands, with [`autoscaler`] (how many instances), [`scheduler`] (on
 //!   which node) and [`window`] (utilization) from the [`observation`]s that nodes report; [`sleep`] has the rules for idle
 //!   instances that are frozen, and [`load`] those for admission, balancing and sick instances;
@@ -67,6 +67,7 @@ pub mod services;
 pub mod sleep;
 pub mod state;
 pub mod statement;
+pub mod teams;
 pub mod tickets;
 pub mod units;
 pub mod version;
@@ -77,4 +78,6 @@ pub mod zones;
 pub use accounts::Caller;
 pub use error_text::with_causes;
 pub use rejection::Rejection;
-pub use state::{Applied, ClusterState, Command, CommandResult, Entry, ProposalId, Reply, VolumeObstacle};
+pub use state::{
+    Actor, Applied, ClusterState, Command, CommandResult, Entry, ProposalId, Reply, VolumeObstacle,
+};

@@ -20,6 +20,7 @@ pub enum ResourceKind {
     Plan,
     Service,
     Volume,
+    Member,
 }
 
 impl std::fmt::Display for ResourceKind {
@@ -37,6 +38,7 @@ impl std::fmt::Display for ResourceKind {
             ResourceKind::Plan => "plan",
             ResourceKind::Service => "service",
             ResourceKind::Volume => "volume",
+            ResourceKind::Member => "member",
         })
     }
 }

@@ -22,6 +22,7 @@ mod claims;
 mod connectors;
 mod corrections;
 mod currency;
+mod delegation;
 mod dispatch;
 mod edits;
 mod facts;
@@ -51,6 +52,7 @@ mod services;
 mod sessions;
 mod sleep;
 mod statements;
+mod teams;
 mod tickets;
 mod uses;
 mod versions;
@@ -95,6 +97,7 @@ pub use month_end::HolderStatement;
 pub(crate) use one_offs::ReleaseObstacle;
 pub use recipients::Delivery;
 pub use statements::AccountScope;
+pub use teams::Actor;
 pub use volume_use::{Stranding, VolumeObstacle};
 pub(crate) use volumes::fails_over;
 
@@ -158,6 +161,9 @@ pub enum Command {
         from: Option<IpAddr>,
         #[serde(with = "Since::<9>")]
         ticket: Option<crate::tickets::Ticket>,
+        /// The account whose rights the caller uses, if that is not its own.
+        #[serde(with = "Since::<17>")]
+        acting: Option<AccountName>,
     },
     Secrets(crate::secrets::Command),
     Calls(crate::calls::Command),
@@ -174,6 +180,7 @@ pub enum Command {
     /// Clears [`ClusterState::reverted_to`].
     DismissRevert,
     Volumes(crate::volumes::Command),
+    Teams(crate::teams::Command),
 }
 
 /// The result of a command that was accepted.
@@ -266,6 +273,8 @@ pub struct ClusterState {
     pub reverted_to: Option<Timestamp>,
     #[serde(with = "Since::<15>")]
     pub volumes: crate::volumes::Volumes,
+    #[serde(with = "Since::<17>")]
+    pub teams: crate::teams::Teams,
 }
 
 impl ClusterState {
@@ -355,7 +364,10 @@ impl ClusterState {
                 Ok(Reply::Done)
             }
             Command::Tickets(command) => Ok(self.tickets_command(command)),
-            Command::By { caller, command, from: _, ticket } => self.execute_by(caller, *ticket, command),
+            Command::Teams(command) => self.teams_command(command),
+            Command::By { caller, command, from: _, ticket, acting } => {
+                self.execute_by(&self.actor(caller, acting.as_ref())?, *ticket, command)
+            }
         }
     }
 

@@ -66,8 +66,8 @@ pub struct Range {
 /// Version 13 adds the return of lost instances, orders for nodes that are away, and the continuation from restored hosts.
 /// Version 14 adds units, the prices of functions, charges for tasks, `cancel_on_disconnect`, the functions that start jobs, and
 /// packages with pieces. Version 15 adds volumes. Version 16 adds the workers, scheduled commands and commits of versions,
-/// `stop_grace_ms`, imports of secrets and their limit.
-pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(16) };
+/// `stop_grace_ms`, imports of secrets and their limit. Version 17 adds teams, whole transfers, notifications and private plans.
+pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(17) };
 
 /// The versions that an imaginary next release supports, to test rolling upgrades.
 pub const NEXT_RELEASE: Range = Range { oldest: SUPPORTED.oldest, newest: Version(SUPPORTED.newest.0 + 1) };

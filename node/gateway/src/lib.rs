@@ -55,7 +55,7 @@ pub use config::{Config, ConfigError};
 pub use deps::{BoxFuture, CallLimitError, ControlPlane, InstancePauser, LimitedCall, Meter, MeterError};
 pub use error::Refusal;
 pub use gateway::Gateway;
-pub use headers::api_key::{BadCredentials, api_key, bearer_token, no_api_key};
+pub use headers::api_key::{BadCredentials, acting, api_key, bearer_token, no_api_key};
 pub use headers::buffering::forbid_buffering;
 pub use headers::cookies::confine_cookies;
 pub use headers::forwarded::Network;

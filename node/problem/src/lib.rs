@@ -206,7 +206,9 @@ fn code_of(rejection: &Rejection) -> ErrorCode {
             ResourceKind::Plan => ErrorCode::NoPlan,
             ResourceKind::Service => ErrorCode::NoService,
             ResourceKind::Volume => ErrorCode::NoVolume,
-            ResourceKind::Key | ResourceKind::Grant | ResourceKind::Instance => ErrorCode::NotFound,
+            ResourceKind::Key | ResourceKind::Grant | ResourceKind::Instance | ResourceKind::Member => {
+                ErrorCode::NotFound
+            }
         },
         Rejection::NoVersion { .. } => ErrorCode::NoVersion,
         Rejection::Exists { .. } => ErrorCode::AlreadyExists,

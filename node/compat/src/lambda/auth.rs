@@ -80,8 +80,11 @@ impl Authenticator {
         };
         let region = format!("{:.32}", signature.map_or("us-east-1", |signature| signature.region));
         let bearer = HeaderValue::try_from(format!("Bearer {key}")).map_err(Refusal::internal)?;
-        let client =
-            Client { backend, credentials: HeaderMap::from_iter([(AUTHORIZATION, bearer)]), extensions };
+        let mut credentials = HeaderMap::from_iter([(AUTHORIZATION, bearer)]);
+        for account in head.headers.get_all(muster_api::headers::AS) {
+            credentials.append(muster_api::headers::AS, account.clone());
+        }
+        let client = Client { backend, credentials, extensions };
         Ok(Call { client, head, body, region })
     }
 }

@@ -58,7 +58,7 @@ async fn answer(State(backend): State<Arc<dyn Backend>>, request: Request) -> Re
 
 async fn dispatch(backend: Arc<dyn Backend>, request: Request) -> Result<Response, Refusal> {
     let (head, body) = request.into_parts();
-    let names = ["authorization", muster_api::headers::KEY, FETCH_SITE];
+    let names = ["authorization", muster_api::headers::KEY, muster_api::headers::AS, FETCH_SITE];
     let credentials = head.headers.iter().filter(|(name, _)| names.contains(&name.as_str()));
     let credentials = credentials.map(|(name, value)| (name.clone(), value.clone())).collect();
     let client = &Client { backend, credentials, extensions: head.extensions };

@@ -5,7 +5,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::KeyId;
+use crate::ids::{AccountName, KeyId};
+use crate::layout::Since;
 use crate::secrets::Encrypted;
 use crate::units::{Millis, Timestamp};
 
@@ -31,12 +32,15 @@ pub struct Key {
     pub last_used_at: Option<Timestamp>,
     /// The whole key, if it is a signing key.
     pub encrypted: Option<Encrypted>,
+    /// The member who has made this key of a team. The key ends when that account is no longer a manager.
+    #[serde(with = "Since::<17>")]
+    pub maker: Option<AccountName>,
 }
 
 impl Key {
     /// A key without a name that was not used yet.
     pub(crate) fn new(hash: KeyHash, created_at: Timestamp, expires_at: Option<Timestamp>) -> Key {
-        Key { hash, created_at, expires_at, name: None, last_used_at: None, encrypted: None }
+        Key { hash, created_at, expires_at, name: None, last_used_at: None, encrypted: None, maker: None }
     }
 
     /// The key that replaces this one: it has the same name, and lasts as long as this one did.

@@ -467,12 +467,25 @@ impl Accounts {
 
     pub(crate) fn mark_keys_used(&mut self, keys: &[KeyId], now: Timestamp) {
         for id in keys {
-            let account = self.key_owners.get(id).and_then(|owner| self.by_name.get_mut(owner));
-            // The key may have been revoked since.
-            if let Some(key) = account.and_then(|account| Arc::make_mut(account).keys.get_mut(id)) {
-                key.last_used_at = Some(now);
-            }
+            self.update_key(*id, |key| key.last_used_at = Some(now));
         }
+    }
+
+    /// Does nothing if the key was revoked.
+    pub(crate) fn update_key(&mut self, id: KeyId, change: impl FnOnce(&mut Key)) {
+        let account = self.key_owners.get(&id).and_then(|owner| self.by_name.get_mut(owner));
+        if let Some(key) = account.and_then(|account| Arc::make_mut(account).keys.get_mut(&id)) {
+            change(key);
+        }
+    }
+
+    /// With their sessions.
+    pub(crate) fn revoke_keys_made_by(&mut self, team: &AccountName, member: &AccountName) {
+        let Some(account) = self.by_name.get(team) else { return };
+        let made = account.keys.iter().filter(|(_, key)| key.maker.as_ref() == Some(member));
+        let ended =
+            Vec::from_iter(made.flat_map(|(id, _)| account.sessions_of(*id).into_iter().chain([*id])));
+        self.remove_keys(team, &ended).expect("the account exists");
     }
 
     pub(crate) fn signing_key_mut(&mut self, owner: &AccountName, id: KeyId) -> Option<&mut Encrypted> {

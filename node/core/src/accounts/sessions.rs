@@ -109,7 +109,7 @@ impl Accounts {
         let is_full = !is_retry && account.sessions(now).count() >= SESSIONS_PER_ACCOUNT_MAX;
         let displaced = if is_retry { Vec::new() } else { account.displaced_sessions(now) };
         self.create_key(owner, id, session, version)?;
-        self.remove_sessions(owner, &displaced)?;
+        self.remove_keys(owner, &displaced)?;
         Ok(is_full)
     }
 
@@ -121,13 +121,13 @@ impl Accounts {
         version: Version,
     ) -> Result<(), Rejection> {
         match self.get(owner.as_str()).map(|account| account.sessions_of(key)) {
-            Some(sessions) if version >= SESSIONS_SINCE => self.remove_sessions(owner, &sessions),
+            Some(sessions) if version >= SESSIONS_SINCE => self.remove_keys(owner, &sessions),
             _ => Ok(()),
         }
     }
 
-    fn remove_sessions(&mut self, owner: &AccountName, sessions: &[KeyId]) -> Result<(), Rejection> {
-        for id in sessions {
+    pub(super) fn remove_keys(&mut self, owner: &AccountName, keys: &[KeyId]) -> Result<(), Rejection> {
+        for id in keys {
             self.key_owners.remove(id);
             self.update(owner, |account| {
                 account.keys.remove(id);

@@ -64,6 +64,7 @@ impl ClusterState {
                 if let Some(from) = from.filter(|_| self.version >= Version::THIRD) {
                     self.plans.end_tenure(name, from, self.clock);
                 }
+                self.end_memberships(name);
                 self.charge_deleted(name);
                 self.packages.disown(name);
                 self.secrets.delete_all(name);
@@ -73,7 +74,11 @@ impl ClusterState {
                 return Ok(Reply::Revoked);
             }
             Command::SetRole { name, role } => {
+                if self.teams.is_team(name) {
+                    Self::check_role_of_team(name, *role)?;
+                }
                 if self.accounts.set_role(name, *role)? {
+                    self.review_keys_made_by(name);
                     return Ok(Reply::Revoked);
                 }
             }

@@ -3,16 +3,21 @@
 use super::{ClusterState, Command, CommandResult, Reply};
 use crate::audit::{ChainName, Change};
 use crate::functions::PutOutcome;
+use crate::teams;
 
 impl ClusterState {
     /// Executes a command and records it, if the audit log has such changes and it was accepted.
     pub(super) fn execute_recorded(&mut self, command: &Command) -> CommandResult {
-        let (by, from, change) = match command {
-            Command::By { caller, command, from, .. } => (Some(caller), *from, &**command),
-            own => (None, None, own),
+        let (by, acting, from, change) = match command {
+            Command::By { caller, command, from, acting, .. } => {
+                (Some(caller), acting.as_ref(), *from, &**command)
+            }
+            Command::Teams(teams::Command::NoteActing { by, .. }) => (Some(by), None, None, command),
+            own => (None, None, None, own),
         };
         let change = change.facts(by.is_some()).audit.and_then(|describe| describe(self));
         let Some(change) = change else { return self.execute(command) };
+        let remark = acting.map(|account| format!("as `{account}`"));
         let is_user = by.is_some_and(|by| {
             let account = self.accounts.get(by.account.as_str());
             account.is_none_or(|account| !account.role.administers())
@@ -20,10 +25,17 @@ impl ClusterState {
         let chain = if is_user { ChainName::Users } else { ChainName::Administration };
         let reply = self.execute(command)?;
         if let Some(change) = complete(change, &reply) {
-            self.audit.record(chain, self.clock, by, from, change);
+            self.audit.record(chain, self.clock, by, from, with_remark(change, remark));
         }
         Ok(reply)
     }
+}
+
+/// Puts the remark first, because a long detail is truncated. The released record has no field for it.
+fn with_remark(change: Change, remark: Option<String>) -> Change {
+    let Some(remark) = remark else { return change };
+    let separator = if change.detail.is_empty() { "" } else { ": " };
+    Change::new(&change.action, &change.object, format_args!("{remark}{separator}{}", change.detail))
 }
 
 /// Adds what is known only after the command was executed. `None`: the command changed nothing.

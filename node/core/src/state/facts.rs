@@ -13,8 +13,8 @@ mod work;
 
 use self::Permission::{Admins, Has, Nobody};
 use self::Subjects::{Listed, Nothing};
-use super::{ClusterState, Command};
-use crate::accounts::{Action, Caller, Right};
+use super::{Actor, ClusterState, Command};
+use crate::accounts::{Action, Right};
 use crate::audit::Change;
 use crate::functions::Route;
 use crate::ids::{AccountName, FunctionName, PlanName};
@@ -54,7 +54,7 @@ pub(super) enum Subjects<'a> {
     Listed(&'a [Subject]),
 }
 
-type Rule<'a> = Box<dyn Fn(&ClusterState, &Caller) -> bool + 'a>;
+type Rule<'a> = Box<dyn Fn(&ClusterState, &Actor) -> bool + 'a>;
 type Describe<'a> = Box<dyn Fn(&ClusterState) -> Option<Change> + 'a>;
 
 impl Command {
@@ -82,6 +82,7 @@ impl Command {
             Command::Secrets(command) => functions::secret(command),
             Command::Volumes(command) => functions::volume(command),
             Command::Accounts(command) => accounts::account(command),
+            Command::Teams(command) => accounts::team(command),
             Command::Instances(command) => work::instance(command, is_requested),
             Command::Calls(command) => work::call(command),
             Command::Plans(command) => billing::plan(command),
@@ -148,7 +149,7 @@ fn unaudited<'a>(since: Version, permission: Permission<'a>, subjects: Subjects<
     Facts { since, permission, subjects, audit: None }
 }
 
-fn when<'a>(rule: impl Fn(&ClusterState, &Caller) -> bool + 'a) -> Permission<'a> {
+fn when<'a>(rule: impl Fn(&ClusterState, &Actor) -> bool + 'a) -> Permission<'a> {
     Permission::If(Box::new(rule))
 }
 

@@ -4,12 +4,13 @@
 use std::net::IpAddr;
 
 use super::facts::Permission;
-use super::{ClusterState, Command, CommandResult};
+use super::{Actor, ClusterState, Command, CommandResult};
 use crate::accounts::{self, Action, Caller, Limits, Right};
 use crate::ids::{AccountName, FunctionName};
-use crate::members;
 use crate::rejection::Rejection;
+use crate::teams::{self, MemberRole, TEAMS_SINCE};
 use crate::tickets::Ticket;
+use crate::{calls, members};
 
 /// An account that has used up its changes per minute can still open the dashboard.
 const EXTRA_SESSIONS_PER_MINUTE: u64 = 10;
@@ -24,26 +25,66 @@ impl Command {
     /// Like [`by`](Self::by), with the address of the client.
     #[must_use]
     pub fn by_client(self, caller: Caller, from: Option<IpAddr>) -> Command {
-        Command::By { caller, command: Box::new(self), from, ticket: None }
+        Command::By { caller, command: Box::new(self), from, ticket: None, acting: None }
+    }
+
+    /// Like [`by_client`](Self::by_client), for a caller that may be acting as another account.
+    #[must_use]
+    pub fn by_actor(self, actor: &Actor, from: Option<IpAddr>) -> Command {
+        let (caller, acting) = (actor.caller(), actor.acting().cloned());
+        Command::By { caller, command: Box::new(self), from, ticket: None, acting }
+    }
+
+    /// The least role that a member needs to make this change as its team.
+    fn member_role(&self) -> MemberRole {
+        match self {
+            Command::Accounts(_)
+            | Command::Teams(_)
+            | Command::Calls(calls::Command::SetWebhookSecret { .. }) => MemberRole::Manager,
+            _ => MemberRole::Developer,
+        }
     }
 
     /// Whether the purpose of the command is to take permissions away from an account.
     pub fn takes_rights_away(&self) -> bool {
         use accounts::Command as C;
-        matches!(self, Command::Accounts(C::Delete { .. } | C::RevokeKey { .. } | C::Revoke { .. }))
+        matches!(
+            self,
+            Command::Accounts(C::Delete { .. } | C::RevokeKey { .. } | C::Revoke { .. })
+                | Command::Teams(teams::Command::Remove { .. })
+        )
     }
 }
 
 impl ClusterState {
-    /// Whether an account may do `action` to a function: by its role, as the owner or by a grant. Who manages an app
-    /// manages its workers.
+    /// Whether an account may do `action` to a function, by itself or as a member of a team.
     pub fn allows(&self, account: &AccountName, action: Action, function: &FunctionName) -> bool {
+        // A member must not use its team's grant on a free name to create a function of its own.
+        let may_borrow = || {
+            self.functions.get(function.as_str()).is_some()
+                && self.accounts.get(account.as_str()).is_some_and(|known| known.role.may_be_granted(action))
+        };
+        self.allows_itself(account, action, function)
+            || self.has_team_that(account, action, |team| self.allows_itself(team, action, function))
+                && may_borrow()
+    }
+
+    /// By its role, as the owner or by a grant. Who manages an app manages its workers.
+    pub(super) fn allows_itself(
+        &self,
+        account: &AccountName,
+        action: Action,
+        function: &FunctionName,
+    ) -> bool {
         let Some(known) = self.accounts.get(account.as_str()) else { return false };
         let owns = || self.functions.get(function.as_str()).is_some_and(|f| f.owner == *account);
         let is_suspended = || self.is_grant_suspended(account, function);
         let manages_its_app = || {
             action == Action::Manage
-                && self.functions.app_of(function).is_some_and(|app| self.allows(account, action, &app))
+                && self
+                    .functions
+                    .app_of(function)
+                    .is_some_and(|app| self.allows_itself(account, action, &app))
         };
         known.role.may_be_granted(action)
             && (owns() || known.is_granted(action, function, is_suspended) || manages_its_app())
@@ -81,35 +122,32 @@ impl ClusterState {
             || self.accounts.has(account, Right::ManageBilling) && only_budget()
     }
 
-    /// Checks that the caller's key is valid and that the account may make this change.
-    ///
     /// # Errors
-    /// [`Rejection::KeyRevoked`] or [`Rejection::Forbidden`].
-    pub fn check_rights(&self, caller: &Caller, command: &Command) -> Result<(), Rejection> {
-        let Caller { account, key } = caller;
-        if !self.accounts.has_key(account, *key) {
-            return Err(Rejection::KeyRevoked);
-        }
+    /// [`Rejection::Forbidden`] if the actor may not make this change.
+    pub fn check_rights(&self, actor: &Actor, command: &Command) -> Result<(), Rejection> {
+        actor.must_be_at_least(command.member_role())?;
+        let account = &actor.account;
         let allowed = match command.facts(true).permission {
             Permission::Nobody => false,
             Permission::Admins => self.accounts.is_admin(account),
             Permission::Has(right) => self.accounts.has(account, right),
             Permission::Manages(function) => self.allows(account, Action::Manage, function),
-            Permission::If(rule) => rule(self, caller),
+            Permission::If(rule) => rule(self, actor),
         };
-        match allowed {
+        match allowed || matches!(command, Command::Accounts(command) if self.is_delegated(actor, command)) {
             true => Ok(()),
             false => Err(Rejection::Forbidden(format!("the account `{account}` may not do this"))),
         }
     }
 
-    /// Whether a change counts towards the account's limit of changes per minute. Revoking an existing key does not, so
-    /// that a stolen key can be revoked after it has used up the limit.
+    /// Whether a change counts towards the account's limit of changes per minute. Revoking an existing key or member does
+    /// not, so that a stolen key can be revoked after it has used up the limit.
     pub fn counts_as_change(&self, command: &Command) -> bool {
         match command {
             Command::Accounts(accounts::Command::RevokeKey { account, id }) => {
                 !self.accounts.has_key(account, *id)
             }
+            Command::Teams(teams::Command::Remove { team, member }) => self.teams.get(team, member).is_none(),
             // They have a limit of their own.
             Command::Tickets(_) => false,
             _ => true,
@@ -118,24 +156,31 @@ impl ClusterState {
 
     pub(super) fn execute_by(
         &mut self,
-        caller: &Caller,
+        actor: &Actor,
         ticket: Option<Ticket>,
         command: &Command,
     ) -> CommandResult {
-        self.check_rights(caller, command)?;
+        self.check_rights(actor, command)?;
         if self.counts_as_change(command) {
             let signs_in = self.version >= accounts::SESSIONS_SINCE
                 && matches!(command, Command::Accounts(command) if command.creates_session());
             let extra = if signs_in { EXTRA_SESSIONS_PER_MINUTE } else { 0 };
-            let limit = self.limits_of(&caller.account).changes_per_minute;
+            let limit = self.limits_of(&actor.account).changes_per_minute;
             let limit = limit.map(|limit| limit.saturating_add(extra));
-            self.accounts.count_change(&caller.account, limit, self.clock)?;
+            self.accounts.count_change(&actor.account, limit, self.clock)?;
         }
         match command {
             Command::Members(command @ members::Command::CreateToken { .. }) => {
-                self.members_command(command, Some(caller))
+                self.members_command(command, Some(&actor.caller()))
             }
-            command => self.execute_in_order(caller, ticket, command),
+            Command::Accounts(change)
+                if self.version >= TEAMS_SINCE && !self.accounts.is_admin(&actor.caller().account) =>
+            {
+                let reply = self.execute_in_order(&actor.account, ticket, command)?;
+                self.tie_to_actor(actor, change);
+                Ok(reply)
+            }
+            command => self.execute_in_order(&actor.account, ticket, command),
         }
     }
 }

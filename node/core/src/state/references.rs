@@ -63,7 +63,7 @@ impl ClusterState {
     pub fn may_get_events(&self, function: &FunctionName, sender: &AccountName) -> bool {
         let chosen = self.references.subscribers.get(&(sender.clone(), function.clone()));
         let account = self.accounts.get(sender.as_str());
-        self.allows(sender, Action::Invoke, function)
+        self.allows_itself(sender, Action::Invoke, function)
             && (chosen.is_none_or(|chosen| !self.has_other_owner(function, sender, chosen))
                 || account.is_some_and(|known| known.is_granted(Action::Invoke, function, || true)))
     }

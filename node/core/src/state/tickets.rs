@@ -2,7 +2,7 @@
 
 use super::facts::Subjects;
 use super::{ClusterState, Command, CommandResult, Reply};
-use crate::accounts::{self, Action, Caller, Right};
+use crate::accounts::{self, Action, Right};
 use crate::functions::{self, PutOutcome};
 use crate::ids::AccountName;
 use crate::rejection::Rejection;
@@ -27,7 +27,7 @@ impl ClusterState {
     /// Executes a request that the caller has the right to make.
     pub(super) fn execute_in_order(
         &mut self,
-        Caller { account, .. }: &Caller,
+        account: &AccountName,
         ticket: Option<Ticket>,
         command: &Command,
     ) -> CommandResult {

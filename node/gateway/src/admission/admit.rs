@@ -9,15 +9,15 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, Method, Uri};
 use muster_api::{ErrorCode, OPENFAAS_NAMESPACE, ProblemSubject};
 use muster_core::access::{Denial, Invoker, Via};
-use muster_core::accounts::{Action, Role, Unauthenticated};
+use muster_core::accounts::{Action, Role};
 use muster_core::functions::{Callee, Function, Protocol, Spec, Webhook};
 use muster_core::ids::{AccountName, AliasName, FunctionName, NAME_MAX};
-use muster_core::instance_key::is_instance_key;
 use muster_core::references::Owner;
 use muster_core::units::Timestamp;
 use muster_core::{ClusterState, Rejection};
 
 use crate::admission::aliases::{AliasCalls, Sender};
+use crate::admission::credential::Credential;
 use crate::admission::webhook::{SignatureCheck, is_signed, unsigned};
 use crate::config::Config;
 use crate::error::{ErrorKind, InvocationError, Refusal, SOON_S};
@@ -34,9 +34,8 @@ const SERVICE_WORKER: HeaderName = HeaderName::from_static("service-worker");
 
 /// An admitted request.
 pub(crate) struct AdmittedRequest {
-    /// The API key, which is checked again after the request was queued. `None` for an anonymous caller of a public
-    /// function.
-    pub(crate) key: Option<String>,
+    /// It is checked again after the request was queued. `None` for an anonymous caller of a public function.
+    pub(crate) credential: Option<Credential<'static>>,
     /// The account that the request is billed to: the caller's, or the function's owner if the caller is anonymous.
     pub(crate) account: AccountName,
     pub(crate) callee: Callee,
@@ -74,12 +73,13 @@ pub(crate) fn admit(
     state: &ClusterState,
     now: Timestamp,
     head: &Parts,
-    key: Option<&str>,
+    credential: Option<&Credential<'_>>,
     config: &Config,
     address: Option<IpAddr>,
     alias_calls: &AliasCalls,
 ) -> Result<AdmittedRequest, InvocationError> {
-    let caller = authenticate(state, key, now)?;
+    let caller = credential.map(|credential| credential.account(state, now)).transpose()?;
+    let instance_key = credential.and_then(Credential::instance_key);
     let path = head.uri.path_and_query().map_or("", PathAndQuery::as_str);
     let (called, target) = split(path);
     let (name, qualifier) = split_version(called);
@@ -106,7 +106,7 @@ pub(crate) fn admit(
         None => qualifier.and_then(|number| number.parse().ok()),
     };
     check(version).map_err(refused)?;
-    check_calls(state, key, &function)?;
+    check_calls(state, instance_key, &function)?;
     if head.method == Method::CONNECT {
         return Err(InvocationError::not_started(ErrorKind::Malformed, "functions do not support CONNECT"));
     }
@@ -162,7 +162,7 @@ pub(crate) fn admit(
         return Err(unsigned(webhook.scheme));
     }
     if let Some(error) = crash_loop(state, &callee, now) {
-        let reader = caller.filter(|_| !key.is_some_and(is_instance_key));
+        let reader = caller.filter(|_| instance_key.is_none());
         return Err(error.disclosed(reader.and_then(|reader| state.clearance(reader, &callee.function))));
     }
     // A caller with a key needs no signature, but an invalid signature is still refused.
@@ -172,7 +172,7 @@ pub(crate) fn admit(
         owner: state.as_owner(&known.owner),
         unverified: webhook
             .map(|webhook| SignatureCheck { owner: known.owner.clone(), webhook: Webhook::clone(webhook) }),
-        key: key.map(str::to_owned),
+        credential: credential.map(Credential::to_owned),
         account: caller.unwrap_or(&known.owner).clone(),
         callee,
         alias: alias.map(|(name, _)| name.clone()),
@@ -200,13 +200,14 @@ pub(crate) fn permitted_function(
 pub(crate) fn still_admitted(
     state: &ClusterState,
     now: Timestamp,
-    key: Option<&str>,
+    credential: Option<&Credential<'_>>,
     is_signed: bool,
     function: &FunctionName,
     via: Via<'_>,
 ) -> Result<(), InvocationError> {
-    permitted_via(state, invoker(authenticate(state, key, now)?, is_signed), function, via)?;
-    check_calls(state, key, function)
+    let caller = credential.map(|credential| credential.account(state, now)).transpose()?;
+    permitted_via(state, invoker(caller, is_signed), function, via)?;
+    check_calls(state, credential.and_then(Credential::instance_key), function)
 }
 
 /// The version of an alias to use if `chosen` fails to start, or is not in use any more: the one with the largest share
@@ -256,10 +257,10 @@ pub(crate) fn crash_loop(state: &ClusterState, callee: &Callee, now: Timestamp) 
 /// Refuses the key of an instance for a function that the instance may not invoke.
 fn check_calls(
     state: &ClusterState,
-    key: Option<&str>,
+    instance_key: Option<&str>,
     function: &FunctionName,
 ) -> Result<(), InvocationError> {
-    let Some(key) = key.filter(|key| is_instance_key(key)) else { return Ok(()) };
+    let Some(key) = instance_key else { return Ok(()) };
     let instance = state.calling_instance(key);
     if let Some(instance) = instance.ok().filter(|instance| instance.calls.contains(function)) {
         return state.target_problem(instance.function, function).map(owner_changed).map_or(Ok(()), Err);
@@ -285,26 +286,6 @@ pub(crate) fn check_owner(
 
 fn owner_changed(detail: String) -> InvocationError {
     InvocationError::not_started(ErrorKind::Forbidden, detail).with_code(ErrorCode::OwnerChanged)
-}
-
-/// The account of a key, or `None` without a key. The key of an instance belongs to the owner of its function.
-fn authenticate<'a>(
-    state: &'a ClusterState,
-    key: Option<&str>,
-    now: Timestamp,
-) -> Result<Option<&'a AccountName>, InvocationError> {
-    let refused = |error: Unauthenticated| {
-        let code = match error {
-            Unauthenticated::Expired { .. } => ErrorCode::KeyExpired,
-            Unauthenticated::Malformed | Unauthenticated::Unknown => ErrorCode::InvalidKey,
-        };
-        InvocationError::not_started(ErrorKind::Unauthenticated, error.to_string()).with_code(code)
-    };
-    let account = |key| match is_instance_key(key) {
-        true => state.calling_instance(key).map(|instance| instance.owner),
-        false => state.authenticate(key, now),
-    };
-    key.map(account).transpose().map_err(refused)
 }
 
 /// For a request that was admitted before, and whose alias is not known any more.
@@ -514,7 +495,7 @@ mod tests {
                     &state,
                     Timestamp(2),
                     &head,
-                    Some(&key),
+                    Some(&Credential::Key(key.as_str().into())),
                     &Config::default(),
                     None,
                     &AliasCalls::default(),

@@ -8,10 +8,10 @@ use muster_api::ErrorCode;
 use muster_core::{ClusterState, mutant};
 
 use super::admit::{AdmittedRequest, PermissionCheck, admit};
+use super::credential::Credential;
 use super::lease::Needs;
-use crate::error::{ErrorKind, InvocationError};
+use crate::error::InvocationError;
 use crate::gateway::Gateway;
-use crate::headers::api_key::api_key;
 
 /// Admits a request. Before it is refused, the state is refreshed.
 pub(crate) async fn admit_fresh(
@@ -21,13 +21,16 @@ pub(crate) async fn admit_fresh(
     needs: Needs<'_>,
 ) -> Result<AdmittedRequest, InvocationError> {
     gateway.renew_lease(needs).await?;
-    let key = api_key(&head.headers)
-        .map_err(|error| InvocationError::not_started(ErrorKind::Unauthenticated, error.to_string()))?;
-    let key = key.as_deref();
-    let state = permissions(gateway, key);
+    let credential = Credential::of(&head.headers)?;
+    let credential = credential.as_ref();
+    let state = permissions(gateway, credential.and_then(Credential::key));
     let admit = |state: &Arc<ClusterState>| {
         let now = gateway.control.now();
-        let mut admitted = admit(state, now, head, key, &gateway.config, address, &gateway.alias_calls)?;
+        let mut admitted =
+            admit(state, now, head, credential, &gateway.config, address, &gateway.alias_calls)?;
+        if let Some((by, account)) = credential.and_then(|credential| credential.acting(state, now)) {
+            gateway.key_uses.note_acting(state, by, account);
+        }
         admitted.checked = PermissionCheck::new(state, now);
         Ok::<_, InvocationError>(admitted)
     };

@@ -4,6 +4,7 @@ pub(crate) mod admit;
 pub(crate) mod aliases;
 pub(crate) mod anonymous;
 pub(crate) mod cors;
+pub(crate) mod credential;
 pub(crate) mod fresh;
 pub(crate) mod key_uses;
 pub(crate) mod lease;

@@ -7,8 +7,10 @@ use std::borrow::Cow;
 use data_encoding::BASE64_NOPAD;
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, HeaderName, HeaderValue};
+use muster_core::ids::AccountName;
 
 const KEY: HeaderName = HeaderName::from_static(muster_api::headers::KEY);
+const AS: HeaderName = HeaderName::from_static(muster_api::headers::AS);
 /// Sent by browsers only. `none`: the user entered the address.
 const FETCH_SITE: &str = "sec-fetch-site";
 const PREFIX: &str = "mk_";
@@ -53,6 +55,21 @@ pub fn api_key(headers: &HeaderMap) -> Result<Option<Cow<'_, str>>, BadCredentia
         }
     }
     Ok(found)
+}
+
+/// The account in `Muster-As`.
+///
+/// # Errors
+/// If the header is not one name.
+#[inline]
+pub fn acting(headers: &HeaderMap) -> Result<Option<AccountName>, String> {
+    // Most requests have few headers, and one pass costs less than a look-up.
+    if !headers.keys().any(|name| *name == AS) {
+        return Ok(None);
+    }
+    let names =
+        Vec::from_iter(headers.get_all(AS).iter().map(|name| String::from_utf8_lossy(name.as_bytes())));
+    AccountName::new(names.join(",").trim()).map(Some).map_err(|invalid| format!("`Muster-As`: {invalid}"))
 }
 
 /// The JSON Web Token in `Bearer eyJ…`. All begin like this, because it encodes `{"`.

@@ -98,7 +98,7 @@ impl Gateway {
         if let Some(unverified) = &admitted.unverified {
             unverified.check_headers(&*self.control, &head.headers).map_err(refused)?;
         }
-        let held = match (&admitted.key, &admitted.unverified) {
+        let held = match (&admitted.credential, &admitted.unverified) {
             (Some(_), _) => {
                 if let Some(client) = head.extensions.get::<Arc<ClientConnection>>() {
                     let counted = client.set_account(&admitted.account);
@@ -137,7 +137,7 @@ impl Gateway {
             method: head.method,
             target: admitted.target,
             headers,
-            is_anonymous: admitted.key.is_none(),
+            is_anonymous: admitted.credential.is_none(),
         };
         let body_max_bytes = self.config.body_limit(&admitted.spec);
         Ok(BackgroundAdmission { request, body_max_bytes, unverified: admitted.unverified, _held: held })

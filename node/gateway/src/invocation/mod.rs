@@ -21,7 +21,6 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, Uri};
 use muster_core::functions::{Callee, Spec};
 use muster_core::ids::{AccountName, AliasName};
-use muster_core::instance_key::is_instance_key;
 use muster_core::references::Owner;
 use muster_http1::HeaderLines;
 use muster_net::ClientConnection;
@@ -30,6 +29,7 @@ use tokio::time::Instant;
 use self::background_request::Waiter;
 use self::payload::Payload;
 use crate::admission::admit::PermissionCheck;
+use crate::admission::credential::Credential;
 use crate::gateway::Gateway;
 use crate::instance::jobs::TimedJob;
 use crate::metrics::traces::TraceRecorder;
@@ -66,7 +66,7 @@ struct Caller {
 enum Origin {
     /// A client waits for the response. Its key must permit the invocation, unless the function is public.
     Client {
-        key: Option<String>,
+        credential: Option<Credential<'static>>,
         is_signed: bool,
         checked: PermissionCheck,
         connection: Option<Arc<ClientConnection>>,
@@ -140,18 +140,24 @@ impl<'a> Invocation<'a> {
 }
 
 impl Caller {
-    fn key(&self) -> Option<&str> {
+    fn credential(&self) -> Option<&Credential<'static>> {
         match &self.origin {
-            Origin::Client { key, .. } => key.as_deref(),
+            Origin::Client { credential, .. } => credential.as_ref(),
             Origin::Background { .. } => None,
         }
+    }
+
+    fn key(&self) -> Option<&str> {
+        self.credential()?.key()
     }
 
     /// The account whose rights decide what an error may say. Anonymous callers and instances only run at the owner's
     /// expense, and the error of an async invocation reaches other accounts and destinations.
     fn reader(&self) -> Option<&AccountName> {
         let reads_itself = match &self.origin {
-            Origin::Client { key, .. } => key.as_deref().is_some_and(|key| !is_instance_key(key)),
+            Origin::Client { credential, .. } => {
+                credential.as_ref().is_some_and(|it| it.instance_key().is_none())
+            }
             Origin::Background { is_anonymous, waiter } => {
                 !is_anonymous && matches!(waiter, Waiter::Client(_))
             }
@@ -169,7 +175,7 @@ impl Caller {
     /// Whether the function does not learn the account.
     fn is_anonymous(&self) -> bool {
         match &self.origin {
-            Origin::Client { key, .. } => key.is_none(),
+            Origin::Client { credential, .. } => credential.is_none(),
             Origin::Background { is_anonymous, .. } => *is_anonymous,
         }
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use muster_core::access::Via;
-use muster_core::accounts::{NO_KEY, parse_key};
+use muster_core::accounts::NO_KEY;
 use muster_core::functions::Callee;
 use muster_core::ids::{KeyId, NodeId};
 use tokio::time::Instant;
@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::background_request::Waiter;
 use super::{Invocation, Origin};
 use crate::admission::admit::{PermissionCheck, check_owner, other_version, permitted, still_admitted};
+use crate::admission::credential::Credential;
 use crate::admission::fresh::permissions;
 use crate::admission::lease::Needs;
 use crate::error::InvocationError;
@@ -78,9 +79,9 @@ impl Invocation<'_> {
         match &self.caller.origin {
             Origin::Background { .. } => permitted(&state, Some(&self.caller.account), callee).map(drop)?,
             Origin::Client { checked, .. } if checked.is_for(&state, now) => return Ok(()),
-            Origin::Client { key, is_signed, .. } => {
+            Origin::Client { credential, is_signed, .. } => {
                 let via = Via::new(self.alias.as_ref(), callee.version);
-                still_admitted(&state, now, key.as_deref(), *is_signed, &callee.function, via)?;
+                still_admitted(&state, now, credential.as_ref(), *is_signed, &callee.function, via)?;
             }
         }
         check_owner(&state, &callee.function, &self.caller.recipient)
@@ -133,7 +134,7 @@ impl Invocation<'_> {
         if self.caller.is_background() || !self.request.payload.is_replayable() {
             return None;
         }
-        self.caller.key().map_or(Some(NO_KEY), |key| parse_key(key).map(|(id, _)| id))
+        self.caller.credential().map_or(Some(NO_KEY), Credential::key_id)
     }
 
     /// Whether it is harmless if a node refuses the attempt.

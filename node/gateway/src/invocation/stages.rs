@@ -39,15 +39,25 @@ pub(super) async fn admit<'a>(
 ) -> Result<(Invocation<'a>, Option<SignatureCheck>), InvocationError> {
     let admitted =
         admit_fresh(gateway, head, Some(address), Needs::Instance(called_name(head.uri.path()))).await;
-    let AdmittedRequest { key, account, callee, created_at, owner, alias, spec, target, unverified, checked } =
-        admitted.inspect_err(|error| {
-            let state = gateway.control.state();
-            timer.function = counted_function(&state, called_name(head.uri.path()));
-            let function = permitted_function(&state, head, error.kind);
-            timer.pool = function.map(|function| gateway.instances.pool(&function.into()));
-        })?;
+    let AdmittedRequest {
+        credential,
+        account,
+        callee,
+        created_at,
+        owner,
+        alias,
+        spec,
+        target,
+        unverified,
+        checked,
+    } = admitted.inspect_err(|error| {
+        let state = gateway.control.state();
+        timer.function = counted_function(&state, called_name(head.uri.path()));
+        let function = permitted_function(&state, head, error.kind);
+        timer.pool = function.map(|function| gateway.instances.pool(&function.into()));
+    })?;
     timer.function = Some((callee.function.clone(), created_at));
-    let origin = Origin::Client { key, is_signed: unverified.is_some(), checked, connection };
+    let origin = Origin::Client { credential, is_signed: unverified.is_some(), checked, connection };
     let caller = Caller { account, recipient: owner, origin };
     let request = FunctionRequest::new(head.method.clone(), target);
     let mut invocation = Invocation::new(gateway, id, caller, callee, spec, request, timer.arrived);
@@ -67,7 +77,7 @@ pub(super) fn limit_caller(
 ) -> Result<RequestPermits, InvocationError> {
     let Invocation { gateway, caller, callee, spec, pool, .. } = invocation;
     let in_flight = &pool.function_metrics.anonymous;
-    let permit = match (caller.key(), caller.connection()) {
+    let permit = match (caller.credential(), caller.connection()) {
         // Connections of anonymous callers do not count for the owner, and are closed first if there are too many.
         (None, _) => Some(Arc::new(gateway.anonymous.admit(address, &callee.function, spec, in_flight)?)),
         (Some(_), Some(client)) => {

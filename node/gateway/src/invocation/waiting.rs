@@ -11,7 +11,7 @@ use muster_core::units::Millis;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::background_request::WaitGuard;
-use super::{Invocation, Origin};
+use super::Invocation;
 use crate::error::{ErrorKind, InvocationError, SOON_S};
 use crate::instance::sessions::Session;
 use crate::queue::pool::Grant;
@@ -81,10 +81,7 @@ impl Invocation<'_> {
         since: Millis,
         mut slot: impl Future<Output = Grant> + Unpin,
     ) -> Grant {
-        let caller = match &self.caller.origin {
-            Origin::Client { key, .. } => key.as_deref().and_then(named_instance),
-            Origin::Background { .. } => None,
-        };
+        let caller = self.caller.key().and_then(named_instance);
         let self_call = caller.and_then(|caller| self.pool.self_call(caller, since));
         loop {
             let now = self.pool.clock(Instant::now());

@@ -1,4 +1,4 @@
-//! The facts of the commands for accounts, their keys and their grants.
+//! The facts of the commands for accounts, their keys, their grants and their members.
 
 use std::fmt;
 
@@ -6,6 +6,7 @@ use super::Subjects::{Account, Nothing};
 use super::{FIRST, Facts, Permission, audited, unaudited, when};
 use crate::accounts::{Action, Command as C, Limits, NO_KEY, Right};
 use crate::audit::Change;
+use crate::teams::{self, TEAMS_SINCE};
 use crate::units::Millis;
 
 const MANAGERS: Permission<'_> = Permission::Has(Right::ManageAccounts);
@@ -23,7 +24,7 @@ pub(super) fn account(command: &C) -> Facts<'_> {
         C::CreateKey { account, id, expires_at, name, hash: _, encrypted } => {
             // A person who has signed in through an identity provider gets a key for some hours.
             let permission = when(|state, caller| {
-                let signs_in = caller.account == *account && caller.key == NO_KEY;
+                let signs_in = caller.account == *account && caller.key == NO_KEY && caller.person.is_none();
                 signs_in && expires_at.is_some_and(|end| end <= state.clock + SIGNED_IN_MAX)
                     || state.accounts.has(&caller.account, Right::ManageAccounts)
             });
@@ -70,6 +71,39 @@ pub(super) fn account(command: &C) -> Facts<'_> {
             })
         }),
         C::MarkKeysUsed { .. } => unaudited(FIRST, MANAGERS, Nothing),
+    }
+}
+
+pub(super) fn team(command: &teams::Command) -> Facts<'_> {
+    use teams::Command as T;
+    match command {
+        T::Put { team, member, role } => {
+            let permission = when(|state, caller| state.may_change_members(caller, team));
+            audited(TEAMS_SINCE, permission, Nothing, move |_| {
+                Change::new("member.put", team, format_args!("`{member}`, {role}"))
+            })
+        }
+        T::Remove { team, member } => {
+            let permission = when(move |state, caller| {
+                [team, member].contains(&&caller.account) || state.accounts.is_admin(&caller.account)
+            });
+            audited(TEAMS_SINCE, permission, Nothing, move |_| {
+                Change::new("member.remove", team, format_args!("`{member}`"))
+            })
+        }
+        T::Follow { member, teams } => audited(TEAMS_SINCE, Permission::Nobody, Nothing, move |state| {
+            let changes =
+                state.changes_by_provider(member, teams).into_iter().map(|(team, role)| match role {
+                    Some(role) => format!("{role} of `{team}`"),
+                    None => format!("leaves `{team}`"),
+                });
+            let detail = Vec::from_iter(changes).join(", ");
+            (!detail.is_empty()).then(|| Change::new("member.sign_in", member, detail))
+        }),
+        T::NoteActing { account, .. } => audited(TEAMS_SINCE, Permission::Nobody, Nothing, move |state| {
+            // With the time, because the log drops a record that equals the one before it.
+            Change::new("account.act_as", account, format_args!("reads or invokes, at {}", state.clock))
+        }),
     }
 }
 

@@ -1,0 +1,288 @@
+//! Who sent a request to the admin API, and the checks of its rights.
+
+use std::borrow::Cow;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::extract::FromRequestParts;
+use http::HeaderMap;
+use http::request::Parts;
+use muster_api::ErrorCode;
+use muster_core::accounts::{Action, NO_KEY, Right, Role, Unauthenticated, parse_key};
+use muster_core::ids::{AccountName, FunctionName, KeyId};
+use muster_core::private::Clearance;
+use muster_core::teams::MemberRole;
+use muster_core::units::Millis;
+use muster_core::{Actor, ClusterState, Command, Rejection, Reply, mutant};
+use muster_gateway::{Refusal, no_api_key};
+use muster_problem::ApiError;
+
+use super::app::App;
+
+/// The account whose rights the request has, and the key that it used.
+#[derive(Clone, Debug)]
+pub(crate) struct Caller {
+    pub account: AccountName,
+    pub key: KeyId,
+    pub admin: bool,
+    pub(super) role: Role,
+    /// The member or admin whose key it is, with `Muster-As`.
+    pub(super) person: Option<AccountName>,
+    pub(super) member_role: MemberRole,
+    /// The address of the client, for the audit log. `None` in a simulation.
+    pub(super) address: Option<IpAddr>,
+    ticket: Option<muster_core::tickets::Ticket>,
+}
+
+/// The address of the client behind trusted proxies, in the extensions of a request.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientAddress(pub IpAddr);
+
+impl Caller {
+    fn new(state: &ClusterState, actor: Actor) -> Result<Caller, ApiError> {
+        let Actor { account, key, person, role: member_role } = actor;
+        let role = state.accounts.get(account.as_str()).ok_or(Unauthenticated::Unknown)?.role;
+        Ok(Caller {
+            account,
+            key,
+            admin: role == Role::Admin,
+            role,
+            person,
+            member_role,
+            address: None,
+            ticket: None,
+        })
+    }
+
+    pub(crate) fn actor(&self) -> Actor {
+        Actor {
+            account: self.account.clone(),
+            key: self.key,
+            person: self.person.clone(),
+            role: self.member_role,
+        }
+    }
+
+    /// For a request that names an account: a member acts as that team, even without `Muster-As`.
+    pub(crate) fn in_team(self, app: &App, team: &AccountName) -> Caller {
+        let acting = app.consensus.with_state(|state| {
+            state.teams.get(team, &self.account).filter(|_| !self.admin && self.person.is_none())?;
+            Caller::new(state, state.actor(&self.actor().caller(), Some(team)).ok()?).ok()
+        });
+        match acting {
+            Some(acting) => Caller { address: self.address, ticket: self.ticket, ..acting },
+            None => self,
+        }
+    }
+
+    /// Refuses a viewer the code and data of its team, which may contain credentials.
+    pub(crate) fn must_be_developer(&self) -> Result<(), ApiError> {
+        Ok(self.actor().must_be_at_least(MemberRole::Developer)?)
+    }
+
+    /// For the private parts of a function's spec. A viewer reads only its output.
+    pub(crate) fn spec_clearance(&self, state: &ClusterState, name: &FunctionName) -> Option<Clearance> {
+        state.clearance(&self.account, name).filter(|_| self.member_role >= MemberRole::Developer)
+    }
+
+    /// Like [`change`](Self::change), but keeps a forbidden change out of the log. `refusal` says who may make it.
+    pub(crate) async fn change_if_allowed(
+        &self,
+        app: &App,
+        command: Command,
+        refusal: impl FnOnce() -> String,
+    ) -> Result<Reply, ApiError> {
+        let is_allowed =
+            || app.consensus.with_state(|state| state.check_rights(&self.actor(), &command)).is_ok();
+        if !is_allowed() {
+            // The permission may have been given through another node a moment ago.
+            app.consensus.linearize().await?;
+            if !is_allowed() {
+                self.actor().must_be_at_least(MemberRole::Manager)?;
+                return Err(self.lacks(Right::ManageAccounts, refusal()));
+            }
+        }
+        self.change(app, command).await
+    }
+
+    /// Whether the key is still valid, and still acts with at least its role.
+    pub(crate) fn is_valid(&self, state: &ClusterState) -> bool {
+        let actor = self.actor();
+        state.actor(&actor.caller(), actor.acting()).is_ok_and(|present| present.role >= actor.role)
+    }
+    /// Commits a change on behalf of the caller. It is refused if the caller has lost the permission by then.
+    pub(crate) async fn change(&self, app: &App, command: Command) -> Result<Reply, ApiError> {
+        if app.consensus.with_state(|state| state.counts_as_change(&command)) {
+            self.must_have_changes_left(app)?;
+        }
+        crate::app_hosts::check_routes(app, &command).await?;
+        let takes_away = command.takes_rights_away();
+        let answer = app
+            .consensus
+            .propose(command.by_actor(&self.actor(), self.address).with_ticket(self.ticket))
+            .await?;
+        // Once a revocation is acknowledged, no node may admit the revoked key or grant. "Not found" also acknowledges
+        // one: the client may have missed the answer to its first request.
+        let acknowledged = match &answer {
+            Ok(reply) => *reply == Reply::Revoked,
+            Err(rejection) => takes_away && matches!(rejection, Rejection::NotFound { .. }),
+        };
+        if acknowledged {
+            app.consensus.wait_for_revocations().await;
+        }
+        Ok(answer?)
+    }
+
+    /// Checks the caller's key and role again, in a request that takes long.
+    pub(crate) fn must_still_have(&self, right: Right, app: &App) -> Result<(), ApiError> {
+        match app.consensus.holds_lease() && self.has_locally(right, app) {
+            true => Ok(()),
+            false => Err(Rejection::KeyRevoked.into()),
+        }
+    }
+
+    /// Whether the caller still has its key and a right as far as this node knows, which may have no quorum.
+    pub(crate) fn has_locally(&self, right: Right, app: &App) -> bool {
+        app.consensus.with_state(|state| self.is_valid(state) && state.accounts.has(&self.account, right))
+    }
+
+    /// Checks the caller's key again, in a request that takes long.
+    pub(crate) fn must_still_have_key(&self, app: &App) -> Result<(), ApiError> {
+        match app.consensus.holds_lease() && app.consensus.with_state(|state| self.is_valid(state)) {
+            true => Ok(()),
+            false => Err(Rejection::KeyRevoked.into()),
+        }
+    }
+
+    /// Refuses an account that has used up its changes per minute. The same is checked when a command is applied; this
+    /// check saves the work until then.
+    pub(crate) fn must_have_changes_left(&self, app: &App) -> Result<(), ApiError> {
+        let now = app.consensus.now();
+        let exceeded = app.consensus.with_state(|state| {
+            let max = state.limits_of(&self.account).changes_per_minute;
+            max.filter(|max| state.accounts.changes(&self.account, now) >= *max)
+        });
+        match exceeded {
+            Some(max) => Err(Rejection::Rate { max, retry_after: Millis::from_secs(1) }.into()),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn must_be_admin(&self) -> Result<(), ApiError> {
+        match self.admin {
+            true => Ok(()),
+            false => Err(ApiError::caused_by(
+                Refusal::of_role(&self.account, |role| role == Role::Admin),
+                format!("`{}` is not an admin", self.account),
+            )),
+        }
+    }
+
+    /// The error for a caller that may not manage any function.
+    pub(crate) fn may_not_deploy(&self, detail: String) -> ApiError {
+        ApiError::caused_by(Refusal::of_action(&self.account, self.role, Action::Manage, None), detail)
+    }
+
+    fn lacks(&self, right: Right, detail: String) -> ApiError {
+        ApiError::caused_by(Refusal::of_role(&self.account, |role| role.has(right)), detail)
+    }
+
+    /// Whether the caller's role has a right.
+    pub(crate) fn has(&self, right: Right) -> bool {
+        self.role.has(right)
+    }
+
+    /// Refuses a caller whose role does not have a right. An endpoint that is about more than the caller's own account and
+    /// functions begins with this.
+    pub(crate) fn must_have(&self, right: Right) -> Result<(), ApiError> {
+        match self.has(right) {
+            true => Ok(()),
+            false => Err(self.lacks(right, right.denied_to(&self.account, self.role))),
+        }
+    }
+
+    /// Refuses to show another account to a caller whose role may not read all accounts.
+    pub(crate) fn must_be(&self, account: &AccountName) -> Result<(), ApiError> {
+        self.must_be_or_have(account, Right::ReadAccounts)
+    }
+
+    /// Refuses a caller that is not this account, unless its role has a right.
+    pub(crate) fn must_be_or_have(&self, account: &AccountName, right: Right) -> Result<(), ApiError> {
+        if self.account == *account || self.has(right) {
+            return Ok(());
+        }
+        Err(self.lacks(right, format!("`{}` may not read the account `{account}`", self.account)))
+    }
+}
+
+impl FromRequestParts<App> for Caller {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Self, ApiError> {
+        let key = &key(&parts.headers)?;
+        if app.consensus.is_condemned() {
+            return Err(ApiError::new(
+                ErrorCode::Unavailable,
+                "this node's data is wrong: see its log".into(),
+            ));
+        }
+        if !app.consensus.holds_lease() && !may_be_stale(parts) {
+            // Without a lease this node may not know of revocations, and a change that it accepts now could be
+            // committed later.
+            app.consensus.linearize().await?;
+        }
+        let acting = acting(&parts.headers)?;
+        let mut caller = match authenticate(app, key, acting.as_ref()) {
+            // The key or the membership may have been created through another node a moment ago.
+            Err(ApiError::BadKey(Unauthenticated::Unknown) | ApiError::Rejected(_)) => {
+                app.consensus.linearize().await?;
+                authenticate(app, key, acting.as_ref())
+            }
+            decided => decided,
+        }?;
+        if !parts.method.is_safe() {
+            caller.must_be_developer()?;
+        } else if let Some(account) = &acting {
+            app.consensus.with_state(|state| {
+                app.gateway.key_uses().note_acting(state, caller.actor().caller(), account)
+            });
+        }
+        if let Some(connection) = parts.extensions.get::<Arc<muster_net::ClientConnection>>() {
+            // An account with too many connections is still served, but this connection may be closed to admit others.
+            let _above_share = connection.set_account(&caller.account);
+        }
+        app.gateway.key_uses().note(key);
+        caller.address = parts.extensions.get::<ClientAddress>().map(|client| client.0);
+        caller.ticket = super::tickets::of(&parts.headers)?;
+        Ok(caller)
+    }
+}
+
+/// Whether the request may be answered, and the caller authenticated, from this node's possibly stale state: the caller
+/// chose `?consistency=local`, or reads the cluster's status, which is needed most when there is no quorum.
+fn may_be_stale(parts: &Parts) -> bool {
+    let local =
+        parts.uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "consistency=local"));
+    parts.method.is_safe() && (local || parts.uri.path() == "/v1/cluster")
+}
+
+fn key(headers: &HeaderMap) -> Result<Cow<'_, str>, ApiError> {
+    muster_gateway::api_key(headers)?.ok_or_else(|| ApiError::NoKey(no_api_key(headers)))
+}
+
+fn acting(headers: &HeaderMap) -> Result<Option<AccountName>, ApiError> {
+    muster_gateway::acting(headers).map_err(ApiError::BadRequest)
+}
+
+fn authenticate(app: &App, key: &str, acting: Option<&AccountName>) -> Result<Caller, ApiError> {
+    let published = mutant!("admins-kept", kept by ("admin", key) => app.consensus.state());
+    let state = &published.state;
+    let account = state.authenticate(key, app.consensus.now())?.clone();
+    let key = parse_key(key).map_or(NO_KEY, |(id, _)| id);
+    Caller::new(state, state.actor(&muster_core::Caller { account, key }, acting)?)
+}
+
+/// Authenticates a request again, from this node's present state.
+pub(crate) fn caller_of(app: &App, headers: &HeaderMap) -> Result<Caller, ApiError> {
+    authenticate(app, &key(headers)?, acting(headers)?.as_ref())
+}
