@@ -135,6 +135,8 @@ impl World {
                 name: None,
                 last_used_at: None,
                 encrypted: None,
+                maker: None,
+                person: None,
             };
             by_name.insert(name.clone(), Account { keys: OrdMap::unit(id, stored), ..user.clone() });
             key_owners.insert(id, name.clone());

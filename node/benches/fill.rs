@@ -170,6 +170,7 @@ impl History {
                 expires_at: None,
                 name: None,
                 encrypted: None,
+                person: None,
             };
             let pattern = Pattern::new(function(number)?.as_str())?;
             let grant = accounts::Command::Grant { account, pattern, actions: [Action::Invoke].into() };

@@ -384,6 +384,7 @@ async fn make_key(services: Services, history: History, id: KeyId) {
         expires_at: None,
         name: None,
         encrypted: None,
+        person: None,
     };
     if let Ok(Ok(_)) = services.consensus.propose(Command::Accounts(command)).await {
         history.lock().keys.insert(id);

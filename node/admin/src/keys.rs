@@ -67,7 +67,8 @@ async fn create_key(
     let name = body.name.map(|name| check_name(&name)).transpose()?;
     let (id, key, hash) = new_key();
     let encrypted = if body.signing { Some(encrypt(&app, id, &key).await?) } else { None };
-    let command = Command::CreateKey { account: account.clone(), id, hash, expires_at, name, encrypted };
+    let command =
+        Command::CreateKey { account: account.clone(), id, hash, expires_at, name, encrypted, person: None };
     let caller = caller.in_team(&app, &account);
     // The state allows this for a sign-in, which has its own route.
     if caller.key == accounts::NO_KEY && caller.person.is_none() && caller.account == account {

@@ -57,7 +57,7 @@ async fn create_session(
     }
     let key = muster_gateway::api_key(&headers)?.unwrap_or_default();
     let limit = app.consensus.with_state(|state| state.expiry_of(&key));
-    let created = begin(&app, caller.account, caller.key, limit, caller.address).await?;
+    let created = begin(&app, caller.account, caller.key, limit, caller.address, None).await?;
     Ok((StatusCode::CREATED, Json(created)))
 }
 
@@ -68,6 +68,7 @@ pub(super) async fn begin(
     parent: KeyId,
     limit: Option<Timestamp>,
     address: Option<IpAddr>,
+    person: Option<Box<str>>,
 ) -> Result<api::CreatedSession, ApiError> {
     let now = app.consensus.now();
     let end = (now + SESSION_LIFETIME).min(limit.unwrap_or(Timestamp(u64::MAX)));
@@ -79,7 +80,7 @@ pub(super) async fn begin(
     for id in displaced {
         let _perhaps_gone = propose(Command::RevokeKey { account: account.clone(), id }).await?;
     }
-    propose(Command::create_session(account.clone(), id, hash, parent, end)).await??;
+    propose(Command::create_session(account.clone(), id, hash, parent, end).for_person(person)).await??;
     Ok(api::CreatedSession { id: id.to_string(), account: account.to_string(), token, expires_at: time(end) })
 }
 

@@ -73,11 +73,11 @@ async fn sign_in(
     JsonBody(body): JsonBody<api::SignIn>,
 ) -> Result<(StatusCode, Json<api::SignedIn>), ApiError> {
     let api::SignIn { code, code_verifier: verifier, redirect_uri } = body;
-    let caller = app.identities.sign_in(&Code { code, verifier, redirect_uri }).await?;
+    let (caller, person) = app.identities.sign_in(&Code { code, verifier, redirect_uri }).await?;
     let address = extensions.get::<ClientAddress>().map(|client| client.0);
     if params.session {
         let api::CreatedSession { id, account, token, expires_at } =
-            sessions::begin(&app, caller.account, NO_KEY, None, address).await?;
+            sessions::begin(&app, caller.account, NO_KEY, None, address, person).await?;
         let key = api::CreatedKey { id, key: token, expires_at: Some(expires_at) };
         return Ok((StatusCode::CREATED, Json(api::SignedIn { account, key })));
     }
@@ -91,6 +91,7 @@ async fn sign_in(
         expires_at: Some(expires_at),
         name,
         encrypted: None,
+        person,
     };
     app.consensus.propose(Any::Accounts(command).by_client(caller, address)).await??;
     let key = api::CreatedKey { id: id.to_string(), key, expires_at: Some(time(expires_at)) };

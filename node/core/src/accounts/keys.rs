@@ -35,19 +35,31 @@ pub struct Key {
     /// The member who has made this key of a team. The key ends when that account is no longer a manager.
     #[serde(with = "Since::<17>")]
     pub maker: Option<AccountName>,
+    /// Who got it by signing in, if an identity provider gives several people this account.
+    #[serde(with = "Since::<17>")]
+    pub person: Option<Box<str>>,
 }
 
 impl Key {
     /// A key without a name that was not used yet.
     pub(crate) fn new(hash: KeyHash, created_at: Timestamp, expires_at: Option<Timestamp>) -> Key {
-        Key { hash, created_at, expires_at, name: None, last_used_at: None, encrypted: None, maker: None }
+        Key {
+            hash,
+            created_at,
+            expires_at,
+            name: None,
+            last_used_at: None,
+            encrypted: None,
+            maker: None,
+            person: None,
+        }
     }
 
     /// The key that replaces this one: it has the same name, and lasts as long as this one did.
     pub(crate) fn successor(&self, hash: KeyHash, now: Timestamp) -> Key {
         let lifetime = self.expires_at.map(|end| Millis(end.0.saturating_sub(self.created_at.0)));
         let expires_at = lifetime.map(|lifetime| now + lifetime);
-        Key { name: self.name.clone(), ..Key::new(hash, now, expires_at) }
+        Key { name: self.name.clone(), person: self.person.clone(), ..Key::new(hash, now, expires_at) }
     }
 
     pub(crate) fn is_long_expired(&self, now: Timestamp) -> bool {

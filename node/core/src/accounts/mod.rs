@@ -14,6 +14,7 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{AccountName, FunctionName, KeyId};
+use crate::layout::Since;
 use crate::rejection::{Rejection, ResourceKind};
 use crate::secrets::Encrypted;
 use crate::units::{Hour, Millis, Timestamp};
@@ -51,6 +52,9 @@ pub enum Command {
         name: Option<Box<str>>,
         /// Set for a signing key.
         encrypted: Option<Encrypted>,
+        /// See [`Key::person`].
+        #[serde(with = "Since::<17>")]
+        person: Option<Box<str>>,
     },
     RevokeKey {
         account: AccountName,
@@ -221,6 +225,12 @@ impl Accounts {
 
     pub fn key(&self, id: KeyId) -> Option<&Key> {
         self.by_name.get(self.key_owners.get(&id)?)?.keys.get(&id)
+    }
+
+    /// The [person](Key::person) of a key, or of the key that a session stands for.
+    pub(crate) fn person_of(&self, id: KeyId) -> Option<&str> {
+        let key = self.key(id)?;
+        key.person.as_deref().or_else(|| self.key(key.parent()?)?.person.as_deref())
     }
 
     /// Whether `key` is a valid key of `account`. For a token of an identity provider: whether the account exists.

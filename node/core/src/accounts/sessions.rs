@@ -37,7 +37,24 @@ impl Command {
         end: Timestamp,
     ) -> Self {
         let name = if parent == NO_KEY { OF_PROVIDER.into() } else { format!("{OF_KEY}{parent}").into() };
-        Command::CreateKey { account, id, hash, expires_at: Some(end), name: Some(name), encrypted: None }
+        Command::CreateKey {
+            account,
+            id,
+            hash,
+            expires_at: Some(end),
+            name: Some(name),
+            encrypted: None,
+            person: None,
+        }
+    }
+
+    /// Names the [person](Key::person) of a new key or session.
+    #[must_use]
+    pub fn for_person(mut self, named: Option<Box<str>>) -> Self {
+        if let Command::CreateKey { person, .. } = &mut self {
+            *person = named;
+        }
+        self
     }
 
     pub(crate) fn creates_session(&self) -> bool {

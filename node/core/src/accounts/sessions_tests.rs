@@ -48,7 +48,15 @@ impl World {
 
     fn key(&mut self, id: u64) -> Result<Reply, Rejection> {
         let (account, id, hash) = (alice(), KeyId(id), hash());
-        self.change(Command::CreateKey { account, id, hash, expires_at: None, name: None, encrypted: None })
+        self.change(Command::CreateKey {
+            account,
+            id,
+            hash,
+            expires_at: None,
+            name: None,
+            encrypted: None,
+            person: None,
+        })
     }
 
     fn session(&mut self, id: u64, parent: KeyId) -> Result<Reply, Rejection> {

@@ -86,8 +86,9 @@ impl ClusterState {
                 self.check_budget(name, limits)?;
                 self.accounts.set_limits(name, *limits)?;
             }
-            Command::CreateKey { account, id, hash, expires_at, name, encrypted } => {
+            Command::CreateKey { account, id, hash, expires_at, name, encrypted, person } => {
                 let key = Key {
+                    person: person.clone(),
                     name: name.clone(),
                     encrypted: encrypted.clone(),
                     ..Key::new(*hash, self.clock, *expires_at)

@@ -17,7 +17,9 @@ impl ClusterState {
         };
         let change = change.facts(by.is_some()).audit.and_then(|describe| describe(self));
         let Some(change) = change else { return self.execute(command) };
-        let remark = acting.map(|account| format!("as `{account}`"));
+        let person = by.and_then(|by| self.accounts.person_of(by.key)).map(|person| format!("by {person}"));
+        let remark = person.into_iter().chain(acting.map(|account| format!("as `{account}`")));
+        let remark = remark.reduce(|person, account| format!("{person} {account}"));
         let is_user = by.is_some_and(|by| {
             let account = self.accounts.get(by.account.as_str());
             account.is_none_or(|account| !account.role.administers())

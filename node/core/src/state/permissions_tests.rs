@@ -72,6 +72,7 @@ impl World {
                     expires_at: None,
                     name: None,
                     encrypted: None,
+                    person: None,
                 }));
             }
         }
@@ -358,6 +359,7 @@ fn the_last_key_of_an_admin_cannot_be_removed() {
         expires_at,
         name: None,
         encrypted: None,
+        person: None,
     }));
     world.ok(revoke("mallory", 2));
 }
@@ -492,7 +494,8 @@ fn an_account_from_an_identity_provider_belongs_to_its_first_subject() {
     let (hash, hour) = (KeyHash::of("x"), 3_600_000);
     let create = |owner: &str, expires_at| {
         let (account, id) = (account(owner), KeyId(50));
-        let command = Accounts::CreateKey { account, id, hash, expires_at, name: None, encrypted: None };
+        let command =
+            Accounts::CreateKey { account, id, hash, expires_at, name: None, encrypted: None, person: None };
         Command::Accounts(command).by(Caller { account: self::account("bob"), key: NO_KEY })
     };
     let soon = Some(Timestamp(60_000 + 12 * hour));

@@ -1,7 +1,7 @@
 //! Deployments that overlap, and routes that move.
 
 use super::*;
-use crate::accounts::{KeyHash, Role};
+use crate::accounts::{Caller, KeyHash, Role};
 use crate::functions::{Program, Route, Spec};
 use crate::ids::{ChangeId, ClusterId, KeyId};
 use crate::tickets::{LIFETIME, PER_MINUTE_MAX, TICKETS_SINCE, TicketId, Tickets};
@@ -16,8 +16,15 @@ fn cluster() -> ClusterState {
     for (name, key) in ACCOUNTS.into_iter().zip(1..).skip(1) {
         let (account, id) = (name.parse().unwrap(), KeyId(key));
         let create = accounts::Command::Create { name: name.parse().unwrap(), role: Role::Developer };
-        let key =
-            accounts::Command::CreateKey { account, id, hash, expires_at: None, name: None, encrypted: None };
+        let key = accounts::Command::CreateKey {
+            account,
+            id,
+            hash,
+            expires_at: None,
+            name: None,
+            encrypted: None,
+            person: None,
+        };
         for command in [create, key] {
             state.execute(&Command::Accounts(command)).unwrap();
         }

@@ -321,6 +321,7 @@ pub(crate) fn command(state: &ClusterState, step: &Step) -> Command {
             expires_at: (id % 2 == 0).then_some(Timestamp(id)),
             name: None,
             encrypted: None,
+            person: None,
         }),
         Step::RevokeKey(a, id) => {
             Command::Accounts(accounts::Command::RevokeKey { account: account(a), id: KeyId(id) })

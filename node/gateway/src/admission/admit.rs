@@ -479,6 +479,7 @@ mod tests {
             expires_at: None,
             name: None,
             encrypted: None,
+            person: None,
         };
         let mut state = ClusterState::default();
         let mut apply = |sequence, commands: Vec<Command>| {

@@ -314,6 +314,7 @@ impl Cluster {
             expires_at: None,
             name: None,
             encrypted: None,
+            person: None,
         };
         let grants = patterns.iter().map(|pattern| accounts::Command::Grant {
             account: account.clone(),

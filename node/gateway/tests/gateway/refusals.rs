@@ -30,6 +30,7 @@ async fn who_may_call_what() {
         expires_at: Some(Timestamp(1)),
         name: None,
         encrypted: None,
+        person: None,
     })]);
     let good = format!("Bearer {}", key("alice"));
     let unknown = format!("Bearer {}", key("nobody"));

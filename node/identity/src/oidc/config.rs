@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use muster_core::accounts::{Role, glob};
 use muster_core::ids::{AccountName, NAME_MAX};
+use muster_core::teams::MemberRole;
 use serde::Deserialize;
 
 use super::claims::{self, Claims};
@@ -31,6 +32,31 @@ pub struct ProviderConfig {
     pub ca_file: Option<PathBuf>,
     /// The first matching rule applies. A token that matches none is refused.
     pub rules: Vec<Rule>,
+    /// The memberships that people get, and lose, each time they sign in.
+    #[serde(default)]
+    pub teams: Vec<TeamRule>,
+}
+
+/// Makes people members of a team, if their account is from `account_claim`. Of several matching entries for one team, the
+/// highest role applies.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TeamRule {
+    /// Claims that the person must all have, written as in `rules`.
+    #[serde(deserialize_with = "claims::patterns")]
+    pub claims: BTreeMap<String, String>,
+    /// An existing account.
+    pub team: String,
+    /// The member's role. If absent, `developer`.
+    pub role: Option<MemberRoleName>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum MemberRoleName {
+    Viewer,
+    Developer,
+    Manager,
 }
 
 /// Maps tokens to an account, which is created at its first sign-in. A rule needs either `account` or `account_claim`.
@@ -93,19 +119,48 @@ impl ProviderConfig {
                 AccountName::new(account).context("`rules.account`")?;
             }
         }
+        for rule in &self.teams {
+            AccountName::new(&rule.team).context("`teams.team`")?;
+        }
         Ok(())
     }
 
-    /// Whether a rule has this account, for services or for certain people.
+    /// Whether a rule has this account: for services, for certain people, or as a team.
     pub(crate) fn has_rule_for(&self, account: &AccountName) -> bool {
         self.rules.iter().any(|rule| rule.account.as_deref() == Some(account.as_str()))
+            || self.teams.iter().any(|rule| rule.team == account.as_str())
     }
 
-    /// The claims whose absence could decide which rule applies, or which account it names.
+    /// The claims that `teams` uses.
+    pub(super) fn team_claims(&self) -> impl Iterator<Item = &str> {
+        self.teams.iter().flat_map(|rule| rule.claims.keys()).map(String::as_str)
+    }
+
+    pub(super) fn teams_of(&self, claims: &Claims) -> BTreeMap<AccountName, MemberRole> {
+        let matching = self.teams.iter().filter(|rule| fits(&rule.claims, claims));
+        let mut teams = Vec::from_iter(matching.filter_map(|rule| {
+            let role = match rule.role {
+                Some(MemberRoleName::Viewer) => MemberRole::Viewer,
+                Some(MemberRoleName::Developer) | None => MemberRole::Developer,
+                Some(MemberRoleName::Manager) => MemberRole::Manager,
+            };
+            Some((AccountName::new(&rule.team).ok()?, role))
+        }));
+        // The map keeps the last entry of each team.
+        teams.sort();
+        teams.into_iter().collect()
+    }
+
+    /// The claims whose absence could decide which rule applies, which account it names, or which teams that has.
     pub(super) fn missing_claims(&self, claims: &Claims) -> BTreeSet<&str> {
         let count =
             self.rules.iter().position(|rule| rule.fits(claims)).map_or(self.rules.len(), |at| at + 1);
-        self.rules[..count].iter().flat_map(Rule::claim_names).filter(|name| !claims.has(name)).collect()
+        self.rules[..count]
+            .iter()
+            .flat_map(Rule::claim_names)
+            .chain(self.team_claims())
+            .filter(|name| !claims.has(name))
+            .collect()
     }
 
     /// The identity that the rules assign to verified claims.
@@ -147,8 +202,12 @@ impl Rule {
     }
 
     fn fits(&self, claims: &Claims) -> bool {
-        self.claims.iter().all(|(name, pattern)| claims.texts(name).any(|text| glob(pattern, &text)))
+        fits(&self.claims, claims)
     }
+}
+
+fn fits(patterns: &BTreeMap<String, String>, claims: &Claims) -> bool {
+    patterns.iter().all(|(name, pattern)| claims.texts(name).any(|text| glob(pattern, &text)))
 }
 
 impl RoleName {

@@ -11,6 +11,7 @@ mod signatures;
 mod token_endpoint;
 mod tokens;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
@@ -18,14 +19,16 @@ use muster_consensus::Consensus;
 use muster_core::accounts::{self, Caller, NO_KEY};
 use muster_core::authority::AuthoritySeed;
 use muster_core::ids::AccountName;
+use muster_core::teams::{self, MemberRole, TEAMS_SINCE};
 use muster_core::units::Timestamp;
-use muster_core::{ClusterState, Command};
+use muster_core::{ClusterState, Command, Reply};
 use muster_gateway::bearer_token;
 use muster_problem::ApiError;
 use parking_lot::RwLock;
 use tokio::sync::Semaphore;
 
 use self::config::{Identity, ProviderConfig};
+use self::people::Person;
 use self::provider::Provider;
 use self::tokens::{TokenCache, unverified_issuer};
 
@@ -131,14 +134,55 @@ impl Identities {
     }
 
     /// Redeems the code that a browser brought back from the provider. Returns the account, as a caller that has no key
-    /// yet.
-    pub async fn sign_in(&self, code: &Code) -> Result<Caller, IdentityError> {
+    /// yet, and the person's name if others share the account.
+    pub async fn sign_in(&self, code: &Code) -> Result<(Caller, Option<Box<str>>), IdentityError> {
         let provider = self.for_people();
         let provider = provider.ok_or_else(|| IdentityError::Refused("no provider is configured".into()))?;
         let busy = |_| IdentityError::Unavailable("too many people sign in at the moment".into());
         let _permit = self.0.sign_ins.try_acquire().map_err(busy)?;
-        let identity = provider.person(code).await?;
-        Ok(Caller { account: self.admit(&identity).await?, key: NO_KEY })
+        let Person { identity, name, teams, doubt } = provider.person(code).await?;
+        let caller = Caller { account: self.admit(&identity).await?, key: NO_KEY };
+        if self.0.consensus.version() < TEAMS_SINCE {
+            return Ok((caller, None));
+        }
+        // People who share an account would get each other's teams.
+        if identity.subject.is_none() {
+            return Ok((caller, Some(name)));
+        }
+        self.follow_teams(&caller.account, teams, doubt).await?;
+        Ok((caller, None))
+    }
+
+    /// In doubt, the sign-in fails rather than end a membership, and with it the keys that its manager has made.
+    async fn follow_teams(
+        &self,
+        member: &AccountName,
+        teams: BTreeMap<AccountName, MemberRole>,
+        doubt: Option<IdentityError>,
+    ) -> Result<(), IdentityError> {
+        let consensus = &self.0.consensus;
+        consensus.linearize().await.map_err(|error| IdentityError::Unavailable(error.to_string()))?;
+        let state = consensus.cluster_state();
+        let (changes, present) =
+            (state.changes_by_provider(member, &teams), |team| state.teams.get(team, member));
+        if let Some(doubt) =
+            doubt.filter(|_| changes.iter().any(|(team, role)| *role < present(team).map(|it| it.role)))
+        {
+            return Err(doubt);
+        }
+        for team in
+            teams.keys().filter(|team| present(team).is_none() && changes.iter().all(|(new, _)| new != *team))
+        {
+            tracing::warn!(%team, %member, "a membership of `[[oidc.teams]]` was not given: `muster members add` says why");
+        }
+        if !changes.is_empty() {
+            let command = Command::Teams(teams::Command::Follow { member: member.clone(), teams });
+            let reply = consensus.propose(command).await;
+            if reply.map_err(|error| IdentityError::Unavailable(error.to_string()))? == Ok(Reply::Revoked) {
+                consensus.wait_for_revocations().await;
+            }
+        }
+        Ok(())
     }
 
     fn for_people(&self) -> Option<&Provider> {

@@ -1,5 +1,10 @@
 //! Who signs in with a browser: the claims of the ID token, completed from where providers keep the others by default.
 
+use std::collections::BTreeMap;
+
+use muster_core::accounts::KEY_NAME_MAX;
+use muster_core::ids::AccountName;
+use muster_core::teams::MemberRole;
 use serde_json::{Map, Value};
 
 use super::IdentityError;
@@ -21,6 +26,17 @@ pub struct Endpoints {
     pub scope: String,
 }
 
+/// Someone who has signed in.
+pub(super) struct Person {
+    pub(super) identity: Identity,
+    /// For the audit log.
+    pub(super) name: Box<str>,
+    /// Their teams by the claims that were read.
+    pub(super) teams: BTreeMap<AccountName, MemberRole>,
+    /// Why claims that decide about teams may be missing.
+    pub(super) doubt: Option<IdentityError>,
+}
+
 impl Provider {
     pub(super) async fn endpoints(&self) -> Result<Endpoints, IdentityError> {
         let known = self.metadata().await?;
@@ -37,7 +53,8 @@ impl Provider {
 
     fn default_scope(&self, document: &Discovery) -> &'static str {
         let offers = |scope: &str| document.scopes_supported.iter().any(|offered| offered == scope);
-        let used = || self.config.rules.iter().flat_map(|rule| rule.claim_names());
+        let used =
+            || self.config.rules.iter().flat_map(|rule| rule.claim_names()).chain(self.config.team_claims());
         // Keycloak lists the scopes of all clients, and refuses those that this one does not have.
         let is_keycloak = document.jwks_uri.ends_with("/protocol/openid-connect/certs");
         if offers("groups") && !is_keycloak && used().any(|claim| claim == "groups") {
@@ -52,7 +69,7 @@ impl Provider {
     }
 
     /// Redeems the code of a sign-in, and applies the rules.
-    pub(super) async fn person(&self, code: &Code) -> Result<Identity, IdentityError> {
+    pub(super) async fn person(&self, code: &Code) -> Result<Person, IdentityError> {
         let tokens = self.redeem(code).await?;
         let mut claims = Claims::new(self.verify(&tokens.id_token).await?);
         let mut failure = None;
@@ -78,7 +95,15 @@ impl Provider {
                 }
             }
         }
-        self.config.identity(&claims).map_err(|why| failure.unwrap_or_else(|| self.refusal(&why, &claims)))
+        let identity = match self.config.identity(&claims) {
+            Ok(identity) => identity,
+            Err(why) => return Err(failure.unwrap_or_else(|| self.refusal(&why, &claims))),
+        };
+        let overflow =
+            || claims.has("_claim_names.groups").then(|| self.refusal("your teams are unknown", &claims));
+        let doubt =
+            failure.or_else(overflow).filter(|_| self.config.team_claims().any(|name| !claims.has(name)));
+        Ok(Person { identity, name: name_of(&claims), teams: self.config.teams_of(&claims), doubt })
     }
 
     fn refusal(&self, why: &str, claims: &Claims) -> IdentityError {
@@ -127,5 +152,15 @@ impl Provider {
             }
             Err(error) => Err(self.unavailable(endpoint, &error)),
         }
+    }
+}
+
+/// People may choose their names, so the subject comes first.
+fn name_of(claims: &Claims) -> Box<str> {
+    let short = |text: String| String::from_iter(text.chars().take(KEY_NAME_MAX)).replace('`', "'");
+    let subject = claims.text("sub").map(short).unwrap_or_default();
+    match claims.text("preferred_username").or_else(|| claims.text("email")).map(short) {
+        Some(name) if name != subject => format!("`{subject}` (`{name}`)").into(),
+        _ => format!("`{subject}`").into(),
     }
 }

@@ -44,7 +44,7 @@ const NODE_TABLES: &str = r#"
     telemetry = { traces = { url = "" }, logs = { loki = { url = "" } } }
     backup = { dir = "" }
     acme = { directory = "", listen = "127.0.0.1:1" }
-    oidc = [{ issuer = "", rules = [{}] }]
+    oidc = [{ issuer = "", rules = [{}], teams = [{ claims = {}, team = "" }] }]
     bootstrap = { root_key_file = "", members = [{ id = 1, http = "", peer = "" }] }
     join = { addresses = [] }
 "#;

@@ -21,7 +21,7 @@ pub(super) fn account(command: &C) -> Facts<'_> {
         C::Delete { name } => {
             audited(FIRST, MANAGERS, Account(name), move |_| Change::new("account.delete", name, ""))
         }
-        C::CreateKey { account, id, expires_at, name, hash: _, encrypted } => {
+        C::CreateKey { account, id, expires_at, name, hash: _, encrypted, person } => {
             // A person who has signed in through an identity provider gets a key for some hours.
             let permission = when(|state, caller| {
                 let signs_in = caller.account == *account && caller.key == NO_KEY && caller.person.is_none();
@@ -32,7 +32,8 @@ pub(super) fn account(command: &C) -> Facts<'_> {
                 let signs = if encrypted.is_some() { ", for signatures" } else { "" };
                 let lasts = if expires_at.is_some() { "expires" } else { "does not expire" };
                 let name = name.as_ref().map(|name| format!(", named `{name}`")).unwrap_or_default();
-                Change::new("key.create", account, format_args!("key {id}, {lasts}{name}{signs}"))
+                let person = person.as_ref().map(|person| format!(", for {person}")).unwrap_or_default();
+                Change::new("key.create", account, format_args!("key {id}, {lasts}{name}{signs}{person}"))
             })
         }
         C::RevokeKey { account, id } => {
