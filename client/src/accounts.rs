@@ -128,9 +128,21 @@ impl Client {
         pattern: &str,
         actions: &[Action],
     ) -> Result<Grant, Error> {
-        let present: Value = self.get_for_update(&["v1", "accounts", account]).await?.json()?;
-        let grant =
-            present["grants"].as_array().into_iter().flatten().find(|grant| grant["pattern"] == pattern);
+        let present: Value = match self.get_for_update(&["v1", "accounts", account]).await {
+            // An owner may not read the account, but the grants on its function.
+            Err(error) if error.status() == Some(403) => {
+                match self.get_for_update(&["v1", "functions", pattern, "grants"]).await {
+                    // The request below says why it is refused.
+                    Err(error) if matches!(error.status(), Some(400 | 403 | 404)) => Value::Null,
+                    grants => grants?.json()?,
+                }
+            }
+            found => found?.json::<Value>()?["grants"].take(),
+        };
+        let is_it = |grant: &&Value| {
+            grant["pattern"] == pattern && grant.get("account").is_none_or(|it| it == account)
+        };
+        let grant = present.as_array().into_iter().flatten().find(is_it);
         let mut all = grant.and_then(|grant| grant["actions"].as_array()).cloned().unwrap_or_default();
         all.extend(actions.iter().map(|action| json!(action)));
         all.sort_by_cached_key(Value::to_string);

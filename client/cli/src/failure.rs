@@ -4,12 +4,11 @@ use std::fmt::{self, Display};
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use muster_client::api::{ErrorCode, InvocationState, ProblemDetails, ProblemSubject};
+use muster_client::api::{ErrorCode, InvocationState};
 use muster_client::{Client, DetailedError, Error};
 use muster_core::with_causes;
 
-use super::output;
-use super::similar;
+use super::{output, permission_hint, similar};
 
 const UNKNOWN_OUTCOME: &str = "it may have taken effect: check before you retry the command";
 const NO_PROXY: &str = "to reach the cluster without the proxy, add its hosts to NO_PROXY";
@@ -41,16 +40,8 @@ impl Failure {
     /// Adds the hint that the code of the error allows: how to get a permission, or the name that was probably meant.
     pub(super) async fn with_suggestion(failed: DetailedError<Failure>, client: &Client) -> Self {
         let Some(problem) = failed.problem else { return failed.error };
-        let hint = match permitting_command(&problem) {
-            Some(_) if failed.error.to_string().contains("has the role `auditor`") => {
-                "an auditor cannot be allowed this: use the key of another account".to_owned()
-            }
-            Some(command) if problem.code == ErrorCode::RoleRequired => {
-                format!(
-                    "an administrator can allow it with `muster {command}`, which replaces the present role"
-                )
-            }
-            Some(command) => format!("an administrator can allow it with `muster {command}`"),
+        let hint = match permission_hint::of(client, &problem).await {
+            Some(hint) => hint,
             // Nodes of earlier releases have no separate code for this.
             None if problem.code == ErrorCode::InvalidBody && problem.detail.contains("unknown field") => {
                 "the nodes are older than this `muster`: upgrade them, or remove that setting".to_owned()
@@ -140,24 +131,6 @@ pub(super) fn exit(result: Result<(), Failure>, with_key: bool) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// The command that gives the missing permission.
-fn permitting_command(problem: &ProblemDetails) -> Option<String> {
-    let ProblemSubject { account: Some(account), function, action, role, .. } = &problem.subject else {
-        return None;
-    };
-    let function = function.as_deref().unwrap_or("NAME");
-    match (problem.code, action.as_deref(), role.as_deref()) {
-        (ErrorCode::NoGrant, Some("invoke"), _) => Some(format!("grant {account} {function}")),
-        (ErrorCode::NoGrant, Some(action), _) => {
-            Some(format!("grant {account} {function} --action {action}"))
-        }
-        (ErrorCode::RoleRequired, _, Some(role)) if role != "admin" => {
-            Some(format!("accounts role {account} {role}"))
-        }
-        _ => None,
-    }
-}
-
 /// What the user can do about it.
 fn hint(error: &Error, with_key: bool, changes: bool) -> Option<&'static str> {
     let has_proxy = |url: &str| muster_outbound::proxy_for(url).is_some();
@@ -172,9 +145,6 @@ fn hint(error: &Error, with_key: bool, changes: bool) -> Option<&'static str> {
         (Error::Malformed { node, .. }, Some(403 | 502..=504)) if has_proxy(node) => Some(NO_PROXY),
         (Error::Unreachable { .. }, _) => {
             Some("is the cluster running? Set --url or MUSTER_URL to the addresses of its nodes")
-        }
-        (Error::Problem { .. }, Some(403)) => {
-            Some("only an administrator can do this: use an administrator's key")
         }
         (_, Some(401)) if !with_key => {
             Some("no API key was given: use `muster login URL`, MUSTER_KEY or --key-file")

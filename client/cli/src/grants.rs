@@ -5,12 +5,16 @@ use std::collections::BTreeSet;
 use clap::ValueEnum;
 use muster_client::api::{Account, AccountGrant, Action, Grant};
 use muster_client::{Client, Error};
+use muster_wire::Function;
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::{Table, note};
 use super::similar::closest;
 use super::{accounts, completion, nouns};
+
+/// The accounts with a grant among whose members a revocation looks. Each costs a request.
+const HOLDERS_CHECKED_MAX: usize = 20;
 
 /// Allow an account to use functions
 #[derive(clap::Args)]
@@ -177,7 +181,30 @@ pub(super) async fn revoke(context: &Context, arguments: RevokeArguments) -> Res
     let result = context.client.delete_grant(&account, &function).await;
     result.changing(format_args!("revoke function `{function}` from account `{account}`"))?;
     note(&format!("function `{function}` revoked from account `{account}`"));
+    warn_if_still_granted(&context.client, &account, &function).await;
     Ok(())
+}
+
+/// Best effort: the grant is removed already.
+async fn warn_if_still_granted(client: &Client, account: &str, function: &str) {
+    let (Ok(grants), Ok(Function { owner, .. })) =
+        tokio::join!(client.function_grants(function), client.wire().function(function))
+    else {
+        return;
+    };
+    if let Some(grant) = grants.iter().find(|grant| grant.account == account) {
+        return note(&format!("warning: its grant on `{}` still covers `{function}`", grant.pattern));
+    }
+    let holders = grants.iter().map(|grant| grant.account.as_str()).take(HOLDERS_CHECKED_MAX);
+    for team in [owner.as_str()].into_iter().chain(holders) {
+        if client
+            .members(team)
+            .await
+            .is_ok_and(|members| members.iter().any(|member| member.account == account))
+        {
+            return note(&format!("warning: `{account}` can still use `{function}` as a member of `{team}`"));
+        }
+    }
 }
 
 pub(super) fn action_name(action: Action) -> &'static str {

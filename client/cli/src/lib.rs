@@ -53,6 +53,7 @@ mod owner;
 mod ownership;
 mod packages;
 mod paging;
+mod permission_hint;
 mod pin;
 mod plans;
 mod private;

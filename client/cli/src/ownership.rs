@@ -28,13 +28,21 @@ impl Owners {
         if owner == caller || self.accepted.contains(owner) {
             return Ok(());
         }
-        match is_shared(client, caller, function).await.doing(format_args!("check the owner of `{name}`"))? {
-            true => Ok(()),
-            false => Err(Failure::failed(format!(
-                "nothing was changed: function `{name}` belongs to the account `{owner}`\n  choose another name, or replace \
-                 it with `--owner {owner}`: that account can then read your code and environment"
-            ))),
+        if is_shared(client, caller, function).await.doing(format_args!("check the owner of `{name}`"))? {
+            return Ok(());
         }
+        let is_member =
+            client.caller().await.is_ok_and(|caller| caller.teams.iter().any(|own| own.team == *owner));
+        let hint = match is_member {
+            true => format!("to deploy it as your team, add `--as {owner}`"),
+            false => format!(
+                "choose another name. If you mean to replace that account's function, and to let it read your code and \
+                 environment, add `--owner {owner}`"
+            ),
+        };
+        Err(Failure::failed(format!(
+            "nothing was changed: function `{name}` belongs to the account `{owner}`\n  {hint}"
+        )))
     }
 }
 

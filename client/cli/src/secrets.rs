@@ -1,6 +1,7 @@
 //! `muster secret`: set, list and delete secrets.
 
 mod import;
+mod namesakes;
 
 use std::io::{self, IsTerminal, Read};
 
@@ -58,7 +59,11 @@ enum Command {
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let Context { client, output, .. } = context;
     match arguments.command.unwrap_or(Command::List(Paging::default())) {
-        Command::Set { name } => set(client, &name, &read()?).await,
+        Command::Set { name } => {
+            let value = read()?;
+            namesakes::check(context, &[&name]).await?;
+            set(client, &name, &value).await
+        }
         Command::Import(arguments) => import::run(context, arguments).await,
         Command::List(paging) => {
             let secrets =

@@ -28,12 +28,20 @@ enum Command {
         /// The address of a TCP server. A loopback address means the host of each instance
         #[arg(value_name = "HOST:PORT")]
         address: String,
-        /// An account whose functions may use it, besides admins. Can be repeated. Without it, a service keeps its accounts
+        /// An account whose functions may use it, besides admins. Can be repeated, and replaces the present accounts
         #[arg(long = "account", value_name = "NAME")]
         accounts: Vec<String>,
         /// Let only the functions of admins use it
         #[arg(long, conflicts_with = "accounts")]
         admins_only: bool,
+    },
+    /// Let the functions of one more account use a service
+    Allow {
+        /// The name of the service
+        name: String,
+        /// The account
+        #[arg(add = super::completion::accounts())]
+        account: String,
     },
     /// List the services
     List(Paging),
@@ -53,15 +61,30 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let Context { client, output, .. } = context;
     match arguments.command.unwrap_or(Command::List(Paging::default())) {
         Command::Set { name, address, mut accounts, admins_only } => {
+            let before = match client.service(&name).await {
+                Err(error) if error.status() == Some(404) => Vec::new(),
+                found => found.doing(format_args!("look up service `{name}`"))?.accounts,
+            };
             if accounts.is_empty() && !admins_only {
-                accounts = match client.service(&name).await {
-                    Err(error) if error.status() == Some(404) => Vec::new(),
-                    found => found.doing(format_args!("look up service `{name}`"))?.accounts,
-                };
+                accounts.clone_from(&before);
             }
             let set = client.set_service(&name, &SetService { address, accounts }).await;
             let service = set.changing(format_args!("set service `{name}`"))?;
+            for lost in before.iter().filter(|account| !service.accounts.contains(account)) {
+                note(&format!(
+                    "warning: `{lost}` may no longer use it: `muster service allow {name} {lost}` undoes that"
+                ));
+            }
             note(&format!("functions with `services = [\"{name}\"]` reach it as {name}.internal"));
+            output.show(&service, || table(std::slice::from_ref(&service)).to_string())
+        }
+        Command::Allow { name, account } => {
+            let Service { address, mut accounts, .. } =
+                client.service(&name).await.doing(format_args!("look up service `{name}`"))?;
+            accounts.retain(|known| *known != account);
+            accounts.push(account);
+            let set = client.set_service(&name, &SetService { address, accounts }).await;
+            let service = set.changing(format_args!("set service `{name}`"))?;
             output.show(&service, || table(std::slice::from_ref(&service)).to_string())
         }
         Command::List(paging) => {

@@ -44,7 +44,7 @@ async fn get_limits(
 
 /// Sets all limits of an account.
 ///
-/// For admins, and with the role `billing` if only the budget changes. An omitted limit gets its default. Resources
+/// For admins, and with the role `billing` for its customers or if only the budget changes. An omitted limit gets its default. Resources
 /// that are already in use are not taken away. New request limits are in effect on all nodes when this returns.
 #[utoipa::path(
     put,
@@ -61,11 +61,9 @@ async fn set_limits(
 ) -> Result<Json<api::FullAccountLimits>, ApiError> {
     let name = AccountName::new(&name)?;
     let limits = from_api(body).map_err(ApiError::BadRequest)?;
-    if !app.consensus.with_state(|state| state.may_set_limits(&caller.account, &name, &limits)) {
-        caller.must_have(Right::ManageAccounts)?;
-    }
     let command = Command::SetLimits { name: name.clone(), limits };
-    caller.change(&app, Any::Accounts(command)).await?;
+    let refusal = || Right::ManageAccounts.denied_to(&caller.account, caller.role);
+    caller.change_if_allowed(&app, Any::Accounts(command), refusal).await?;
     // A node that does not know of a limit on calls would admit them without asking the leader.
     if limits.budget.is_some() || limits.requests_per_second.is_some() || limits.in_flight.is_some() {
         app.consensus.wait_for_revocations().await;

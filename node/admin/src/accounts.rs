@@ -29,7 +29,7 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 
 /// Creates an account.
 ///
-/// For admins.
+/// For admins. `billing` may create a customer: an account with the role `invoker`, whose keys, limits and grants it manages.
 #[utoipa::path(
     post,
     path = "/v1/accounts",
@@ -45,10 +45,13 @@ async fn create_account(
     _: Params<NoParams>,
     JsonBody(body): JsonBody<api::CreateAccount>,
 ) -> Result<(StatusCode, Json<api::Account>), ApiError> {
-    caller.must_have(Right::ManageAccounts)?;
     let name = AccountName::new(&body.name)?;
     let role = role(body.role);
-    caller.change(&app, Any::Accounts(Command::Create { name: name.clone(), role })).await?;
+    let refusal =
+        || "only admins may create accounts, and `billing` those with the role `invoker`".to_owned();
+    caller
+        .change_if_allowed(&app, Any::Accounts(Command::Create { name: name.clone(), role }), refusal)
+        .await?;
     let account = show(&app, &name).unwrap_or_else(|_deleted| {
         // The account was created, so the answer is not "not found" even if it was deleted since.
         let published = app.consensus.state();
@@ -61,6 +64,7 @@ async fn create_account(
             limits: Limits::default(),
             usage_from: None,
             subject: None,
+            is_customer: false,
         };
         account(&published.state, plans::present(&app, &published.state), &name, &bare)
     });

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::State;
 use http::StatusCode;
 use muster_api as api;
-use muster_core::accounts::{Action, Actions, Command, Pattern, Right};
+use muster_core::accounts::{Action, Actions, Command, Pattern};
 use muster_core::ids::{AccountName, FunctionName};
 use muster_core::rejection::{Rejection, ResourceKind};
 use muster_core::{ClusterState, Command as Any};
@@ -103,7 +103,8 @@ fn page(
 
 /// Grants actions on functions.
 ///
-/// For admins. The pattern is a function's name in which each `*` stands for any characters.
+/// The pattern is a function's name in which each `*` stands for any characters. For admins. An owner may grant one of its
+/// functions by name, and `billing` may let its customers invoke one that it may invoke itself.
 #[utoipa::path(
     put,
     path = "/v1/accounts/{name}/grants/{pattern}",
@@ -117,7 +118,6 @@ async fn put_grant(
     _: Params<NoParams>,
     JsonBody(body): JsonBody<api::PutGrant>,
 ) -> Result<Json<api::Grant>, ApiError> {
-    caller.must_have(Right::ManageAccounts)?;
     let (account, pattern) = (AccountName::new(&name)?, Pattern::new(&pattern)?);
     if body.actions.is_empty() {
         let detail = "`actions` must not be empty. To remove the grant, use DELETE";
@@ -125,13 +125,14 @@ async fn put_grant(
     }
     let actions: BTreeSet<Action> = body.actions.into_iter().map(action).collect();
     let granted = grant(&pattern, actions.clone().into());
-    caller.change(&app, Any::Accounts(Command::Grant { account, pattern, actions })).await?;
+    let command = Command::Grant { account, pattern: pattern.clone(), actions };
+    caller.change_if_allowed(&app, Any::Accounts(command), || refusal(&pattern)).await?;
     Ok(Json(granted))
 }
 
 /// Removes a grant.
 ///
-/// For admins. The pattern must be the granted one, character by character.
+/// For those who may give it. The pattern must be the granted one, character by character.
 #[utoipa::path(
     delete,
     path = "/v1/accounts/{name}/grants/{pattern}",
@@ -143,10 +144,19 @@ async fn delete_grant(
     Path((name, pattern)): Path<(String, String)>,
     _: Params<NoParams>,
 ) -> Result<StatusCode, ApiError> {
-    caller.must_have(Right::ManageAccounts)?;
     let (account, pattern) = (AccountName::new(&name)?, Pattern::new(&pattern)?);
-    caller.change(&app, Any::Accounts(Command::Revoke { account, pattern })).await?;
+    let command = Command::Revoke { account, pattern: pattern.clone() };
+    caller.change_if_allowed(&app, Any::Accounts(command), || refusal(&pattern)).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+fn refusal(pattern: &Pattern) -> String {
+    match pattern.as_str().contains('*') {
+        true => "only admins may change a grant with `*`".to_owned(),
+        false => format!(
+            "only admins and the owner of `{pattern}` may change its grants, and `billing` for its customers if it may invoke `{pattern}`"
+        ),
+    }
 }
 
 pub(super) fn grant(pattern: &Pattern, actions: Actions) -> api::Grant {

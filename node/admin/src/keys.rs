@@ -38,7 +38,7 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 
 /// Creates an API key.
 ///
-/// For admins, and the managers of a team. A manager's key is revoked when the manager leaves.
+/// For admins, the managers of a team, and `billing` for its customers. A manager's key is revoked when the manager leaves.
 #[utoipa::path(
     post,
     path = "/v1/accounts/{name}/keys",
@@ -112,8 +112,8 @@ pub(super) fn new_key() -> (KeyId, String, KeyHash) {
 
 /// Rotates an API key.
 ///
-/// For admins, and the managers of a team. The new key has the same name and lifetime. The old one still works for a while, so that its users can
-/// change to the new one without an interruption.
+/// For those who may create keys, and the account itself. The new key has the same name and lifetime, or the same end if the account
+/// itself rotates it. The old one still works for a while, so that its users can change to the new one without an interruption.
 #[utoipa::path(
     post,
     path = "/v1/accounts/{name}/keys/{id}/rotate",
@@ -145,7 +145,13 @@ async fn rotate_key(
         app.consensus.with_state(|state| state.accounts.key(old).is_some_and(|old| old.encrypted.is_some()));
     let encrypted = if signs { Some(encrypt(&app, id, &key).await?) } else { None };
     let command = Command::RotateKey { account: account.clone(), old, id, hash, overlap, encrypted };
-    let refusal = || format!("only admins and the managers of `{account}` may rotate its keys");
+    let is_own = caller.actor().caller().account == account;
+    let refusal = || match is_own {
+        true => format!(
+            "the key {old} lasts longer than the one that you use: rotate it with itself, or with one that lasts as long"
+        ),
+        false => format!("only admins, `{account}` itself and its managers may rotate its keys"),
+    };
     caller.in_team(&app, &account).change_if_allowed(&app, Any::Accounts(command), refusal).await?;
     let expires_at = app.consensus.with_state(|state| {
         let account = state.accounts.get(account.as_str())?;

@@ -71,6 +71,7 @@ fn uses_of(state: &ClusterState, caller: &Caller, name: &FunctionName) -> api::U
     uses.managed_by_name = grants.any(|(pattern, actions)| {
         pattern.as_str() == name.as_str()
             && actions.contains(Action::Manage)
+            && !state.is_grant_shared(&caller.account, name)
             && state.grant_covers(&caller.account, pattern, name)
     });
     uses

@@ -3,9 +3,35 @@
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::ops::{Deref, DerefMut};
 
 use imbl::{OrdMap, OrdSet};
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+
+/// A map that decodes safely by itself, for a field that has [`Since`](crate::layout::Since).
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(bound(deserialize = "K: Deserialize<'de>, V: Deserialize<'de>"))]
+pub(crate) struct Map<K: Ord + Clone, V: Clone>(#[serde(deserialize_with = "map")] OrdMap<K, V>);
+
+impl<K: Ord + Clone, V: Clone> Default for Map<K, V> {
+    fn default() -> Self {
+        Map(OrdMap::new())
+    }
+}
+
+impl<K: Ord + Clone, V: Clone> Deref for Map<K, V> {
+    type Target = OrdMap<K, V>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+impl<K: Ord + Clone, V: Clone> DerefMut for Map<K, V> {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.0
+    }
+}
 
 /// For `deserialize_with` on a map.
 pub(crate) fn map<'de, D, K, V>(deserializer: D) -> Result<OrdMap<K, V>, D::Error>

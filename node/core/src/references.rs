@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::calls::CallId;
 use crate::functions::{Background, Destination, Function, Version};
 use crate::ids::{AccountName, FunctionName};
+use crate::layout::Since;
+use crate::maps::Map;
 use crate::units::Timestamp;
 use crate::version;
 
@@ -31,6 +33,14 @@ pub enum Command {
     Readdress { call: CallId, owner: AccountName },
 }
 
+/// Why a grant on an exact name gives less than usual.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum GrantMark {
+    /// No admin has given it, and its holder was not asked. So it sends none of the holder's events or code to the function, and
+    /// ends with the function.
+    Shared,
+}
+
 /// Each entry ends with its function or its grant, so their limits apply.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct References {
@@ -46,6 +56,8 @@ pub struct References {
     /// The last transfer of each function, for its output and for async invocations from before [`REFERENCES_SINCE`].
     #[serde(deserialize_with = "crate::maps::map")]
     pub(crate) transferred_at: OrdMap<FunctionName, Timestamp>,
+    #[serde(with = "Since::<17>")]
+    pub(crate) marks: Map<(AccountName, FunctionName), GrantMark>,
 }
 
 impl Function {

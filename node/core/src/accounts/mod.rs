@@ -116,6 +116,9 @@ pub struct Account {
     pub usage_from: Option<Hour>,
     /// The identity that has created the account by signing in. Only this one can sign in to it.
     pub subject: Option<Box<str>>,
+    /// Whether the role `billing` has created it, and so manages its keys.
+    #[serde(with = "Since::<17>")]
+    pub is_customer: bool,
 }
 
 /// The account that sent a request, and the key that it used.
@@ -294,6 +297,7 @@ impl Accounts {
             limits: Limits::default(),
             usage_from,
             subject: None,
+            is_customer: false,
         };
         self.by_name.insert(name.clone(), Arc::new(account));
         Ok(())
@@ -375,6 +379,12 @@ impl Accounts {
             account.subject = subject.map(Into::into);
             Ok(())
         })
+    }
+
+    pub(crate) fn mark_customer(&mut self, name: &AccountName) {
+        if let Some(account) = self.by_name.get_mut(name) {
+            Arc::make_mut(account).is_customer = true;
+        }
     }
 
     pub(crate) fn set_limits(&mut self, name: &AccountName, limits: Limits) -> Result<(), Rejection> {

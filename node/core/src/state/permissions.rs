@@ -176,8 +176,9 @@ impl ClusterState {
             Command::Accounts(change)
                 if self.version >= TEAMS_SINCE && !self.accounts.is_admin(&actor.caller().account) =>
             {
+                let before = self.clone();
                 let reply = self.execute_in_order(&actor.account, ticket, command)?;
-                self.tie_to_actor(actor, change);
+                self.tie_to_actor(actor, change, &before);
                 Ok(reply)
             }
             command => self.execute_in_order(&actor.account, ticket, command),

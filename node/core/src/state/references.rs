@@ -4,7 +4,7 @@ use super::{ClusterState, CommandResult, Reply};
 use crate::accounts::{Action, Pattern};
 use crate::functions::{Function, LaunchHealth};
 use crate::ids::{AccountName, FunctionName};
-use crate::references::{Command, Owner, REFERENCES_SINCE};
+use crate::references::{Command, GrantMark, Owner, REFERENCES_SINCE};
 use crate::rejection::{Rejection, ResourceKind};
 
 impl ClusterState {
@@ -58,13 +58,29 @@ impl ClusterState {
                 .is_some_and(|former| self.has_other_owner(function, account, former))
     }
 
+    /// Whether the function's owner or `billing` has given an account its grant on exactly this name.
+    pub fn is_grant_shared(&self, account: &AccountName, function: &FunctionName) -> bool {
+        self.references.marks.get(&(account.clone(), function.clone())) == Some(&GrantMark::Shared)
+    }
+
+    /// Whether an account has a grant on exactly this name that an admin has given for the present owner.
+    pub(super) fn is_chosen_by_admin(&self, account: &AccountName, function: &FunctionName) -> bool {
+        let chosen = self.references.subscribers.get(&(account.clone(), function.clone()));
+        self.accounts
+            .get(account.as_str())
+            .is_some_and(|known| known.grants.contains_key(&Pattern::exact(function)))
+            && !self.is_grant_suspended(account, function)
+            && !self.is_grant_shared(account, function)
+            && chosen.is_none_or(|chosen| !self.has_other_owner(function, account, chosen))
+    }
+
     /// Whether a function may subscribe to an account's events. Their sender names no function, so neither `public` nor a
     /// grant that has followed a transfer is enough.
     pub fn may_get_events(&self, function: &FunctionName, sender: &AccountName) -> bool {
-        let chosen = self.references.subscribers.get(&(sender.clone(), function.clone()));
         let account = self.accounts.get(sender.as_str());
         self.allows_itself(sender, Action::Invoke, function)
-            && (chosen.is_none_or(|chosen| !self.has_other_owner(function, sender, chosen))
+            && (self.owner_of(function).is_some_and(|owner| owner.account == *sender)
+                || self.is_chosen_by_admin(sender, function)
                 || account.is_some_and(|known| known.is_granted(Action::Invoke, function, || true)))
     }
 
@@ -146,7 +162,19 @@ impl ClusterState {
         if self.version < REFERENCES_SINCE || present.as_ref() == Some(&former) {
             return;
         }
-        let (references, pattern) = (&mut self.references, Pattern::exact(name));
+        let pattern = Pattern::exact(name);
+        if present.is_none() {
+            let shared = self
+                .references
+                .marks
+                .keys()
+                .filter(|(holder, on)| on == name && self.is_grant_shared(holder, on));
+            for (holder, _) in Vec::from_iter(shared.cloned()) {
+                self.accounts.revoke(&holder, &pattern).expect("a mark ends with its grant");
+                self.forget_granted_owner(&holder, &pattern);
+            }
+        }
+        let references = &mut self.references;
         references.targets.remove(name);
         for (account, _) in self.accounts.iter().filter(|(_, known)| known.grants.contains_key(&pattern)) {
             let grant = (account.clone(), name.clone());
@@ -174,6 +202,7 @@ impl ClusterState {
             let grant = (account.clone(), function);
             self.references.grants.remove(&grant);
             self.references.subscribers.remove(&grant);
+            self.references.marks.remove(&grant);
         }
     }
 }

@@ -32,13 +32,18 @@ impl ClusterState {
         let is_usable = |name: &String| self.services_of(owner).any(|(usable, _)| usable == name);
         let Some(name) = spec.hosting.services.iter().find(|name| !is_usable(name)) else { return Ok(()) };
         let set = format!("muster service set {name} HOST:PORT");
+        // Replicas compare their replies, so the text changes only with the cluster version.
+        let allow = match self.version >= crate::teams::TEAMS_SINCE {
+            true => format!("muster service allow {name} {owner}"),
+            false => format!("{set} --account {owner}"),
+        };
         Err(match self.accounts.is_admin(owner) {
             true => Rejection::Conflict(format!(
                 "`services`: there is no service `{name}`: create it with `{set}`"
             )),
             false => Rejection::Forbidden(format!(
                 "`services`: the account `{owner}` may not use the service `{name}`, or there is none: an admin can \
-                 allow it with `{set} --account {owner}`"
+                 allow it with `{allow}`"
             )),
         })
     }

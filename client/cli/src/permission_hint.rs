@@ -1,0 +1,60 @@
+//! How a refused caller can get the permission. Following a hint takes nothing from anyone.
+
+use muster_client::Client;
+use muster_client::api::{Caller, ErrorCode, Member, MemberRole, ProblemDetails, ProblemSubject, Role};
+
+/// Teams that a hint names.
+const TEAMS_MAX: usize = 3;
+
+pub(super) async fn of(client: &Client, problem: &ProblemDetails) -> Option<String> {
+    if problem.status != 403 {
+        return None;
+    }
+    // Nodes of earlier releases do not say who the caller is.
+    let caller = client.caller().await.ok();
+    let hints = [caller.as_ref().and_then(acting_as), by_admin(problem, caller.as_ref())];
+    hints.into_iter().flatten().reduce(|first, next| format!("{first}\n  or {next}"))
+}
+
+/// The options with which a member acts as one of these teams.
+pub(super) fn options<'a>(teams: impl Iterator<Item = &'a str>) -> String {
+    Vec::from_iter(teams.take(TEAMS_MAX).map(|team| format!("`--as {team}`"))).join(" or ")
+}
+
+fn acting_as(caller: &Caller) -> Option<String> {
+    if let Some(role) = caller.member_role.filter(|role| *role < MemberRole::Manager) {
+        return Some(format!(
+            "you act as a {role} of `{}`: one of its managers can change that",
+            caller.account
+        ));
+    }
+    let teams = caller.teams.iter().map(|Member { team, .. }| team.as_str());
+    (caller.person.is_none() && !caller.teams.is_empty())
+        .then(|| format!("to act as your team, add {}", options(teams)))
+}
+
+fn by_admin(problem: &ProblemDetails, caller: Option<&Caller>) -> Option<String> {
+    let ProblemSubject { account: Some(account), function, action, role, .. } = &problem.subject else {
+        return None;
+    };
+    let function = function.as_deref().unwrap_or("NAME");
+    let present = caller.filter(|caller| caller.account == *account).map(|caller| caller.role);
+    let command = match (problem.code, action.as_deref(), role.as_deref()) {
+        (ErrorCode::NoGrant, Some("invoke"), _) => format!("grant {account} {function}"),
+        (ErrorCode::NoGrant, Some(action), _) => format!("grant {account} {function} --action {action}"),
+        (ErrorCode::RoleRequired, ..) if present == Some(Role::Auditor) => {
+            return Some("an auditor cannot be allowed this: use the key of another account".to_owned());
+        }
+        // A role replaces the present one. Only these two lose nothing by it, and a team can have none that administers.
+        (ErrorCode::RoleRequired, _, Some(role @ ("user" | "developer")))
+            if matches!(present, Some(Role::Invoker | Role::User)) =>
+        {
+            format!("accounts role {account} {role}")
+        }
+        (ErrorCode::RoleRequired, _, Some(role)) if role != "admin" => {
+            return Some(format!("use the key of an account with the role `{role}`"));
+        }
+        _ => return None,
+    };
+    Some(format!("an administrator can allow it with `muster {command}`"))
+}
