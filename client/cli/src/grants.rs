@@ -139,6 +139,13 @@ pub(super) async fn grant(context: &Context, arguments: GrantArguments) -> Resul
     let GrantArguments { account, function, action } = arguments;
     let doing = format!("grant account `{account}` function `{function}`");
     let grant = context.client.extend_grant(&account, &function, &actions(&action)).await.changing(doing)?;
+    let covering = context.client.function_grants(&function).await;
+    if covering.is_ok_and(|all| !all.iter().any(|it| it.account == account && it.pattern == function)) {
+        return Err(Failure::failed(format!(
+            "the grant of `{account}` is still for an earlier function with the name `{function}`\n  to give one for the present \
+             function, run `muster revoke {account} {function}` first"
+        )));
+    }
     warn_if_missing(context, &function).await;
     context.output.show(&grant, || table(&[AccountGrant::new(account, grant.clone())]).to_string())
 }

@@ -7,7 +7,7 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use crate::calls::CallId;
-use crate::functions::{Background, Destination, Function, Version};
+use crate::functions::{Background, Destination, EventFilter, Function, Version};
 use crate::ids::{AccountName, FunctionName};
 use crate::layout::Since;
 use crate::maps::Map;
@@ -39,6 +39,8 @@ pub(crate) enum GrantMark {
     /// No admin has given it, and its holder was not asked. So it sends none of the holder's events or code to the function, and
     /// ends with the function.
     Shared,
+    /// It has lost an action while it was for an earlier owner. A retry of that change must not renew it.
+    Narrowed,
 }
 
 /// Each entry ends with its function or its grant, so their limits apply.
@@ -58,6 +60,9 @@ pub struct References {
     pub(crate) transferred_at: OrdMap<FunctionName, Timestamp>,
     #[serde(with = "Since::<17>")]
     pub(crate) marks: Map<(AccountName, FunctionName), GrantMark>,
+    /// The filters that functions had before cluster version 17. Until they change, roles and patterns still send events there.
+    #[serde(with = "Since::<17>")]
+    pub(crate) earlier_filters: Map<FunctionName, Vec<EventFilter>>,
 }
 
 impl Function {

@@ -328,6 +328,9 @@ impl ClusterState {
                     self.choose_all_targets();
                     self.rename_all_former_authors();
                 }
+                if before < *to && *to == crate::teams::TEAMS_SINCE {
+                    self.keep_subscribers();
+                }
                 if before < *to && *to == crate::billing::TIMES_AWAKE_SINCE {
                     self.date_shares();
                 }

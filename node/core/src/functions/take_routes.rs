@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{Function, Functions, Route};
+use crate::accounts::Limits;
 use crate::ids::FunctionName;
 use crate::rejection::Rejection;
 
@@ -12,8 +13,14 @@ impl Functions {
         self.routes.get(&route.host)?.get(&route.prefix)
     }
 
-    /// Replaces the routes of the current version, and removes them from other functions.
-    pub(crate) fn take_routes(&mut self, name: &FunctionName, routes: &[Route]) -> Result<(), Rejection> {
+    /// Replaces the routes of the current version, and removes them from other functions. They lose them even if the `limits` of
+    /// the owner then refuse the change.
+    pub(crate) fn take_routes(
+        &mut self,
+        name: &FunctionName,
+        routes: &[Route],
+        limits: &Limits,
+    ) -> Result<(), Rejection> {
         let mut function = self.copy_of(name)?;
         routes.clone_into(function.routes_mut());
         function.current().spec.validate().map_err(Rejection::Invalid)?;
@@ -32,8 +39,7 @@ impl Functions {
             rest.routes_mut().retain(|own| (&own.host, &own.prefix) != (&route.host, &route.prefix));
             self.replace(&holder, Some(rest));
         }
-        self.replace(name, Some(function));
-        Ok(())
+        self.fit_and_replace(name, function, limits)
     }
 }
 

@@ -1,5 +1,7 @@
 //! Applies the commands of [`accounts`](crate::accounts).
 
+use std::collections::BTreeSet;
+
 use super::{ClusterState, CommandResult, Reply};
 use crate::accounts::{Command, Key, ROOT, Right};
 use crate::ids::AccountName;
@@ -117,11 +119,9 @@ impl ClusterState {
             }
             Command::Grant { account, pattern, actions } => {
                 let before = self.accounts.get(account.as_str()).and_then(|known| known.grants.get(pattern));
-                let keeps_all = before.is_none_or(|before| actions.is_superset(&(*before).into()));
+                let before = BTreeSet::from(before.copied().unwrap_or_default());
                 let is_narrowed = self.accounts.grant(account, pattern, actions)?;
-                if keeps_all {
-                    self.forget_granted_owner(account, pattern);
-                }
+                self.renew_grant(account, pattern, &before, actions);
                 if is_narrowed {
                     return Ok(Reply::Revoked);
                 }

@@ -69,7 +69,7 @@ impl ClusterState {
     }
 
     /// A first holder's time has no start, so a minimum of the default plan would put each new account into closed months.
-    fn began_after(&self, account: &AccountName, month: Month) -> bool {
+    pub(super) fn began_after(&self, account: &AccountName, month: Month) -> bool {
         self.first_created(account).is_some_and(|at| at.month() > month)
             && self.plans.of(account, Timestamp(month.next().start().0 - 1)).0.as_str() == DEFAULT_PLAN
             && self.ledger.billable.of(account, month).next().is_none()

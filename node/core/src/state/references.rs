@@ -1,11 +1,14 @@
 //! Applies the commands of [`references`](crate::references), and keeps the chosen owners as functions change.
 
+use std::collections::BTreeSet;
+
 use super::{ClusterState, CommandResult, Reply};
 use crate::accounts::{Action, Pattern};
 use crate::functions::{Function, LaunchHealth};
 use crate::ids::{AccountName, FunctionName};
 use crate::references::{Command, GrantMark, Owner, REFERENCES_SINCE};
 use crate::rejection::{Rejection, ResourceKind};
+use crate::teams::TEAMS_SINCE;
 
 impl ClusterState {
     /// The account that has this name now.
@@ -74,14 +77,52 @@ impl ClusterState {
             && chosen.is_none_or(|chosen| !self.has_other_owner(function, account, chosen))
     }
 
-    /// Whether a function may subscribe to an account's events. Their sender names no function, so neither `public` nor a
-    /// grant that has followed a transfer is enough.
+    /// Whether a function may subscribe to an account's events. Their sender names no function, so the permission to invoke it
+    /// is not enough: any developer can create one that is public or that a pattern covers, or can share one.
     pub fn may_get_events(&self, function: &FunctionName, sender: &AccountName) -> bool {
-        let account = self.accounts.get(sender.as_str());
+        let (Some(known), Some(account)) =
+            (self.functions.get(function.as_str()), self.accounts.get(sender.as_str()))
+        else {
+            return false;
+        };
+        let is_trusted = self.version < TEAMS_SINCE
+            || self.accounts.is_admin(&known.owner)
+            || self.references.earlier_filters.get(function) == Some(&known.current().spec.background.events);
         self.allows_itself(sender, Action::Invoke, function)
-            && (self.owner_of(function).is_some_and(|owner| owner.account == *sender)
+            && (known.owner == *sender
                 || self.is_chosen_by_admin(sender, function)
-                || account.is_some_and(|known| known.is_granted(Action::Invoke, function, || true)))
+                || is_trusted && account.is_granted(Action::Invoke, function, || true))
+    }
+
+    /// When the cluster reaches [`TEAMS_SINCE`], no subscriber loses its events.
+    pub(super) fn keep_subscribers(&mut self) {
+        for (name, function) in self.functions.iter() {
+            let filters = &function.current().spec.background.events;
+            if !filters.is_empty() {
+                self.references.earlier_filters.insert(name.clone(), filters.clone());
+            }
+        }
+    }
+
+    /// After a grant was set: it is for the present owner, unless the change takes an action away or repeats one that did.
+    pub(super) fn renew_grant(
+        &mut self,
+        account: &AccountName,
+        pattern: &Pattern,
+        before: &BTreeSet<Action>,
+        after: &BTreeSet<Action>,
+    ) {
+        let Ok(function) = FunctionName::new(pattern.as_str()) else { return };
+        let (grant, references) = ((account.clone(), function), &mut self.references);
+        if !after.is_superset(before) {
+            let is_for_earlier =
+                references.grants.contains_key(&grant) || references.subscribers.contains_key(&grant);
+            if is_for_earlier && self.version >= TEAMS_SINCE {
+                references.marks.entry(grant).or_insert(GrantMark::Narrowed);
+            }
+        } else if after != before || references.marks.get(&grant) != Some(&GrantMark::Narrowed) {
+            self.forget_granted_owner(account, pattern);
+        }
     }
 
     pub(super) fn references_command(&mut self, command: &Command) -> CommandResult {
@@ -176,6 +217,7 @@ impl ClusterState {
         }
         let references = &mut self.references;
         references.targets.remove(name);
+        references.earlier_filters.remove(name);
         for (account, _) in self.accounts.iter().filter(|(_, known)| known.grants.contains_key(&pattern)) {
             let grant = (account.clone(), name.clone());
             if present.is_none() {

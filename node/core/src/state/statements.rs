@@ -7,6 +7,7 @@ use super::charges::Shares;
 use crate::ids::{AccountName, PlanName};
 use crate::plans::Tenure;
 use crate::statement::{Line, Minimum, Rows, Statement, Terms};
+use crate::teams::TEAMS_SINCE;
 use crate::units::{Millis, Month, Timestamp};
 
 /// Selects whose usage a statement includes, because an account may reuse the name of a deleted one.
@@ -91,6 +92,9 @@ impl ClusterState {
             });
             let span = tenure.from.max(month.start())..tenure.until.min(month.next().start());
             let minimums = match is_prorated {
+                _ if plan.is_none() && self.version >= TEAMS_SINCE && self.began_after(account, month) => {
+                    Vec::new()
+                }
                 true => self.plans.minimums(account, span.clone()),
                 false => vec![Minimum {
                     span: span.clone(),

@@ -1,10 +1,11 @@
 //! Who depends on a function, and how its routes pass to a successor.
 
 use super::{ClusterState, CommandResult, Reply};
-use crate::accounts::{Action, Pattern};
+use crate::accounts::{Action, Limits, Pattern};
 use crate::functions::{Function, Route};
 use crate::ids::{AccountName, FunctionName};
 use crate::rejection::{Rejection, ResourceKind};
+use crate::teams::TEAMS_SINCE;
 
 impl ClusterState {
     /// The other functions that send it requests, events or results. With each, whether it does so from settings, or an earlier version that
@@ -45,7 +46,14 @@ impl ClusterState {
         };
         let others = routes.iter().filter(|route| !self.functions.holder_of(route).is_some_and(gives));
         self.functions.check_routes(name, &others.cloned().collect::<Vec<_>>(), by, is_admin)?;
-        self.functions.take_routes(name, routes)?;
+        if self.version < TEAMS_SINCE {
+            self.functions.take_routes(name, routes, &Limits::default())?;
+            return Ok(Reply::Done);
+        }
+        let (mut functions, before) = (self.functions.clone(), self.packages_of(name));
+        functions.take_routes(name, routes, &self.limits_of(owner))?;
+        self.functions = functions;
+        self.after_new_version(name, &before);
         Ok(Reply::Done)
     }
 }
