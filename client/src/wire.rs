@@ -59,8 +59,14 @@ impl Wire<'_> {
     }
 
     pub async fn set_owner(self, name: &str, account: &str) -> Result<Function, Error> {
+        self.transfer(name, account, false).await
+    }
+
+    /// With `use_existing_secrets`, the app takes the new owner's values of the secrets that both accounts have.
+    pub async fn transfer(self, name: &str, account: &str, use_existing_secrets: bool) -> Result<Function, Error> {
         let body = ChangeOwner { account: account.to_owned() };
-        Ok(self.0.put(&["v1", "functions", name, "owner"], &[], &body).await?.1)
+        let query: &[_] = if use_existing_secrets { &[("use_existing_secrets", "true")] } else { &[] };
+        Ok(self.0.put(&["v1", "functions", name, "owner"], query, &body).await?.1)
     }
 
     pub async fn start_function(self, name: &str) -> Result<Function, Error> {

@@ -6,7 +6,6 @@ pub(super) mod spec;
 use axum::Json;
 use axum::extract::State;
 use http::StatusCode;
-use muster_api as api;
 use muster_api::ErrorCode;
 use muster_core::accounts::{Action, Right};
 use muster_core::functions::{Command, Function, PutOutcome, Spec};
@@ -28,14 +27,15 @@ use utoipa_axum::routes;
 
 use super::app::App;
 use super::app_hosts::Origin;
-use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
+use super::extract::{Caller, JsonBody, Params, Path, Read};
 use super::paging::{Page, PageParams, Paged};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new()
-        .routes(routes!(list_functions))
-        .routes(routes!(put_function, get_function, delete_function))
-        .routes(routes!(set_owner))
+    OpenApiRouter::new().routes(routes!(list_functions)).routes(routes!(
+        put_function,
+        get_function,
+        delete_function
+    ))
 }
 
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
@@ -268,29 +268,6 @@ async fn delete_function(
     let command = Command::Delete { name, force: params.force };
     caller.change(&app, Any::Functions(command)).await?;
     Ok(StatusCode::NO_CONTENT)
-}
-
-/// Transfers a function to another account.
-///
-/// For admins. The new owner pays for instances that are launched from now on, and also owns the function's packages.
-#[utoipa::path(
-    put,
-    path = "/v1/functions/{name}/owner",
-    request_body(content = api::ChangeOwner, description = "The new owner."),
-    responses((status = 200, description = "The function.", body = wire::Function), (status = 404), (status = 409))
-)]
-async fn set_owner(
-    State(app): State<App>,
-    caller: Caller,
-    Path(name): Path<String>,
-    _: Params<NoParams>,
-    JsonBody(body): JsonBody<api::ChangeOwner>,
-) -> Result<Json<wire::Function>, ApiError> {
-    caller.must_be_admin()?;
-    let name = FunctionName::new(&name)?;
-    let command = Command::SetOwner { name: name.clone(), owner: AccountName::new(&body.account)? };
-    caller.change(&app, Any::Functions(command)).await?;
-    Ok(Json(find(&app.consensus.state().state, &caller, &name, app.consensus.now())?))
 }
 
 /// Whether the caller may see that the function exists.

@@ -62,6 +62,7 @@ mod statements;
 mod streams;
 mod teams;
 mod tickets;
+mod transfers;
 mod usage;
 mod usage_webhook;
 mod uses;
@@ -130,6 +131,7 @@ const ADMIN: &[Resource] = &[
     statements::routes,
     teams::routes,
     tickets::routes,
+    transfers::routes,
     usage::routes,
     usage_webhook::routes,
     uses::routes,

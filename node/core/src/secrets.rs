@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::accounts;
 use crate::ids::{AccountName, ChangeId, InvalidId, SealingKeyId};
+use crate::layout::Since;
 use crate::rejection::{Rejection, ResourceKind};
 use crate::units::Timestamp;
 use crate::version::Version;
@@ -158,6 +159,9 @@ pub struct Secret {
     pub changed_at: Timestamp,
     /// The change that set it, to recognize a repetition.
     change: ChangeId,
+    /// The account that the value was encrypted for, if a transfer has copied it from there.
+    #[serde(with = "Since::<17>")]
+    pub sealed_for: Option<AccountName>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -308,10 +312,19 @@ impl Secrets {
         if continues {
             self.begun.remove(owner);
         }
-        let secret = Secret { value, key, created_at, changed_at: now, change };
+        let secret = Secret { value, key, created_at, changed_at: now, change, sealed_for: None };
         self.by_name.insert((owner.clone(), name.clone()), Arc::new(secret));
         self.key = Some(key);
         Ok(true)
+    }
+
+    /// Does nothing if `from` has no such secret.
+    pub(crate) fn copy(&mut self, name: &SecretName, from: &AccountName, to: &AccountName) {
+        if let Some(secret) = self.get(from, name) {
+            let sealed_for = Some(secret.sealed_for.as_ref().unwrap_or(from).clone());
+            self.by_name
+                .insert((to.clone(), name.clone()), Arc::new(Secret { sealed_for, ..Secret::clone(secret) }));
+        }
     }
 
     pub(crate) fn delete(&mut self, owner: &AccountName, name: &SecretName) -> Result<(), Rejection> {

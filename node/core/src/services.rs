@@ -124,6 +124,13 @@ impl Services {
         Ok(())
     }
 
+    /// Adds an account to a service, if that exists.
+    pub(crate) fn allow(&mut self, name: &str, account: &AccountName) -> Result<(), Rejection> {
+        let Some(mut service) = self.get(name).cloned() else { return Ok(()) };
+        service.accounts.insert(account.clone());
+        self.put(name, &service)
+    }
+
     pub(crate) fn delete(&mut self, name: &str) -> Result<(), Rejection> {
         self.by_name.remove(name).map(drop).ok_or_else(|| Rejection::missing(ResourceKind::Service, name))
     }

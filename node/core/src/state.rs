@@ -54,6 +54,7 @@ mod sleep;
 mod statements;
 mod teams;
 mod tickets;
+mod transfers;
 mod uses;
 mod versions;
 mod volume_use;

@@ -163,7 +163,7 @@ impl Store {
         self.plain.get(&id)
     }
 
-    fn find(&self, id: CallId) -> Option<(BlockId, Arc<Call>)> {
+    pub(super) fn find(&self, id: CallId) -> Option<(BlockId, Arc<Call>)> {
         let blocks = self.blocks.range(BlockId { newest: id, number: 0 }..);
         let mut candidates = blocks.filter(|(_, block)| block.may_have(id));
         candidates.find_map(|(name, block)| {

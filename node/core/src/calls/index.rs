@@ -98,7 +98,7 @@ impl Calls {
 
     /// Removes the queue and the share of an account if they are empty. Otherwise moves their later calls into blocks, and the
     /// next ones out of them.
-    fn tidy(&mut self, key: &LaneKey, account: &AccountName) {
+    pub(super) fn tidy(&mut self, key: &LaneKey, account: &AccountName) {
         let queue = |calls: &Self| Some(calls.lanes.get(key)?.accounts.get(account)?.waiting.next_move());
         while let Some(Some(next)) = queue(self)
             && self.shift(next)

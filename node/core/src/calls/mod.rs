@@ -17,6 +17,7 @@ mod lost;
 mod pool;
 mod retry;
 mod schedules;
+mod transfer;
 mod webhook_secret;
 
 use std::collections::{BTreeMap, BTreeSet};

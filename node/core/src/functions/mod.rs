@@ -24,6 +24,7 @@ mod settings;
 mod spec;
 mod take_routes;
 mod traffic;
+mod transfer;
 mod webhook;
 mod workers;
 
@@ -54,6 +55,7 @@ pub use scaling::*;
 pub use settings::{PUBLISHED_MAX, Qualifier, Settings};
 pub use spec::*;
 pub use traffic::*;
+pub use transfer::Transfer;
 pub use webhook::*;
 pub use workers::{APPS_SINCE, WorkerSpec};
 
@@ -94,7 +96,7 @@ pub enum Command {
         name: FunctionName,
         force: bool,
     },
-    /// Changes the owner, who pays for instances that are launched from now on.
+    /// Changes the owner of a function that uses nothing else. From cluster version 17 on, nodes propose `Transfer` instead.
     SetOwner {
         name: FunctionName,
         owner: AccountName,
@@ -166,6 +168,7 @@ pub enum Command {
         routes: Vec<Route>,
         by: AccountName,
     },
+    Transfer(Transfer),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -586,30 +589,6 @@ impl Functions {
         let mut function = self.copy_of(name)?;
         function.deployed_by(name, change)?.passed_probe = true;
         self.by_name.insert(name.clone(), Arc::new(function));
-        Ok(())
-    }
-
-    /// Earlier versions are dropped: their code would get the secrets of the new owner. `limits`: those of the new owner.
-    pub(crate) fn set_owner(
-        &mut self,
-        name: &FunctionName,
-        owner: &AccountName,
-        limits: &Limits,
-    ) -> Result<(), Rejection> {
-        let known = self.by_name.get(name).ok_or_else(|| Rejection::missing(ResourceKind::Function, name))?;
-        if known.owner == *owner {
-            return Ok(());
-        }
-        let mut function = Function { owner: owner.clone(), ..Function::clone(known) };
-        function.versions.drain(..function.versions.len() - 1);
-        function.aliases.clear();
-        if function.qualified.is_some() {
-            function.qualified_mut().settings.clear();
-            function.qualified_mut().edits += 1;
-        }
-        function.health_by_version.clear();
-        self.check_new(&function, limits)?;
-        self.replace(name, Some(function));
         Ok(())
     }
 

@@ -76,13 +76,11 @@ impl ClusterState {
                 }
                 let (limits, before) = (self.limits_of(owner), self.packages_of(name));
                 self.functions.set_owner(name, owner, &limits)?;
-                self.give_instances(name, owner);
-                self.after_new_version(name, &before);
-                self.packages.give(&self.packages_of(name), owner);
-                self.charge_packages();
+                self.follow_owner(name, owner, &before);
                 // The previous owner may have no other permission for it.
                 Ok(Reply::Revoked)
             }
+            Command::Transfer(transfer) => self.transfer(transfer),
             Command::Pin { name, change, image } => {
                 self.functions.pin(name, *change, *image)?;
                 Ok(Reply::Done)

@@ -99,7 +99,7 @@ impl Leader {
         let converter =
             self.secrets.converter(values.iter().map(|(_, value)| value.key).collect(), key).await?;
         for (place, value) in values {
-            let Some(converted) = converter.convert(&place, &value) else { continue };
+            let Some(converted) = converter.convert(state, &place, &value) else { continue };
             let (first, rest) = converted.split_at(if converted.len() > PART_MAX { PART_MAX } else { 0 });
             if !first.is_empty() {
                 commit(&self.consensus, Command::BeginValue { part: Sealed(first.into()) }).await?;

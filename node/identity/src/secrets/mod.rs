@@ -251,7 +251,7 @@ impl Secrets {
                 secret.ok_or_else(|| SecretError::Unset { account: account.clone(), name: name.clone() })?;
             let key = self.key(Some(secret.key)).await;
             let key = key.ok_or_else(|| SecretError::KeyLost { name: name.clone(), key: secret.key })?;
-            let value = key.open(account, name, &secret.value.0);
+            let value = key.open(secret.sealed_for.as_ref().unwrap_or(account), name, &secret.value.0);
             let value = value.ok_or_else(|| SecretError::Damaged(name.clone()))?;
             values.insert(name.clone(), SecretValue::new(value));
         }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use muster_core::ClusterState;
 use muster_core::ids::SealingKeyId;
 use muster_core::rotation::Place;
 use muster_core::secrets::Encrypted;
@@ -66,9 +67,12 @@ impl Secrets {
 
 impl Converter {
     /// `None` if the value is damaged, or its key is lost.
-    pub(crate) fn convert(&self, place: &Place, value: &Encrypted) -> Option<Vec<u8>> {
+    pub(crate) fn convert(&self, state: &ClusterState, place: &Place, value: &Encrypted) -> Option<Vec<u8>> {
         let (kind, name) = match place {
-            Place::Secret { owner, name } => (owner.as_str(), name.to_string()),
+            Place::Secret { owner, name } => (
+                state.secrets.get(owner, name)?.sealed_for.as_ref().unwrap_or(owner).as_str(),
+                name.to_string(),
+            ),
             Place::SigningKey { id, .. } => Purpose::SigningKey(*id).associated_data(),
             Place::Certificate { host } => Purpose::Certificate(host).associated_data(),
             Place::AcmeAccount => Purpose::AcmeAccount.associated_data(),

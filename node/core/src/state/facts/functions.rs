@@ -9,6 +9,7 @@ use crate::audit::Change;
 use crate::functions::{self, Alias, Edit, Program, Spec, SpecEdit, WORKERS_SINCE};
 use crate::ids::{FunctionName, VolumeId};
 use crate::references::{self, REFERENCES_SINCE};
+use crate::teams::TEAMS_SINCE;
 use crate::tickets::TICKETS_SINCE;
 use crate::version::Version;
 use crate::volumes::{self, Origin, VOLUMES_SINCE};
@@ -30,6 +31,12 @@ pub(super) fn function(command: &functions::Command) -> Facts<'_> {
         C::SetOwner { name, owner } => audited(FIRST, Admins, Function(name), move |_| {
             Change::new("function.owner", name, format_args!("`{owner}`"))
         }),
+        C::Transfer(functions::Transfer { name, owner, uses_existing, .. }) => {
+            audited(TEAMS_SINCE, Admins, Function(name), move |_| {
+                let secrets = if *uses_existing { ", with its existing secrets" } else { "" };
+                Change::new("function.owner", name, format_args!("`{owner}`{secrets}"))
+            })
+        }
         C::Pin { .. } => unaudited(FIRST, Admins, Nothing),
         C::RollBack { name, to, by, .. } => audited(FIRST, manager(by, name), Function(name), move |_| {
             let to = to.map_or("the last one that worked".to_owned(), |to| format!("version {to}"));

@@ -1,0 +1,92 @@
+//! Transfers an app to another account.
+
+use std::collections::BTreeSet;
+
+use axum::Json;
+use axum::extract::State;
+use muster_api as api;
+use muster_core::Command as Any;
+use muster_core::functions::{Command, Transfer};
+use muster_core::ids::{AccountName, ChangeId, FunctionName};
+use muster_core::secrets::SecretName;
+use muster_core::teams::TEAMS_SINCE;
+use muster_problem::ApiError;
+use muster_util::random;
+use muster_wire as wire;
+use serde::Deserialize;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::app::App;
+use super::extract::{Caller, JsonBody, Params, Path};
+use super::functions::find;
+
+pub(super) fn routes() -> OpenApiRouter<App> {
+    OpenApiRouter::new().routes(routes!(set_owner))
+}
+
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields, default)]
+#[into_params(parameter_in = Query)]
+struct TransferParams {
+    /// Where the new owner has another value under the name of one of the app's secrets, let the app use that value.
+    #[param(default = false)]
+    use_existing_secrets: bool,
+}
+
+/// Transfers a function to another account.
+///
+/// For admins. Its workers, volumes, packages, aliases and the former owner's waiting jobs move with it, and the new owner gets its
+/// secrets and services. Otherwise nothing changes, and the error lists all that is missing.
+#[utoipa::path(
+    put,
+    path = "/v1/functions/{name}/owner",
+    params(TransferParams),
+    request_body(content = api::ChangeOwner, description = "The new owner."),
+    responses((status = 200, description = "The function.", body = wire::Function), (status = 404), (status = 409))
+)]
+async fn set_owner(
+    State(app): State<App>,
+    caller: Caller,
+    Path(name): Path<String>,
+    Params(params): Params<TransferParams>,
+    JsonBody(body): JsonBody<api::ChangeOwner>,
+) -> Result<Json<wire::Function>, ApiError> {
+    caller.must_be_admin()?;
+    let (name, owner) = (FunctionName::new(&name)?, AccountName::new(&body.account)?);
+    app.consensus.linearize().await?;
+    let command = match app.consensus.version() >= TEAMS_SINCE {
+        true => Command::Transfer(Transfer {
+            equal: equal_secrets(&app, &name, &owner).await,
+            name: name.clone(),
+            owner,
+            uses_existing: params.use_existing_secrets,
+            change: ChangeId(random::id()),
+        }),
+        false => Command::SetOwner { name: name.clone(), owner },
+    };
+    caller.change(&app, Any::Functions(command)).await?;
+    Ok(Json(find(&app.consensus.state().state, &caller, &name, app.consensus.now())?))
+}
+
+/// The secrets of a function that `account` has with the same value. One that cannot be decrypted counts as different.
+async fn equal_secrets(app: &App, name: &FunctionName, account: &AccountName) -> BTreeSet<SecretName> {
+    let state = app.consensus.cluster_state();
+    let mut equal = BTreeSet::new();
+    let Some(function) = state.functions.get(name.as_str()) else { return equal };
+    let needed =
+        BTreeSet::from_iter(function.versions().iter().flat_map(|version| version.spec.needed_secrets()));
+    for secret in needed {
+        let names = BTreeSet::from([secret.clone()]);
+        if let Ok(theirs) = app.secrets.reveal(account, &names).await
+            && app
+                .secrets
+                .reveal(&function.owner, &names)
+                .await
+                .is_ok_and(|own| own[secret].reveal() == theirs[secret].reveal())
+        {
+            equal.extend(names);
+        }
+    }
+    equal
+}

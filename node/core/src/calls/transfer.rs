@@ -1,0 +1,48 @@
+//! Lets the jobs that a function's owner has sent follow the function to its next owner.
+
+use std::sync::Arc;
+
+use super::{Call, Calls, LaneKey, Outcome};
+use crate::ids::FunctionName;
+use crate::references::Owner;
+
+impl Calls {
+    /// The unfinished jobs and the dead letters. Those of other senders stay with the owner that their senders chose.
+    pub(crate) fn give_jobs(&mut self, function: &FunctionName, from: &Owner, to: &Owner) {
+        if !self.shares.contains_key(&from.account) {
+            return;
+        }
+        let follows = |call: &Call| {
+            (&call.function, &call.account) == (function, &from.account)
+                && call.is_job()
+                && (!call.phase.is_ended() || call.is_dead_letter())
+                && call.accepted_at >= from.created_at
+                && call.recipient.as_deref().is_none_or(|recipient| recipient == from)
+        };
+        for id in Vec::from_iter(self.newest(None).filter(|(_, call)| follows(call)).map(|(id, _)| id)) {
+            // Unlike `replace`, this decompresses each block only once.
+            if let Some((block, _)) = self.all.plain(id).is_none().then(|| self.all.find(id)).flatten() {
+                self.unpack(block);
+            }
+            let before = self.remove_plain(id).expect("it is in no block");
+            let call = Call {
+                account: to.account.clone(),
+                recipient: Some(Box::new(to.clone())),
+                // An earlier one would belong to a deleted account with the same name.
+                accepted_at: before.accepted_at.max(to.created_at),
+                // Like logs, the output of earlier attempts does not pass to the next owner.
+                last: before
+                    .last
+                    .as_deref()
+                    .map(|last| Box::new(Outcome { problem: None, answer: None, ..*last })),
+                ..Call::clone(&before)
+            };
+            self.feeds.track(id, Some(&before), Some(&call));
+            self.index(id, &call, true);
+            self.all.insert(id, Arc::new(call));
+        }
+        for owner in [from, to] {
+            self.tidy(&LaneKey::from(function.clone()), &owner.account);
+        }
+    }
+}
