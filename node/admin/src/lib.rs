@@ -67,6 +67,7 @@ mod usage;
 mod usage_webhook;
 mod uses;
 mod versions;
+mod visits;
 mod volumes;
 
 use std::sync::{Arc, LazyLock};
@@ -136,6 +137,7 @@ const ADMIN: &[Resource] = &[
     usage_webhook::routes,
     uses::routes,
     versions::routes,
+    visits::routes,
     volumes::routes,
 ];
 

@@ -77,3 +77,26 @@ pub struct Caller {
     /// The memberships of the key's account.
     pub teams: Vec<Member>,
 }
+
+/// `POST /v1/visits`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct BeginVisit {
+    /// The host name of the app, without a port.
+    pub host: String,
+    /// The page to return to, with its query.
+    pub path: String,
+    /// What the app's host has sent with the browser.
+    pub challenge: String,
+}
+
+/// The response to `POST /v1/visits`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct BegunVisit {
+    /// The path and query at the app's host where the browser gets its cookie, within a minute.
+    pub location: String,
+}

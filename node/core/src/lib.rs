@@ -71,6 +71,7 @@ pub mod teams;
 pub mod tickets;
 pub mod units;
 pub mod version;
+pub mod visits;
 pub mod volumes;
 pub mod window;
 pub mod zones;

@@ -65,6 +65,13 @@ impl Settings {
         }
     }
 
+    /// Apps share the dashboard's listener and any proxy before it, so they have its scheme and port.
+    pub(crate) fn origin_of_app(&self, app: &str, uri: &Uri, headers: &HeaderMap) -> String {
+        let host = host_of(uri, headers);
+        let scheme = if self.is_https(headers) { "https" } else { "http" };
+        format!("{scheme}://{app}{}", &host[name_of(host).len()..])
+    }
+
     pub(crate) fn is_https(&self, headers: &HeaderMap) -> bool {
         let says_https = || headers.get(FORWARDED_PROTO).is_some_and(|proto| proto == "https");
         self.is_https || self.has_proxy && says_https()

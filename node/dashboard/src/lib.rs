@@ -55,6 +55,9 @@ use state::Dashboard;
 /// No scripts, styles or requests but those of this host, and no page may embed these.
 const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                               form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
+/// Browsers apply `form-action` also to the redirects after a form.
+const LEAVING_POLICY: &str =
+    "default-src 'none'; style-src 'self'; img-src 'self'; frame-ancestors 'none'; base-uri 'none'";
 const OPENER_POLICY: HeaderName = HeaderName::from_static("cross-origin-opener-policy");
 
 /// The pages under `/ui/`.
@@ -78,6 +81,7 @@ fn pages() -> Router<Dashboard> {
         .route("/ui/nodes", get(nodes::show))
         .route("/ui/nodes/{id}", post(nodes::change))
         .route("/ui/usage", get(usage::show))
+        .route(sign_in::visit::PATH, get(sign_in::visit::open))
         .merge(accounts::routes())
         .merge(functions::routes())
         .merge(secrets::routes())
@@ -96,9 +100,14 @@ fn guarded(routes: Router<Dashboard>, dashboard: &Dashboard) -> Router {
 }
 
 async fn protect(mut response: Response<Body>) -> Response<Body> {
+    let policy = if response.extensions().get::<sign_in::LeadsToApp>().is_some() {
+        LEAVING_POLICY
+    } else {
+        CONTENT_POLICY
+    };
     let headers = response.headers_mut();
     let mut set = |name, value| headers.insert(name, HeaderValue::from_static(value));
-    set(CONTENT_SECURITY_POLICY, CONTENT_POLICY);
+    set(CONTENT_SECURITY_POLICY, policy);
     set(OPENER_POLICY, "same-origin");
     set(REFERRER_POLICY, "same-origin");
     set(X_CONTENT_TYPE_OPTIONS, "nosniff");

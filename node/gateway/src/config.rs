@@ -26,6 +26,9 @@ pub struct Config {
     /// From `http.apps_domain`. Set by the node.
     #[serde(skip)]
     pub apps: Option<AppHosts>,
+    /// From `http.dashboard_host`. Set by the node.
+    #[serde(skip)]
+    pub dashboard_host: Option<String>,
     /// The networks (`"10.0.0.0/8"`) or addresses of proxies and load balancers in front of this node. Their
     /// `Forwarded` and `X-Forwarded-…` headers reach functions, and limits per address count the client behind them.
     /// List only proxies that set these headers themselves.
@@ -75,6 +78,7 @@ impl Default for Config {
             node: NodeId::default(),
             is_https: false,
             apps: None,
+            dashboard_host: None,
             trusted_proxies: Vec::new(),
             anonymous_requests_per_second: 0,
             anonymous_in_flight: 0,

@@ -51,6 +51,7 @@ pub use admission::admit::called_qualifier;
 pub use admission::cors::CorsRequest;
 pub use admission::key_uses::KeyUses;
 pub use admission::routes::{Routing, host_name};
+pub use admission::visits::RETURN_PATH;
 pub use config::{Config, ConfigError};
 pub use deps::{BoxFuture, CallLimitError, ControlPlane, InstancePauser, LimitedCall, Meter, MeterError};
 pub use error::Refusal;

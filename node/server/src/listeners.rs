@@ -102,6 +102,9 @@ struct PublicService {
 impl PublicService {
     async fn handle(self: Arc<Self>, mut request: Request<Incoming>, caller: Caller) -> Response<Body> {
         let PublicService { gateway, app, .. } = &*self;
+        if request.uri().path() == muster_gateway::RETURN_PATH {
+            return gateway.finish_sign_in(&request);
+        }
         let is_dashboard = app.dashboard.is_own_host(request.uri(), request.headers());
         let routing = if is_dashboard { Routing::NoRoutes } else { gateway.route(&mut request) };
         redirect_cancel(&app.calls, &mut request);

@@ -163,7 +163,9 @@ impl Services {
         let tasks = Tasks::default();
         let meter = Meter::spawn(node, incarnation, store.journal(), consensus.clone(), &tasks);
         let (is_https, apps) = (config.is_https(), config.app_hosts());
-        let gateway_config = muster_gateway::Config { node, is_https, apps, ..config.gateway.clone() };
+        let dashboard_host = config.http.dashboard_host.clone();
+        let gateway_config =
+            muster_gateway::Config { node, is_https, apps, dashboard_host, ..config.gateway.clone() };
         let dashboard = muster_dashboard::Settings {
             host: config.http.dashboard_host.clone(),
             is_https: gateway_config.is_https,

@@ -44,6 +44,10 @@ pub(super) async fn announce(client: &Client, deployed: &DeployedFunction) {
     }
     if spec.webhook.is_some() {
         note("  requests need the webhook's signature or an API key");
+    } else if !spec.public && (app_url.is_some() || !spec.routes.is_empty()) {
+        note(
+            "  programs need an API key, and browsers sign in: `muster grant` admits an account, and --public everyone",
+        );
     } else if !spec.public {
         note("  requests need an API key, which a browser does not send: --public admits everyone");
     }

@@ -205,10 +205,21 @@ impl Accounts {
     /// has expired.
     pub fn authenticate(&self, key: &str, now: Timestamp) -> Result<&AccountName, Unauthenticated> {
         let (id, secret) = parse_key(key).ok_or(Unauthenticated::Malformed)?;
+        self.holder(id, now, |key| key.hash.matches(secret))
+    }
+
+    /// The account of a valid key, if the caller has proved to have that.
+    #[inline]
+    pub(crate) fn holder(
+        &self,
+        id: KeyId,
+        now: Timestamp,
+        is_proved: impl FnOnce(&Key) -> bool,
+    ) -> Result<&AccountName, Unauthenticated> {
         let owner = self.key_owners.get(&id).ok_or(Unauthenticated::Unknown)?;
         let account = self.by_name.get(owner).ok_or(Unauthenticated::Unknown)?;
         let key = account.keys.get(&id).ok_or(Unauthenticated::Unknown)?;
-        if !key.hash.matches(secret) {
+        if !is_proved(key) {
             return Err(Unauthenticated::Unknown);
         }
         match account.end_of(key)? {

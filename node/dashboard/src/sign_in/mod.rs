@@ -3,16 +3,17 @@
 mod link;
 mod local_sessions;
 mod provider;
+pub(crate) mod visit;
 
-use axum::Router;
 use axum::body::Body;
 use axum::extract::{Form, Query, State};
 use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
+use axum::{Extension, Router};
 use data_encoding::BASE64URL_NOPAD;
 use http::header::SET_COOKIE;
 use http::{Extensions, HeaderMap, HeaderName, Method, StatusCode};
-use maud::{Markup, html};
+use maud::html;
 use muster_api::{Cluster, CreatedSession};
 use serde::Deserialize;
 
@@ -28,6 +29,10 @@ use crate::visitor::{ACCOUNT_COOKIE, SESSION_COOKIE, VerifiedForm, Visitor, cook
 const PATH: &str = "/ui/sign-in";
 const SESSION_S: u32 = 12 * 3600;
 
+/// In the extensions of a page whose form leads on to an app.
+#[derive(Clone, Copy)]
+pub(crate) struct LeadsToApp;
+
 pub(crate) fn routes() -> Router<Dashboard> {
     Router::new()
         .route(PATH, get(show).post(with_key))
@@ -40,11 +45,11 @@ async fn show(
     State(dashboard): State<Dashboard>,
     extensions: Extensions,
     Query(link): Query<Link>,
-) -> Markup {
+) -> Response {
     form(&dashboard, extensions, &link, None).await
 }
 
-async fn form(dashboard: &Dashboard, extensions: Extensions, link: &Link, problem: Option<&str>) -> Markup {
+async fn form(dashboard: &Dashboard, extensions: Extensions, link: &Link, problem: Option<&str>) -> Response {
     let banner = public_banner(&Visitor::new(dashboard, String::new(), extensions.clone())).await;
     // A provider that cannot be read keeps its button, which then leads to the reason.
     let found = provider::provider(dashboard, extensions).await;
@@ -68,7 +73,8 @@ async fn form(dashboard: &Dashboard, extensions: Extensions, link: &Link, proble
             p.quiet { "The session lasts 12 hours, or until you sign out or the key is revoked." }
         }
     };
-    frame("Sign in", None, content)
+    let leads_to_app = link.path().starts_with(visit::PATH).then_some(Extension(LeadsToApp));
+    (leads_to_app, frame("Sign in", None, content)).into_response()
 }
 
 #[derive(Deserialize)]

@@ -8,6 +8,7 @@ use muster_core::accounts::{Action, NO_KEY, Unauthenticated, parse_key};
 use muster_core::ids::{AccountName, KeyId};
 use muster_core::instance_key::is_instance_key;
 use muster_core::units::Timestamp;
+use muster_core::visits::Visit;
 use muster_core::{Caller, ClusterState};
 
 use crate::error::{ErrorKind, InvocationError};
@@ -18,6 +19,8 @@ pub(crate) enum Credential<'a> {
     Key(Cow<'a, str>),
     /// A key with `Muster-As`.
     Acting(Cow<'a, str>, AccountName),
+    /// The cookie of a browser.
+    Visit(Visit),
 }
 
 impl<'a> Credential<'a> {
@@ -39,12 +42,14 @@ impl<'a> Credential<'a> {
             Credential::Acting(key, account) => {
                 Credential::Acting(Cow::Owned(key.as_ref().to_owned()), account.clone())
             }
+            Credential::Visit(visit) => Credential::Visit(*visit),
         }
     }
 
     pub(crate) fn key(&self) -> Option<&str> {
         match self {
             Credential::Key(key) | Credential::Acting(key, _) => Some(key),
+            Credential::Visit(_) => None,
         }
     }
 
@@ -58,6 +63,7 @@ impl<'a> Credential<'a> {
         match self {
             Credential::Key(key) => parse_key(key).map(|(id, _)| id),
             Credential::Acting(..) => None,
+            Credential::Visit(visit) => Some(visit.key),
         }
     }
 
@@ -72,6 +78,9 @@ impl<'a> Credential<'a> {
                 Ok(state.calling_instance(key).map_err(refused)?.owner)
             }
             Credential::Key(key) => state.authenticate(key, now).map_err(refused),
+            Credential::Visit(visit) => {
+                state.visitor(*visit, now).ok_or_else(|| refused(Unauthenticated::Unknown))
+            }
             Credential::Acting(key, account) => {
                 let forbidden = |why: String| InvocationError::not_started(ErrorKind::Forbidden, why);
                 if is_instance_key(key) {

@@ -10,6 +10,7 @@ use muster_core::{ClusterState, mutant};
 use super::admit::{AdmittedRequest, PermissionCheck, admit};
 use super::credential::Credential;
 use super::lease::Needs;
+use super::visits::visit_of;
 use crate::error::InvocationError;
 use crate::gateway::Gateway;
 
@@ -26,8 +27,16 @@ pub(crate) async fn admit_fresh(
     let state = permissions(gateway, credential.and_then(Credential::key));
     let admit = |state: &Arc<ClusterState>| {
         let now = gateway.control.now();
-        let mut admitted =
-            admit(state, now, head, credential, &gateway.config, address, &gateway.alias_calls)?;
+        let with = |credential: Option<&Credential<'_>>| {
+            admit(state, now, head, credential, &gateway.config, address, &gateway.alias_calls)
+        };
+        let mut admitted = match with(credential) {
+            // Only then, so that a public app neither learns who its visitors are nor bills them.
+            Err(error) if credential.is_none() && error.code() == ErrorCode::NoKey => {
+                with(Some(&Credential::Visit(visit_of(state, now, head).ok_or(error)?)))
+            }
+            decided => decided,
+        }?;
         if let Some((by, account)) = credential.and_then(|credential| credential.acting(state, now)) {
             gateway.key_uses.note_acting(state, by, account);
         }

@@ -10,4 +10,5 @@ pub(crate) mod key_uses;
 pub(crate) mod lease;
 mod max_forwards;
 pub(crate) mod routes;
+pub(crate) mod visits;
 pub(crate) mod webhook;

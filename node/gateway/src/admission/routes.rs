@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use http::header::HOST;
 use http::uri::{Authority, PathAndQuery};
-use http::{Request, Uri};
+use http::{HeaderMap, Request, Uri};
 use muster_core::functions::AppHosts;
 use muster_core::ids::FunctionName;
 
@@ -32,7 +32,7 @@ impl Gateway {
         if !state.functions.has_routes() && apps.is_none() {
             return Routing::NoRoutes;
         }
-        let host = borrowed_host_name(request);
+        let host = host_name_in(request.uri(), request.headers());
         if let Some((function, route)) = state.functions.route(&host, request.uri().path()) {
             let alias = route.alias.as_ref().map(|alias| format!(":{alias}")).unwrap_or_default();
             let rewritten = rewrite(request, function, &alias, RoutePrefix::Route(route.prefix.clone()));
@@ -73,12 +73,12 @@ fn rewrite<B>(
 
 /// The host name that a request asks for: in lower case, without a port and a final dot.
 pub fn host_name<B>(request: &Request<B>) -> String {
-    borrowed_host_name(request).into_owned()
+    host_name_in(request.uri(), request.headers()).into_owned()
 }
 
-fn borrowed_host_name<B>(request: &Request<B>) -> Cow<'_, str> {
-    let header = || request.headers().get(HOST)?.to_str().ok()?.split(':').next();
-    let host = request.uri().authority().map(Authority::host).or_else(header).unwrap_or_default();
+pub(super) fn host_name_in<'r>(uri: &'r Uri, headers: &'r HeaderMap) -> Cow<'r, str> {
+    let header = || headers.get(HOST)?.to_str().ok()?.split(':').next();
+    let host = uri.authority().map(Authority::host).or_else(header).unwrap_or_default();
     let host = host.trim_end_matches('.');
     if host.bytes().any(|byte| byte.is_ascii_uppercase()) {
         host.to_ascii_lowercase().into()

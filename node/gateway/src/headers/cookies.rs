@@ -1,6 +1,42 @@
-//! Keeps the cookies of an app on its own host name.
+//! Keeps the cookies of an app on its own host name, and Muster's own cookies away from the app.
 
-use http::header::{Entry, HeaderMap, HeaderValue, SET_COOKIE};
+use http::header::{COOKIE, Entry, HeaderMap, HeaderValue, SET_COOKIE};
+
+/// The token of a [visit](crate::admission::visits). Without HTTPS, the names have no prefix.
+pub(crate) const VISIT_COOKIE: &str = "__Host-muster_app";
+/// The secret of a sign-in that has begun.
+pub(crate) const SIGN_IN_COOKIE: &str = "__Host-muster_app_sign_in";
+
+/// The values of the cookies with a name. An app's own cookies need not be UTF-8.
+pub(crate) fn cookie_values<'h>(request: &'h HeaderMap, name: &'h str) -> impl Iterator<Item = &'h str> {
+    pairs(request)
+        .filter_map(|pair| str::from_utf8(pair.strip_prefix(name.as_bytes())?.strip_prefix(b"=")?).ok())
+}
+
+pub(crate) fn remove_own_cookies(request: &mut HeaderMap) {
+    if !pairs(request).any(is_own) {
+        return;
+    }
+    let kept =
+        Vec::from_iter(pairs(request).filter(|pair| !is_own(pair) && !pair.is_empty())).join(&b"; "[..]);
+    request.remove(COOKIE);
+    if !kept.is_empty() {
+        request.insert(COOKIE, HeaderValue::from_bytes(&kept).expect("parts of header values form one"));
+    }
+}
+
+fn pairs(request: &HeaderMap) -> impl Iterator<Item = &[u8]> {
+    request
+        .get_all(COOKIE)
+        .into_iter()
+        .flat_map(|value| value.as_bytes().split(|byte| *byte == b';'))
+        .map(<[u8]>::trim_ascii)
+}
+
+fn is_own(pair: &[u8]) -> bool {
+    let pair = pair.strip_prefix(b"__Host-").unwrap_or(pair);
+    pair.starts_with(b"muster_app=") || pair.starts_with(b"muster_app_sign_in=")
+}
 
 /// Removes the attribute `Domain`, with which a cookie would reach the other apps, and perhaps the dashboard.
 pub fn confine_cookies(response: &mut HeaderMap) {

@@ -51,6 +51,7 @@ const HOST_WIDE_HEADERS: [&str; 6] =
 pub(crate) fn strip_from_client(headers: &mut HeaderMap) {
     strip_named_in_connection(headers);
     remove_api_key(headers);
+    cookies::remove_own_cookies(headers);
     remove_where(headers, |name| {
         concerns_connection(name)
             || belongs_to_muster(name)

@@ -89,7 +89,8 @@ impl Gateway {
                 if let Some(response) = page.preflight(&*self.control) {
                     return response;
                 }
-                let mut response = error.into_response(invocation);
+                let mut response =
+                    self.page_for(&head, &error).unwrap_or_else(|| error.into_response(invocation));
                 response
                     .headers_mut()
                     .entry(headers::NODE)

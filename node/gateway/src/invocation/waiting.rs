@@ -10,8 +10,8 @@ use muster_core::load::chains;
 use muster_core::units::Millis;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::background_request::WaitGuard;
 use super::Invocation;
+use super::background_request::WaitGuard;
 use crate::error::{ErrorKind, InvocationError, SOON_S};
 use crate::instance::sessions::Session;
 use crate::queue::pool::Grant;
