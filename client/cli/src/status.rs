@@ -124,7 +124,10 @@ fn of_function(function: &Function) -> Option<String> {
     let Function { name, version, health, last_failure, fallback_version, .. } = function;
     let serving = fallback_version.map(|old| format!(", so version {old} serves")).unwrap_or_default();
     let reason = last_failure.clone().map(|why| format!(": {}", first_words(why, REASON_WIDTH)));
-    (health != "ok").then(|| {
+    if health == Function::JOBS_FAILING {
+        return Some(format!("function `{name}`: its latest jobs have all become dead letters"));
+    }
+    function.fails_to_start().then(|| {
         format!("function `{name}`: version {version} fails to start{serving}{}", reason.unwrap_or_default())
     })
 }

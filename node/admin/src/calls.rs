@@ -54,8 +54,8 @@ struct ListParams {
 
 /// Async invocations, the newest first: 100, or up to 1000 with `limit`.
 ///
-/// An account sees its own invocations, and those of functions that it may manage. Callbacks are not listed: each is
-/// named by the invocation whose response it delivers.
+/// An account sees its own invocations, and those of functions that it may manage. A callback is listed only once it
+/// is a dead letter. Until then, the invocation whose response it delivers names it.
 #[utoipa::path(
     get,
     path = "/v1/invocations",
@@ -80,7 +80,9 @@ async fn list_invocations(
             .newest(before)
             .filter(|(_, call)| function.as_ref().is_none_or(|function| call.function == *function))
             .filter(|(_, call)| params.state.is_none_or(|wanted| state_of(call) == wanted))
-            .filter(|(_, call)| !call.is_callback() && state.may_see_call(&caller.account, call));
+            .filter(|(_, call)| {
+                (!call.is_callback() || call.is_dead_letter()) && state.may_see_call(&caller.account, call)
+            });
         paging.first_up_to(limit, found, |(id, _)| *id).map(|(id, call)| status(&state, id, &call))
     };
     // Not on a thread that serves requests: there may be a million calls, and none that the caller looks for.

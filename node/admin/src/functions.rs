@@ -359,6 +359,7 @@ fn function(
     let clearance = state.clearance(&caller.account, name);
     let failing = health.consecutive_failures > 0;
     let current = function.current();
+    let dead_jobs = state.calls.records.failing(name, current.number);
     wire::Function {
         name: name.to_string(),
         owner: function.owner.to_string(),
@@ -372,6 +373,7 @@ fn function(
             _ if current.release.has_failed() => "release_failed".to_owned(),
             (true, _) => "crash_loop".to_owned(),
             (false, true) => "failing".to_owned(),
+            (false, false) if dead_jobs.is_some() => wire::Function::JOBS_FAILING.to_owned(),
             (false, false) => "ok".to_owned(),
         },
         last_failure: failing

@@ -1,5 +1,6 @@
 //! The node's metrics, in Prometheus' text format. The gateway adds its own.
 
+use std::cmp::Reverse;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -33,6 +34,9 @@ pub struct Monitoring {
     /// When this node wrote its newest complete backup, in seconds since 1970. `None` without `[backup]`.
     pub backed_up_at: Option<Arc<AtomicU64>>,
 }
+
+/// The functions with the most dead letters that get a series.
+const DEAD_LETTER_FUNCTIONS_MAX: usize = 200;
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(metrics))
@@ -171,6 +175,17 @@ fn write_node_metrics(app: &App, out: &mut MetricWriter<'_>) -> fmt::Result {
     out.gauge("muster_calls_waiting", "Async invocations that are waiting for an attempt.", waiting as u64)?;
     out.gauge("muster_calls_running", "Async invocations that are running.", running as u64)?;
     out.gauge("muster_calls_dead", "Dead letters: async invocations that failed permanently.", dead as u64)?;
+    let mut by_function = Vec::from_iter(state.calls.records.dead());
+    by_function.sort_by_key(|(_, dead)| Reverse(*dead));
+    let most = by_function
+        .iter()
+        .take(DEAD_LETTER_FUNCTIONS_MAX)
+        .map(|(name, dead)| ([("function", name.as_str())], *dead));
+    out.counters(
+        "muster_function_dead_letters_total",
+        "Jobs of a function that became dead letters, in the whole cluster.",
+        most,
+    )?;
     let late = state.calls.next_due().map_or(0, |due| app.consensus.now().since(due).0 / 1000);
     let help = "How long the oldest async invocation that is due has been waiting.";
     out.gauge("muster_calls_late_seconds", help, late)?;

@@ -442,7 +442,7 @@ pub struct Function {
     pub changed_at: String,
     pub spec: FunctionSpec,
     pub instances: InstanceCounts,
-    /// `ok`, `failing` (backing off), `crash_loop` or `release_failed`.
+    /// `ok`, `failing` (backing off), `crash_loop`, `release_failed` or `jobs_failing` (its latest jobs became dead letters).
     pub health: String,
     /// Why the last launch failed. Absent if the function is healthy.
     pub last_failure: Option<String>,

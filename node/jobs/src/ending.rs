@@ -102,14 +102,24 @@ impl Calls {
                 _ => HeaderMap::new(),
             };
             headers.extend(self.describe(id, call, &answer, attempt.run_time()));
-            let mut body = &answer.body;
+            let mut body = answer.body.clone();
             if let Some((head, sent)) = failed {
                 headers.remove(CONTENT_TYPE);
                 headers.extend(described_content(&HeaderMap::from(&head.headers)));
                 if let Some(problem) = attempt.problem.as_deref() {
                     headers.insert(FUNCTION_PROBLEM, printable(problem));
                 }
-                body = sent;
+                body = sent.clone();
+                if let (Destination::Url(_), CallKind::Schedule { name, .. }) = (&to, &call.kind)
+                    && sent.is_empty()
+                {
+                    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+                    let (function, status) = (&call.function, answer.head.status);
+                    let text = format!(
+                        "The schedule `{name}` of `{function}` has failed with status {status}: invocation {id}"
+                    );
+                    body = serde_json::json!({ "text": text }).to_string().into();
+                }
             }
             let head = RequestHead {
                 method: Method::POST.to_string(),
@@ -122,7 +132,7 @@ impl Calls {
                 callback: None,
                 is_anonymous: false,
             };
-            let (request, kept) = self.contents.keep(encode(&head, body)).await?;
+            let (request, kept) = self.contents.keep(encode(&head, &body)).await?;
             held.extend(kept);
             let (function, kind) = match to {
                 Destination::Url(_) => (call.function.clone(), CallKind::Callback),

@@ -24,7 +24,7 @@ pub struct Function {
     pub changed_at: String,
     pub spec: FunctionSpec,
     pub instances: InstanceCounts,
-    /// `ok`, `failing` (backing off), `crash_loop` or `release_failed`.
+    /// `ok`, `failing` (backing off), `crash_loop`, `release_failed` or `jobs_failing` (its latest jobs became dead letters).
     pub health: String,
     /// Why the last launch failed. Absent if the function is healthy.
     pub last_failure: Option<String>,
@@ -87,4 +87,13 @@ pub struct Version {
 pub struct FunctionRoutes {
     /// As in a spec, but they may belong to other functions.
     pub routes: Vec<Route>,
+}
+
+impl Function {
+    /// The [`health`](Self::health) of a function that starts, but whose latest jobs have all become dead letters.
+    pub const JOBS_FAILING: &str = "jobs_failing";
+
+    pub fn fails_to_start(&self) -> bool {
+        !matches!(self.health.as_str(), "ok" | Self::JOBS_FAILING)
+    }
 }

@@ -91,7 +91,7 @@ async fn unsettled(client: &Client, present: &Present, steps: &[Step]) -> Result
     let mut found = Vec::new();
     let unchanged = steps.iter().filter(|step| step.file.is_some() && step.changes.is_empty());
     for function in unchanged.filter_map(|step| present.function(step)) {
-        let is_starting = function.health != "ok"
+        let is_starting = function.fails_to_start()
             || function.fallback_version.is_some()
             || function.instances.launching > 0;
         let may_succeed = (has_served || function.version == 1)

@@ -15,6 +15,7 @@ mod index;
 mod lanes;
 mod lost;
 mod pool;
+mod records;
 mod retry;
 mod schedules;
 mod transfer;
@@ -32,6 +33,7 @@ pub(crate) use claims::Allowance;
 pub use claims::{AHEAD_MAX, Assignment, CLAIMS_SINCE};
 pub use id::*;
 pub use lanes::LaneKey;
+pub use records::JobRecords;
 pub use retry::*;
 pub use schedules::*;
 pub use webhook_secret::*;
@@ -236,6 +238,8 @@ pub struct Calls {
     assignment: Assignment,
     #[serde(with = "Since::<10>")]
     pub(crate) feeds: Feeds,
+    #[serde(with = "Since::<17>")]
+    pub records: JobRecords,
 }
 
 impl Calls {

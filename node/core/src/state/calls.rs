@@ -10,6 +10,7 @@ use crate::functions::Functions;
 use crate::ids::{AccountName, FunctionName, NodeId};
 use crate::instances;
 use crate::rejection::{Rejection, ResourceKind};
+use crate::teams::TEAMS_SINCE;
 use crate::units::Timestamp;
 use crate::version::Version;
 
@@ -62,12 +63,16 @@ impl ClusterState {
                     self.abandon(*call, *broken_off);
                 }
                 let ending = Ending { outcome, next: *next, follow_ups, ran: *ran };
+                let running = self.calls.get_running(*call).cloned();
                 self.calls.end(*call, *attempt, ending, self.clock)?;
                 if *next == NextStep::Dead
                     && self.version >= REJECTIONS_SINCE
                     && let Some(ended) = self.calls.get(*call).as_deref().cloned()
                 {
                     self.calls.feeds.excuse_rejection(&ended, outcome.status);
+                }
+                if let Some(ended) = running.filter(|_| self.version >= TEAMS_SINCE) {
+                    self.record_end(&ended, *next);
                 }
             }
             Command::Cancel { call } => {
@@ -92,6 +97,16 @@ impl ClusterState {
             Command::Release { call, attempt, is_lost } => self.release_job(*call, *attempt, *is_lost)?,
         }
         Ok(Reply::Done)
+    }
+
+    fn record_end(&mut self, call: &Call, next: NextStep) {
+        if matches!(next, NextStep::Succeeded | NextStep::Dead)
+            && let Some(function) = self.functions.get(call.function.as_str())
+            && call.is_job()
+            && !self.is_for_other_owner(call)
+        {
+            self.calls.records.count(&call.function, function.current().number, next == NextStep::Succeeded);
+        }
     }
 
     /// The slots within which a new call begins at once on the node that it names.

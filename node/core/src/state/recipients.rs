@@ -108,7 +108,7 @@ impl ClusterState {
         self.accounts.get(call.account.as_str()).is_some_and(|known| known.created_at > call.accepted_at)
     }
 
-    fn is_for_other_owner(&self, call: &Call) -> bool {
+    pub(super) fn is_for_other_owner(&self, call: &Call) -> bool {
         let Some(function) = self.functions.get(call.function.as_str()) else { return false };
         if self.version >= REFERENCES_SINCE && self.is_sender(&function.owner, call) {
             return false;

@@ -215,6 +215,7 @@ impl ClusterState {
                 self.forget_granted_owner(&holder, &pattern);
             }
         }
+        self.calls.records.forget(name);
         let references = &mut self.references;
         references.targets.remove(name);
         references.earlier_filters.remove(name);

@@ -2,6 +2,7 @@
 
 use maud::Markup;
 use muster_api::{FunctionTotals, RecentTotals};
+use muster_wire::Function;
 
 use crate::format::{counted, latency, number, percent};
 use crate::layout::badge;
@@ -23,7 +24,7 @@ pub(crate) enum Level {
 }
 
 pub(crate) struct Symptoms<'a> {
-    /// Of its launches, as the API reports it.
+    /// As the API reports it.
     pub(crate) health: &'a str,
     pub(crate) version: u64,
     pub(crate) last_failure: Option<&'a str>,
@@ -46,7 +47,9 @@ pub(crate) async fn totals(visitor: &Visitor, range: &str) -> Option<RecentTotal
 impl Health {
     pub(crate) fn of(symptoms: &Symptoms<'_>) -> Self {
         let mut found = symptoms.recent.map(of_traffic).unwrap_or_default();
-        if symptoms.health != "ok" {
+        if symptoms.health == Function::JOBS_FAILING {
+            found.push((Level::Failing, "Its latest jobs have all become dead letters.".to_owned()));
+        } else if symptoms.health != "ok" {
             let why = symptoms.last_failure.and_then(|text| text.lines().next());
             let why = why.map(|why| format!(": {}", why.chars().take(REASON_CHARS_MAX).collect::<String>()));
             let why = why.as_deref().unwrap_or_default().trim_end_matches(['.', ':']);

@@ -32,7 +32,7 @@ pub(super) async fn section(visitor: &Visitor, function: &Function, versions: &[
     let serving = serving.unwrap_or_default();
     let output = timeout(OUTPUT_WAIT_MAX, failed_output(visitor, function)).await.ok().flatten();
     let state = html! {
-        @if function.health != "ok" {
+        @if function.fails_to_start() {
             p.banner.bad {
                 strong {
                     @if function.health == "release_failed" {
@@ -60,7 +60,7 @@ pub(super) async fn section(visitor: &Visitor, function: &Function, versions: &[
 /// The end of the log of the current version's last failed instance, if the visitor can read it. `last_failure` is too short
 /// to include the file and line of an error.
 async fn failed_output(visitor: &Visitor, function: &Function) -> Option<String> {
-    if function.health == "ok" {
+    if !function.fails_to_start() {
         return None;
     }
     let instances: Vec<Instance> =

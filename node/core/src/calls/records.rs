@@ -1,0 +1,54 @@
+//! How the jobs of each function have ended, for its health and its metric of dead letters.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::FunctionName;
+use crate::maps::Map;
+
+/// After a success, fewer dead letters in a row may be the fault of their senders.
+const FAILING_AFTER: u32 = 3;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Record {
+    /// The function's version, which the next two fields are about.
+    version: u64,
+    has_succeeded: bool,
+    dead_in_a_row: u32,
+    dead: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobRecords(Map<FunctionName, Record>);
+
+impl JobRecords {
+    /// How many of a version's latest jobs have died, if that suggests that the next one will die too.
+    pub fn failing(&self, function: &FunctionName, version: u64) -> Option<u32> {
+        let record = self.0.get(function).filter(|record| record.version == version)?;
+        (record.dead_in_a_row >= FAILING_AFTER || !record.has_succeeded).then_some(record.dead_in_a_row)
+    }
+
+    /// The dead letters that each function has had, if any.
+    pub fn dead(&self) -> impl Iterator<Item = (&FunctionName, u64)> {
+        self.0.iter().map(|(name, record)| (name, record.dead)).filter(|(_, dead)| *dead > 0)
+    }
+
+    pub(crate) fn count(&mut self, function: &FunctionName, version: u64, has_succeeded: bool) {
+        let before = self.0.get(function).copied().unwrap_or_default();
+        let own = if before.version == version {
+            before
+        } else {
+            Record { version, dead: before.dead, ..Record::default() }
+        };
+        let after = match has_succeeded {
+            true => Record { has_succeeded, dead_in_a_row: 0, ..own },
+            false => Record { dead_in_a_row: own.dead_in_a_row.saturating_add(1), dead: own.dead + 1, ..own },
+        };
+        if after != before {
+            self.0.insert(function.clone(), after);
+        }
+    }
+
+    pub(crate) fn forget(&mut self, function: &FunctionName) {
+        self.0.remove(function);
+    }
+}
