@@ -40,6 +40,7 @@ mod log_reader;
 mod logs;
 mod months;
 mod nodes;
+mod notifications;
 mod packages;
 mod plans;
 mod probe;

@@ -63,7 +63,12 @@ impl Wire<'_> {
     }
 
     /// With `use_existing_secrets`, the app takes the new owner's values of the secrets that both accounts have.
-    pub async fn transfer(self, name: &str, account: &str, use_existing_secrets: bool) -> Result<Function, Error> {
+    pub async fn transfer(
+        self,
+        name: &str,
+        account: &str,
+        use_existing_secrets: bool,
+    ) -> Result<Function, Error> {
         let body = ChangeOwner { account: account.to_owned() };
         let query: &[_] = if use_existing_secrets { &[("use_existing_secrets", "true")] } else { &[] };
         Ok(self.0.put(&["v1", "functions", name, "owner"], query, &body).await?.1)

@@ -48,6 +48,10 @@ const EXAMPLES: &[(&str, &[&str])] = &[
         ],
     ),
     ("keys", &["muster keys list dave", "muster keys create dave --expires 30d > dave.key"]),
+    (
+        "notify",
+        &["muster notify set https://chat.example.com/hooks/TOKEN --as shop", "muster notify test --as shop"],
+    ),
     ("members", &["muster members add shop dave --role manager", "muster members remove shop dave"]),
     ("grant", &["muster grant dave hello", "muster grant dave 'team-*' --action manage"]),
     ("revoke", &["muster revoke dave hello", "muster revoke dave 'team-*'"]),

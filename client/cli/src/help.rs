@@ -24,7 +24,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ),
     ("Configure", &["secret", "service", "volume", "connect", "retarget", "domains", "packages"]),
     ("Invoke", &["invoke", "exec", "calls", "result", "redrive", "cancel", "schedule", "bench"]),
-    ("Observe", &["status", "top", "requests", "logs", "instances", "decisions"]),
+    ("Observe", &["status", "top", "requests", "logs", "instances", "decisions", "notify"]),
     (
         "Manage access",
         &["accounts", "members", "keys", "sessions", "grant", "revoke", "limit", "owner", "audit"],

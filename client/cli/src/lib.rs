@@ -46,6 +46,7 @@ mod margin;
 mod members;
 mod new;
 mod nodes;
+mod notify;
 mod nouns;
 mod oidc;
 mod output;
@@ -135,6 +136,7 @@ enum Command {
     Connect(connect::Arguments),
     Accounts(accounts::Arguments),
     Members(members::Arguments),
+    Notify(notify::Arguments),
     Keys(keys::Arguments),
     Sessions(sessions::Arguments),
     Grant(grants::GrantArguments),
@@ -276,6 +278,7 @@ async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Volume(arguments) => volumes::run(context, arguments).await,
         Command::Accounts(arguments) => accounts::run(context, arguments).await,
         Command::Members(arguments) => members::run(context, arguments).await,
+        Command::Notify(arguments) => notify::run(context, arguments).await,
         Command::Keys(arguments) => keys::run(context, arguments).await,
         Command::Grant(arguments) => grants::grant(context, arguments).await,
         Command::Revoke(arguments) => grants::revoke(context, arguments).await,

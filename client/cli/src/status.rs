@@ -63,7 +63,8 @@ pub(super) async fn run(context: &Context, _: Arguments) -> Result<(), Failure> 
         true => context.client.clone(),
         false => context.client.clone().with_consistency(Consistency::Local),
     };
-    let (hosts, functions, recent, dead) = tokio::join!(
+    let (notifications, hosts, functions, recent, dead) = tokio::join!(
+        client.notifications(),
         client.nodes(),
         client.wire().functions(),
         client.recent_totals(Duration::from_millis(RECENT_MS)),
@@ -73,11 +74,13 @@ pub(super) async fn run(context: &Context, _: Arguments) -> Result<(), Failure> 
     let hosts = part("the nodes", hosts, &mut problems);
     let functions = part("the functions", functions, &mut problems);
     let recent = part("the recent requests", recent, &mut problems);
+    let notifications = part("the notifications", notifications, &mut problems);
     let dead = part("the dead letters", dead, &mut problems);
     problems.extend(of_nodes(cluster, hosts.as_deref().unwrap_or_default()));
     problems.extend(functions.iter().flatten().filter_map(of_function));
     problems.extend(recent.iter().flat_map(of_requests));
     problems.extend(dead.as_deref().and_then(of_dead_letters));
+    problems.extend(notifications.as_ref().and_then(super::notify::problem));
 
     let sum = |of: fn(&Node) -> u64| {
         hosts.as_ref().map(|hosts| hosts.iter().filter(|host| host.condition != "down").map(of).sum())

@@ -35,6 +35,7 @@ mod logs;
 mod margin;
 mod metrics;
 mod nodes;
+mod notifications;
 mod openapi;
 mod package_content;
 mod package_pieces;
@@ -112,6 +113,7 @@ const ADMIN: &[Resource] = &[
     logs::routes,
     margin::routes,
     nodes::routes,
+    notifications::routes,
     package_content::routes,
     package_pieces::routes,
     packages::routes,

@@ -186,6 +186,12 @@ fn write_node_metrics(app: &App, out: &mut MetricWriter<'_>) -> fmt::Result {
         "Jobs of a function that became dead letters, in the whole cluster.",
         most,
     )?;
+    let failing = state.notifications.iter().filter(|(_, channel)| channel.failure.is_some()).count() as u64;
+    out.gauge(
+        "muster_notifications_failing",
+        "Accounts whose last notification was not delivered.",
+        failing,
+    )?;
     let late = state.calls.next_due().map_or(0, |due| app.consensus.now().since(due).0 / 1000);
     let help = "How long the oldest async invocation that is due has been waiting.";
     out.gauge("muster_calls_late_seconds", help, late)?;

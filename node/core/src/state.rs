@@ -55,6 +55,7 @@ mod statements;
 mod teams;
 mod tickets;
 mod transfers;
+mod trouble;
 mod uses;
 mod versions;
 mod volume_use;
@@ -182,6 +183,7 @@ pub enum Command {
     DismissRevert,
     Volumes(crate::volumes::Command),
     Teams(crate::teams::Command),
+    Notifications(crate::notifications::Command),
 }
 
 /// The result of a command that was accepted.
@@ -276,6 +278,8 @@ pub struct ClusterState {
     pub volumes: crate::volumes::Volumes,
     #[serde(with = "Since::<17>")]
     pub teams: crate::teams::Teams,
+    #[serde(with = "Since::<17>")]
+    pub notifications: crate::notifications::Notifications,
 }
 
 impl ClusterState {
@@ -369,6 +373,7 @@ impl ClusterState {
             }
             Command::Tickets(command) => Ok(self.tickets_command(command)),
             Command::Teams(command) => self.teams_command(command),
+            Command::Notifications(command) => self.notifications_command(command),
             Command::By { caller, command, from: _, ticket, acting } => {
                 self.execute_by(&self.actor(caller, acting.as_ref())?, *ticket, command)
             }

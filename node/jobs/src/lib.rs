@@ -12,7 +12,8 @@
 //! * `memory` limits the bodies that an account has in a node's memory.
 //! * `contents` keeps requests and answers, in the format of `message`.
 //! * `usage_events` runs on the leader too: it sends usage to the receiver outside of the cluster, if there is one.
-//! * `webhook` sends callbacks and usage, to `public_address`es only. `egress` connects, perhaps through a proxy.
+//! * `notifications` runs on the leader too: it tells accounts of their trouble.
+//! * `webhook` sends callbacks, usage and notifications, to `public_address`es only. `egress` connects, perhaps through a proxy.
 
 mod accept;
 mod attempts;
@@ -33,6 +34,7 @@ mod instance_events;
 mod intake;
 mod memory;
 mod message;
+mod notifications;
 mod pace;
 mod public_address;
 mod publish;
@@ -217,6 +219,8 @@ impl Calls {
         tasks.spawn("lost invocations", self.clone().reclaim());
         tasks.spawn("abandoned attempts", self.clone().give_up_silent_hosts());
         tasks.spawn("schedules", self.clone().schedule());
+        tasks.spawn("trouble", self.clone().observe_trouble());
+        tasks.spawn("notifications", self.clone().send_notifications());
         tasks.spawn("usage export", self.clone().send_usage(secrets));
         tasks.spawn("unused bodies", self.contents.clone().remove_unused());
     }

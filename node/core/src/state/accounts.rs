@@ -67,6 +67,7 @@ impl ClusterState {
                     self.plans.end_tenure(name, from, self.clock);
                 }
                 self.end_memberships(name);
+                self.notifications.forget(name);
                 self.charge_deleted(name);
                 self.packages.disown(name);
                 self.secrets.delete_all(name);

@@ -73,6 +73,9 @@ impl ClusterState {
                 }
                 if let Some(ended) = running.filter(|_| self.version >= TEAMS_SINCE) {
                     self.record_end(&ended, *next);
+                    if *next == NextStep::Dead {
+                        self.tell_of_dead_letter(*call, &ended, outcome.status);
+                    }
                 }
             }
             Command::Cancel { call } => {

@@ -83,6 +83,7 @@ impl Command {
             Command::Volumes(command) => functions::volume(command),
             Command::Accounts(command) => accounts::account(command),
             Command::Teams(command) => accounts::team(command),
+            Command::Notifications(command) => accounts::notification(command),
             Command::Instances(command) => work::instance(command, is_requested),
             Command::Calls(command) => work::call(command),
             Command::Plans(command) => billing::plan(command),

@@ -40,6 +40,7 @@ impl Command {
         match self {
             Command::Accounts(_)
             | Command::Teams(_)
+            | Command::Notifications(_)
             | Command::Calls(calls::Command::SetWebhookSecret { .. }) => MemberRole::Manager,
             _ => MemberRole::Developer,
         }

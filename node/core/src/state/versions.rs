@@ -9,6 +9,7 @@ use crate::functions::{
 };
 use crate::ids::{AccountName, AliasName, ChangeId, FunctionName, InstanceId, PackageDigest};
 use crate::instances::{DecidedAction, Decision, DrainReason, Inputs, Instance, Reason};
+use crate::notifications::Kind;
 use crate::rejection::{Rejection, ResourceKind};
 
 impl ClusterState {
@@ -114,6 +115,16 @@ impl ClusterState {
         let reason = setting.reason_to_take_back(alias, canary, calls).ok_or_else(stale)?;
         let owner = function.owner.clone();
         self.keeping_packages(name, |state| state.functions.take_back(name, alias, set_by, calls.version))?;
+        let text = format!(
+            "The deployment of `{name}` has failed: the alias `{alias}` no longer uses version {}. See `muster decisions {name}`.",
+            calls.version
+        );
+        self.notifications.tell(
+            &owner,
+            Kind::DeploymentFailed.of(name, format_args!("{alias} {}", calls.version)),
+            text,
+            self.clock,
+        );
         let decision = Decision {
             id: change,
             function: name.clone(),

@@ -106,6 +106,7 @@ impl ClusterState {
                     Ok(())
                 })?;
                 self.drain_users(id, "its volume has failed over", |_| true);
+                self.tell_of_failover(id);
                 Ok(Reply::Done)
             }
             Command::Request { volume: id, is_routine } => {

@@ -1,11 +1,12 @@
-//! The facts of the commands for accounts, their keys, their grants and their members.
+//! The facts of the commands for accounts, their keys, grants, members and notifications.
 
 use std::fmt;
 
 use super::Subjects::{Account, Nothing};
 use super::{FIRST, Facts, Permission, audited, unaudited, when};
-use crate::accounts::{Action, Command as C, Limits, NO_KEY, Right};
+use crate::accounts::{Action, Command as C, Limits, NO_KEY, Right, Role};
 use crate::audit::Change;
+use crate::notifications;
 use crate::teams::{self, TEAMS_SINCE};
 use crate::units::Millis;
 
@@ -105,6 +106,29 @@ pub(super) fn team(command: &teams::Command) -> Facts<'_> {
             // With the time, because the log drops a record that equals the one before it.
             Change::new("account.act_as", account, format_args!("reads or invokes, at {}", state.clock))
         }),
+    }
+}
+
+pub(super) fn notification(command: &notifications::Command) -> Facts<'_> {
+    use notifications::Command as N;
+    let own = when(|state, caller| {
+        let is_auditor =
+            state.accounts.get(caller.account.as_str()).is_some_and(|it| it.role == Role::Auditor);
+        caller.account == *command.account() && !is_auditor
+    });
+    match command {
+        // The rest of the URL is its credential.
+        N::SetUrl { account, url: Some(url) } => audited(TEAMS_SINCE, own, Nothing, move |_| {
+            let authority = url.split(['/', '?', '#']).nth(2).unwrap_or_default();
+            Change::new("notifications.set", account, authority.rsplit('@').next().unwrap_or_default())
+        }),
+        N::SetUrl { account, url: None } => {
+            audited(TEAMS_SINCE, own, Nothing, move |_| Change::new("notifications.delete", account, ""))
+        }
+        N::Test { .. } => unaudited(TEAMS_SINCE, own, Nothing),
+        N::Observe { .. } | N::Confirm { .. } | N::Fail { .. } => {
+            unaudited(TEAMS_SINCE, Permission::Nobody, Nothing)
+        }
     }
 }
 

@@ -1,0 +1,118 @@
+//! The leader's part of [notifications](muster_core::notifications): it observes lasting trouble, and sends what is due.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, HeaderValue};
+use muster_core::Command as Any;
+use muster_core::ids::AccountName;
+use muster_core::notifications::{Command, Message, Tally, Topic};
+use muster_net::tasks::{Next, while_leader};
+use muster_outbound::redact;
+use muster_util::time::time;
+use serde_json::json;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::Calls;
+use super::webhook::{post, refusal, signed};
+
+/// Slack accepts one message a second at each URL.
+const SEND_EVERY: Duration = Duration::from_secs(1);
+const OBSERVE_EVERY: Duration = Duration::from_secs(2);
+/// With many budgets, observing takes at most about this share of one core.
+const OBSERVING_SHARE: u32 = 20;
+const SENT_AT_ONCE_MAX: usize = 64;
+
+impl Calls {
+    /// Never returns.
+    pub(crate) async fn observe_trouble(self) {
+        while_leader(self.consensus.clone(), Next::After(OBSERVE_EVERY), async move || {
+            let (state, now, began) = (self.consensus.cluster_state(), self.consensus.now(), Instant::now());
+            if state.paused || state.notifications.iter().next().is_none() {
+                return Next::After(OBSERVE_EVERY);
+            }
+            let observed = tokio::task::spawn_blocking(move || state.observe_trouble(now)).await;
+            let pause = OBSERVE_EVERY.max(began.elapsed() * OBSERVING_SHARE);
+            for command in observed.expect("observing does not panic") {
+                self.commit_notification(command).await;
+            }
+            Next::After(pause)
+        })
+        .await;
+    }
+
+    /// Never returns. A receiver that hangs delays only its own account.
+    pub(crate) async fn send_notifications(self) {
+        let (mut sending, mut busy) = (JoinSet::new(), BTreeSet::new());
+        while_leader(self.consensus.clone(), Next::After(SEND_EVERY), async move || {
+            while let Some(sent) = sending.try_join_next() {
+                busy.remove(&sent.expect("sending does not panic"));
+            }
+            let (state, now) = (self.consensus.cluster_state(), self.consensus.now());
+            let idle =
+                state.notifications.iter().filter(|(account, _)| !state.paused && !busy.contains(*account));
+            let mut due = Vec::from_iter(
+                idle.filter_map(|(account, channel)| Some((account, channel, channel.due(now)?))),
+            );
+            due.sort_by_key(|(_, channel, _)| channel.failure.as_ref().map(|failure| failure.at));
+            for (account, channel, message) in due.into_iter().take(SENT_AT_ONCE_MAX - busy.len()) {
+                busy.insert(account.clone());
+                sending.spawn(self.clone().notify(account.clone(), channel.url.clone(), message));
+            }
+            Next::After(SEND_EVERY)
+        })
+        .await;
+    }
+
+    async fn notify(
+        self,
+        account: AccountName,
+        url: String,
+        Message { number, topics }: Message,
+    ) -> AccountName {
+        let outcome = match self.post_notification(&account, &url, body(&account, &topics)).await {
+            Ok(()) => {
+                let counts = topics.into_iter().map(|(topic, tally)| (topic, tally.count)).collect();
+                Command::Confirm { account: account.clone(), number, counts }
+            }
+            Err(problem) => {
+                let problem = redact::tokens(&problem);
+                tracing::warn!(%account, problem, "a notification could not be sent and will be retried");
+                Command::Fail { account: account.clone(), number, problem }
+            }
+        };
+        self.commit_notification(outcome).await;
+        account
+    }
+
+    async fn post_notification(&self, account: &AccountName, url: &str, body: Bytes) -> Result<(), String> {
+        let secret = self.webhook_secret(account).await.map_err(|error| error.to_string())?;
+        let mut headers = signed(&self.new_id().to_string(), &body, std::iter::once(secret));
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        let status = post(url, headers, body, &self.egress).await?.status();
+        if status.is_success() { Ok(()) } else { Err(refusal(url, status)) }
+    }
+
+    async fn commit_notification(&self, command: Command) {
+        if let Err(error) = self.consensus.propose(Any::Notifications(command)).await {
+            tracing::debug!(%error, "notifications wait for a quorum");
+        }
+    }
+}
+
+/// Slack and Mattermost show `text`, and ignore the rest. They give `type` and `channel` a meaning, so no field has these names.
+fn body(account: &AccountName, topics: &BTreeMap<Topic, Tally>) -> Bytes {
+    let line = |Tally { count, text, .. }: &Tally| match count {
+        1 => text.clone(),
+        _ => format!("{text} This is the latest of {count} since the last message."),
+    };
+    let text = Vec::from_iter(topics.values().map(line)).join("\n");
+    // Slack takes `<…>` for links and mentions.
+    let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    let events = topics.iter().map(|(Topic { kind, function, .. }, Tally { count, text, at })| {
+        json!({"kind": kind.name(), "function": function.as_ref().map(ToString::to_string), "count": count, "text": text, "time": time(*at)})
+    });
+    json!({"text": text, "account": account.as_str(), "events": Vec::from_iter(events)}).to_string().into()
+}
