@@ -155,6 +155,7 @@ fn table(plans: &[FullNamedPlan]) -> Table {
         "?>PACKAGE GIB-MONTH",
         "?>MINIMUM",
         "?FUNCTIONS",
+        "PRIVATE",
         "SINCE",
         "NEXT CHANGE",
     ]);
@@ -174,12 +175,14 @@ fn table(plans: &[FullNamedPlan]) -> Table {
             plan.prices.package_gib_month.clone(),
             plan.minimum.clone(),
             Vec::from_iter(plan.functions.keys().map(String::as_str)).join(", "),
+            if plan.private == Some(true) { "yes".to_owned() } else { String::new() },
             moment_or_none(plan.from.as_ref()),
             moment_or_none(later(named).next().and_then(|next| next.from.as_ref())),
         ]);
     }
     table.omit_if_empty("SLEEP GIB-SECOND");
     table.omit_if_empty("FUNCTIONS");
+    table.omit_if_empty("PRIVATE");
     table.omit_if_empty("NEXT CHANGE");
     table
 }

@@ -76,11 +76,10 @@ async fn list_plan_changes(
             (key("account", account.as_str(), *from), *from, plan, Some(account), None)
         })
     });
-    let has = |account: &AccountName, plan: &PlanName| {
-        state.plans.of(account, now).0 == *plan
-            || state.plans.assigned_after(account, now).iter().any(|(_, later)| later == plan)
-    };
-    let plans = state.plans.iter().filter(|(name, _)| only.as_ref().is_none_or(|only| has(only, name)));
+    let plans = state.plans.iter().filter(|(name, _)| {
+        state.may_see_plan(&caller.account, name, now)
+            && only.as_ref().is_none_or(|only| state.has_plan(only, name, now))
+    });
     let priced = plans.flat_map(|(name, plan)| {
         plan.prices.changes_after(now).iter().map(move |(from, prices)| {
             (key("plan", name.as_str(), *from), *from, name, None, Some((plan.currency, prices)))

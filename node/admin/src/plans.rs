@@ -29,7 +29,7 @@ pub(super) fn routes() -> OpenApiRouter<App> {
         .routes(routes!(assign_plan))
 }
 
-/// All plans.
+/// The plans, except private ones that the caller may not see.
 #[utoipa::path(
     get,
     path = "/v1/plans",
@@ -38,13 +38,18 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 )]
 async fn list_plans(
     State(app): State<App>,
-    _: Caller,
+    caller: Caller,
     Paged(params, paging): Paged<Read>,
 ) -> Result<Page<api::FullNamedPlan>, ApiError> {
     params.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let now = present(&app, &published.state);
-    let page = paging.by_name(published.state.plans.iter(), |(name, _)| name.as_str());
+    let seen = published
+        .state
+        .plans
+        .iter()
+        .filter(|(name, _)| published.state.may_see_plan(&caller.account, name, now));
+    let page = paging.by_name(seen, |(name, _)| name.as_str());
     Ok(page.map(|(name, plan)| {
         let next = plan.prices.changes_after(now).first();
         let next = next.map(|(from, prices)| to_api(plan.currency, *from, prices));
@@ -61,13 +66,13 @@ async fn list_plans(
 )]
 async fn get_plan(
     State(app): State<App>,
-    _: Caller,
+    caller: Caller,
     Path(name): Path<String>,
     Params(params): Params<Read>,
 ) -> Result<Json<api::FullNamedPlan>, ApiError> {
     let name = PlanName::new(&name)?;
     params.consistency.wait_for_state(&app).await?;
-    read(&app, &name).map(Json)
+    read(&app, &caller, &name).map(Json)
 }
 
 /// Creates a plan or changes its prices.
@@ -101,10 +106,10 @@ async fn put_plan(
     let setter = Setter { state: &state, account: &caller.account, plan: &name };
     let (currency, prices, from) = from_api(&body, setter).map_err(ApiError::BadRequest)?;
     let known = state.plans.get(name.as_str()).is_some();
-    let command = Command::Put { name: name.clone(), currency, prices, from };
+    let command = Command::Put { name: name.clone(), currency, prices, from, private: body.private };
     caller.change(&app, Any::Plans(command)).await?;
     let status = if known { StatusCode::OK } else { StatusCode::CREATED };
-    Ok((status, Json(read(&app, &name)?)))
+    Ok((status, Json(read(&app, &caller, &name)?)))
 }
 
 /// Deletes a plan.
@@ -165,10 +170,12 @@ async fn assign_plan(
     Ok(Json(api::AssignedPlan { account: name, plan: body.plan, from: time(from) }))
 }
 
-fn read(app: &App, name: &PlanName) -> Result<api::FullNamedPlan, ApiError> {
+fn read(app: &App, caller: &Caller, name: &PlanName) -> Result<api::FullNamedPlan, ApiError> {
     let found = app.consensus.with_state(|state| {
         let now = present(app, state);
-        Some(named(name, state.plans.get(name.as_str())?, now))
+        let plan =
+            state.plans.get(name.as_str()).filter(|_| state.may_see_plan(&caller.account, name, now))?;
+        Some(named(name, plan, now))
     });
     found.ok_or_else(|| Rejection::NotFound { kind: ResourceKind::Plan, name: name.to_string() }.into())
 }
@@ -183,8 +190,9 @@ fn named(name: &PlanName, plan: &Plan, now: Timestamp) -> api::FullNamedPlan {
     let mut all: Vec<api::FullPlan> =
         plan.prices.iter().map(|(from, prices)| to_api(plan.currency, *from, prices)).collect();
     let position = plan.prices.iter().position(|(_, prices)| std::ptr::eq(prices, present));
-    let plan = all.remove(position.expect("the present prices are among all"));
-    api::FullNamedPlan::new(name.as_str(), plan, all)
+    let mut shown = all.remove(position.expect("the present prices are among all"));
+    shown.private = plan.is_private.then_some(true);
+    api::FullNamedPlan::new(name.as_str(), shown, all)
 }
 
 pub(super) fn to_api(currency: Currency, from: Timestamp, prices: &Prices) -> api::FullPlan {

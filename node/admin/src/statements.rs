@@ -106,7 +106,11 @@ async fn get_statement(
     }
     let holder =
         if params.deleted || known.is_none() { AccountScope::Deleted } else { AccountScope::Present };
-    let mut statement = state.statement(&account, period, plan.as_ref(), holder, now).ok_or_else(|| {
+    let is_seen = plan
+        .as_ref()
+        .is_none_or(|plan| state.may_see_plan(&caller.account, plan, super::plans::present(&app, state)));
+    let found = is_seen.then(|| state.statement(&account, period, plan.as_ref(), holder, now)).flatten();
+    let mut statement = found.ok_or_else(|| {
         let name = plan.map(|plan| plan.to_string()).unwrap_or_default();
         Rejection::NotFound { kind: ResourceKind::Plan, name }
     })?;

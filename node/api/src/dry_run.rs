@@ -132,7 +132,7 @@ impl<'de> Deserialize<'de> for Change {
             Change::PutFullFunction { name, spec } if *spec == FullSpec::from(FunctionSpec::clone(&spec)) => {
                 Change::PutFunction { name, spec: Box::new(spec.into_base()) }
             }
-            Change::PutFullPlan { name, plan } if plan.functions.is_empty() => {
+            Change::PutFullPlan { name, plan } if plan.functions.is_empty() && plan.private.is_none() => {
                 Change::PutPlan { name, plan: Box::new(plan.into_base()) }
             }
             Change::SetFullLimits { name, limits } if limits.secrets.is_none() => {

@@ -36,6 +36,10 @@ pub struct FullPlan {
     /// The prices of at most 100 single functions, by name. Needs cluster version 14.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub functions: BTreeMap<String, FunctionPrices>,
+    /// Whether only the accounts that have the plan, admins, auditors and `billing` see it. It applies at once, whatever `from` says.
+    /// If absent, it stays as it is; a new plan is public. Needs cluster version 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub private: Option<bool>,
 }
 
 /// What the callers of one function pay, with either model.
@@ -76,10 +80,9 @@ impl FullNamedPlan {
 }
 
 impl FullPlan {
-    /// Without the prices of functions.
+    /// Without the prices of functions and `private`.
     pub fn into_base(self) -> Plan {
-        let FullPlan { model, currency, from, prices, free, minimum, tiers, memory_sizes, functions: _ } =
-            self;
+        let FullPlan { model, currency, from, prices, free, minimum, tiers, memory_sizes, .. } = self;
         Plan { model, currency, from, prices, free, minimum, tiers, memory_sizes }
     }
 }
@@ -96,6 +99,7 @@ impl From<Plan> for FullPlan {
             tiers,
             memory_sizes,
             functions: BTreeMap::new(),
+            private: None,
         }
     }
 }

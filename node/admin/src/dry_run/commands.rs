@@ -50,7 +50,7 @@ pub(super) fn of(app: &App, caller: &Caller, change: Change) -> Result<Command, 
             let setter = crate::function_prices::Setter { state: &state, account: &owner, plan: &name };
             let (currency, prices, from) =
                 crate::plans::from_api(&plan, setter).map_err(ApiError::BadRequest)?;
-            Command::Plans(plans::Command::Put { name, currency, prices, from })
+            Command::Plans(plans::Command::Put { name, currency, prices, from, private: plan.private })
         }
         Change::DeletePlan { name } => {
             let name = PlanName::new(&name)?;

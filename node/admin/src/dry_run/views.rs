@@ -65,7 +65,7 @@ fn present(state: &ClusterState) -> Timestamp {
 fn plan(state: &ClusterState, name: &PlanName, other: Option<&ClusterState>) -> Option<Value> {
     let (plan, now) = (state.plans.get(name.as_str())?, present(state));
     let mut present = plans::to_api(plan.currency, now, plan.prices.at(now));
-    present.from = None;
+    (present.from, present.private) = (None, plan.is_private.then_some(true));
     let mut view = json!(present);
     let other = other.and_then(|other| other.plans.get(name.as_str()));
     let mut others = other.into_iter().flat_map(|other| other.prices.iter()).peekable();

@@ -45,7 +45,15 @@ pub const DEFAULT_PLAN: &str = "instance-time";
 #[expect(clippy::large_enum_variant, reason = "commands are short-lived")]
 pub enum Command {
     /// Creates a plan, or changes its prices. `from`: `None` for now.
-    Put { name: PlanName, currency: Currency, prices: Prices, from: Option<Timestamp> },
+    Put {
+        name: PlanName,
+        currency: Currency,
+        prices: Prices,
+        from: Option<Timestamp>,
+        /// Applies at once. `None`: as before, so that a program that knows nothing of it cannot publish a plan.
+        #[serde(with = "Since::<17>")]
+        private: Option<bool>,
+    },
     /// Deletes a plan that no account has had.
     Delete { name: PlanName },
     /// Gives an account a plan. `from`: `None` for now.
@@ -62,6 +70,9 @@ pub struct Plan {
     pub prices: Timeline<Prices>,
     /// Whether any account has had it. Then its past prices cannot change.
     pub used: bool,
+    /// Whether only the accounts that have it, and those that read all billing, see it.
+    #[serde(with = "Since::<17>")]
+    pub is_private: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,7 +110,7 @@ impl Default for Plans {
         };
         let plan = |prices, used| {
             let currency = Currency::EURO;
-            Arc::new(Plan { currency, prices: Timeline::new(Timestamp(0), prices), used })
+            Arc::new(Plan { currency, prices: Timeline::new(Timestamp(0), prices), used, is_private: false })
         };
         let by_name = [
             (default_plan(), plan(instance_time, true)),
@@ -188,15 +199,20 @@ impl Plans {
                 return Err(Rejection::Limit { what: "plans".into(), max: PLANS_MAX as u64 });
             }
             let prices = Timeline::new(from.unwrap_or(now), prices.clone());
-            self.by_name.insert(name.clone(), Arc::new(Plan { currency, prices, used: false }));
+            self.by_name
+                .insert(name.clone(), Arc::new(Plan { currency, prices, used: false, is_private: false }));
             return Ok(());
         };
         let same = plan.currency == currency && plan.prices.at(now) == prices;
         if !plan.used {
             if !same || from.is_some() {
                 let since = from.unwrap_or(now);
-                *plan =
-                    Arc::new(Plan { currency, prices: Timeline::new(since, prices.clone()), used: false });
+                *plan = Arc::new(Plan {
+                    currency,
+                    prices: Timeline::new(since, prices.clone()),
+                    used: false,
+                    is_private: false,
+                });
             }
             return Ok(());
         }
@@ -217,6 +233,12 @@ impl Plans {
         }
         Arc::make_mut(plan).prices.set(from.unwrap_or(timeline::after(now)), prices.clone());
         Ok(())
+    }
+
+    pub(crate) fn set_private(&mut self, name: &PlanName, is_private: bool) {
+        if let Some(plan) = self.by_name.get_mut(name) {
+            Arc::make_mut(plan).is_private = is_private;
+        }
     }
 
     pub(crate) fn delete(&mut self, name: &PlanName) -> Result<(), Rejection> {

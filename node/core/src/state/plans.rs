@@ -3,6 +3,7 @@
 use super::charges::Shares;
 use super::currency::check_start;
 use super::{AccountScope, ClusterState, CommandResult, Reply};
+use crate::accounts::Right;
 use crate::ids::{AccountName, PlanName};
 use crate::plans::{Command, Edit, RESCHEDULING_SINCE, Schedule};
 use crate::rejection::{Rejection, ResourceKind};
@@ -12,10 +13,13 @@ use crate::version::Version;
 impl ClusterState {
     pub(super) fn plans_command(&mut self, command: &Command) -> CommandResult {
         match command {
-            Command::Put { name, currency, prices, from } if self.version >= RESCHEDULING_SINCE => {
+            Command::Put { name, currency, prices, from, private } if self.version >= RESCHEDULING_SINCE => {
                 self.plans.schedule_prices(name, *currency, prices, *from, self.clock)?;
+                if let Some(is_private) = private {
+                    self.plans.set_private(name, *is_private);
+                }
             }
-            Command::Put { name, currency, prices, from } => {
+            Command::Put { name, currency, prices, from, private: _ } => {
                 self.plans.put(name, *currency, prices, *from, self.clock)?;
             }
             Command::Delete { name } => self.plans.delete(name)?,
@@ -26,6 +30,20 @@ impl ClusterState {
             Command::Cancel { of, from } => self.reschedule(of, *from, Edit::Cancel)?,
         }
         Ok(Reply::Done)
+    }
+
+    /// Whether an account has a plan at `now`, or gets it later.
+    pub fn has_plan(&self, account: &AccountName, plan: &PlanName, now: Timestamp) -> bool {
+        self.plans.of(account, now).0 == *plan
+            || self.plans.assigned_after(account, now).iter().any(|(_, later)| later == plan)
+    }
+
+    pub fn may_see_plan(&self, account: &AccountName, plan: &PlanName, now: Timestamp) -> bool {
+        self.plans.get(plan.as_str()).is_some_and(|known| {
+            !known.is_private
+                || self.accounts.has(account, Right::ReadBilling)
+                || self.has_plan(account, plan, now)
+        })
     }
 
     fn reschedule(&mut self, of: &Schedule, from: Option<Timestamp>, edit: Edit) -> Result<(), Rejection> {

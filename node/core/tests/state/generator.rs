@@ -510,6 +510,7 @@ pub(crate) fn command(state: &ClusterState, step: &Step) -> Command {
             currency: Currency::new("EUR").unwrap(),
             prices: prices(price),
             from: delay.map(|delay| Timestamp(state.clock.0 + delay)),
+            private: None,
         }),
         Step::DeletePlan(n) => Command::Plans(plans::Command::Delete { name: plan(n) }),
         Step::Assign(a, n, delay) => Command::Plans(plans::Command::Assign {

@@ -29,7 +29,13 @@ fn join(world: &mut World, day: u64, name: &str) {
     let currency = Currency::new("EUR").unwrap();
     world.apply(
         at - 9,
-        Command::Plans(plans::Command::Put { name: plan.clone(), currency, prices, from: None }),
+        Command::Plans(plans::Command::Put {
+            name: plan.clone(),
+            currency,
+            prices,
+            from: None,
+            private: None,
+        }),
     );
     world.apply(
         at - 9,
@@ -64,7 +70,10 @@ fn a_new_account_is_not_added_to_an_earlier_month() {
     let (mut world, november) = (example().upgraded(), Timestamp(LAUNCH).month());
     let prices = Prices { minimum: "30".parse().unwrap(), ..generator::prices(FREE) };
     let (name, currency) = (PlanName::new(plans::DEFAULT_PLAN).unwrap(), Currency::new("EUR").unwrap());
-    world.apply(LAUNCH + 60_000, Command::Plans(plans::Command::Put { name, currency, prices, from: None }));
+    world.apply(
+        LAUNCH + 60_000,
+        Command::Plans(plans::Command::Put { name, currency, prices, from: None, private: None }),
+    );
     world.apply(december(4), Command::Ledger(ledger::Command::CloseMonths { open: november.next() }));
     let before = list(&world.state, november);
     for day in [9, 12] {

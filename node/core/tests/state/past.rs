@@ -59,7 +59,8 @@ fn december(day: u64) -> u64 {
 fn put_plan(world: &mut World, at: u64, name: &str, currency: &str, minimum: &str) {
     let prices = Prices { minimum: minimum.parse().unwrap(), ..generator::prices(FREE) };
     let (name, currency) = (PlanName::new(name).unwrap(), Currency::new(currency).unwrap());
-    world.apply(at, Command::Plans(plans::Command::Put { name, currency, prices, from: None }));
+    world
+        .apply(at, Command::Plans(plans::Command::Put { name, currency, prices, from: None, private: None }));
 }
 
 fn assign(world: &mut World, at: u64, plan: &str, from: Option<u64>) -> CommandResult {

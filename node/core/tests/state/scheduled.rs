@@ -25,7 +25,13 @@ fn put(plan: &str, each: u64, from: Option<u64>) -> Command {
     let million_invocations = TieredPrice::flat(format!("{each}000000").parse().unwrap());
     let prices = Prices { million_invocations, ..generator::prices(FREE) };
     let currency = Currency::new(if plan.starts_with("huf") { "HUF" } else { "EUR" }).unwrap();
-    Command::Plans(plans::Command::Put { name: name(plan), currency, prices, from: from.map(day) })
+    Command::Plans(plans::Command::Put {
+        name: name(plan),
+        currency,
+        prices,
+        from: from.map(day),
+        private: None,
+    })
 }
 
 fn assign(plan: &str, from: Option<u64>) -> Command {

@@ -256,7 +256,7 @@ fn instances_of_others_do_not_change_what_a_call_costs() {
         functions: BTreeMap::new(),
     };
     let (plan, currency) = (PlanName::new("sized").unwrap(), Currency::new("EUR").unwrap());
-    let put = plans::Command::Put { name: plan.clone(), currency, prices, from: None };
+    let put = plans::Command::Put { name: plan.clone(), currency, prices, from: None, private: None };
     world.apply(LAUNCH + 4000, Command::Plans(put));
     let assign = plans::Command::Assign { account: account("alice"), plan, from: None };
     world.apply(LAUNCH + 4000, Command::Plans(assign));

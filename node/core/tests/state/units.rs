@@ -71,7 +71,7 @@ fn invoke(world: &mut World, function: &str, instance: InstanceId, tokens: u64) 
 
 fn set_plan(world: &mut World, of: &str, prices: Prices) {
     let (name, currency) = ("p".parse().unwrap(), Currency::new("EUR").unwrap());
-    run(world, Command::Plans(plans::Command::Put { name, currency, prices, from: None }));
+    run(world, Command::Plans(plans::Command::Put { name, currency, prices, from: None, private: None }));
     run(
         world,
         Command::Plans(plans::Command::Assign {

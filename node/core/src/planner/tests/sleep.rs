@@ -260,7 +260,7 @@ fn sleep_is_free_unless_the_plan_has_a_price_for_it() {
     prices.sleep_gib_second = "0.5".parse().unwrap();
     let from = Some(world.state.clock + SECOND);
     let currency = Currency::new("EUR").unwrap();
-    world.apply(vec![Command::Plans(plans::Command::Put { name, currency, prices, from })]);
+    world.apply(vec![Command::Plans(plans::Command::Put { name, currency, prices, from, private: None })]);
     world.ticks(Millis::from_secs(11));
     let expected = [awake[0], (Item::Sleep, 10_000 * 100)];
     assert_eq!(lines(&world), expected);

@@ -19,8 +19,9 @@ pub(super) fn plan<'a>(command: &'a plans::Command) -> Facts<'a> {
         Schedule::Account(name) => Account(name),
     };
     match command {
-        C::Put { name, currency, prices, from } => audited(FIRST, BILLING, Plan(name), move |_| {
-            Change::new("plan.put", name, format_args!("{prices} ({currency}){}", since(*from)))
+        C::Put { name, currency, prices, from, private } => audited(FIRST, BILLING, Plan(name), move |_| {
+            let private = private.map_or("", |is_private| if is_private { "private, " } else { "public, " });
+            Change::new("plan.put", name, format_args!("{private}{prices} ({currency}){}", since(*from)))
         }),
         C::Delete { name } => {
             audited(FIRST, BILLING, Plan(name), move |_| Change::new("plan.delete", name, ""))

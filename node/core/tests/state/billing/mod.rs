@@ -313,5 +313,5 @@ fn put(plan: Name, price: u64, from: Option<Timestamp>) -> Command {
         minimum: Decimal::ZERO,
     };
     let (name, currency) = (PlanName::new(plan).unwrap(), Currency::new("EUR").unwrap());
-    Command::Plans(plans::Command::Put { name, currency, prices, from })
+    Command::Plans(plans::Command::Put { name, currency, prices, from, private: None })
 }
