@@ -65,6 +65,7 @@ fn table(requests: &[RecentRequest]) -> Table {
     let mut table = Table::new(&[
         "AT",
         "REQUEST",
+        "?CALLER",
         "STATUS",
         "?>WAIT",
         ">DURATION",
@@ -78,6 +79,7 @@ fn table(requests: &[RecentRequest]) -> Table {
         table.row([
             moment(&request.time),
             format!("{} {}{remark}", request.method, request.path),
+            request.account.clone().unwrap_or_default(),
             match &request.error {
                 None => request.status.to_string(),
                 Some(code) => format!("{} {code}", request.status),
@@ -89,5 +91,6 @@ fn table(requests: &[RecentRequest]) -> Table {
             request.invocation_id.clone().unwrap_or_default(),
         ]);
     }
+    table.omit_if_empty("CALLER");
     table
 }

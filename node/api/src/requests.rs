@@ -37,6 +37,9 @@ pub struct RecentRequest {
     pub method: String,
     /// As the function sees it, without the query. A path of more than 128 bytes is cut off and ends with `…`.
     pub path: String,
+    /// The account that sent it. Absent if it was anonymous, or refused before admission.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
     /// 499 if the client left before the response began.
     pub status: u16,
     /// The error code, if Muster made the response or the function's response was cut off.

@@ -111,6 +111,7 @@ fn view(node: u64, record: RequestRecord) -> RecentRequest {
     request.invocation_id = record.invocation;
     request.method = record.method;
     request.path = record.path;
+    request.account = record.account;
     request.status = record.status;
     request.error = record.error;
     request.wait_ms = record.wait.map(ms);

@@ -54,7 +54,8 @@ pub(super) async fn show(
     let path = api_path(&function)?;
     let recent: RecentRequests = visitor.get(&format!("{path}/requests{query}")).await?;
     let function: Function = visitor.get(&path).await?;
-    let columns = ["Time (UTC)", "Request", "Status", "Wait", "Duration", "Version", "Instance", "Log"];
+    let columns =
+        ["Time (UTC)", "Request", "Caller", "Status", "Wait", "Duration", "Version", "Instance", "Log"];
     let rows: Vec<Markup> = recent.requests.iter().map(|request| row(&function.name, request)).collect();
     let content = html! {
         div.heading {
@@ -84,6 +85,7 @@ fn row(function: &str, request: &RecentRequest) -> Markup {
     html! {
         th scope="row" { (time(&request.time)) }
         td { code { (request.method) " " (visible(&request.path)) } @if request.is_async { " " (badge("async")) } }
+        td { (request.account.as_deref().unwrap_or("–")) }
         td {
             span.bad[request.kind == "failed"] { (request.status) }
             @if let Some(error) = &request.error { " " small { (error) } }

@@ -211,6 +211,9 @@ impl Gateway {
         let pool = self.instances.pool(&request.callee);
         let mut summary = Summary::new(invocation, &request.method, request.target.path());
         summary.is_async = matches!(waiter, Waiter::Nobody { .. });
+        if !request.is_anonymous {
+            summary.called_by(&request.account);
+        }
         summary.is_for_other_owner =
             check_owner(&self.control.state(), &request.callee.function, &request.recipient).is_err();
         let mut timer = InvocationTimer::start(&self.metrics, summary);

@@ -57,6 +57,9 @@ pub(super) async fn admit<'a>(
         timer.pool = function.map(|function| gateway.instances.pool(&function.into()));
     })?;
     timer.function = Some((callee.function.clone(), created_at));
+    if credential.is_some() {
+        timer.summary.called_by(&account);
+    }
     let origin = Origin::Client { credential, is_signed: unverified.is_some(), checked, connection };
     let caller = Caller { account, recipient: owner, origin };
     let request = FunctionRequest::new(head.method.clone(), target);

@@ -30,7 +30,7 @@ pub(crate) struct InvocationTimer {
     /// How long it waited for a slot, if it needed one.
     pub(crate) wait: Option<Duration>,
     pub(crate) recording: Option<Arc<TraceRecorder>>,
-    summary: Summary,
+    pub(crate) summary: Summary,
     /// Set once it is counted.
     status: Option<u16>,
     has_failed: bool,

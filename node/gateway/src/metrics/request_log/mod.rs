@@ -41,6 +41,7 @@ pub struct RequestRecord {
     pub invocation: Option<String>,
     pub method: String,
     pub path: String,
+    pub account: Option<String>,
     pub status: u16,
     /// The name of an error code. A later release may have more of them.
     pub error: Option<String>,

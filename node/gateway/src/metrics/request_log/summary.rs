@@ -2,7 +2,7 @@
 
 use http::{HeaderMap, HeaderName, Method};
 use muster_api::ErrorCode;
-use muster_core::ids::InstanceId;
+use muster_core::ids::{AccountName, InstanceId, NAME_MAX};
 use muster_core::units::Timestamp;
 
 use super::RequestRecord;
@@ -19,6 +19,8 @@ pub(crate) struct Summary {
     invocation: Prefix<ID_BYTES>,
     method: Prefix<METHOD_MAX_BYTES>,
     path: Prefix<PATH_MAX_BYTES>,
+    /// Empty if the caller is anonymous, or was refused.
+    account: Prefix<NAME_MAX>,
     pub(crate) error: Option<ErrorCode>,
     /// The instance and its version.
     pub(crate) served_by: Option<(InstanceId, u64)>,
@@ -41,11 +43,16 @@ impl Summary {
             invocation: Prefix::of(invocation),
             method: Prefix::of(method.as_str()),
             path: Prefix::of(if path.is_empty() { "/" } else { path }),
+            account: Prefix::of(""),
             error: None,
             served_by: None,
             is_async: false,
             is_for_other_owner: false,
         }
+    }
+
+    pub(crate) fn called_by(&mut self, account: &AccountName) {
+        self.account = Prefix::of(account.as_str());
     }
 
     /// Notes the instance that the host has named in a response.
@@ -63,6 +70,7 @@ impl Summary {
             invocation: (self.invocation.length > 0).then(|| self.invocation.text()),
             method: self.method.text(),
             path: self.path.text(),
+            account: (self.account.length > 0).then(|| self.account.text()),
             status: ended.status,
             error: self.error.map(|code| code.as_str().to_owned()),
             wait: ended.wait,
