@@ -114,9 +114,10 @@ function zoomTo(...ends) {
   drawAll();
 }
 
+// The charts of all functions have so many deployments that these get no label, and so no line.
 function labelOf(mark) {
-  const name = series.function ? "" : `${mark.function} `;
-  const labels = { deploy: `${name}v${mark.version}`, rollback: `${name}v${mark.version} ↩`, alias: `${name}alias` };
+  const labels = { deploy: `v${mark.version}`, rollback: `v${mark.version} ↩`, alias: "alias" };
+  if (mark.kind === "scale" || (mark.kind in labels && !series.function)) return undefined;
   return labels[mark.kind] ?? mark.kind.replace("_", ` ${mark.node} `);
 }
 

@@ -54,7 +54,7 @@ function drawMarks(marks, x, bottom, width) {
   const ordered = [...marks].reverse().sort((a, b) => (a.kind === "node_up") - (b.kind === "node_up"));
   return ordered.flatMap(({ kind, time, label }) => {
     const at = x(time);
-    if (kind === "scale") return svg("path", { class: "mark scale", d: `M${at} ${bottom}l3.5 6h-7z` });
+    if (!label) return svg("path", { class: `mark ${kind}`, d: `M${at} ${bottom}l3.5 6h-7z` });
     const line = svg("line", { class: `mark ${kind}`, x1: at, x2: at, y1: MARGIN.top - 4, y2: bottom });
     const half = (label.length * CHARACTER_PIXELS) / 2;
     const center = Math.max(half, Math.min(at, width - half));

@@ -25,16 +25,29 @@ pub(super) async fn origin(
     Ok(format!("{scheme}://{}", node.map_or("NODE", |node| &node.address)))
 }
 
-pub(super) fn section(origin: &str, function: &Function) -> Markup {
+/// The function's own host name if it has one, or else its path.
+pub(super) async fn url(
+    dashboard: &Dashboard,
+    visitor: &Visitor,
+    request: &Parts,
+    function: &Function,
+) -> Result<String, Failure> {
+    Ok(match function.url.as_deref().and_then(|url| url.split('/').nth(2)) {
+        Some(host) => dashboard.settings.origin_of_app(host, &request.uri, &request.headers) + "/",
+        None => format!("{}/function/{}", origin(dashboard, visitor, request).await?, function.name),
+    })
+}
+
+pub(super) fn section(url: &str, function: &Function) -> Markup {
     if function.spec.is_worker() {
         return html! { p { "This is a worker. It gets no requests." } };
     }
-    let url = format!("{origin}/function/{}", function.name);
+
     let is_open = function.spec.public && function.spec.webhook.is_none();
     let key = if is_open { "" } else { "-H \"Authorization: Bearer $MUSTER_KEY\" " };
     html! {
         div.panel.addresses {
-            (copyable("URL", &url))
+            (copyable("URL", url))
             @for route in &function.spec.routes { (copyable("Route", &of_route(route))) }
             (copyable("Try it", &format!("curl {key}{url}")))
         }

@@ -99,7 +99,7 @@ async fn show(
         visitor.get_if_allowed(&format!("/v1/decisions?function={name}")).await?;
     let versions: Option<Vec<Version>> = visitor.get_if_allowed(&format!("{path}/versions")).await?;
     let schedules: Option<Vec<ScheduleStatus>> = visitor.get_if_allowed(&format!("{path}/schedules")).await?;
-    let origin = address::origin(&dashboard, &visitor, &request).await?;
+    let url = address::url(&dashboard, &visitor, &request, &function).await?;
     let grants = access::section(&visitor, name).await?;
     let (volumes, unsaved) =
         (volumes::section(&visitor, name).await?, volumes::unsaved(&visitor, name).await?);
@@ -128,7 +128,7 @@ async fn show(
             @if let Some(failure) = &function.last_failure { pre.problem { (failure) } }
             (unsaved)
             (versions::suspect(&impacts))
-            (address::section(&origin, &function))
+            (address::section(&url, &function))
         }))
         (charts::section(&traffic, range, false, may_manage.then_some(name.as_str())))
         h2 #versions { "Versions" }

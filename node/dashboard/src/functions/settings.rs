@@ -58,7 +58,6 @@ fn common_fields(function: &Function) -> Markup {
         Value::String(word) => word.clone(),
         number => number.to_string(),
     };
-    let variables = spec.env.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     html! {
         (revision_field(function))
         @for (key, label, if_empty) in NUMBERS {
@@ -72,9 +71,16 @@ fn common_fields(function: &Function) -> Markup {
         }
         fieldset.wide.pairs {
             legend { "Environment. To remove a variable, clear its name" }
-            @for (index, (name, value)) in variables.chain([("", ""); EMPTY_VARIABLES]).enumerate() {
+            @for (index, (name, value)) in pairs(&spec.env).enumerate() {
                 label { span.unseen { "Variable " (index + 1) } input.code name={ "variable." (index) } value=(name) placeholder="NAME"; }
                 label { span.unseen { "Value " (index + 1) } (textarea(&format!("value.{index}"), value.lines().count().clamp(1, 6), value)) }
+            }
+        }
+        fieldset.wide.pairs {
+            legend { "Variables whose values are secrets of " (function.owner) }
+            @for (index, (name, secret)) in pairs(&spec.secret_env).enumerate() {
+                label { span.unseen { "Environment name of secret " (index + 1) } input.code name={ "secret_variable." (index) } value=(name) placeholder="NAME"; }
+                label { span.unseen { "Its secret " (index + 1) } input.code name={ "secret_value." (index) } value=(secret) placeholder="the secret's name, not its value"; }
             }
         }
         div.actions {
@@ -82,6 +88,11 @@ fn common_fields(function: &Function) -> Markup {
             small { "Other settings stay as they are." @if spec.image.is_some() { " If the image's tag has moved, the new image is used." } }
         }
     }
+}
+
+/// With empty rows for new variables.
+fn pairs(variables: &BTreeMap<String, String>) -> impl Iterator<Item = (&str, &str)> {
+    variables.iter().map(|(name, value)| (name.as_str(), value.as_str())).chain([("", ""); EMPTY_VARIABLES])
 }
 
 pub(super) async fn save(
@@ -106,18 +117,25 @@ fn changed(spec: &FunctionSpec, fields: &Fields) -> Result<FunctionSpec, Failure
     changed.public = fields.is_checked("public");
     changed.close_old_versions = fields.is_checked("close_old_versions");
     changed.secrets = secrets.map(str::to_owned).collect();
-    changed.env = environment(&spec.env, fields)?;
+    changed.env = environment(&spec.env, fields, "")?;
+    // The form of an earlier release has no such fields.
+    if fields.0.contains_key("secret_variable.0") {
+        changed.secret_env = environment(&spec.secret_env, fields, "secret_")?;
+    }
     Ok(changed)
 }
 
 fn environment(
     before: &BTreeMap<String, String>,
     fields: &Fields,
+    prefix: &str,
 ) -> Result<BTreeMap<String, String>, Failure> {
     let mut env = BTreeMap::new();
-    for index in fields.0.keys().filter_map(|field| field.strip_prefix("variable.")) {
-        let (name, value) =
-            (fields.text(&format!("variable.{index}")), fields.lines(&format!("value.{index}")));
+    for index in fields.0.keys().filter_map(|field| field.strip_prefix(prefix)?.strip_prefix("variable.")) {
+        let (name, value) = (
+            fields.text(&format!("{prefix}variable.{index}")),
+            fields.lines(&format!("{prefix}value.{index}")),
+        );
         // A browser changes the line ends even of a value that nobody has touched.
         let kept = before.get(name).filter(|old| old.replace("\r\n", "\n").replace('\r', "\n") == value);
         if !name.is_empty() && env.insert(name.to_owned(), kept.cloned().unwrap_or(value)).is_some() {
