@@ -6,6 +6,7 @@ use std::str::FromStr;
 use axum::response::{IntoResponse, Redirect, Response};
 use http::header::SET_COOKIE;
 use maud::{Markup, html};
+use muster_api::MemberRole;
 use serde::Deserialize;
 use url::form_urlencoded::byte_serialize;
 
@@ -72,9 +73,15 @@ pub(crate) fn encoded(text: &str) -> String {
     byte_serialize(text.as_bytes()).collect::<String>().replace('+', "%20")
 }
 
-/// A form with fields. If it is refused, the script shows why, and keeps what was typed.
+/// A form with fields. If it is refused, the script shows why, and keeps what was typed. A viewer can only read it.
 pub(crate) fn form(visitor: &Visitor, path: &str, content: Markup) -> Markup {
-    html! { form.fields.panel method="post" action=(path) autocomplete="off" { (token_field(visitor)) (content) } }
+    html! {
+        @if visitor.acts_at_least_as(MemberRole::Developer) {
+            form.fields.panel method="post" action=(path) autocomplete="off" { (token_field(visitor)) (content) }
+        } @else {
+            fieldset.fields.panel disabled { (content) p.wide.quiet { "This needs a developer of the team." } }
+        }
+    }
 }
 
 /// Deletes something once its name was typed.
@@ -101,15 +108,18 @@ pub(crate) fn button_with_question(
     html! { span data-question=(question) { (button(visitor, path, fields, text)) } }
 }
 
-/// A button that changes something.
+/// A button that changes something. A viewer gets none.
 pub(crate) fn button(visitor: &Visitor, path: &str, fields: &[(&str, &str)], text: &str) -> Markup {
-    html! {
-        form.inline method="post" action=(path) {
-            (token_field(visitor))
-            @for (name, value) in fields { input type="hidden" name=(name) value=(value); }
-            button { (text) }
-        }
-    }
+    let content = html! {
+        @for (name, value) in fields { input type="hidden" name=(name) value=(value); }
+        button { (text) }
+    };
+    html! { @if visitor.acts_at_least_as(MemberRole::Developer) { (inline(visitor, path, content)) } }
+}
+
+/// A form within a line.
+pub(crate) fn inline(visitor: &Visitor, path: &str, content: Markup) -> Markup {
+    html! { form.inline method="post" action=(path) { (token_field(visitor)) (content) } }
 }
 
 /// A choice among values with their texts.

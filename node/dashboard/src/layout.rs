@@ -1,32 +1,33 @@
 //! What all pages share: the menu, tables and labels.
 
 use maud::{Markup, PreEscaped, Render, html};
+use muster_api::Role;
 
-use crate::forms::button;
+use crate::forms::inline;
 use crate::frame::frame;
 use crate::status::banner;
+use crate::teams::switcher;
 use crate::visitor::Visitor;
-
-const PAGES: [(&str, &str); 7] = [
-    ("/ui/", "Overview"),
-    ("/ui/calls", "Async invocations"),
-    ("/ui/nodes", "Nodes"),
-    ("/ui/secrets", "Secrets"),
-    ("/ui/usage", "Usage"),
-    ("/ui/statements", "Statements"),
-    ("/ui/accounts", "Accounts"),
-];
 
 /// A page for a person who signed in. `path`: the page in the menu.
 pub(crate) async fn page(visitor: &Visitor, path: &str, title: &str, content: Markup) -> Markup {
+    let pages = [
+        ("/ui/", "Overview", true),
+        ("/ui/calls", "Async invocations", true),
+        ("/ui/nodes", "Nodes", matches!(visitor.role(), Role::Admin | Role::Operator | Role::Auditor)),
+        ("/ui/secrets", "Secrets", visitor.caller.may_deploy),
+        ("/ui/usage", "Usage", true),
+        ("/ui/statements", "Statements", true),
+        ("/ui/accounts", "Accounts", !visitor.is_customer()),
+    ];
     let menu = html! {
         nav aria-label="Pages" {
-            @for (link, name) in PAGES {
+            @for (link, name, _) in pages.into_iter().filter(|(.., is_offered)| *is_offered) {
                 a href=(link) aria-current=[(link == path).then_some("page")] { (name) }
             }
         }
-        @if let Some(account) = &visitor.account { a.quiet href={ "/ui/accounts/" (account) } { (account) } }
-        (button(visitor, "/ui/sign-out", &[], "Sign out"))
+        (switcher(visitor))
+        (inline(visitor, "/ui/sign-out", html! { button { "Sign out" } }))
     };
     let banner = banner(visitor).await;
     frame(title, Some(menu), html! { (banner) (content) })

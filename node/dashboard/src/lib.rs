@@ -7,7 +7,7 @@
 //! * `visitor` knows who sent a request, and asks the API.
 //! * `sign_in` sets and removes the cookie with the session's token.
 //! * `assets` has the scripts, which poll pages, draw charts and follow logs. `live` has the same updates as event streams.
-//! * `frame`, `layout`, `format`, `forms`, `charts`, `paging` and `status` are what pages share. The other modules have one
+//! * `frame`, `layout`, `format`, `forms`, `charts`, `paging`, `status` and `teams` are what pages share. The other modules have one
 //!   kind of page each.
 
 mod accounts;
@@ -30,6 +30,7 @@ mod sign_in;
 mod state;
 mod statements;
 mod status;
+mod teams;
 mod topology;
 mod usage;
 mod visitor;

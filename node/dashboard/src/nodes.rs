@@ -21,7 +21,7 @@ pub(crate) async fn show(visitor: Visitor, Query(position): Query<Position>) -> 
     let status: ClusterStatus = visitor.get("/v1/cluster").await?;
     let cluster = &status.cluster;
     cluster.mark_silent(&mut nodes.items);
-    let may_change = cluster.has_quorum() && matches!(visitor.role().await?, Role::Admin | Role::Operator);
+    let may_change = cluster.has_quorum() && matches!(visitor.role(), Role::Admin | Role::Operator);
     let row = |node: &Node| {
         let (reserved, capacity) = (&node.reserved, &node.capacity);
         let is_leader = cluster.leader == Some(node.id);

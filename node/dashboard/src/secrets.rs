@@ -1,4 +1,4 @@
-//! The secrets of the account that signed in.
+//! The secrets of the account that the visitor acts as.
 
 use axum::Router;
 use axum::body::Body;
@@ -36,8 +36,9 @@ async fn show(visitor: Visitor, Query(position): Query<Position>) -> Result<Mark
     let rows = secrets.items.iter().map(row).collect();
     let content = html! {
         h1 { "Secrets" }
-        p.quiet { "These belong to your account, and only functions that it owns can use them. A value is never shown again." }
-        (table("Secrets", &["Secret", "Changed", "Used by", "Actions"], rows, "Your account has no secrets."))
+        (crate::teams::whose(&visitor, "These belong to"))
+        p.quiet { "Only the functions that this account owns can use them. A value is never shown again." }
+        (table("Secrets", &["Secret", "Changed", "Used by", "Actions"], rows, "It has no secrets."))
         (position.links(PATH, &secrets))
         h2 { "Set a secret" }
         (form(&visitor, PATH, html! {

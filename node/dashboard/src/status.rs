@@ -14,13 +14,13 @@ const ADDRESSES_MAX: usize = 5;
 
 /// What a page without live parts polls.
 pub(crate) async fn show(visitor: Visitor) -> Result<Markup, Failure> {
-    visitor.get_if_allowed::<Cluster>("/v1/cluster").await?;
     Ok(page(&visitor, "", "Status", html! {}).await)
 }
 
-/// Empty while all is well.
+/// Empty while all is well, and for a customer.
 pub(crate) async fn banner(visitor: &Visitor) -> Markup {
-    let status: Option<ClusterStatus> = visitor.get("/v1/cluster").await.ok();
+    let status: Option<ClusterStatus> =
+        if visitor.is_customer() { None } else { visitor.get("/v1/cluster").await.ok() };
     let addresses = status.iter().flat_map(|status| &status.cluster.nodes).filter(|node| !node.silent);
     let addresses: Vec<&str> = addresses.map(|node| node.address.as_str()).take(ADDRESSES_MAX).collect();
     live(

@@ -23,6 +23,8 @@ impl Api for FakeApi {
             "/v1/sign-in" => return StatusCode::NOT_FOUND.into_response(),
             _ if !is_known => return StatusCode::UNAUTHORIZED.into_response(),
             "/v1/cluster" => return (StatusCode::FORBIDDEN, "only for admins").into_response(),
+            "/v1/notifications" => return StatusCode::NOT_FOUND.into_response(),
+            "/v1/caller" => r#"{"account":"ada","role":"developer","may_deploy":true,"teams":[]}"#,
             "/v1/sessions" => r#"{"id":"9","account":"ada","token":"mk_9_session","expires_at":""}"#,
             "/v1/invocations/7/redrive" => "",
             _ => "[]",
@@ -105,8 +107,11 @@ async fn every_change_needs_the_token() {
     let function = function.into_iter().chain(["aliases", "aliases/b/delete", "schedules/b"]);
     let account =
         ["", "/delete", "/keys", "/keys/1/revoke", "/sessions/1/revoke", "/grants", "/grants/delete"];
-    let account = account.into_iter().chain(["/budget", "/plan"]);
-    let others = ["new", "accounts", "secrets", "secrets/a/delete", "nodes/1", "sign-out"].map(String::from);
+    let account =
+        account.into_iter().chain(["/budget", "/plan", "/keys/1/rotate", "/members", "/members/b/remove"]);
+    let others =
+        ["new", "accounts", "secrets", "secrets/a/delete", "nodes/1", "sign-out", "act-as", "notifications"]
+            .map(String::from);
     let paths = function.map(|end| format!("functions/a/{end}"));
     for path in paths.chain(account.map(|end| format!("accounts/a{end}"))).chain(others) {
         let request = signed_in(&format!("/ui/{path}")).method("POST");

@@ -81,7 +81,8 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<UsageFilter>) ->
     let next = Some(filter.skip.saturating_add(ROWS)).filter(|next| *next < users.len());
     let mut columns = vec!["Account", "Function", "Invocations", "Failed", "Busy time", "Instance time"];
     columns.extend(has_units.then_some("Units"));
-    let account = account(&visitor, &filter.account).await?;
+    let account = if filter.account.is_empty() { &visitor.caller.account } else { &filter.account };
+    let statement: Statement = visitor.get(&format!("/v1/statements/{}", name(account)?)).await?;
     let content = html! {
         h1 { "Usage on " (day) }
         form.filter method="get" action="/ui/usage" {
@@ -95,12 +96,9 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<UsageFilter>) ->
         (links(filter.skip > 0, &first, next.map(|next| format!("{first}&skip={next}"))))
         p.quiet { "Invocations are charged to their callers. Instance time is charged to the payer, usually the function's owner." }
         @if month.next.is_none() { (bars("Total busy time in the last 30 days", &days)) }
-        @if let Some(account) = account {
-            h2 { "Statement of " (account) }
-            @let statement = visitor.get::<Statement>(&format!("/v1/statements/{}", name(&account)?)).await?;
-            p { (statement.period) " until now, plan " (statement.plan) ". " a href={ "/ui/statements/" (account) } { "Open the statement" } }
-            (sheet::lines(&statement))
-        }
+        h2 { "Statement of " (account) }
+        p { (statement.period) " until now, plan " (statement.plan) ". " a href={ "/ui/statements/" (account) } { "Open the statement" } }
+        (sheet::lines(&statement))
     };
     Ok(page(&visitor, "/ui/usage", "Usage", content).await)
 }
@@ -131,12 +129,4 @@ fn accounts_table(usage: &[&FullUsage], total_ms: u64, skip: usize) -> Markup {
         sums.into_iter().skip(skip).take(ROWS).map(row).collect(),
         "",
     )
-}
-
-/// The account whose statement is shown: the chosen one, or the person's own.
-async fn account(visitor: &Visitor, chosen: &str) -> Result<Option<String>, Failure> {
-    if !chosen.is_empty() {
-        return Ok(Some(chosen.to_owned()));
-    }
-    visitor.find_account().await
 }

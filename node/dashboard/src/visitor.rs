@@ -7,7 +7,8 @@ use bytes::Bytes;
 use http::header::{AUTHORIZATION, COOKIE};
 use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
-use muster_api::{Account, Role, Session};
+use muster_api::headers::AS;
+use muster_api::{Caller, MemberRole, Role};
 use muster_in_process::{Client, read_bytes};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -19,7 +20,8 @@ use crate::state::Dashboard;
 
 /// Holds a session token. Earlier releases put an API key there, which works until its cookie expires.
 pub(crate) const SESSION_COOKIE: &str = "muster_key";
-pub(crate) const ACCOUNT_COOKIE: &str = "muster_account";
+/// The account that the person has chosen to act as.
+pub(crate) const ACTING_COOKIE: &str = "muster_as";
 /// With it, a cookie cannot come from another host name of the same domain. Browsers accept it over HTTPS only.
 const HOST_PREFIX: &str = "__Host-";
 /// The BLAKE3 context of [`Visitor::token`].
@@ -32,8 +34,8 @@ const ANSWER_MAX: usize = 16 << 20;
 pub(crate) struct Visitor {
     pub(crate) client: Client,
     key: String,
-    /// The name of the account, if it is known.
-    pub(crate) account: Option<String>,
+    /// Decides what pages offer. The API checks the rights itself.
+    pub(crate) caller: Caller,
     /// Whether a program has sent the key with this request.
     is_program: bool,
     pub(crate) is_https: bool,
@@ -45,12 +47,36 @@ impl Visitor {
         // Without a key that fits into a header, the API returns 401.
         let bearer = HeaderValue::try_from(format!("Bearer {key}")).ok().filter(|_| !key.is_empty());
         client.credentials.extend(bearer.map(|bearer| (AUTHORIZATION, bearer)));
-        Visitor { client, key, account: None, is_program: false, is_https: false }
+        Visitor { client, key, caller: Caller::default(), is_program: false, is_https: false }
     }
 
-    /// Proves that a request comes from a page of the dashboard.
+    /// Asks the API who the visitor is when acting as this account.
+    pub(crate) async fn acting_as(&self, account: Option<&str>) -> Result<Self, Failure> {
+        let mut visitor = self.in_person();
+        if let Some(account) = account {
+            visitor
+                .client
+                .credentials
+                .insert(AS, HeaderValue::try_from(account).map_err(Failure::bad_request)?);
+        }
+        visitor.caller = visitor.get("/v1/caller").await?;
+        Ok(visitor)
+    }
+
+    /// For requests that concern the person's own session.
+    pub(crate) fn in_person(&self) -> Self {
+        let mut visitor = self.clone();
+        visitor.client.credentials.remove(AS);
+        visitor
+    }
+
+    /// Proves that a request comes from a page of the dashboard, and that no other tab has switched the team since.
     pub(crate) fn token(&self) -> String {
-        blake3::Hash::from(blake3::derive_key(TOKEN_CONTEXT, self.key.as_bytes())).to_hex().to_string()
+        let acting =
+            self.caller.person.as_ref().map(|_| format!(" {}", self.caller.account)).unwrap_or_default();
+        blake3::Hash::from(blake3::derive_key(TOKEN_CONTEXT, (self.key.clone() + &acting).as_bytes()))
+            .to_hex()
+            .to_string()
     }
 
     fn must_have_token(&self, token: Option<&str>) -> Result<(), Failure> {
@@ -59,34 +85,27 @@ impl Visitor {
         match self.is_program || sent == blake3::Hash::from_hex(self.token()).ok() {
             true => Ok(()),
             false => Err(Failure::forbidden(
-                "this request does not come from a page of the dashboard. Go back and reload",
+                "this request does not come from a page of the dashboard, or you act as another account now. Go back and reload",
             )),
         }
     }
 
-    /// The name of the account that the key or the session belongs to.
-    pub(crate) async fn find_account(&self) -> Result<Option<String>, Failure> {
-        if self.account.is_some() {
-            return Ok(self.account.clone());
-        }
-        if let Ok(session) = self.get::<Session>("/v1/sessions/current").await {
-            return Ok(Some(session.account));
-        }
-        let accounts: Vec<Account> = self.get_all("/v1/accounts").await?;
-        let own = accounts.into_iter().find(|account| account.keys.iter().any(|key| self.has_key(&key.id)));
-        Ok(own.map(|account| account.name))
+    pub(crate) fn role(&self) -> Role {
+        self.caller.role
     }
 
-    /// Decides which forms a page offers. The API checks the rights itself, so an unknown account is offered all.
-    pub(crate) async fn role(&self) -> Result<Role, Failure> {
-        let Some(account) = self.account.as_deref().filter(|account| !account.is_empty()) else {
-            return Ok(Role::Admin);
-        };
-        Ok(self.get::<Account>(&format!("/v1/accounts/{}", name(account)?)).await?.role)
+    /// An account is its own manager.
+    pub(crate) fn acts_at_least_as(&self, role: MemberRole) -> bool {
+        self.caller.member_role.is_none_or(|own| own >= role)
     }
 
-    fn has_key(&self, id: &str) -> bool {
-        self.key.strip_prefix("mk_").and_then(|rest| rest.split_once('_')).is_some_and(|(own, _)| own == id)
+    /// Whether the visitor only invokes functions, and so has no use for pages about running them.
+    pub(crate) fn is_customer(&self) -> bool {
+        let Caller { role, may_deploy, person, teams, .. } = &self.caller;
+        let develops = person.is_none()
+            && *role == Role::User
+            && teams.iter().any(|own| own.role >= MemberRole::Developer);
+        matches!(role, Role::User | Role::Invoker) && !may_deploy && !develops
     }
 
     /// Reads what this node knows, so that the dashboard also works without a majority.
@@ -201,13 +220,20 @@ impl FromRequestParts<Dashboard> for Visitor {
         let credentials = parts.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
         if let Some(key) = credentials.and_then(|value| value.strip_prefix("Bearer ")) {
             let visitor = Visitor::new(dashboard, key.to_owned(), parts.extensions.clone());
-            return Ok(Visitor { is_program: true, ..visitor });
+            let acting = parts.headers.get(AS).map(|account| String::from_utf8_lossy(account.as_bytes()));
+            return Visitor { is_program: true, ..visitor }.acting_as(acting.as_deref()).await;
         }
         let token = cookie(dashboard, &parts.headers, SESSION_COOKIE).ok_or(Failure::SignIn)?;
         let key = dashboard.local_sessions.bearer_of(token).ok_or(Failure::SignIn)?;
-        let account = cookie(dashboard, &parts.headers, ACCOUNT_COOKIE).map(str::to_owned);
         let is_https = dashboard.settings.is_https(&parts.headers);
-        Ok(Visitor { account, is_https, ..Visitor::new(dashboard, key, parts.extensions.clone()) })
+        let visitor = Visitor { is_https, ..Visitor::new(dashboard, key, parts.extensions.clone()) };
+        if let Some(account) = cookie(dashboard, &parts.headers, ACTING_COOKIE)
+            && let Ok(acting) = visitor.acting_as(Some(account)).await
+        {
+            return Ok(acting);
+        }
+        // Also after the membership has ended. The team's forms then have the wrong token.
+        visitor.acting_as(None).await
     }
 }
 

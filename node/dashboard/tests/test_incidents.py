@@ -38,7 +38,7 @@ def test_failures_come_first_and_are_in_the_charts(cluster, page):
 
 def test_traffic_that_an_account_may_not_see_is_not_shown_as_zero(cluster, stranger):
     cluster.deploy("borrowed", "echo fine")
-    key = cluster.account("caller")["key"]
+    key = cluster.account("caller", "developer")["key"]
     cluster.api("PUT", "/v1/accounts/caller/grants/borrowed", {"actions": ["invoke"]})
     assert cluster.invoke("borrowed", key=key)[0] == 200
     sign_in(stranger, key)

@@ -4,10 +4,10 @@ use axum::extract::Path;
 use axum::response::Response;
 use http::Method;
 use maud::{Markup, html};
-use muster_api::{Account, Action, Grant, Role};
+use muster_api::{Account, Action, Grant};
 use serde_json::json;
 
-use super::path_of;
+use super::{path_of, serves};
 use crate::failure::Failure;
 use crate::forms::{Fields, button_with_question, done, encoded, form, select};
 use crate::layout::table;
@@ -16,7 +16,7 @@ use crate::visitor::{VerifiedForm, Visitor, name};
 const ACTIONS: [(&str, &str); 3] =
     [("invoke", "invoke"), ("invoke manage", "invoke and manage"), ("manage", "manage")];
 
-pub(super) fn section(visitor: &Visitor, account: &Account, role: Role) -> Markup {
+pub(super) fn section(visitor: &Visitor, account: &Account) -> Markup {
     let path = format!("{}/grants", path_of(&account.name));
     let row = |grant: &Grant| {
         let question = format!("Remove the grant on {}?", grant.pattern);
@@ -24,7 +24,7 @@ pub(super) fn section(visitor: &Visitor, account: &Account, role: Role) -> Marku
             th scope="row" { code { (grant.pattern) } }
             td { (actions(&grant.actions)) }
             td {
-                @if role == Role::Admin {
+                @if serves(visitor, account) {
                     (button_with_question(visitor, &format!("{path}/delete"), &[("pattern", &grant.pattern)], "Remove", &question))
                 }
             }
@@ -33,7 +33,7 @@ pub(super) fn section(visitor: &Visitor, account: &Account, role: Role) -> Marku
     html! {
         h2 { "Grants" }
         (table("Grants", &["Functions", "May", "Actions"], account.grants.iter().map(row).collect(), "It has no grants."))
-        @if role == Role::Admin {
+        @if serves(visitor, account) {
             (form(visitor, &path, html! {
                 label { "Functions" input name="pattern" required placeholder="shop-*"; }
                 label { "May" (select("actions", ACTIONS, "invoke")) }

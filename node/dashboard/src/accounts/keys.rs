@@ -4,10 +4,10 @@ use axum::extract::Path;
 use axum::response::Response;
 use http::Method;
 use maud::{Markup, html};
-use muster_api::{Account, CreatedKey, Key, Role, Session};
-use serde_json::json;
+use muster_api::{Account, CreatedKey, Key, Session};
+use serde_json::{Value, json};
 
-use super::{PATH, path_of};
+use super::{PATH, manages, path_of, serves};
 use crate::failure::Failure;
 use crate::forms::{button_with_question, done, form, select};
 use crate::layout::{copyable, page, table, time};
@@ -17,47 +17,52 @@ const DAY_MS: u64 = 86_400_000;
 const LIFETIMES: [(&str, &str); 5] =
     [("1", "in a day"), ("30", "in 30 days"), ("90", "in 90 days"), ("365", "in a year"), ("", "never")];
 
-pub(super) async fn section(visitor: &Visitor, account: &Account, role: Role) -> Result<Markup, Failure> {
-    let path = path_of(&account.name);
-    let sessions: Vec<Session> = visitor.get(&format!("/v1/accounts/{}/sessions", account.name)).await?;
-    let own = visitor.get::<Session>("/v1/sessions/current").await.ok().map(|session| session.id);
-    let may_revoke = role == Role::Admin || visitor.account.as_ref() == Some(&account.name);
-    let revoke = |kind: &str, id: &str| {
-        let question = format!("Revoke the {kind} {id}? It stops working at once.");
-        let path = format!("{path}/{kind}s/{id}/revoke");
-        html! { @if may_revoke { (button_with_question(visitor, &path, &[], "Revoke", &question)) } }
-    };
-    let or_never = |at: &Option<String>| at.as_deref().map_or_else(|| html! { "never" }, time);
+pub(crate) fn section(visitor: &Visitor, account: &Account) -> Markup {
+    let path = format!("{}/keys", path_of(&account.name));
+    let may_create = serves(visitor, account) || manages(visitor, account) && visitor.caller.person.is_some();
     let key = |key: &Key| {
+        let rotation = format!("Replace the key {}? It still works for 24 hours.", key.id);
         html! {
             th scope="row" { code { (key.id) } }
             td { (key.name.as_deref().unwrap_or_default()) }
             td { (time(&key.created_at)) }
-            td { (or_never(&key.expires_at)) }
-            td { (or_never(&key.last_used_at)) }
-            td { (revoke("key", &key.id)) }
+            td { (or_never(key.expires_at.as_deref())) }
+            td { (or_never(key.last_used_at.as_deref())) }
+            td {
+                @if may_create || manages(visitor, account) {
+                    (button_with_question(visitor, &format!("{path}/{}/rotate", key.id), &[], "Rotate", &rotation)) " "
+                    (revoke_button(visitor, account, "key", &key.id))
+                }
+            }
         }
     };
+    let columns = ["Key", "Purpose", "Created", "Expires", "Last used", "Actions"];
+    html! {
+        h2 { "Keys" }
+        (table("Keys", &columns, account.keys.iter().map(key).collect(), "It has no keys."))
+        @if may_create {
+            (form(visitor, &path, html! {
+                label { "Purpose" input name="name" maxlength="100" placeholder="build server"; }
+                label { "Expires" (select("days", LIFETIMES, "90")) }
+                div.actions { button { "Create key" } }
+            }))
+        }
+    }
+}
+
+pub(super) async fn sessions(visitor: &Visitor, account: &Account) -> Result<Markup, Failure> {
+    let sessions: Vec<Session> = visitor.get(&format!("/v1/accounts/{}/sessions", account.name)).await?;
+    let own = visitor.get::<Session>("/v1/sessions/current").await.ok().map(|session| session.id);
     let session = |session: &Session| {
         html! {
             th scope="row" { code { (session.id) } @if own.as_ref() == Some(&session.id) { " " small { "this browser" } } }
             td { @if let Some(key) = &session.key_id { code { (key) } } @else { "identity provider" } }
             td { (time(&session.created_at)) }
             td { (time(&session.expires_at)) }
-            td { (revoke("session", &session.id)) }
+            td { @if manages(visitor, account) { (revoke_button(visitor, account, "session", &session.id)) } }
         }
     };
-    let columns = ["Key", "Purpose", "Created", "Expires", "Last used", "Actions"];
     Ok(html! {
-        h2 { "Keys" }
-        (table("Keys", &columns, account.keys.iter().map(key).collect(), "It has no keys."))
-        @if role == Role::Admin {
-            (form(visitor, &format!("{path}/keys"), html! {
-                label { "Purpose" input name="name" maxlength="100" placeholder="build server"; }
-                label { "Expires" (select("days", LIFETIMES, "90")) }
-                div.actions { button { "Create key" } }
-            }))
-        }
         @if !sessions.is_empty() {
             h2 { "Sessions" }
             (table("Sessions", &["Session", "Signed in with", "Created", "Expires", "Actions"], sessions.iter().map(session).collect(), ""))
@@ -65,7 +70,21 @@ pub(super) async fn section(visitor: &Visitor, account: &Account, role: Role) ->
     })
 }
 
-/// Responds with a page, because the key must not pass through a URL or a cookie.
+fn or_never(at: Option<&str>) -> Markup {
+    at.map_or_else(|| html! { "never" }, time)
+}
+
+fn revoke_button(visitor: &Visitor, account: &Account, kind: &str, id: &str) -> Markup {
+    let question = format!("Revoke the {kind} {id}? It stops working at once.");
+    button_with_question(
+        visitor,
+        &format!("{}/{kind}s/{id}/revoke", path_of(&account.name)),
+        &[],
+        "Revoke",
+        &question,
+    )
+}
+
 pub(super) async fn create(
     Path(account): Path<String>,
     VerifiedForm { visitor, fields }: VerifiedForm,
@@ -74,14 +93,27 @@ pub(super) async fn create(
     let purpose = Some(fields.text("name")).filter(|purpose| !purpose.is_empty());
     let body = json!({ "name": purpose, "expires_in_ms": expires_in_ms });
     let path = format!("/v1/accounts/{}/keys", name(&account)?);
-    let created: CreatedKey = parse(&visitor.send(Method::POST, &path, body).await?)?;
+    new_key(&visitor, &account, &path, body).await
+}
+
+pub(super) async fn rotate(
+    Path((account, id)): Path<(String, String)>,
+    form: VerifiedForm,
+) -> Result<Markup, Failure> {
+    let path = format!("/v1/accounts/{}/keys/{}/rotate", name(&account)?, name(&id)?);
+    new_key(&form.visitor, &account, &path, json!({})).await
+}
+
+/// Responds with a page, because the key must not pass through a URL or a cookie.
+async fn new_key(visitor: &Visitor, account: &str, path: &str, body: Value) -> Result<Markup, Failure> {
+    let created: CreatedKey = parse(&visitor.send(Method::POST, path, body).await?)?;
     let content = html! {
         h1 { "New key of " (account) }
         p { "Copy it now. It is never shown again." }
         div.panel { (copyable("Key", &created.key)) }
-        p { a.button href=(path_of(&account)) { "Back to " (account) } }
+        p { a.button href=(path_of(account)) { "Back to " (account) } }
     };
-    Ok(page(&visitor, PATH, "New key", content).await)
+    Ok(page(visitor, PATH, "New key", content).await)
 }
 
 pub(super) async fn revoke_key(

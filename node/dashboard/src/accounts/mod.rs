@@ -2,7 +2,9 @@
 
 mod budget;
 mod grants;
-mod keys;
+pub(crate) mod keys;
+mod members;
+pub(crate) mod notifications;
 mod plan;
 
 use axum::Router;
@@ -11,14 +13,15 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use http::Method;
 use maud::{Markup, html};
-use muster_api::{Account, FullNamedPlan, Role};
+use muster_api::{Account, FullNamedPlan, MemberRole, Role};
 use serde_json::json;
 
 use crate::failure::Failure;
-use crate::forms::{delete_form, done, form, select};
+use crate::forms::{button, delete_form, done, form, select};
 use crate::layout::{page, table, time};
 use crate::paging::{Page, Position};
 use crate::state::Dashboard;
+use crate::teams::ACT_AS;
 use crate::visitor::{VerifiedForm, Visitor, name};
 
 const PATH: &str = "/ui/accounts";
@@ -32,6 +35,10 @@ pub(crate) fn routes() -> Router<Dashboard> {
         .route("/ui/accounts/{name}/delete", post(delete))
         .route("/ui/accounts/{name}/keys", post(keys::create))
         .route("/ui/accounts/{name}/keys/{id}/revoke", post(keys::revoke_key))
+        .route("/ui/accounts/{name}/keys/{id}/rotate", post(keys::rotate))
+        .route("/ui/accounts/{name}/members", post(members::put))
+        .route("/ui/accounts/{name}/members/{member}/remove", post(members::remove))
+        .route(notifications::PATH, post(notifications::change))
         .route("/ui/accounts/{name}/sessions/{id}/revoke", post(keys::revoke_session))
         .route("/ui/accounts/{name}/grants", post(grants::put))
         .route("/ui/accounts/{name}/grants/delete", post(grants::delete))
@@ -43,7 +50,7 @@ pub(crate) fn routes() -> Router<Dashboard> {
 
 async fn list(visitor: Visitor, Query(position): Query<Position>) -> Result<Markup, Failure> {
     let accounts: Page<Account> = position.read(&visitor, "/v1/accounts").await?;
-    let is_admin = visitor.role().await? == Role::Admin;
+
     let row = |account: &Account| {
         let last_used = account.keys.iter().filter_map(|key| key.last_used_at.as_deref()).max();
         html! {
@@ -66,11 +73,11 @@ async fn list(visitor: Visitor, Query(position): Query<Position>) -> Result<Mark
         p.quiet { "Accounts manage the functions that they own without a grant. Admins may do everything." }
         (table("Accounts", &columns, rows, "You may see no accounts."))
         (position.links(PATH, &accounts))
-        @if is_admin {
+        @if matches!(visitor.role(), Role::Admin | Role::Billing) {
             h2 { "New account" }
             (form(&visitor, PATH, html! {
                 label { "Name" input name="name" required; }
-                (role_field(Role::User))
+                @if visitor.role() == Role::Admin { (role_field(Role::User)) } @else { input type="hidden" name="role" value=(Role::Invoker); }
                 div.actions { button.primary { "Create account" } }
             }))
         }
@@ -80,8 +87,10 @@ async fn list(visitor: Visitor, Query(position): Query<Position>) -> Result<Mark
 
 async fn show(visitor: Visitor, Path(account): Path<String>) -> Result<Markup, Failure> {
     let account: Account = visitor.get(&format!("/v1/accounts/{}", name(&account)?)).await?;
-    let (role, name, path) = (visitor.role().await?, &account.name, path_of(&account.name));
-    let keys = keys::section(&visitor, &account, role).await?;
+    let (role, name, path) = (visitor.role(), &account.name, path_of(&account.name));
+    let (sessions, members) =
+        (keys::sessions(&visitor, &account).await?, members::section(&visitor, &account).await?);
+    let is_own = visitor.caller.account == *name;
     let plans: Vec<FullNamedPlan> = visitor.get_all("/v1/plans").await?;
     let plan = plan::section(&visitor, &account, &plans, role).await?;
     let budget = budget::section(&visitor, &account, &plans, role).await?;
@@ -91,8 +100,12 @@ async fn show(visitor: Visitor, Path(account): Path<String>) -> Result<Markup, F
             "Role " strong { (account.role) } ", plan " strong { (account.plan) } ", created " (time(&account.created_at)) ". "
             a href={ "/ui/statements/" (name) } { "Statement" }
         }
-        (keys)
-        (grants::section(&visitor, &account, role))
+        @if role == Role::Admin && !is_own { (button(&visitor, ACT_AS, &[("account", name)], "Act as this account")) }
+        (members)
+        (keys::section(&visitor, &account))
+        (sessions)
+        (grants::section(&visitor, &account))
+        @if is_own { (notifications::section(&visitor).await?) }
         (plan)
         (budget)
         @if role == Role::Admin {
@@ -103,6 +116,17 @@ async fn show(visitor: Visitor, Path(account): Path<String>) -> Result<Markup, F
         }
     };
     Ok(page(&visitor, PATH, name, content).await)
+}
+
+/// Whether the visitor is an admin, the account itself, or one of its managers.
+fn manages(visitor: &Visitor, account: &Account) -> bool {
+    visitor.role() == Role::Admin
+        || visitor.caller.account == account.name && visitor.acts_at_least_as(MemberRole::Manager)
+}
+
+/// Whether the visitor is an admin, or may have created the account as a customer.
+fn serves(visitor: &Visitor, account: &Account) -> bool {
+    visitor.role() == Role::Admin || (visitor.role(), account.role) == (Role::Billing, Role::Invoker)
 }
 
 fn role_field(chosen: Role) -> Markup {

@@ -11,11 +11,7 @@ use crate::state::Dashboard;
 use crate::visitor::Visitor;
 
 /// The scheme and host of functions. No function is served under the dashboard's host name, so there it is a node's address.
-pub(super) async fn origin(
-    dashboard: &Dashboard,
-    visitor: &Visitor,
-    request: &Parts,
-) -> Result<String, Failure> {
+async fn origin(dashboard: &Dashboard, visitor: &Visitor, request: &Parts) -> Result<String, Failure> {
     if let Some(origin) = dashboard.settings.origin_of_functions(&request.uri, &request.headers) {
         return Ok(origin);
     }

@@ -44,10 +44,9 @@ const TEMPLATES: &[Template] = &[
 ];
 
 pub(super) async fn show(visitor: Visitor) -> Result<Markup, Failure> {
-    // Sends a person whose session has ended to the sign-in.
-    visitor.role().await?;
     let content = html! {
         h1 { "New function" }
+        (crate::teams::whose(&visitor, "It will belong to"))
         (form(&visitor, "/ui/new", html! {
             label { "Name" input name="name" required autofocus maxlength="64" placeholder="hello"; }
             fieldset.wide.templates {

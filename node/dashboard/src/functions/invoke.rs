@@ -42,6 +42,7 @@ pub(super) fn schedules_table(visitor: &Visitor, function: &str, schedules: &[Sc
 }
 
 pub(super) fn invoke_form(visitor: &Visitor, function: &str) -> Markup {
+    // A viewer of a team may invoke, but cannot read the responses to the team's jobs.
     form(
         visitor,
         &format!("/ui/functions/{function}/invoke"),

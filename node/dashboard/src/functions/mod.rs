@@ -25,7 +25,7 @@ use axum::routing::{get, post};
 use futures_util::future::join;
 use http::request::Parts;
 use maud::{Markup, html};
-use muster_api::{Decision, Instance, ScheduleStatus, Usage};
+use muster_api::{Decision, Instance, MemberRole, ScheduleStatus, Usage};
 use muster_wire::{Function, Version};
 use serde::Deserialize;
 
@@ -88,6 +88,11 @@ async fn show(
     let path = api_path(&function)?;
     let function: Function = visitor.get(&path).await?;
     let name = &function.name;
+    let url = address::url(&dashboard, &visitor, &request, &function).await?;
+    if visitor.is_customer() {
+        let content = html! { (address::section(&url, &function)) h2 { "Invoke" } (invoke::invoke_form(&visitor, name)) };
+        return Ok(function_page(&visitor, &function, "", false, content).await);
+    }
     let (traffic, recent) =
         join(charts::read(&visitor, Some(name), range), health::totals(&visitor, health::RANGE)).await;
     let traffic = traffic?;
@@ -99,7 +104,6 @@ async fn show(
         visitor.get_if_allowed(&format!("/v1/decisions?function={name}")).await?;
     let versions: Option<Vec<Version>> = visitor.get_if_allowed(&format!("{path}/versions")).await?;
     let schedules: Option<Vec<ScheduleStatus>> = visitor.get_if_allowed(&format!("{path}/schedules")).await?;
-    let url = address::url(&dashboard, &visitor, &request, &function).await?;
     let grants = access::section(&visitor, name).await?;
     let (volumes, unsaved) =
         (volumes::section(&visitor, name).await?, volumes::unsaved(&visitor, name).await?);
@@ -168,7 +172,9 @@ async fn function_page(
         }
         @if may_manage {
             nav.tabs aria-label="Function" {
-                @for (end, text) in TABS {
+                // A viewer may read neither the code nor the whole spec.
+                @let is_offered = |end| visitor.acts_at_least_as(MemberRole::Developer) || !matches!(end, "/code" | "/settings");
+                @for (end, text) in TABS.into_iter().filter(|(end, _)| is_offered(*end)) {
                     a href={ (path_of(&function.name)) (end) } aria-current=[(end == tab).then_some("page")] { (text) }
                 }
             }

@@ -1,5 +1,6 @@
 //! The first page: what is wrong, the nodes, the traffic, and the functions.
 
+mod customer;
 mod list;
 mod problems;
 
@@ -8,7 +9,7 @@ use std::collections::BTreeMap;
 use axum::extract::Query;
 use futures_util::future::join3;
 use maud::{Markup, html};
-use muster_api::{ClusterStatus, FunctionTotals, RecentTotals, Role};
+use muster_api::{ClusterStatus, FunctionTotals, MemberRole, RecentTotals, Role};
 use muster_wire::InstanceCounts;
 use serde::Deserialize;
 
@@ -56,6 +57,9 @@ struct Row<'a> {
 pub(crate) async fn show(visitor: Visitor, Query(filter): Query<Filter>) -> Result<Markup, Failure> {
     let range = Range::parse(&filter.range, "15m")?;
     let functions: Vec<Summary> = visitor.get_in_batches("/v1/functions", BATCH).await?;
+    if visitor.is_customer() {
+        return customer::show(&visitor, &functions).await;
+    }
     let cluster: Option<ClusterStatus> = visitor.get_if_allowed("/v1/cluster").await?;
     // Together, because each of them waits for a node that does not respond.
     let (traffic, recent, in_range) = join3(
@@ -66,7 +70,7 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<Filter>) -> Resu
     .await;
     let traffic = traffic?;
     let (recent_of, in_range_of) = (by_name(recent.as_ref()), by_name(in_range.as_ref()));
-    let role = visitor.role().await?;
+    let role = visitor.role();
     let sees_all = matches!(role, Role::Admin | Role::Operator | Role::Auditor);
     let is_complete = sees_all && in_range.is_some();
     let may_manage = role == Role::Admin || !sees_all;
@@ -84,7 +88,7 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<Filter>) -> Resu
     }
     let problems = problems::find(&visitor, cluster.as_ref(), &rows, recent.is_some()).await?;
     let content = html! {
-        div.heading { h1 { "Overview" } a.button.primary href="/ui/new" { "New function" } }
+        div.heading { h1 { "Overview" } @if visitor.caller.may_deploy && visitor.acts_at_least_as(MemberRole::Developer) { a.button.primary href="/ui/new" { "New function" } } }
         @if !sees_all { p.quiet { "Requests and failures are shown only for the functions that you manage." } }
         div.status {
             (live("problems", problems::show(problems)))

@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use muster_api::{ClusterStatus, Domain, InvocationStatus};
 
 use super::Row;
+use crate::accounts::notifications;
 use crate::failure::Failure;
 use crate::format::counted;
 use crate::functions::health::Level;
@@ -66,11 +67,20 @@ pub(super) async fn find(
             problems.push(Problem::new(Level::Warning, &domain.host, &link, "degraded", &text));
         }
     }
+    if let Some(text) = of_notifications(visitor).await? {
+        let link = format!("/ui/accounts/{}#notifications", visitor.caller.account);
+        problems.push(Problem::new(Level::Warning, "Notifications", &link, "failed", &text));
+    }
     if !has_traffic {
         let text = "The figures cannot be read, so failed requests are not shown.";
         problems.push(Problem::new(Level::Warning, "Traffic", "#traffic", "unknown", text));
     }
     Ok(problems)
+}
+
+pub(super) async fn of_notifications(visitor: &Visitor) -> Result<Option<String>, Failure> {
+    let set = notifications::read(visitor).await?;
+    Ok(set.and_then(|set| Some(format!("Notifications do not reach {}: {}.", set.url, set.problem?))))
 }
 
 fn of_cluster(status: &ClusterStatus) -> Vec<Problem> {

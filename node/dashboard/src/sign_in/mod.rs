@@ -24,7 +24,7 @@ use crate::failure::Failure;
 use crate::frame::frame;
 use crate::state::Dashboard;
 use crate::status::public_banner;
-use crate::visitor::{ACCOUNT_COOKIE, SESSION_COOKIE, VerifiedForm, Visitor, cookie, cookie_name, parse};
+use crate::visitor::{ACTING_COOKIE, SESSION_COOKIE, VerifiedForm, Visitor, cookie, cookie_name, parse};
 
 const PATH: &str = "/ui/sign-in";
 const SESSION_S: u32 = 12 * 3600;
@@ -39,6 +39,7 @@ pub(crate) fn routes() -> Router<Dashboard> {
         .route("/ui/sign-in/provider", get(provider::at_provider))
         .route("/ui/signed-in", get(provider::from_provider))
         .route("/ui/sign-out", post(sign_out))
+        .route(crate::teams::ACT_AS, post(act_as))
 }
 
 async fn show(
@@ -93,13 +94,10 @@ async fn with_key(
     let (key, link) = (key.trim(), Link { next });
     let visitor = Visitor::new(&dashboard, key.to_owned(), extensions.clone());
     match create_session(&visitor).await {
-        Ok(Some(session)) => {
-            Ok(signed_in(&dashboard, &headers, (&session.token, SESSION_S), &session.account, &link))
-        }
+        Ok(Some(session)) => Ok(signed_in(&dashboard, &headers, (&session.token, SESSION_S), &link)),
         Ok(None) => {
-            let account = visitor.find_account().await?.unwrap_or_default();
             let token = dashboard.local_sessions.begin(key)?;
-            Ok(signed_in(&dashboard, &headers, (&token, local_sessions::LIFETIME_S), &account, &link))
+            Ok(signed_in(&dashboard, &headers, (&token, local_sessions::LIFETIME_S), &link))
         }
         Err(Failure::SignIn) => {
             let page =
@@ -128,11 +126,10 @@ fn signed_in(
     dashboard: &Dashboard,
     headers: &HeaderMap,
     (token, seconds): (&str, u32),
-    account: &str,
     link: &Link,
 ) -> Response {
-    let cookies = [(SESSION_COOKIE, token), (ACCOUNT_COOKIE, account)];
-    let cookies = cookies.map(|(name, value)| set_cookie(dashboard, headers, name, value, seconds));
+    let cookies = [(SESSION_COOKIE, token, seconds), (ACTING_COOKIE, "", 0)];
+    let cookies = cookies.map(|(name, value, seconds)| set_cookie(dashboard, headers, name, value, seconds));
     (AppendHeaders(cookies), Redirect::to(link.path())).into_response()
 }
 
@@ -148,6 +145,17 @@ fn set_cookie(
     (SET_COOKIE, format!("{name}={value}; Path=/; HttpOnly; SameSite=Lax; Max-Age={seconds}{secure}"))
 }
 
+async fn act_as(
+    State(dashboard): State<Dashboard>,
+    headers: HeaderMap,
+    VerifiedForm { visitor, fields }: VerifiedForm,
+) -> Result<Response, Failure> {
+    let acting = visitor.acting_as(Some(fields.name("account")?)).await?.caller;
+    let seconds = if acting.person.is_some() { SESSION_S } else { 0 };
+    Ok(([set_cookie(&dashboard, &headers, ACTING_COOKIE, &acting.account, seconds)], Redirect::to("/ui/"))
+        .into_response())
+}
+
 async fn sign_out(
     State(dashboard): State<Dashboard>,
     headers: HeaderMap,
@@ -158,7 +166,7 @@ async fn sign_out(
     let token = cookie(&dashboard, &headers, SESSION_COOKIE).unwrap_or_default();
     let ended = match dashboard.local_sessions.end(token) {
         true => Ok(()),
-        false => visitor.delete("/v1/sessions/current").await,
+        false => visitor.in_person().delete("/v1/sessions/current").await,
     };
     match ended {
         // 404: the cookie is of an earlier release, and holds a key.

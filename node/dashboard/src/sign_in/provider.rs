@@ -112,5 +112,5 @@ pub(super) async fn from_provider(
     let link = cookie(&dashboard, &headers, LINK_COOKIE).unwrap_or_default();
     let link = BASE64URL_NOPAD.decode(link.as_bytes()).unwrap_or_default();
     let link = Link { next: String::from_utf8(link).unwrap_or_default() };
-    Ok(signed_in(&dashboard, &headers, (&signed.key.key, SESSION_S), &signed.account, &link))
+    Ok(signed_in(&dashboard, &headers, (&signed.key.key, SESSION_S), &link))
 }

@@ -22,6 +22,6 @@ pub(crate) async fn open(
         return Err(Failure::NeedsHttps);
     }
     // The API refuses a host that serves no function. The link has no say in the scheme and the port.
-    let begun: BegunVisit = parse(&visitor.send(Method::POST, "/v1/visits", &visit).await?)?;
+    let begun: BegunVisit = parse(&visitor.in_person().send(Method::POST, "/v1/visits", &visit).await?)?;
     Ok(Redirect::to(&(dashboard.settings.origin_of_app(&visit.host, &uri, &headers) + &begun.location)))
 }

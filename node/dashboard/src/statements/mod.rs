@@ -55,7 +55,7 @@ impl Filter {
 }
 
 async fn list(visitor: Visitor, Query(filter): Query<Filter>) -> Result<Markup, Failure> {
-    let (summary, role) = (filter.summary(&visitor).await?, visitor.role().await?);
+    let (summary, role) = (filter.summary(&visitor).await?, visitor.role());
     let (month, account) = (&summary.period, encoded(filter.account.trim()));
     // An account that is asked for is shown even if it owes nothing, so that it can be corrected.
     let list = format!("/v1/statements?period={month}&account={account}&all={}", !account.is_empty());

@@ -37,7 +37,7 @@ pub(super) async fn show(
     let one =
         one.ok_or_else(|| Failure::not_found(format!("`{account}` has no statement for this month")))?;
     let Statement { period, plan, closed, .. } = &one.statement;
-    let may_correct = !closed && manages_billing(visitor.role().await?);
+    let may_correct = !closed && manages_billing(visitor.role());
     let content = html! {
         div.heading {
             h1 { "Statement for " (month_name(period)) }
@@ -98,7 +98,7 @@ fn details(line: &StatementLine) -> Markup {
     }
 }
 
-pub(super) fn total(statement: &Statement) -> String {
+pub(crate) fn total(statement: &Statement) -> String {
     format!(
         "{} {}",
         grouped(statement.total_rounded.as_ref().unwrap_or(&statement.total)),
