@@ -40,6 +40,8 @@ GATED = [
     (14, "PUT", "/v1/functions/counted", {**NEW_SPEC, "units": ["pages"]}),
     (15, "PUT", "/v1/functions/kept", {**NEW_SPEC, "volumes": [{"name": "data", "path": "data", "size_mb": 8}]}),
     (16, "PUT", "/v1/functions/whole", {**NEW_SPEC, "workers": {"idle": {"command": ["true"], "count": 0}}}),
+    (17, "PUT", "/v1/plans/private", {"model": "per_invocation", "currency": "EUR", "private": True}),
+    (17, "DELETE", "/v1/notifications", None),
 ]
 
 

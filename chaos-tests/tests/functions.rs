@@ -15,7 +15,9 @@ mod projects;
 mod reloads;
 mod reuse;
 mod sleep;
+mod teams;
 mod up;
+mod visits;
 mod volumes;
 
 use std::fs;

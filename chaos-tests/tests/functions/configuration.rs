@@ -73,7 +73,10 @@ async fn secret_variables_follow_the_rules_for_secrets() {
     for (line, why) in [
         ("muster secret delete word", "uses the secret"),
         (r"printf 'sesame\377' | muster secret set word", "could not start"),
-        ("muster owner a eve", "without `secret_env`"),
+        (
+            "printf other | muster --as eve secret set word && muster owner a eve",
+            "another value for the secret `word`",
+        ),
         ("muster secret import c/.env", "--prefix"),
         (r"printf 'A=1\nopen sesame' | muster secret import -", "line 2"),
     ] {

@@ -108,3 +108,24 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn the_default_plan_has_no_minimum_before_an_account_existed() {
+    let mut world = example().upgraded();
+    let (name, currency) = (PlanName::new(plans::DEFAULT_PLAN).unwrap(), Currency::new("EUR").unwrap());
+    let prices = Prices { minimum: "620".parse().unwrap(), ..generator::prices(FREE) };
+    let from = Some(Timestamp(december(1)));
+    world.apply(
+        LAUNCH + 9000,
+        Command::Plans(plans::Command::Put { name, currency, prices, from, private: None }),
+    );
+    world.apply(
+        december(40),
+        Command::Accounts(accounts::Command::Create { name: account("late"), role: Role::User }),
+    );
+    let total = |name, day| {
+        let (month, scope) = (Timestamp(december(day)).month(), muster_core::state::AccountScope::Present);
+        world.state.statement(&account(name), month, None, scope, Timestamp(0)).unwrap().total.to_string()
+    };
+    assert_eq!([total("late", 1), total("late", 40), total("bob", 1)], ["0", "620", "620"]);
+}

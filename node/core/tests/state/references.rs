@@ -1,16 +1,19 @@
 //! No body reaches an owner that its sender did not choose, and none is kept from one that it did.
 //!
 //! The model knows *people*: each creation of an account makes a new one. From the state it learns only whether a command
-//! was accepted.
+//! was accepted. People also join teams, act as them, make their keys, and visit apps with those keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_core::accounts::{self, Action, Caller, NO_KEY, Pattern, Role};
+use muster_core::accounts::{self, Action, Caller, KeyHash, NO_KEY, Pattern, Role};
+use muster_core::authority::AuthoritySeed;
 use muster_core::calls::{self, CallId, CallKind, Content, NewCall, NextStep, ScheduleKey, WebhookSecret};
 use muster_core::functions::{self, Destination, Program, Spec};
-use muster_core::ids::{AccountName, ChangeId, FunctionName};
+use muster_core::ids::{AccountName, ChangeId, FunctionName, KeyId};
 use muster_core::ledger::{self, export};
+use muster_core::teams::{self as members, MemberRole};
 use muster_core::units::{Millis, Timestamp};
+use muster_core::visits::{Scope, Visit};
 use muster_core::{Command, references};
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
@@ -23,20 +26,66 @@ type Person = u64;
 /// Accounts and functions are numbered.
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    Deploy { by: usize, name: usize, target: Option<usize>, field: u8 },
-    RollBack { name: usize, to: usize },
-    Delete { name: usize },
-    Transfer { name: usize, to: usize },
-    Grant { to: usize, name: usize },
-    ReplaceAccount { of: usize },
-    Send { by: usize, name: usize },
-    Retarget { by: usize, name: usize, target: usize, owner: usize },
-    Readdress { by: usize, job: usize, owner: usize },
+    Deploy {
+        by: usize,
+        name: usize,
+        target: Option<usize>,
+        field: u8,
+    },
+    RollBack {
+        name: usize,
+        to: usize,
+    },
+    Delete {
+        name: usize,
+    },
+    Transfer {
+        name: usize,
+        to: usize,
+    },
+    Grant {
+        to: usize,
+        name: usize,
+    },
+    ReplaceAccount {
+        of: usize,
+    },
+    Send {
+        by: usize,
+        name: usize,
+    },
+    Retarget {
+        by: usize,
+        name: usize,
+        target: usize,
+        owner: usize,
+    },
+    Readdress {
+        by: usize,
+        job: usize,
+        owner: usize,
+    },
+    /// A transfer that takes the targets and the owner's jobs along.
+    Move {
+        name: usize,
+        to: usize,
+    },
+    SetMember {
+        of: usize,
+        member: usize,
+        role: Option<MemberRole>,
+    },
+    /// Makes a key of the team `of`, and visits an app with it.
+    Visit {
+        of: usize,
+    },
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let step = (0..20_u8, [0..NAMES, 0..NAMES, 0..NAMES, 0..NAMES]);
-    let step = step.prop_map(|(kind, [by, name, target, owner])| match kind {
+/// Each with the account whose key is used, if the step is to be taken with `--as`.
+fn steps() -> impl Strategy<Value = Vec<(Step, Option<usize>)>> {
+    let roles = [None, Some(MemberRole::Viewer), Some(MemberRole::Developer), Some(MemberRole::Manager)];
+    let step = (0..26_u8, [0..NAMES, 0..NAMES, 0..NAMES, 0..NAMES]);
+    let step = step.prop_map(move |(kind, [by, name, target, owner])| match kind {
         0..6 => Step::Deploy { by, name, target: (kind < 4).then_some(target), field: kind },
         6 => Step::RollBack { name, to: target },
         7..9 => Step::Delete { name },
@@ -45,9 +94,12 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         11 => Step::ReplaceAccount { of: by },
         12..14 => Step::Send { by, name },
         14..18 => Step::Retarget { by, name, target, owner },
-        _ => Step::Readdress { by, job: name, owner },
+        18..20 => Step::Readdress { by, job: name, owner },
+        20 => Step::Move { name, to: by },
+        21..24 => Step::SetMember { of: by, member: name, role: roles[(target + owner).min(3)] },
+        _ => Step::Visit { of: by },
     });
-    prop::collection::vec(step, 40..90)
+    prop::collection::vec((step, prop::option::weighted(0.3, 0..NAMES)), 60..130)
 }
 
 fn team(number: usize) -> AccountName {
@@ -84,11 +136,51 @@ fn create_team(world: &mut World, number: usize) -> bool {
     accepts(world, Command::Accounts(accounts::Command::Create { name: team(number), role: Role::Developer }))
 }
 
-/// Whether the cluster accepts the step. Jobs are numbered as they are accepted.
 fn take(world: &mut World, step: Step) -> bool {
-    let (state, caller) = (&world.state, |by| Caller { account: team(by), key: NO_KEY });
+    take_with_key_of(world, step, None)
+}
+
+/// Whether the cluster accepts the step. Jobs are numbered as they are accepted, and keys by the clock.
+fn take_with_key_of(world: &mut World, step: Step, person: Option<usize>) -> bool {
+    let state = &world.state;
+    let acting = |by: usize, command| Command::By {
+        caller: Caller { account: team(person.unwrap_or(by)), key: NO_KEY },
+        command: Box::new(command),
+        from: None,
+        ticket: None,
+        acting: person.map(|_| team(by)),
+    };
     let command = match step {
-        Step::Deploy { by, name, target, field } => put(world, by, name, spec(target, field)).by(caller(by)),
+        Step::Deploy { by, name, target, field } => acting(by, put(world, by, name, spec(target, field))),
+        Step::Move { name, to } => Command::Functions(functions::Command::Transfer(functions::Transfer {
+            name: function(name),
+            owner: team(to),
+            equal: BTreeSet::new(),
+            uses_existing: false,
+            change: ChangeId(state.clock.0),
+        })),
+        Step::SetMember { of, member, role } => {
+            let (team, member) = (team(of), team(member));
+            acting(
+                of,
+                Command::Teams(match role {
+                    Some(role) => members::Command::Put { team, member, role },
+                    None => members::Command::Remove { team, member },
+                }),
+            )
+        }
+        Step::Visit { of } => acting(
+            of,
+            Command::Accounts(accounts::Command::CreateKey {
+                account: team(of),
+                id: KeyId(state.clock.0),
+                hash: KeyHash::of(""),
+                expires_at: person.is_none().then(|| state.clock + Millis::from_secs(3600)),
+                name: None,
+                encrypted: None,
+                person: None,
+            }),
+        ),
         Step::RollBack { name, to } => Command::Functions(functions::Command::RollBack {
             name: function(name),
             to: Some(to as u64 + 1),
@@ -113,11 +205,11 @@ fn take(world: &mut World, step: Step) -> bool {
         Step::Send { by, name } => Command::Calls(calls::Command::Accept(job(world, by, name))),
         Step::Retarget { by, name, target, owner } => {
             let (function, target, owner) = (function(name), function(target), team(owner));
-            Command::References(references::Command::Retarget { function, target, owner }).by(caller(by))
+            acting(by, Command::References(references::Command::Retarget { function, target, owner }))
         }
         Step::Readdress { by, job, owner } => {
             let (call, owner) = (CallId(job as u128), team(owner));
-            Command::References(references::Command::Readdress { call, owner }).by(caller(by))
+            acting(by, Command::References(references::Command::Readdress { call, owner }))
         }
     };
     accepts(world, command)
@@ -162,6 +254,10 @@ struct Model {
     jobs: Vec<(Person, usize, Person)>,
     /// By holder and name, whose function it is for. `None`: the next one's.
     grants: BTreeMap<(Person, usize), Option<Person>>,
+    /// By team and member.
+    members: BTreeMap<(Person, Person), MemberRole>,
+    /// Each token, with its account and the member who made its key. The account is `None` once the token has ended.
+    visits: Vec<(String, Option<Person>, Option<Person>)>,
 }
 
 impl Model {
@@ -174,9 +270,41 @@ impl Model {
         moved.for_each(|(_, meant)| *meant = Some(to));
     }
 
-    fn follow(&mut self, step: Step) {
+    /// The person, and their teams in which they have at least this role.
+    fn with_teams(&self, person: Person, least: MemberRole) -> Vec<Person> {
+        let teams = self.members.iter().filter(|((_, member), role)| *member == person && **role >= least);
+        teams.map(|((team, _), _)| *team).chain([person]).collect()
+    }
+
+    fn check_acting(&self, step: Step, person: Person) {
+        let (account, least) = match step {
+            Step::Deploy { by, .. } | Step::Retarget { by, .. } | Step::Readdress { by, .. } => {
+                (by, MemberRole::Developer)
+            }
+            Step::SetMember { of, .. } | Step::Visit { of } => (of, MemberRole::Manager),
+            _ => return,
+        };
+        assert!(
+            self.with_teams(person, least).contains(&self.people[account]),
+            "{person} may not take {step:?}"
+        );
+    }
+
+    /// `token`: of a visit with the key that the step makes, if it makes one.
+    fn follow(&mut self, step: Step, acting: Option<usize>, token: String) {
         let people = self.people;
+        acting.inspect(|person| self.check_acting(step, people[*person]));
         match step {
+            Step::SetMember { of, member, role } => match role {
+                Some(role) => drop(self.members.insert((people[of], people[member]), role)),
+                None => drop(self.members.remove(&(people[of], people[member]))),
+            },
+            Step::Visit { of } => self.visits.push((
+                token,
+                Some(people[of]),
+                acting.filter(|by| *by != of).map(|by| people[by]),
+            )),
+            Step::Move { name, to } => self.move_whole(name, people[to]),
             Step::Deploy { by, name, target, .. } => {
                 self.move_grants(name, None, people[by]);
                 let present = target.and_then(|target| self.owner(target));
@@ -213,6 +341,31 @@ impl Model {
                 self.jobs[job].2 = people[owner];
             }
         }
+        self.members.retain(|(team, member), _| self.people.contains(team) && self.people.contains(member));
+        for (_, account, maker) in &mut self.visits {
+            let is_manager = |team: Person| {
+                maker.is_none_or(|maker| self.members.get(&(team, maker)) == Some(&MemberRole::Manager))
+            };
+            account.take_if(|account| !self.people.contains(account) || !is_manager(*account));
+        }
+    }
+
+    fn move_whole(&mut self, name: usize, to: Person) {
+        let Some(former) = self.owner(name).filter(|former| *former != to) else { return };
+        self.move_grants(name, Some(former), to);
+        let target = *self.functions[&name].versions.last().unwrap();
+        let present = target.filter(|target| *target != name).and_then(|target| self.owner(target));
+        let known = self.functions.get_mut(&name).unwrap();
+        let earlier = known.versions.len() - 1;
+        known.versions[..earlier].fill(None);
+        known.owner = to;
+        if let Some(chosen) = target.and_then(|target| known.chosen.get_mut(&target)) {
+            *chosen = present.map(|present| chosen.filter(|_| present != former).unwrap_or(former));
+        }
+        self.jobs
+            .iter_mut()
+            .filter(|job| **job == (former, name, former))
+            .for_each(|job| *job = (to, name, to));
     }
 
     /// Returns the kinds of references that it has compared, each with its verdict.
@@ -233,10 +386,24 @@ impl Model {
                 check("target", state.target_problem(&function(name), &target).is_none(), wanted);
             }
             for (number, &person) in self.people.iter().enumerate() {
-                let wanted =
-                    person == known.owner || self.grants.get(&(person, name)) == Some(&Some(known.owner));
+                let is_granted = |holder| {
+                    holder == known.owner || self.grants.get(&(holder, name)) == Some(&Some(known.owner))
+                };
+                let wanted = self.with_teams(person, MemberRole::Viewer).into_iter().any(is_granted);
+                let manages = self.with_teams(person, MemberRole::Developer).contains(&known.owner);
+                check("managing", state.allows(&team(number), Action::Manage, &function(name)), manages);
                 check("grant", state.allows(&team(number), Action::Invoke, &function(name)), wanted);
             }
+        }
+        for (token, account, _) in &self.visits {
+            let visitor = |host| {
+                state
+                    .visitor(state.verify_visit(token, Scope::Cookie { host }, state.clock)?, state.clock)
+                    .cloned()
+            };
+            let wanted = self.people.iter().position(|person| Some(*person) == *account).map(team);
+            assert_eq!([visitor("app.test"), visitor("other.test")], [wanted.clone(), None]);
+            check("visit", visitor("app.test").is_some(), wanted.is_some());
         }
         for (id, &(sender, name, recipient)) in (0..).zip(&self.jobs) {
             let call = state.calls.get(CallId(id)).unwrap();
@@ -245,7 +412,11 @@ impl Model {
             check("job", state.never_runs(&call).is_none(), has_sender && reached.is_some());
             check("callback", state.callback_of(&call, String::new()).is_some(), has_sender);
             for (number, &person) in self.people.iter().enumerate() {
-                let wanted = person == sender || has_sender && reached == Some(person);
+                let wanted = person == sender
+                    || has_sender
+                        && reached.is_some_and(|owner| {
+                            self.with_teams(person, MemberRole::Developer).contains(&owner)
+                        });
                 check("reading", state.may_see_call(&team(number), &call), wanted);
             }
             for delivery in [NextStep::Succeeded, NextStep::Dead]
@@ -267,12 +438,15 @@ fn a_body_reaches_exactly_the_owners_that_its_sender_chose() {
     let seen = std::cell::RefCell::new(BTreeSet::new());
     let result = TestRunner::deterministic().run(&steps(), |steps| {
         let (mut world, mut model) = (teams().upgraded(), Model { people: [0, 1, 2], ..Model::default() });
-        for step in steps {
+        assert!(accepts(&mut world, Command::SetAuthority { seed: AuthoritySeed([7; 32]) }));
+        for (step, acting) in steps {
+            let visit = Visit { key: KeyId(world.state.clock.0), until: Timestamp(u64::MAX) };
+            let token = world.state.sign_visit(visit, Scope::Cookie { host: "app.test" }).unwrap();
             // The model keeps all versions.
             let drops_version = matches!(step, Step::Deploy { name, .. } | Step::RollBack { name, .. }
                 if model.functions.get(&name).is_some_and(|f| f.versions.len() == functions::VERSIONS_MAX));
-            if !drops_version && take(&mut world, step) {
-                model.follow(step);
+            if !drops_version && take_with_key_of(&mut world, step, acting) {
+                model.follow(step, acting, token);
             }
             seen.borrow_mut().extend(model.compare(&world));
         }
@@ -280,7 +454,7 @@ fn a_body_reaches_exactly_the_owners_that_its_sender_chose() {
         Ok(())
     });
     result.unwrap();
-    assert_eq!(seen.borrow().len(), 12, "each kind is both allowed and refused: {seen:?}");
+    assert_eq!(seen.borrow().len(), 16, "each kind is both allowed and refused: {seen:?}");
 }
 
 fn plain(by: usize, name: usize) -> Step {
@@ -396,8 +570,14 @@ fn narrowing_a_suspended_grant_does_not_revive_it() {
         &mut world,
         Command::Accounts(accounts::Command::Grant { account: team(0), pattern, actions })
     ));
-    take_all(&mut world, &[plain(1, 1), Step::Delete { name: 1 }, plain(2, 1), narrow]);
-    assert!(!world.state.allows(&team(0), Action::Invoke, &function(1)));
+    take_all(&mut world, &[plain(1, 1), Step::Delete { name: 1 }, plain(2, 1)]);
+    for _retry in 0..2 {
+        take_all(&mut world, &[narrow]);
+        assert!(!world.state.allows(&team(0), Action::Invoke, &function(1)));
+    }
+    let revoke = accounts::Command::Revoke { account: team(0), pattern: Pattern::new("f1").unwrap() };
+    assert!(accepts(&mut world, Command::Accounts(revoke)) && take(&mut world, narrow));
+    assert!(world.state.allows(&team(0), Action::Invoke, &function(1)));
 }
 
 #[test]
@@ -417,4 +597,34 @@ fn events_reach_only_the_owner_that_a_grant_was_for() {
         take_all(&mut world, steps);
         assert_eq!(world.state.may_get_events(&function(1), &team(0)), arrives, "{steps:?}");
     }
+}
+
+#[test]
+fn roles_and_patterns_send_events_only_to_admins_and_to_earlier_subscribers() {
+    let subscribe = |world: &mut World, by, name, kind: &str| {
+        let mut spec = spec(None, 0);
+        spec.background.events =
+            vec![functions::EventFilter { kind: Some(kind.into()), ..Default::default() }];
+        assert!(accepts(world, put(world, by, name, spec)));
+    };
+    let mut world = teams();
+    let everything = accounts::Command::Grant {
+        account: team(0),
+        pattern: Pattern::new("*").unwrap(),
+        actions: [Action::Invoke].into(),
+    };
+    for command in [everything, accounts::Command::SetRole { name: team(2), role: Role::Admin }] {
+        assert!(accepts(&mut world, Command::Accounts(command)));
+    }
+    subscribe(&mut world, 1, 0, "old");
+    let mut world = world.upgraded();
+    subscribe(&mut world, 1, 1, "new");
+    subscribe(&mut world, 2, 2, "new");
+    let reached = |world: &World, sender| {
+        [0, 1, 2].map(|name| world.state.may_get_events(&function(name), &team(sender)))
+    };
+    assert_eq!([reached(&world, 0), reached(&world, 2)], [[true, false, true]; 2]);
+    subscribe(&mut world, 1, 0, "wider");
+    take_all(&mut world, &[Step::Grant { to: 2, name: 1 }]);
+    assert_eq!([reached(&world, 0), reached(&world, 2)], [[false, false, true], [false, true, true]]);
 }

@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use data_encoding::BASE64URL_NOPAD;
-use muster_client::api::SignIn;
+use muster_client::api::{MemberRole, Role, SignIn};
 use muster_client::{Client, Key};
 use muster_node::{Config, Node};
 use muster_testing::wait::until;
@@ -28,6 +28,8 @@ struct Provider {
     key: Arc<EcdsaKeyPair>,
     /// How often its keys were read.
     reads: Arc<Mutex<u32>>,
+    /// Of whoever signs in.
+    groups: Arc<Mutex<Vec<&'static str>>>,
 }
 
 fn new_key() -> EcdsaKeyPair {
@@ -44,7 +46,8 @@ impl Provider {
     async fn start() -> Provider {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let issuer = format!("http://{}/acme", listener.local_addr().unwrap());
-        let provider = Provider { issuer, key: Arc::new(new_key()), reads: Arc::default() };
+        let provider =
+            Provider { issuer, key: Arc::new(new_key()), reads: Arc::default(), groups: Arc::default() };
         let app = Router::new()
             .route("/acme/.well-known/openid-configuration", get(Provider::describe))
             .route("/acme/keys", get(Provider::publish_keys))
@@ -84,7 +87,9 @@ impl Provider {
         if challenge != expected || text("client_id") != "muster" {
             return Err((StatusCode::BAD_REQUEST, "invalid_grant"));
         }
-        let token = provider.token(json!({ "sub": person, "aud": "muster", "preferred_username": person }));
+        let groups = provider.groups.lock().clone();
+        let token = provider
+            .token(json!({ "sub": person, "aud": "muster", "preferred_username": person, "groups": groups }));
         Ok(Json(json!({ "id_token": token, "access_token": "x", "token_type": "Bearer" })))
     }
 
@@ -212,5 +217,62 @@ async fn people_and_services_sign_in() {
     let session = anonymous.sign_in_session(&sign_in(VERIFIER)).await.unwrap().key;
     assert_eq!(client(&session.key).current_session().await.unwrap().key_id, None);
     assert_eq!(root.retry_certificate("a.example").await.unwrap_err().status(), Some(404));
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_sign_in_follows_the_groups_and_the_audit_log_names_the_person() {
+    let (provider, dir) = (Provider::start().await, tempfile::tempdir().unwrap());
+    let oidc = format!(
+        r#"
+        [[oidc]]
+        issuer = "{}"
+        client_id = "muster"
+        rules = [{{ claims.groups = "agency", account = "agency", role = "developer" }}, {{ account_claim = "sub" }}]
+        teams = [
+            {{ claims.groups = "leads", team = "shop", role = "manager" }},
+            {{ claims.groups = "*", team = "shop", role = "viewer" }},
+            {{ claims.groups = "*", team = "absent" }},
+        ]
+        "#,
+        provider.issuer
+    );
+    let (node, url, root, _) = crate::rights::start_with(dir.path(), &oidc).await;
+    for team in ["shop", "other"] {
+        root.create_account(team, Role::Developer).await.unwrap();
+    }
+    let sign_in = async |groups: &[&'static str]| {
+        *provider.groups.lock() = groups.to_vec();
+        let code = format!("bob.{}", BASE64URL_NOPAD.encode(&Sha256::digest(VERIFIER.as_bytes())));
+        let request = SignIn {
+            code,
+            code_verifier: VERIFIER.into(),
+            redirect_uri: "http://127.0.0.1:1/callback".into(),
+        };
+        let signed_in = Client::new([&url], None).unwrap().sign_in(&request).await.unwrap();
+        Client::new([&url], Some(Key::new(&signed_in.key.key).unwrap())).unwrap()
+    };
+    sign_in(&[]).await;
+    root.put_member("other", "bob", MemberRole::Developer).await.unwrap();
+    for (groups, teams) in [
+        (&["staff", "leads"][..], "other developer, shop manager"),
+        (&["staff"], "other developer, shop viewer"),
+        (&[], "other developer"),
+        // People who share an account get no teams.
+        (&["agency", "leads"], ""),
+    ] {
+        let found = sign_in(groups).await.caller().await.unwrap().teams;
+        assert_eq!(
+            Vec::from_iter(found.iter().map(|it| format!("{} {}", it.team, it.role))).join(", "),
+            teams
+        );
+    }
+    let spec = serde_json::from_value(json!({ "command": ["/bin/false"] })).unwrap();
+    sign_in(&["agency"]).await.put_function("built", &spec).await.unwrap();
+    let audit = root.audit(None, None).await.unwrap();
+    assert!(
+        audit.iter().any(|it| it.action == "function.put" && it.detail.starts_with("by `bob`")),
+        "{audit:?}"
+    );
     node.stop().await;
 }

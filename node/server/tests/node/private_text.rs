@@ -24,24 +24,45 @@ const ACCOUNTS: [(&str, &str, &[&str]); 10] = [
     ("invoker", "invoker", &["invoke", "manage"]),
     ("auditor", "auditor", &["invoke", "manage"]),
 ];
-const MANAGERS: &[&str] = &["manager", "root", "shop"];
+/// The members of `shop`. Each reads with its own key, and again as the team. The last one is removed first.
+const MEMBERS: [(&str, &str, &str); 3] = [
+    ("colleague", "colleague as shop", "developer"),
+    ("viewer", "viewer as shop", "viewer"),
+    ("leaver", "leaver as shop", "manager"),
+];
+const MANAGERS: &[&str] = &["colleague", "colleague as shop", "manager", "root", "shop"];
+const OWNERS: &[&str] = &["colleague", "colleague as shop", "root", "shop"];
 /// Each marker, and exactly who finds it. That these do find it shows that it was planted.
 const MARKERS: &[(&str, &[&str])] = &[
-    ("mark-output", MANAGERS),
+    ("mark-output", &["colleague", "colleague as shop", "manager", "root", "shop", "viewer as shop"]),
     ("mark-env", MANAGERS),
     ("mark-argument", MANAGERS),
     ("mark-annotation", MANAGERS),
     ("mark-schedule", MANAGERS),
     ("mark-destination", MANAGERS),
     ("mark-setting", MANAGERS),
-    ("mark-container", &["root", "shop"]),
-    ("mark-egress", &["root", "shop"]),
-    ("mark-request", &["manager", "root", "sender", "shop"]),
+    ("mark-container", OWNERS),
+    ("mark-egress", OWNERS),
+    ("mark-request", &["colleague", "colleague as shop", "manager", "root", "sender", "shop"]),
     ("mark-callback", &["root", "sender"]),
     ("mark-usage", &["billing", "root"]),
-    ("mark-name", &["auditor", "operator", "root", "shop"]),
+    (
+        "mark-name",
+        &[
+            "auditor",
+            "colleague",
+            "colleague as shop",
+            "operator",
+            "root",
+            "shop",
+            "viewer",
+            "viewer as shop",
+        ],
+    ),
+    ("mark-notification", &[]),
     ("mark-secret", &[]),
 ];
+const VISITOR: &str = "visitor";
 /// It contains everything, as the manual says.
 const BACKUP: &str = "/v1/cluster/backup";
 /// The beginnings of the routes that succeed for nobody here: the function crashes, and the others have nothing to show.
@@ -74,7 +95,11 @@ const UNDESCRIBED: [&str; 13] = [
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn private_text_reaches_only_its_readers() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, address, _) = crate::common::configure(dir.path(), "", "[callbacks]\nallow_private = true");
+    let (file, address, _) = crate::common::configure(
+        dir.path(),
+        "",
+        "apps_domain = 'localhost'\n[callbacks]\nallow_private = true",
+    );
     let node = Node::start(Config::load(&file).unwrap()).await.unwrap();
     let _installed = rustls::crypto::ring::default_provider().install_default();
     let http = reqwest::Client::builder().no_proxy().timeout(DEADLINE).build().unwrap();
@@ -95,9 +120,19 @@ async fn private_text_reaches_only_its_readers() {
                 .await;
         }
     }
+    for (name, acting, role) in MEMBERS {
+        site.change("root", "POST", "/v1/accounts", json!({"name": name})).await;
+        let key = site.change("root", "POST", &format!("/v1/accounts/{name}/keys"), json!({})).await;
+        site.keys.extend([name, acting].map(|reader| (reader, key["key"].as_str().unwrap().to_owned())));
+        site.change("shop", "PUT", &format!("/v1/accounts/shop/members/{name}"), json!({"role": role})).await;
+    }
+    site.keys.insert("stranger as shop", site.keys["stranger"].clone());
+    site.change("shop", "DELETE", "/v1/accounts/shop/members/leaver", Value::Null).await;
     // The function crashes once this file is gone. A crash loop would refuse async invocations.
     let hold = NamedTempFile::new().unwrap();
     plant(&site, &hold).await;
+    // The cookie of a visit, even an admin's, opens neither the API nor the dashboard.
+    site.keys.insert(VISITOR, visit(&site).await);
     let invocations = crash(&site, hold).await;
 
     read_pages(&site).await;
@@ -121,7 +156,25 @@ async fn private_text_reaches_only_its_readers() {
     }
 }
 
+/// The token that the host of `f` gives the browser of `root`.
+async fn visit(site: &Site) -> String {
+    let secret = "00".repeat(32);
+    let begin = json!({"host": "f.localhost", "path": "/", "challenge": blake3::hash(secret.as_bytes()).to_hex().as_str()});
+    let begun = site.change("root", "POST", "/v1/visits", begin).await;
+    let http =
+        reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none()).build().unwrap();
+    let back = http.get(format!("http://{}{}", site.address, begun["location"].as_str().unwrap()));
+    let response = back
+        .header("host", "f.localhost")
+        .header("cookie", format!("muster_app_sign_in={secret}"))
+        .send()
+        .await
+        .unwrap();
+    response.headers()["set-cookie"].to_str().unwrap().split(['=', ';']).nth(1).unwrap().to_owned()
+}
+
 async fn plant(site: &Site, hold: &NamedTempFile) {
+    site.change("shop", "PUT", "/v1/notifications", json!({"url": site.url_with("mark-notification")})).await;
     site.change("shop", "PUT", "/v1/secrets/s", json!("mark-secret")).await;
     site.change("root", "PUT", "/v1/services/s", json!({"address": site.address})).await;
     site.change("billing", "PUT", "/v1/usage/webhook", json!({"url": site.url_with("mark-usage")})).await;
@@ -272,6 +325,13 @@ impl Site {
 
     fn request(&self, reader: &str, method: &str, path: &str) -> RequestBuilder {
         let request = self.http.request(method.parse().unwrap(), format!("http://{}{path}", self.address));
+        let request = match (reader, reader.split_once(" as ")) {
+            (VISITOR, _) => {
+                request.header("cookie", format!("muster_app={0}; muster_key={0}", self.keys[VISITOR]))
+            }
+            (_, Some((_, team))) => request.header("muster-as", team),
+            _ => request,
+        };
         self.keys.get(reader).into_iter().fold(request, RequestBuilder::bearer_auth)
     }
 

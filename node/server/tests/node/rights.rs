@@ -25,6 +25,8 @@ const ANYONE: &str = "anyone";
 /// Every account, because the answer has only what it may see.
 const ALL: &str = "user operator developer invoker billing auditor admin";
 
+const NOT_AUDITORS: &str = "user operator developer invoker billing admin";
+
 /// Method, path, body, and the roles that are not refused. The functions `f` and `g` and the account `root` belong to
 /// others, `nobody` and node 99 do not exist. `*` stands for any method.
 const TABLE: &[(&str, &str, &str, &str)] = &[
@@ -48,6 +50,15 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("GET", "/v1/accounts/root/sessions", "", "billing auditor admin"),
     ("DELETE", "/v1/accounts/nobody/sessions/0000000000000001", "", "admin"),
     ("GET", "/v1/platform", "", ALL),
+    ("GET", "/v1/caller", "", ALL),
+    ("GET", "/v1/accounts/root/members", "", "billing auditor admin"),
+    ("PUT", "/v1/accounts/nobody/members/root", "{}", "admin"),
+    ("DELETE", "/v1/accounts/nobody/members/root", "", "admin"),
+    ("POST", "/v1/visits", r#"{"host":"f.localhost","path":"/","challenge":""}"#, "admin"),
+    ("GET", "/v1/notifications", "", ALL),
+    ("PUT", "/v1/notifications", r#"{"url":"http://127.0.0.1:1"}"#, NOT_AUDITORS),
+    ("DELETE", "/v1/notifications", "", NOT_AUDITORS),
+    ("POST", "/v1/notifications/test", "", NOT_AUDITORS),
     ("POST", "/v1/dry-run", "{}", "developer billing admin"),
     ("POST", "/v1/tickets", "", "developer billing admin"),
     ("POST", "/v1/tickets/claim", "{}", "developer billing admin"),
@@ -190,7 +201,12 @@ fn is_operation(template: &str, path: &str) -> bool {
 
 /// A node, its URL, a client with the root key, and one for plain HTTP.
 pub(crate) async fn start(dir: &Path) -> (Node, String, Client, reqwest::Client) {
-    let (file, public, _) = crate::common::configure(dir, "", "");
+    start_with(dir, "").await
+}
+
+/// `http`: more settings of that table, and further tables.
+pub(crate) async fn start_with(dir: &Path, http: &str) -> (Node, String, Client, reqwest::Client) {
+    let (file, public, _) = crate::common::configure(dir, "", http);
     let node = Node::start(Config::load(&file).unwrap()).await.unwrap();
     let url = format!("http://{public}");
     let anonymous = Client::new([&url], None).unwrap();
@@ -257,7 +273,8 @@ async fn a_refusal_says_what_must_change() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_role_may_do_what_the_table_says() {
     let dir = tempfile::tempdir().unwrap();
-    let (node, url, root, http) = start(dir.path()).await;
+    let (node, url, root, http) =
+        start_with(dir.path(), "apps_domain = 'localhost'\n[callbacks]\nallow_private = true").await;
     let mut keys = Vec::new();
     for (name, role) in ROLES {
         root.create_account(name, role).await.unwrap();

@@ -1,0 +1,168 @@
+//! What accounts are told, and how often.
+
+use muster_core::accounts::{self, AtEnd, Budget, Limits};
+use muster_core::calls::{self, CallId, CallKind, Content, NewCall, NextStep, Outcome, Worker};
+use muster_core::ids::{Incarnation, NodeId};
+use muster_core::notifications::{self, FOLD, Message, TOPICS_MAX};
+use muster_core::plans::Decimal;
+use muster_core::quota::Subject;
+use muster_core::units::Millis;
+use muster_core::{Command, Reply};
+
+use crate::world::{World, account, example};
+
+fn run(world: &mut World, command: Command) -> Reply {
+    world.apply(world.state.clock.0 + 1, command)
+}
+
+fn listening() -> World {
+    let mut world = example().upgraded();
+    for name in ["owner", "alice", "bob"] {
+        let set = notifications::Command::SetUrl {
+            account: account(name),
+            url: Some("https://chat.test/x".into()),
+        };
+        run(&mut world, Command::Notifications(set));
+    }
+    world
+}
+
+/// Alice sends a job to `f`, which ends.
+fn end_job(world: &mut World, kind: CallKind, next: NextStep) {
+    let (call, function) = (CallId(world.state.clock.0.into()), "f".parse().unwrap());
+    let job = NewCall {
+        id: call,
+        account: account("alice"),
+        recipient: world.state.owner_of(&function),
+        function,
+        kind,
+        request: Content::Inline([1].into()),
+        key: None,
+        worker: Some(Worker { node: NodeId(1), incarnation: Incarnation(1) }),
+        depth: 0,
+        order: None,
+        not_before: None,
+        started_by: None,
+    };
+    run(world, Command::Calls(calls::Command::Accept(job)));
+    let outcome =
+        Outcome { at: world.state.clock, status: Some(500), problem: Some("private".into()), answer: None };
+    let end = calls::Command::End {
+        call,
+        attempt: 1,
+        outcome,
+        next,
+        follow_ups: Vec::new(),
+        broken_off: None,
+        ran: None,
+    };
+    run(world, Command::Calls(end));
+}
+
+fn due(world: &World, name: &str, after: Millis) -> Option<Message> {
+    world.state.notifications.get(&account(name)).unwrap().due(world.state.clock + after)
+}
+
+/// Such as `dead_letter 2`.
+fn summary(message: Option<Message>) -> String {
+    let topics = message.into_iter().flat_map(|message| message.topics);
+    Vec::from_iter(topics.map(|(topic, tally)| format!("{} {}", topic.kind.name(), tally.count))).join(", ")
+}
+
+fn confirmation(name: &str, Message { number, topics }: Message) -> Command {
+    let counts = topics.into_iter().map(|(topic, tally)| (topic, tally.count)).collect();
+    Command::Notifications(notifications::Command::Confirm { account: account(name), number, counts })
+}
+
+#[test]
+fn the_first_is_sent_at_once_and_repetitions_together() {
+    let mut world = listening();
+    end_job(&mut world, CallKind::Request, NextStep::Succeeded);
+    assert_eq!(due(&world, "owner", FOLD), None);
+    end_job(&mut world, CallKind::Request, NextStep::Dead);
+    assert_eq!(
+        ["owner", "alice", "bob"].map(|name| summary(due(&world, name, Millis::ZERO))),
+        ["dead_letter 1", "dead_letter 1", ""]
+    );
+    let sent = due(&world, "owner", Millis::ZERO).unwrap();
+    assert!(!format!("{sent:?}").contains("private"));
+    // While it is on its way, and afterwards. The second confirmation is a retry.
+    for _ in 0..2 {
+        end_job(&mut world, CallKind::Request, NextStep::Dead);
+        run(&mut world, confirmation("owner", sent.clone()));
+    }
+    end_job(&mut world, CallKind::Callback, NextStep::Dead);
+    let schedule = CallKind::Schedule { name: "nightly".into(), due: world.state.clock };
+    end_job(&mut world, schedule, NextStep::Dead);
+    assert_eq!(summary(due(&world, "owner", Millis::ZERO)), "schedule_failed 1");
+    assert_eq!(summary(due(&world, "owner", FOLD)), "dead_letter 2, schedule_failed 1");
+    assert_eq!(summary(due(&world, "alice", FOLD)), "dead_letter 3, schedule_failed 1, callback_failed 1");
+}
+
+#[test]
+fn a_failed_delivery_loses_nothing_and_the_backlog_is_bounded() {
+    let mut world = listening();
+    for number in 0..200 {
+        let schedule = CallKind::Schedule { name: format!("s{number}"), due: world.state.clock };
+        end_job(&mut world, schedule, NextStep::Dead);
+    }
+    let number = due(&world, "owner", Millis::ZERO).unwrap().number;
+    run(
+        &mut world,
+        Command::Notifications(notifications::Command::Fail {
+            account: account("owner"),
+            number,
+            problem: "410".into(),
+        }),
+    );
+    assert!(due(&world, "owner", Millis::ZERO).is_none() && due(&world, "owner", Millis(1000)).is_some());
+    let unsent = &world.state.notifications.get(&account("owner")).unwrap().unsent;
+    assert_eq!((unsent.len(), unsent.values().map(|tally| tally.count).sum::<u64>()), (TOPICS_MAX + 1, 200));
+}
+
+#[test]
+fn a_budget_is_reported_once_at_each_level() {
+    let mut world = listening();
+    let spent = world
+        .state
+        .balance(&Subject::Caller(account("alice")), world.state.clock)
+        .unwrap()
+        .spent
+        .trillionths();
+    for (percent, told) in [(50, None), (90, Some("has used 80% of")), (100, Some("has used up"))] {
+        let budget =
+            Some(Budget { amount: Decimal::from_trillionths(spent * 100 / percent), at_end: AtEnd::Warn });
+        run(
+            &mut world,
+            Command::Accounts(accounts::Command::SetLimits {
+                name: account("alice"),
+                limits: Limits { budget, ..Limits::default() },
+            }),
+        );
+        for command in world.state.observe_trouble(world.state.clock) {
+            run(&mut world, Command::Notifications(command));
+        }
+        assert_eq!(world.state.observe_trouble(world.state.clock), []);
+        let message = due(&world, "alice", Millis::ZERO);
+        assert_eq!(
+            message.as_ref().map(|it| format!("{it:?}").contains(told.unwrap())),
+            told.map(|_| true),
+            "{message:?}"
+        );
+        message.map(|message| run(&mut world, confirmation("alice", message)));
+    }
+}
+
+#[test]
+fn a_function_is_failing_until_a_job_succeeds() {
+    use NextStep::{Dead, Succeeded};
+    let mut world = listening();
+    for (end, failing) in
+        [(Dead, Some(1)), (Succeeded, None), (Dead, None), (Dead, None), (Dead, Some(3)), (Succeeded, None)]
+    {
+        end_job(&mut world, CallKind::Request, end);
+        let records = &world.state.calls.records;
+        assert_eq!([1, 2].map(|version| records.failing(&"f".parse().unwrap(), version)), [failing, None]);
+    }
+    assert_eq!(world.state.calls.records.dead().map(|(_, dead)| dead).sum::<u64>(), 4);
+}
