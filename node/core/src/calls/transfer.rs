@@ -1,5 +1,6 @@
 //! Lets the jobs that a function's owner has sent follow the function to its next owner.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{Call, Calls, LaneKey, Outcome};
@@ -7,18 +8,22 @@ use crate::ids::FunctionName;
 use crate::references::Owner;
 
 impl Calls {
-    /// The unfinished jobs and the dead letters. Those of other senders stay with the owner that their senders chose.
+    /// The unfinished jobs and the dead letters, also those that the function itself has sent to others. Those of other senders stay with the owner that their senders chose.
     pub(crate) fn give_jobs(&mut self, function: &FunctionName, from: &Owner, to: &Owner) {
         if !self.shares.contains_key(&from.account) {
             return;
         }
+        let is_for_it = |call: &Call| {
+            call.function == *function && call.recipient.as_deref().is_none_or(|recipient| recipient == from)
+        };
         let follows = |call: &Call| {
-            (&call.function, &call.account) == (function, &from.account)
+            call.account == from.account
                 && call.is_job()
                 && (!call.phase.is_ended() || call.is_dead_letter())
                 && call.accepted_at >= from.created_at
-                && call.recipient.as_deref().is_none_or(|recipient| recipient == from)
+                && (is_for_it(call) || call.started_by.as_ref() == Some(function))
         };
+        let mut lanes = BTreeSet::new();
         for id in Vec::from_iter(self.newest(None).filter(|(_, call)| follows(call)).map(|(id, _)| id)) {
             // Unlike `replace`, this decompresses each block only once.
             if let Some((block, _)) = self.all.plain(id).is_none().then(|| self.all.find(id)).flatten() {
@@ -27,7 +32,11 @@ impl Calls {
             let before = self.remove_plain(id).expect("it is in no block");
             let call = Call {
                 account: to.account.clone(),
-                recipient: Some(Box::new(to.clone())),
+                recipient: if is_for_it(&before) {
+                    Some(Box::new(to.clone()))
+                } else {
+                    before.recipient.clone()
+                },
                 // An earlier one would belong to a deleted account with the same name.
                 accepted_at: before.accepted_at.max(to.created_at),
                 // Like logs, the output of earlier attempts does not pass to the next owner.
@@ -37,12 +46,15 @@ impl Calls {
                     .map(|last| Box::new(Outcome { problem: None, answer: None, ..*last })),
                 ..Call::clone(&before)
             };
-            self.feeds.track(id, Some(&before), Some(&call));
+            self.feeds.track(id, Some(&before), None);
+            self.feeds.track(id, None, Some(&call));
+            lanes.insert(call.function.clone());
             self.index(id, &call, true);
             self.all.insert(id, Arc::new(call));
         }
-        for owner in [from, to] {
-            self.tidy(&LaneKey::from(function.clone()), &owner.account);
+        for lane in lanes.into_iter().map(LaneKey::from) {
+            self.tidy(&lane, &from.account);
+            self.tidy(&lane, &to.account);
         }
     }
 }

@@ -30,6 +30,10 @@ impl Functions {
         let is_kept = |number| number == current || known.is_published(number) || known.is_aliased(number);
         let mut function = Function { owner: owner.clone(), ..known.clone() };
         function.versions.retain(|version| is_kept(version.number));
+        // A version whose deployer may not manage the function could not be invoked by its number.
+        for version in function.versions.iter_mut().filter(|version| version.by == known.owner) {
+            version.by = owner.clone();
+        }
         function.health_by_version.clear();
         self.replace(name, Some(function));
         Ok(())

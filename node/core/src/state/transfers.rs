@@ -169,7 +169,8 @@ impl ClusterState {
             obstacles.note(check_limit("bytes of function specs", has.spec_bytes, limits.spec_bytes));
         }
         obstacles.note(self.secrets.check_room(&before.secrets, owner, limits.secrets, self.version));
-        let volumes = self.volumes.owned_bytes(owner).saturating_sub(before.volumes.owned_bytes(owner));
-        obstacles.note(before.check_volume_room(owner, volumes));
+        let stored =
+            |state: &ClusterState| state.volumes.owned_bytes(owner) + state.packages.used_bytes(owner);
+        obstacles.note(before.check_volume_room(owner, stored(self).saturating_sub(stored(before))));
     }
 }

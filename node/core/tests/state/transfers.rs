@@ -61,7 +61,13 @@ fn plain() -> Spec {
 
 /// `f` of `owner` has two secrets, a service and a worker, and invokes `mail`.
 fn app() -> World {
+    app_with_workers(1)
+}
+
+fn app_with_workers(count: u32) -> World {
     let mut world = without_usage().upgraded();
+    let developer = accounts::Command::SetRole { name: account("owner"), role: accounts::Role::Developer };
+    run(&mut world, Command::Accounts(developer)).unwrap();
     ["db", "token", "unused"].into_iter().for_each(|secret| set_secret(&mut world, "owner", secret));
     let service = Service { address: "db.test:1".parse().unwrap(), accounts: [account("owner")].into() };
     run(&mut world, Command::Services(services::Command::Put { name: "db".into(), service })).unwrap();
@@ -74,7 +80,7 @@ fn app() -> World {
     spec.hosting.services.insert("db".into());
     spec.app.workers.insert(
         "idle".into(),
-        WorkerSpec { command: vec!["work".into()], count: 1, memory_mb: None, stop_grace: None },
+        WorkerSpec { command: vec!["work".into()], count, memory_mb: None, stop_grace: None },
     );
     put(&mut world, "f", spec);
     world
@@ -132,7 +138,7 @@ fn one_refusal_lists_everything_and_then_the_app_moves_whole() {
 #[test]
 fn an_instance_stops_only_if_it_has_a_secret_that_stays_behind() {
     for (drops_secrets, phase) in [(false, Phase::Ready), (true, Phase::Draining)] {
-        let mut world = app();
+        let mut world = app_with_workers(0);
         grant_mail(&mut world);
         let (instance, version) = (InstanceId(1), world.state.functions.get("f").unwrap().current().number);
         let cause = LaunchCause { trigger: Trigger::Minimum, accounts: Vec::new() };
@@ -158,6 +164,34 @@ fn an_instance_stops_only_if_it_has_a_secret_that_stays_behind() {
 }
 
 #[test]
+fn the_jobs_that_the_app_has_sent_to_others_follow_it() {
+    let mut world = app();
+    grant_mail(&mut world);
+    for (id, started_by) in [(1, Some(name("f"))), (2, None)] {
+        let job = NewCall {
+            id: CallId(id),
+            account: account("owner"),
+            function: name("mail"),
+            kind: CallKind::Request,
+            request: Content::Inline([1].into()),
+            key: None,
+            worker: None,
+            depth: 0,
+            order: None,
+            not_before: None,
+            recipient: world.state.owner_of(&name("mail")),
+            started_by,
+        };
+        run(&mut world, Command::Calls(calls::Command::Accept(job))).unwrap();
+    }
+    give(&mut world, "f", false).unwrap();
+    let jobs = [1, 2].map(|id| world.state.calls.get(CallId(id)).unwrap());
+    assert_eq!(jobs.each_ref().map(|job| job.account.as_str()), ["bob", "owner"]);
+    assert!(jobs.iter().all(|job| world.state.never_runs(job).is_none()));
+    assert_eq!(world.state.functions.get("f").unwrap().current().by, account("bob"));
+}
+
+#[test]
 fn the_waiting_jobs_of_the_owner_follow_also_from_compressed_blocks() {
     let mut world = without_usage().upgraded();
     let (senders, due) = (["owner", "owner", "alice"], Timestamp(world.state.clock.0 + 3_600_000));
@@ -166,7 +200,7 @@ fn the_waiting_jobs_of_the_owner_follow_also_from_compressed_blocks() {
             id: CallId(id as u128),
             account: account(senders[id % 3]),
             function: name("f"),
-            kind: CallKind::Request,
+            kind: if id % 2 == 0 { CallKind::Request } else { CallKind::Message(None) },
             request: Content::Inline([1].into()),
             key: None,
             worker: None,
