@@ -107,6 +107,9 @@ impl ClusterState {
             && let Some(function) = self.functions.get(call.function.as_str())
             && call.is_job()
             && !self.is_for_other_owner(call)
+            // The function has no part in the death of a job whose sender has left.
+            && self.is_sender(&call.account, call)
+            && self.may_invoke(&call.account, &call.function)
         {
             self.calls.records.count(&call.function, function.current().number, next == NextStep::Succeeded);
         }

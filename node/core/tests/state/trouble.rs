@@ -157,6 +157,13 @@ fn a_budget_is_reported_once_at_each_level() {
 fn a_function_is_failing_until_a_job_succeeds() {
     use NextStep::{Dead, Succeeded};
     let mut world = listening();
+    // It dies because its sender has no grant.
+    end_job(&mut world, CallKind::Request, Dead);
+    let (pattern, actions) = (accounts::Pattern::new("f").unwrap(), [accounts::Action::Invoke].into());
+    run(
+        &mut world,
+        Command::Accounts(accounts::Command::Grant { account: account("alice"), pattern, actions }),
+    );
     for (end, failing) in
         [(Dead, Some(1)), (Succeeded, None), (Dead, None), (Dead, None), (Dead, Some(3)), (Succeeded, None)]
     {
