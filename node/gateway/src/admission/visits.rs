@@ -4,6 +4,8 @@
 //! 2. The dashboard signs the person in, and sends the browser to [`RETURN_PATH`] with a code for this host and that hash.
 //! 3. There the code becomes a cookie, which counts only for requests of the app's own pages and for opening a page.
 
+use std::sync::Arc;
+
 use data_encoding::HEXLOWER;
 use http::header::{
     CACHE_CONTROL, CONTENT_TYPE, HOST, LOCATION, ORIGIN, REFERRER_POLICY, SET_COOKIE, X_CONTENT_TYPE_OPTIONS,
@@ -14,6 +16,7 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use muster_api::ErrorCode;
 use muster_core::ClusterState;
 use muster_core::accounts::SESSION_LIFETIME;
+use muster_core::functions::Callee;
 use muster_core::ids::FunctionName;
 use muster_core::teams::TEAMS_SINCE;
 use muster_core::units::{Millis, Timestamp};
@@ -21,7 +24,7 @@ use muster_core::visits::{Scope, Visit};
 use muster_net::Body;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-use super::admit::{called, called_name};
+use super::admit::{called, called_name, permitted};
 use super::routes::{Routing, host_name, host_name_in};
 use crate::error::{ErrorKind, InvocationError};
 use crate::gateway::Gateway;
@@ -35,6 +38,8 @@ const SIGN_IN_LIFETIME: Millis = Millis::from_secs(3600);
 const PATH_MAX: usize = 1500;
 /// Cookies with the same name that are tried. A browser has several only if a page has made its own.
 const COOKIES_MAX: usize = 4;
+
+pub(crate) type VisitCheck = Arc<dyn Fn() -> bool + Send + Sync>;
 
 impl Gateway {
     /// The function that serves a path at a route or at its own host name.
@@ -79,6 +84,17 @@ impl Gateway {
         let path = if path.len() <= PATH_MAX { path.as_str() } else { prefix.as_str() };
         let to = format!("{dashboard}/ui/open?host={host}&challenge={}&path={path}", challenge(&secret));
         redirect(&to, cookie(&host, SIGN_IN_COOKIE, &secret, SIGN_IN_LIFETIME))
+    }
+
+    /// Returns whether the visitor may still use the app. A tab can keep a WebSocket or a stream open for a day.
+    pub(crate) fn visit_check(self: &Arc<Self>, visit: Visit, callee: &Callee) -> VisitCheck {
+        let (gateway, callee) = (Arc::clone(self), callee.clone());
+        Arc::new(move || {
+            let state = gateway.control.state();
+            state
+                .visitor(visit, gateway.control.now())
+                .is_some_and(|account| permitted(&state, Some(account), &callee).is_ok())
+        })
     }
 
     /// Answers a request for [`RETURN_PATH`].

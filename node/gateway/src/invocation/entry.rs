@@ -122,6 +122,9 @@ async fn invoke(
     let (mut invocation, signature) = stages::admit(gateway, id, head, address, client, timer).await?;
     let mut held = stages::limit_caller(&invocation, address)?;
     invocation.request.upgrade = Upgrade::take(head, held.permit.clone());
+    if let Some(upgrade) = &mut invocation.request.upgrade {
+        upgrade.check.clone_from(&held.visit);
+    }
     // nginx, for one, takes a 103 for the final response. Other HTTP versions get none.
     let may_misread_hints =
         head.version == Version::HTTP_11 && headers::forwarded::names_proxy(&head.headers);

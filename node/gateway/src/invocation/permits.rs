@@ -7,9 +7,10 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use muster_api::ErrorCode;
-use muster_net::Body;
+use muster_net::{Body, while_allowed};
 
 use crate::admission::anonymous::Permit;
+use crate::admission::visits::VisitCheck;
 use crate::deps::{CallLimitError, LimitedCall};
 use crate::error::{ErrorKind, InvocationError, SOON_S};
 use crate::proxy::response_body::ResponseBody;
@@ -20,6 +21,7 @@ pub(super) struct RequestPermits {
     /// Of a request without a key.
     pub(super) permit: Option<Arc<Permit>>,
     pub(super) limited: Option<Box<dyn LimitedCall>>,
+    pub(super) visit: Option<VisitCheck>,
 }
 
 impl RequestPermits {
@@ -30,10 +32,15 @@ impl RequestPermits {
         }
     }
 
-    pub(super) fn until_end_of(self, body: ResponseBody) -> Body {
-        match self.permit.is_none() && self.limited.is_none() {
+    pub(super) fn until_end_of(mut self, body: ResponseBody) -> Body {
+        let visit = self.visit.take().filter(|_| body.size_hint().exact().is_none());
+        let body = match self.permit.is_none() && self.limited.is_none() {
             true => Body::stream(body),
             false => Body::stream(PermittedBody { body, _held: self }),
+        };
+        match visit {
+            Some(is_allowed) => while_allowed(body, move || is_allowed()),
+            None => body,
         }
     }
 }

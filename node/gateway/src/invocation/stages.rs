@@ -15,6 +15,7 @@ use super::payload::{Payload, UnreadBody};
 use super::permits::{RequestPermits, not_reserved, too_many_connections};
 use super::{Caller, FunctionRequest, Invocation, Origin};
 use crate::admission::admit::{AdmittedRequest, called, called_name, permitted_function};
+use crate::admission::credential::Credential;
 use crate::admission::fresh::admit_fresh;
 use crate::admission::lease::Needs;
 use crate::admission::webhook::{BODY_MAX_BYTES, SignatureCheck};
@@ -89,7 +90,11 @@ pub(super) fn limit_caller(
         }
         (Some(_), None) => None,
     };
-    Ok(RequestPermits { permit, limited: None })
+    let visit = match caller.credential() {
+        Some(Credential::Visit(visit)) => Some(gateway.visit_check(*visit, callee)),
+        _ => None,
+    };
+    Ok(RequestPermits { permit, limited: None, visit })
 }
 
 /// Reads the body of a webhook into memory and verifies its signature. This comes before [`reserve_quota`], so that

@@ -4,6 +4,7 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use http::header::{CONNECTION, CONTENT_LENGTH, HeaderMap, HeaderValue, TRANSFER_ENCODING, UPGRADE};
 use http::request::Parts;
@@ -15,10 +16,13 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy_bidirectional};
 use tokio_util::io::{InspectReader, InspectWriter};
 
 use crate::admission::anonymous::Permit;
+use crate::admission::visits::VisitCheck;
 use crate::instance::socket::InstanceSocket;
 use crate::limits::Limits;
 use crate::proxy::instance_call::InstanceCall;
 use crate::proxy::metering::Outcome;
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// A client's request to switch to another protocol.
 #[derive(Clone)]
@@ -28,6 +32,8 @@ pub(crate) struct Upgrade {
     client: OnUpgrade,
     /// Of an anonymous caller. Held until the tunnel ends.
     _permit: Option<Arc<Permit>>,
+    /// Of a browser's visit. The tunnel ends once it fails.
+    pub(crate) check: Option<VisitCheck>,
 }
 
 impl Upgrade {
@@ -43,7 +49,7 @@ impl Upgrade {
         let asks = connection
             .any(|value| value.split(',').any(|word| word.trim().eq_ignore_ascii_case(UPGRADE.as_str())));
         let protocol = head.headers.get(UPGRADE).filter(|protocol| asks && !has_requests(protocol))?.clone();
-        Some(Upgrade { protocol, client, _permit: permit })
+        Some(Upgrade { protocol, client, _permit: permit, check: None })
     }
 
     /// Whether the client has asked for this protocol.
@@ -96,7 +102,16 @@ impl Upgrade {
         client.write_all(first).await?;
         client.flush().await?;
         let mut server = std::pin::pin!(server);
-        copy_bidirectional(&mut client, &mut server).await.map(drop)
+        let revoked = async {
+            let Some(is_allowed) = &self.check else { return std::future::pending().await };
+            while is_allowed() {
+                tokio::time::sleep(CHECK_EVERY).await;
+            }
+        };
+        tokio::select! {
+            copied = copy_bidirectional(&mut client, &mut server) => copied.map(drop),
+            () = revoked => Err(io::ErrorKind::PermissionDenied.into()),
+        }
     }
 }
 
