@@ -203,9 +203,14 @@ pub(crate) async fn read(response: Response<Body>) -> Result<Bytes, Failure> {
 /// The value of a cookie that the dashboard has set.
 pub(crate) fn cookie<'h>(dashboard: &Dashboard, headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     let name = cookie_name(dashboard.settings.is_https(headers), name);
-    let cookies = headers.get_all(COOKIE).into_iter().filter_map(|value| value.to_str().ok());
-    let mut pairs = cookies.flat_map(|cookies| cookies.split(';')).filter_map(|pair| pair.split_once('='));
-    pairs.find(|(known, _)| known.trim() == name).map(|(_, value)| value.trim())
+    cookies(headers).find(|(known, _)| *known == name).map(|(_, value)| value)
+}
+
+/// Each name with its value.
+pub(crate) fn cookies(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
+    let lines = headers.get_all(COOKIE).into_iter().filter_map(|value| value.to_str().ok());
+    let pairs = lines.flat_map(|line| line.split(';')).filter_map(|pair| pair.split_once('='));
+    pairs.map(|(name, value)| (name.trim(), value.trim()))
 }
 
 pub(crate) fn cookie_name(is_https: bool, name: &str) -> String {

@@ -16,12 +16,12 @@ use super::{SESSION_S, random_secret, set_cookie, signed_in};
 use crate::failure::Failure;
 use crate::host::host_of;
 use crate::state::Dashboard;
-use crate::visitor::{cookie, parse, read};
+use crate::visitor::{cookie, cookies, parse, read};
 
-/// The secret of a sign-in that has begun.
-const VERIFIER_COOKIE: &str = "muster_sign_in";
-/// The page that it returns to.
-const LINK_COOKIE: &str = "muster_sign_in_link";
+/// Each sign-in that has begun has a cookie with its secret and the page that it returns to, so that tabs do not disturb each other.
+const COOKIE_PREFIX: &str = "muster_sign_in_";
+/// With more, browsers would send larger headers than proxies accept.
+const PENDING_MAX: usize = 3;
 const SIGN_IN_S: u32 = 600;
 
 pub(super) async fn provider(
@@ -51,6 +51,15 @@ fn challenge(verifier: &str) -> String {
     BASE64URL_NOPAD.encode(&Sha256::digest(verifier))
 }
 
+/// Only this browser has the secret, so an attacker cannot sign it in with the code of another person.
+fn state_of(verifier: &str) -> String {
+    challenge(&challenge(verifier))
+}
+
+fn cookie_of(state: &str) -> String {
+    String::from_iter(COOKIE_PREFIX.chars().chain(state.chars().filter(char::is_ascii_alphanumeric).take(8)))
+}
+
 /// Sends the person to the identity provider.
 pub(super) async fn at_provider(
     State(dashboard): State<Dashboard>,
@@ -70,11 +79,15 @@ pub(super) async fn at_provider(
         .append_pair("redirect_uri", &return_address(&dashboard, &uri, &headers))
         .append_pair("code_challenge", &challenge(&verifier))
         .append_pair("code_challenge_method", "S256")
-        // Only this browser has the secret, so an attacker cannot sign it in with the code of another person.
-        .append_pair("state", &challenge(&challenge(&verifier)));
-    let cookies =
-        [(VERIFIER_COOKIE, verifier), (LINK_COOKIE, BASE64URL_NOPAD.encode(link.path().as_bytes()))];
-    let cookies = cookies.map(|(name, value)| set_cookie(&dashboard, &headers, name, &value, SIGN_IN_S));
+        .append_pair("state", &state_of(&verifier));
+    let value = format!("{verifier}.{}", BASE64URL_NOPAD.encode(link.path().as_bytes()));
+    let own = set_cookie(&dashboard, &headers, &cookie_of(&state_of(&verifier)), &value, SIGN_IN_S);
+    // Browsers send the oldest cookie first.
+    let pending = cookies(&headers).filter_map(|(name, _)| name.find(COOKIE_PREFIX).map(|at| &name[at..]));
+    let displaced = Vec::from_iter(pending).into_iter().rev().skip(PENDING_MAX - 1);
+    let cookies = Vec::from_iter(
+        [own].into_iter().chain(displaced.map(|name| set_cookie(&dashboard, &headers, name, "", 0))),
+    );
     Ok((AppendHeaders(cookies), Redirect::to(url.as_str())).into_response())
 }
 
@@ -94,8 +107,10 @@ pub(super) async fn from_provider(
     extensions: Extensions,
     Query(params): Query<CallbackParams>,
 ) -> Result<Response, Failure> {
-    let verifier = cookie(&dashboard, &headers, VERIFIER_COOKIE).unwrap_or_default().to_owned();
-    if verifier.is_empty() || params.state != Some(challenge(&challenge(&verifier))) {
+    let (state, name) = params.state.map(|state| (state.clone(), cookie_of(&state))).unwrap_or_default();
+    let (verifier, link) =
+        cookie(&dashboard, &headers, &name).and_then(|value| value.split_once('.')).unwrap_or_default();
+    if verifier.is_empty() || state != state_of(verifier) {
         return Err(Failure::forbidden(
             "this sign-in did not begin in this browser, or took too long. Begin again",
         ));
@@ -105,12 +120,14 @@ pub(super) async fn from_provider(
         return Err(Failure::forbidden(format!("the identity provider did not sign you in: {why}")));
     };
     let redirect_uri = return_address(&dashboard, &uri, &headers);
-    let body = serde_json::to_vec(&SignIn { code, code_verifier: verifier, redirect_uri });
+    let body = serde_json::to_vec(&SignIn { code, code_verifier: verifier.to_owned(), redirect_uri });
     let body = Body::from(body.map_err(Failure::unexpected)?);
     let request = Request::post("/v1/sign-in?session=true").body(body);
     let signed: SignedIn = ask(&dashboard, extensions, request).await?;
-    let link = cookie(&dashboard, &headers, LINK_COOKIE).unwrap_or_default();
     let link = BASE64URL_NOPAD.decode(link.as_bytes()).unwrap_or_default();
     let link = Link { next: String::from_utf8(link).unwrap_or_default() };
-    Ok(signed_in(&dashboard, &headers, (&signed.key.key, SESSION_S), &link))
+    let mut response = signed_in(&dashboard, &headers, (&signed.key.key, SESSION_S), &link);
+    let (header, ended) = set_cookie(&dashboard, &headers, &name, "", 0);
+    response.headers_mut().append(header, ended.try_into().map_err(Failure::unexpected)?);
+    Ok(response)
 }
