@@ -79,7 +79,10 @@ impl Client {
         let present = self.get_for_update(&path).await?;
         let mut set: serde_json::Map<String, Value> = present.json()?;
         set.retain(|field, _| !matches!(field.as_str(), "in_effect" | "used" | "warning"));
-        let limits = updated(set.into(), present.json_with(view::read)?, change)?;
+        // Nothing of this is shown, and the update keeps the limits that this client does not know.
+        let read = view::read(&present.json()?)
+            .map_err(|error| present.malformed("the body is not the expected JSON", Some(error)))?;
+        let limits = updated(set.into(), read, change)?;
         self.put_response(&path, &[], &limits).await
     }
 

@@ -405,7 +405,7 @@ impl Response {
         )
     }
 
-    fn malformed(&self, what: &str, source: Option<serde_json::Error>) -> Error {
+    pub(crate) fn malformed(&self, what: &str, source: Option<serde_json::Error>) -> Error {
         Error::Malformed { node: self.node.clone(), status: self.status, what: what.to_owned(), source }
     }
 }
