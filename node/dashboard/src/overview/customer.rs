@@ -1,12 +1,12 @@
 //! The first page of an account that only invokes functions: its usage, its statement and its keys.
 
 use maud::{Markup, html};
-use muster_api::{Account, FullUsage, Statement};
+use muster_api::{Account, FullAccountLimits, FullUsage, Statement};
 
 use super::Summary;
 use crate::accounts::keys;
 use crate::failure::Failure;
-use crate::format::{duration, number, percent};
+use crate::format::{amount, duration, number, percent};
 use crate::layout::{card, live, page, table};
 use crate::paging::ROWS;
 use crate::statements::sheet;
@@ -16,6 +16,7 @@ pub(super) async fn show(visitor: &Visitor, functions: &[Summary]) -> Result<Mar
     let name = &visitor.caller.account;
     let account: Account = visitor.get(&format!("/v1/accounts/{name}")).await?;
     let statement: Statement = visitor.get(&format!("/v1/statements/{name}")).await?;
+    let limits: FullAccountLimits = visitor.get(&format!("/v1/accounts/{name}/limits")).await?;
     let usage: Vec<FullUsage> =
         visitor.get_all(&format!("/v1/usage?by=total&account={name}&from={}-01", statement.period)).await?;
     let unused =
@@ -41,6 +42,7 @@ pub(super) async fn show(visitor: &Visitor, functions: &[Summary]) -> Result<Mar
             dl.cards {
                 (card("Invocations this month", number(usage.iter().map(|row| row.invocations).sum())))
                 (card("Charges until now", sheet::total(&statement)))
+                @if let Some(budget) = &limits.set.budget { (card("Monthly budget", format!("{} {}", amount(&budget.amount), statement.currency))) }
                 (card("Plan", &statement.plan))
             }
             h2 { "Usage this month" }
