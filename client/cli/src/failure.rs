@@ -146,6 +146,9 @@ fn hint(error: &Error, with_key: bool, changes: bool) -> Option<&'static str> {
         (Error::Unreachable { .. }, _) => {
             Some("is the cluster running? Set --url or MUSTER_URL to the addresses of its nodes")
         }
+        (Error::Problem { problem, .. }, Some(403)) if problem.detail.ends_with("is not an admin") => {
+            Some("only an administrator can do this: use an administrator's key")
+        }
         (_, Some(401)) if !with_key => {
             Some("no API key was given: use `muster login URL`, MUSTER_KEY or --key-file")
         }

@@ -1,7 +1,7 @@
 //! How a refused caller can get the permission. Following a hint takes nothing from anyone.
 
 use muster_client::Client;
-use muster_client::api::{Caller, ErrorCode, Member, MemberRole, ProblemDetails, ProblemSubject, Role};
+use muster_client::api::{Caller, ErrorCode, Member, ProblemDetails, ProblemSubject, Role};
 
 /// Teams that a hint names.
 const TEAMS_MAX: usize = 3;
@@ -12,7 +12,8 @@ pub(super) async fn of(client: &Client, problem: &ProblemDetails) -> Option<Stri
     }
     // Nodes of earlier releases do not say who the caller is.
     let caller = client.caller().await.ok();
-    let hints = [caller.as_ref().and_then(acting_as), by_admin(problem, caller.as_ref())];
+    let hints =
+        [caller.as_ref().and_then(|caller| acting_as(problem, caller)), by_admin(problem, caller.as_ref())];
     hints.into_iter().flatten().reduce(|first, next| format!("{first}\n  or {next}"))
 }
 
@@ -21,16 +22,15 @@ pub(super) fn options<'a>(teams: impl Iterator<Item = &'a str>) -> String {
     Vec::from_iter(teams.take(TEAMS_MAX).map(|team| format!("`--as {team}`"))).join(" or ")
 }
 
-fn acting_as(caller: &Caller) -> Option<String> {
-    if let Some(role) = caller.member_role.filter(|role| *role < MemberRole::Manager) {
-        return Some(format!(
-            "you act as a {role} of `{}`: one of its managers can change that",
-            caller.account
-        ));
+fn acting_as(problem: &ProblemDetails, caller: &Caller) -> Option<String> {
+    if caller.person.is_some() {
+        let lacks_role = problem.detail.contains(&format!("of `{}`, and this needs a", caller.account));
+        return lacks_role.then(|| format!("a manager of `{}` can change your role", caller.account));
     }
+    let team_could =
+        problem.code == ErrorCode::NoGrant || problem.subject.role.as_deref() == Some("developer");
     let teams = caller.teams.iter().map(|Member { team, .. }| team.as_str());
-    (caller.person.is_none() && !caller.teams.is_empty())
-        .then(|| format!("to act as your team, add {}", options(teams)))
+    (team_could && !caller.teams.is_empty()).then(|| format!("to act as your team, add {}", options(teams)))
 }
 
 fn by_admin(problem: &ProblemDetails, caller: Option<&Caller>) -> Option<String> {
@@ -45,12 +45,15 @@ fn by_admin(problem: &ProblemDetails, caller: Option<&Caller>) -> Option<String>
         (ErrorCode::RoleRequired, ..) if present == Some(Role::Auditor) => {
             return Some("an auditor cannot be allowed this: use the key of another account".to_owned());
         }
-        // A role replaces the present one. Only these two lose nothing by it, and a team can have none that administers.
-        (ErrorCode::RoleRequired, _, Some(role @ ("user" | "developer")))
-            if matches!(present, Some(Role::Invoker | Role::User)) =>
+        // A role replaces the present one. Only invokers and users lose nothing by it.
+        (ErrorCode::RoleRequired, _, Some(role @ ("user" | "developer" | "operator")))
+            if matches!(present, Some(Role::Invoker | Role::User))
+                || problem.detail.contains("has the role `user`") =>
         {
             format!("accounts role {account} {role}")
         }
+        // The refusal itself says who may do it.
+        (ErrorCode::RoleRequired, ..) if problem.detail.starts_with("only admins") => return None,
         (ErrorCode::RoleRequired, _, Some(role)) if role != "admin" => {
             return Some(format!("use the key of an account with the role `{role}`"));
         }

@@ -185,9 +185,10 @@ impl ClusterState {
         if let Some(missing) = spec.needed_secrets().find(|secret| self.secrets.get(owner, secret).is_none())
         {
             let field = field_with(spec, missing);
+            let acting = if self.teams.is_team(owner) { format!(" --as {owner}") } else { String::new() };
             return Err(Rejection::Conflict(format!(
                 "`{field}`: the account `{owner}` has no secret `{missing}`: set it first with \
-                 `muster secret set {missing}`"
+                 `muster secret set {missing}{acting}`"
             )));
         }
         self.check_services(spec, owner)?;
