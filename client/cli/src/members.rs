@@ -96,12 +96,26 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         }
         Command::Remove(pair) => {
             let (before, Pair { team, account }) = (present(&pair).await?, &pair);
+            let members = client.members(team).await.unwrap_or_default();
             client
                 .remove_member(team, account)
                 .await
                 .changing(format_args!("remove `{account}` from `{team}`"))?;
             note(&format!("`{account}` is no longer a member of `{team}`"));
             before.iter().for_each(note_revoked);
+            let managers = members.iter().filter(|known| known.role == MemberRole::Manager);
+            if managers.map(|known| &known.account).eq([account]) {
+                note(&format!("warning: `{team}` has no manager now. An admin can add one"));
+            }
+            let grants = client.grants().await.unwrap_or_default();
+            let functions = client.wire().functions().await.unwrap_or_default();
+            let is_teams = |name: &str| functions.iter().any(|it| it.name == name && it.owner == *team);
+            for kept in grants.iter().filter(|it| it.account == *account && is_teams(&it.pattern)) {
+                note(&format!(
+                    "warning: an admin has granted it `{0}`, which stays: run `muster revoke {account} {0}`",
+                    kept.pattern
+                ));
+            }
             if before.is_some_and(|known| known.from_provider) {
                 note(
                     "warning: the next sign-in restores this membership, unless you also change the groups at the identity provider",
