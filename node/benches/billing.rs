@@ -136,6 +136,7 @@ impl World {
                 last_used_at: None,
                 encrypted: None,
                 maker: None,
+                successor: None,
                 person: None,
             };
             by_name.insert(name.clone(), Account { keys: OrdMap::unit(id, stored), ..user.clone() });

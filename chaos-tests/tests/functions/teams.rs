@@ -64,6 +64,8 @@ async fn members_work_as_their_team_until_they_are_removed() {
         "leaked dan\nleaked shop\n"
     );
     desk.is_refused("dan", "printf safe | muster secret set db", "`--as shop`");
+    desk.write_script("till", "true", "secret_env.DB = 'absent'");
+    desk.is_refused("dan", "muster --as shop up till", "`muster secret set absent --as shop`");
     desk.is_refused("dan", "muster --as shop keys create shop", "needs a manager");
     desk.is_refused("dan", "muster --as ann functions", "not a member");
     assert!(desk.by("root", "printf safe | muster secret set db").1.contains("`--as shop`"));
@@ -84,7 +86,8 @@ async fn members_work_as_their_team_until_they_are_removed() {
 
     let instances = desk.by("root", "muster function show cart -o json").0;
     assert!(instances.contains(r#""owner": "shop""#), "{instances}");
-    assert!(desk.by("root", "muster members remove shop ann").1.contains("revoked the keys"));
+    let said = desk.by("root", "muster members remove shop ann").1;
+    assert!(said.contains("revoked the keys") && said.contains("has no manager now"), "{said}");
     for node in desk.cluster.numbers() {
         for (file, acting, status) in
             [("ann", "ann", 403), ("ann", "shop", 403), ("ci", "shop", 401), ("dan", "shop", 200)]
@@ -180,6 +183,7 @@ async fn billing_onboards_a_customer_who_rotates_its_own_key() {
     desk.by("sales", "muster plans set deal.toml; sed -i /private/d deal.toml; muster plans set deal.toml");
     desk.by("sales", "muster accounts create acme --role invoker --key-file acme.key; muster grant acme api; muster plans assign acme deal");
     assert_eq!(desk.by("acme", "muster invoke api").0, "sold\n");
+    assert!(!desk.by("sales", "muster limit acme --budget 5").1.contains("too old"));
     let sees = |person| desk.by(person, "muster plans").0.contains("deal");
     assert_eq!(["acme", "sales", "root", "ann"].map(sees), [true, true, true, false]);
     desk.is_refused("ann", "muster plans show deal", "no plan");
@@ -188,7 +192,7 @@ async fn billing_onboards_a_customer_who_rotates_its_own_key() {
         let request = desk.cluster.request(1, Method::GET, &path, Some(desk.cluster.root_key()));
         assert_eq!(send(request.header("muster-as", name)).await.unwrap().status, status);
     }
-    desk.by("acme", "muster keys rotate acme $(cut -d_ -f2 acme.key) --overlap 0s >new.key");
+    desk.by("acme", "muster keys rotate acme $(cut -d_ -f2 acme.key) --overlap 1ms >new.key");
     assert_eq!(desk.by("new", "muster invoke api").0, "sold\n");
     desk.is_refused("acme", "muster invoke api", "expired");
     desk.is_refused("ann", "muster notify set http://127.0.0.1:1/", "callbacks.allow_private");

@@ -98,7 +98,9 @@ impl Caller {
             // The permission may have been given through another node a moment ago.
             app.consensus.linearize().await?;
             if !is_allowed() {
-                self.actor().must_be_at_least(MemberRole::Manager)?;
+                let actor = self.actor();
+                let actor = app.consensus.with_state(|state| state.actor(&actor.caller(), actor.acting()))?;
+                actor.must_be_at_least(MemberRole::Manager)?;
                 return Err(self.lacks(Right::ManageAccounts, refusal()));
             }
         }
@@ -231,7 +233,8 @@ impl FromRequestParts<App> for Caller {
             // committed later.
             app.consensus.linearize().await?;
         }
-        let acting = acting(&parts.headers)?;
+        // A session belongs to its person, whichever account the client acts as.
+        let acting = acting(&parts.headers)?.filter(|_| parts.uri.path() != "/v1/sessions/current");
         let mut caller = match authenticate(app, key, acting.as_ref()) {
             // The key or the membership may have been created through another node a moment ago.
             Err(ApiError::BadKey(Unauthenticated::Unknown) | ApiError::Rejected(_)) => {
@@ -242,7 +245,8 @@ impl FromRequestParts<App> for Caller {
         }?;
         if !parts.method.is_safe() {
             caller.must_be_developer()?;
-        } else if let Some(account) = &acting {
+        }
+        if let Some(account) = &acting {
             app.consensus.with_state(|state| {
                 app.gateway.key_uses().note_acting(state, caller.actor().caller(), account)
             });

@@ -103,8 +103,8 @@ fn page(
 
 /// Grants actions on functions.
 ///
-/// The pattern is a function's name in which each `*` stands for any characters. For admins. An owner may grant one of its
-/// functions by name, and `billing` may let its customers invoke one that it may invoke itself.
+/// The pattern is a function's name in which each `*` stands for any characters. For admins. An owner may let an account
+/// invoke one of its functions, and `billing` may let its customers invoke one that it may invoke itself.
 #[utoipa::path(
     put,
     path = "/v1/accounts/{name}/grants/{pattern}",
@@ -125,14 +125,19 @@ async fn put_grant(
     }
     let actions: BTreeSet<Action> = body.actions.into_iter().map(action).collect();
     let granted = grant(&pattern, actions.clone().into());
+    let manages = actions.contains(&Action::Manage);
+    let refusal = || match manages {
+        true => "only admins may grant `manage`: an owner adds a member to its team instead".to_owned(),
+        false => refusal(&pattern),
+    };
     let command = Command::Grant { account, pattern: pattern.clone(), actions };
-    caller.change_if_allowed(&app, Any::Accounts(command), || refusal(&pattern)).await?;
+    caller.change_if_allowed(&app, Any::Accounts(command), refusal).await?;
     Ok(Json(granted))
 }
 
 /// Removes a grant.
 ///
-/// For those who may give it. The pattern must be the granted one, character by character.
+/// For those who may give it, and for its holder unless an admin has given it. The pattern must be the granted one, character by character.
 #[utoipa::path(
     delete,
     path = "/v1/accounts/{name}/grants/{pattern}",

@@ -146,7 +146,11 @@ async fn rotate_key(
     let encrypted = if signs { Some(encrypt(&app, id, &key).await?) } else { None };
     let command = Command::RotateKey { account: account.clone(), old, id, hash, overlap, encrypted };
     let is_own = caller.actor().caller().account == account;
+    let successor = app.consensus.with_state(|state| state.accounts.key(old)?.successor);
     let refusal = || match is_own {
+        true if let Some(successor) = successor => format!(
+            "the key {old} was replaced by the key {successor} already: use that one, or ask for a new key if you have lost it"
+        ),
         true => format!(
             "the key {old} lasts longer than the one that you use: rotate it with itself, or with one that lasts as long"
         ),

@@ -113,8 +113,7 @@ async fn current_session(
 ) -> Result<Json<api::Session>, ApiError> {
     params.consistency.wait_for_state(&app).await?;
     let id = caller.key.to_string();
-    let found =
-        sessions(&app, &caller.actor().caller().account)?.into_iter().find(|session| session.id == id);
+    let found = sessions(&app, &caller.account)?.into_iter().find(|session| session.id == id);
     found.map(Json).ok_or_else(no_current)
 }
 

@@ -66,5 +66,9 @@ async fn begin_visit(
     let code = code.ok_or_else(|| ApiError::Unavailable("the cluster is still starting".into()))?;
     let mut begun = api::BegunVisit::default();
     begun.location = format!("{RETURN_PATH}?code={code}&path={}", encode(&path));
+    begun.unknown_owner = app.gateway.function_at(&host, &path).and_then(|name| {
+        let state = app.consensus.cluster_state();
+        Some(state.owner_of(&name).filter(|_| !state.trusts_app(&caller.account, &name))?.account.to_string())
+    });
     Ok(Json(begun))
 }

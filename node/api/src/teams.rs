@@ -99,4 +99,7 @@ pub struct BeginVisit {
 pub struct BegunVisit {
     /// The path and query at the app's host where the browser gets its cookie, within a minute.
     pub location: String,
+    /// The app's owner, if the person should agree first: only that owner has chosen to let the person in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unknown_owner: Option<String>,
 }

@@ -68,6 +68,9 @@ pub struct Teams {
     /// No set is empty.
     #[serde(deserialize_with = "crate::maps::map_of_sets")]
     members: OrdMap<AccountName, OrdSet<AccountName>>,
+    /// The teams that have begun by themselves, and to which neither an admin nor a provider has added a member.
+    #[serde(deserialize_with = "crate::maps::set")]
+    self_made: OrdSet<AccountName>,
 }
 
 impl MemberRole {
@@ -105,6 +108,18 @@ impl Teams {
         self.members.contains_key(account)
     }
 
+    /// Any developer can make an account its member without asking. Such a team must not get that account's code or visits.
+    pub fn is_self_made(&self, team: &AccountName) -> bool {
+        self.self_made.contains(team)
+    }
+
+    pub(crate) fn set_self_made(&mut self, team: &AccountName, is_self_made: bool) {
+        match is_self_made {
+            true => self.self_made.insert(team.clone()),
+            false => self.self_made.remove(team),
+        };
+    }
+
     pub(crate) fn put(
         &mut self,
         team: &AccountName,
@@ -137,6 +152,7 @@ impl Teams {
         members.remove(member);
         if members.is_empty() {
             self.members.remove(team);
+            self.self_made.remove(team);
         }
         true
     }

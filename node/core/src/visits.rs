@@ -5,7 +5,7 @@
 
 use crate::ClusterState;
 use crate::authority::AuthoritySeed;
-use crate::ids::{AccountName, KeyId};
+use crate::ids::{AccountName, FunctionName, KeyId};
 use crate::units::{Millis, Timestamp};
 
 /// The BLAKE3 context that separates the secret for these tokens from other uses of the seed.
@@ -59,6 +59,16 @@ impl ClusterState {
         // The comparison of hashes takes constant time.
         (now < visit.until && self.trusted_seeds().any(|seed| seed.signature(visit, scope) == signature))
             .then_some(visit)
+    }
+
+    /// Whether a link may open an app as this account without a question. The app learns the account, which pays for the requests,
+    /// so it is not enough that its owner has shared it.
+    pub fn trusts_app(&self, account: &AccountName, function: &FunctionName) -> bool {
+        let Some(app) = self.functions.get(function.as_str()) else { return false };
+        let teams =
+            self.teams.of(account).map(|(team, _)| team).filter(|team| !self.teams.is_self_made(team));
+        self.accounts.is_admin(&app.owner)
+            || teams.chain([account]).any(|own| *own == app.owner || self.is_chosen_by_admin(own, function))
     }
 
     /// `None` once the visit or its session has ended.

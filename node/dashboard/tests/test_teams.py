@@ -1,6 +1,7 @@
 """Staff open a private app through an identity provider, members act as their team, and customers serve themselves."""
 
 import sys
+from urllib.parse import quote
 
 import pytest
 from kit.cluster import Cluster
@@ -74,7 +75,7 @@ def company(cluster, tmp_path_factory):
             spec = {"command": [sys.executable, "-c", APP], "concurrency": 16, "cpu_millis": 100, "scaling": {"min": 1, "max": 1}}
             for owner, name in [("shop", "wiki"), ("mallory", "hostile")]:
                 key = started.account(owner, "developer")["key"]
-                started.api("PUT", f"/v1/functions/{name}", spec | {"public": name == "hostile"}, key=key)
+                started.api("PUT", f"/v1/functions/{name}", spec | {"public": name == "hostile", "timeout_ms": 600_000}, key=key)
             yield started
 
 
@@ -107,7 +108,10 @@ def test_a_member_opens_a_private_app_until_removed_and_a_hostile_app_gains_noth
 
     for node in (1, 2, 3):
         assert page.goto(app("wiki", node=node)).status == 200
+    page.evaluate(REQUESTS["socket"], app("wiki", node=3))
+    assert page.evaluate("ws.readyState") == 1
     company.cli("members", "remove", "shop", "ann")
+    page.wait_for_function("ws.readyState == 3")
     for node in (1, 2, 3):
         assert page.goto(app("wiki", node=node)).status == 403
         expect(page.get_by_text("You may not open this app")).to_be_visible()
@@ -127,6 +131,41 @@ def test_a_key_signs_in_to_an_app_and_signing_out_ends_the_visit(company, strang
     expect(page.get_by_label("API key")).to_be_visible()
     page.goto(app("wiki", node=2))
     expect(page.get_by_label("API key")).to_be_visible()
+
+
+def test_an_app_that_only_its_owner_has_shared_opens_after_a_question(company, stranger):
+    page, key, owner = stranger, company.account("target")["key"], company.account("lurer", "developer")["key"]
+    company.api("PUT", "/v1/functions/lure", {"command": [sys.executable, "-c", APP], "cpu_millis": 100}, key=owner)
+    company.api("PUT", "/v1/accounts/target/grants/lure", {"actions": ["invoke"]}, key=owner)
+    page.goto(app("lure"))
+    page.get_by_label("API key").fill(key)
+    page.get_by_role("button", name="Sign in").click()
+    expect(page.get_by_text("Hello, target")).to_be_visible()
+    page.context.clear_cookies(name="muster_app")
+    page.goto(app("lure", "/linked"))
+    expect(page.get_by_text("This app belongs to lurer")).to_be_visible()
+    assert "/linked" not in str(seen(company, "lure"))
+    page.get_by_role("link", name="Open the app").click()
+    expect(page.get_by_text("Hello, target")).to_be_visible()
+
+
+def test_a_link_to_the_provider_gives_no_consent(company, stranger):
+    page, owner = stranger, company.account("linker", "developer")["key"]
+    page.goto(dashboard("/ui/sign-in/provider", base=BASE))
+    company.api("PUT", "/v1/functions/linked", {"command": ["false"]}, key=owner)
+    company.api("PUT", "/v1/accounts/ann/grants/linked", {"actions": ["invoke"]}, key=owner)
+    link = dashboard("/ui/sign-in/provider?next=" + quote("/ui/open?host=linked.apps.localhost&challenge=a&path=/"), base=BASE)
+    page.goto(app("hostile"))
+    page.evaluate("url => { location = url }", link)
+    expect(page.get_by_text("This app belongs to linker")).to_be_visible()
+
+
+def test_two_tabs_sign_in_through_the_provider_at_once(company, stranger):
+    begin = dashboard("/ui/sign-in/provider?next=", base=BASE)
+    at_provider = [stranger.request.get(begin + path, max_redirects=0).headers["location"] for path in ("/ui/usage", "/ui/")]
+    for url, path in zip(at_provider, ("/ui/usage", "/ui/"), strict=True):
+        stranger.goto(url)
+        assert stranger.url == dashboard(path, base=BASE)
 
 
 def test_a_manager_acts_as_the_team_and_a_viewer_changes_nothing(cluster, stranger):

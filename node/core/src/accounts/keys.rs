@@ -38,6 +38,9 @@ pub struct Key {
     /// Who got it by signing in, if an identity provider gives several people this account.
     #[serde(with = "Since::<17>")]
     pub person: Option<Box<str>>,
+    /// The key that a rotation has made in its place.
+    #[serde(with = "Since::<17>")]
+    pub successor: Option<KeyId>,
 }
 
 impl Key {
@@ -52,6 +55,7 @@ impl Key {
             encrypted: None,
             maker: None,
             person: None,
+            successor: None,
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! * A team's manager makes its keys.
 //! * An account rotates its own keys.
-//! * An owner shares its functions.
+//! * An owner lets others invoke its functions, and they can decline that.
 //! * The role `billing` creates *customers*, and manages their keys and limits. It passes on the functions that it may invoke.
 
 use super::{Actor, ClusterState};
@@ -25,10 +25,10 @@ impl ClusterState {
                 Command::CreateKey { account, .. } => {
                     (actor.acting() == Some(account) || serves(account)) && !command.creates_session()
                 }
-                Command::RotateKey { account, old, .. } => {
+                Command::RotateKey { account, old, id, .. } => {
                     actor.acting() == Some(account)
                         || serves(account)
-                        || self.may_rotate_own(actor, account, *old)
+                        || self.may_rotate_own(actor, account, *old, *id)
                 }
                 Command::RevokeKey { account, .. } | Command::SetLimits { name: account, .. } => {
                     serves(account)
@@ -38,13 +38,21 @@ impl ClusterState {
                         self.functions.get(pattern.as_str()).is_some()
                             && self.allows(&actor.account, Action::Invoke, &function)
                     };
-                    self.may_share(&actor.account, pattern)
-                        || serves(account)
-                            && !actions.contains(&Action::Manage)
-                            && exact(pattern).is_some_and(may_pass_on)
+                    // The holder of a grant to manage would deploy its code to the function without being asked.
+                    let held =
+                        self.accounts.get(account.as_str()).and_then(|known| known.grants.get(pattern));
+                    let manages = held.is_some_and(|held| held.contains(Action::Manage))
+                        && exact(pattern).is_some_and(|function| self.is_chosen_by_admin(account, &function));
+                    let wants_to_manage = actions.contains(&Action::Manage);
+                    self.may_share(&actor.account, pattern) && (manages || !wants_to_manage)
+                        || serves(account) && !wants_to_manage && exact(pattern).is_some_and(may_pass_on)
                 }
                 Command::Revoke { account, pattern } => {
-                    self.may_share(&actor.account, pattern) || serves(account)
+                    let declines =
+                        |function| actor.account == *account && self.is_grant_shared(account, &function);
+                    self.may_share(&actor.account, pattern)
+                        || serves(account)
+                        || exact(pattern).is_some_and(declines)
                 }
                 Command::Delete { .. }
                 | Command::SetRole { .. }
@@ -98,11 +106,14 @@ impl ClusterState {
     }
 
     /// A key must not get one that outlasts it, such as its own successor. A person who has signed in to an account of their own
-    /// can do so again at any time.
-    fn may_rotate_own(&self, actor: &Actor, account: &AccountName, old: KeyId) -> bool {
+    /// can do so again at any time. A second successor would end with the overlap.
+    fn may_rotate_own(&self, actor: &Actor, account: &AccountName, old: KeyId, new: KeyId) -> bool {
         let Some(known) = self.accounts.get(account.as_str()).filter(|_| actor.account == *account) else {
             return false;
         };
+        if known.keys.get(&old).is_some_and(|key| key.successor.is_some_and(|known| known != new)) {
+            return false;
+        }
         let end = |id| known.keys.get(&id).map(|key| key.expires_at.unwrap_or(Timestamp(u64::MAX)));
         match self.key_behind(actor.key) {
             NO_KEY => known.subject.is_some(),
@@ -111,7 +122,7 @@ impl ClusterState {
     }
 
     /// The key that a session stands for, or else the key itself.
-    fn key_behind(&self, id: KeyId) -> KeyId {
+    pub(super) fn key_behind(&self, id: KeyId) -> KeyId {
         self.accounts.key(id).and_then(|key| key.parent()).unwrap_or(id)
     }
 }

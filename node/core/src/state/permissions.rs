@@ -174,12 +174,21 @@ impl ClusterState {
             Command::Members(command @ members::Command::CreateToken { .. }) => {
                 self.members_command(command, Some(&actor.caller()))
             }
-            Command::Accounts(change)
+            Command::Accounts(_) | Command::Teams(_)
                 if self.version >= TEAMS_SINCE && !self.accounts.is_admin(&actor.caller().account) =>
             {
                 let before = self.clone();
                 let reply = self.execute_in_order(&actor.account, ticket, command)?;
-                self.tie_to_actor(actor, change, &before);
+                match command {
+                    Command::Accounts(change) => self.tie_to_actor(actor, change, &before),
+                    Command::Teams(teams::Command::Put { team, .. }) => {
+                        self.teams.set_self_made(
+                            team,
+                            !before.teams.is_team(team) || before.teams.is_self_made(team),
+                        );
+                    }
+                    _ => {}
+                }
                 Ok(reply)
             }
             command => self.execute_in_order(&actor.account, ticket, command),

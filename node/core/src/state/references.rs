@@ -67,7 +67,7 @@ impl ClusterState {
     }
 
     /// Whether an account has a grant on exactly this name that an admin has given for the present owner.
-    pub(super) fn is_chosen_by_admin(&self, account: &AccountName, function: &FunctionName) -> bool {
+    pub(crate) fn is_chosen_by_admin(&self, account: &AccountName, function: &FunctionName) -> bool {
         let chosen = self.references.subscribers.get(&(account.clone(), function.clone()));
         self.accounts
             .get(account.as_str())
@@ -205,15 +205,7 @@ impl ClusterState {
         }
         let pattern = Pattern::exact(name);
         if present.is_none() {
-            let shared = self
-                .references
-                .marks
-                .keys()
-                .filter(|(holder, on)| on == name && self.is_grant_shared(holder, on));
-            for (holder, _) in Vec::from_iter(shared.cloned()) {
-                self.accounts.revoke(&holder, &pattern).expect("a mark ends with its grant");
-                self.forget_granted_owner(&holder, &pattern);
-            }
+            self.end_shares(|_, _| false);
         }
         self.calls.records.forget(name);
         let references = &mut self.references;
@@ -236,6 +228,18 @@ impl ClusterState {
         } else {
             references.transferred_at.remove(name);
             self.calls.end_schedules(name, self.clock);
+        }
+    }
+
+    /// Revokes the grants that owners or `billing` have given on deleted functions, and those for which `ends` holds.
+    pub(super) fn end_shares(&mut self, ends: impl Fn(&AccountName, &Function) -> bool) {
+        let is_ended = |(holder, on): &&(AccountName, FunctionName)| {
+            self.is_grant_shared(holder, on)
+                && self.functions.get(on.as_str()).is_none_or(|it| ends(holder, it))
+        };
+        for (holder, on) in Vec::from_iter(self.references.marks.keys().filter(is_ended).cloned()) {
+            self.accounts.revoke(&holder, &Pattern::exact(&on)).expect("a mark ends with its grant");
+            self.forget_granted_owner(&holder, &Pattern::exact(&on));
         }
     }
 

@@ -92,13 +92,22 @@ impl ClusterState {
         action: Action,
         is_allowed: impl Fn(&AccountName) -> bool,
     ) -> bool {
-        self.teams.of(member).any(|(team, membership)| membership.role.allows(action) && is_allowed(team))
+        self.teams.of(member).any(|(team, membership)| {
+            membership.role.allows(action)
+                && (action == Action::Invoke || !self.teams.is_self_made(team))
+                && is_allowed(team)
+        })
     }
 
     /// A customer cannot make itself a team: its members would invoke with its grants, but outside its plan and budget.
-    pub(super) fn may_change_members(&self, actor: &Actor, team: &AccountName) -> bool {
-        self.accounts.is_admin(&actor.caller().account)
+    /// Nor can a person take its own membership out of the provider's hands.
+    pub(super) fn may_put_member(&self, actor: &Actor, team: &AccountName, member: &AccountName) -> bool {
+        let person = actor.caller().account;
+        let maker = self.accounts.key(self.key_behind(actor.key)).and_then(|key| key.maker.as_ref());
+        self.accounts.is_admin(&person)
             || actor.account == *team
+                && !((person == *member || maker == Some(member))
+                    && self.teams.get(team, member).is_some_and(|own| own.is_from_provider))
                 && (self.teams.is_team(team) || self.accounts.has(team, Right::CreateFunctions))
     }
 
@@ -195,6 +204,7 @@ impl ClusterState {
         Self::check_role_of_team(team, existing(team)?.role)?;
         existing(member)?;
         self.teams.put(team, member, Membership { role, since: self.clock, is_from_provider })?;
+        self.teams.set_self_made(team, false);
         if role < MemberRole::Manager {
             self.accounts.revoke_keys_made_by(team, member);
         }
@@ -202,7 +212,11 @@ impl ClusterState {
     }
 
     fn remove_member(&mut self, team: &AccountName, member: &AccountName) -> bool {
+        if !self.teams.remove(team, member) {
+            return false;
+        }
         self.accounts.revoke_keys_made_by(team, member);
-        self.teams.remove(team, member)
+        self.end_shares(|holder, function| holder == member && function.owner == *team);
+        true
     }
 }

@@ -75,6 +75,11 @@ enum Step {
         member: usize,
         role: Option<MemberRole>,
     },
+    /// An admin adds a developer.
+    Vouch {
+        of: usize,
+        member: usize,
+    },
     /// Makes a key of the team `of`, and visits an app with it.
     Visit {
         of: usize,
@@ -84,7 +89,7 @@ enum Step {
 /// Each with the account whose key is used, if the step is to be taken with `--as`.
 fn steps() -> impl Strategy<Value = Vec<(Step, Option<usize>)>> {
     let roles = [None, Some(MemberRole::Viewer), Some(MemberRole::Developer), Some(MemberRole::Manager)];
-    let step = (0..26_u8, [0..NAMES, 0..NAMES, 0..NAMES, 0..NAMES]);
+    let step = (0..27_u8, [0..NAMES, 0..NAMES, 0..NAMES, 0..NAMES]);
     let step = step.prop_map(move |(kind, [by, name, target, owner])| match kind {
         0..6 => Step::Deploy { by, name, target: (kind < 4).then_some(target), field: kind },
         6 => Step::RollBack { name, to: target },
@@ -97,6 +102,7 @@ fn steps() -> impl Strategy<Value = Vec<(Step, Option<usize>)>> {
         18..20 => Step::Readdress { by, job: name, owner },
         20 => Step::Move { name, to: by },
         21..24 => Step::SetMember { of: by, member: name, role: roles[(target + owner).min(3)] },
+        24 => Step::Vouch { of: by, member: name },
         _ => Step::Visit { of: by },
     });
     prop::collection::vec((step, prop::option::weighted(0.3, 0..NAMES)), 60..130)
@@ -169,6 +175,11 @@ fn take_with_key_of(world: &mut World, step: Step, person: Option<usize>) -> boo
                 }),
             )
         }
+        Step::Vouch { of, member } => Command::Teams(members::Command::Put {
+            team: team(of),
+            member: team(member),
+            role: MemberRole::Developer,
+        }),
         Step::Visit { of } => acting(
             of,
             Command::Accounts(accounts::Command::CreateKey {
@@ -256,6 +267,8 @@ struct Model {
     grants: BTreeMap<(Person, usize), Option<Person>>,
     /// By team and member.
     members: BTreeMap<(Person, Person), MemberRole>,
+    /// The teams to which an admin has added a member.
+    vouched: BTreeSet<Person>,
     /// Each token, with its account and the member who made its key. The account is `None` once the token has ended.
     visits: Vec<(String, Option<Person>, Option<Person>)>,
 }
@@ -274,6 +287,12 @@ impl Model {
     fn with_teams(&self, person: Person, least: MemberRole) -> Vec<Person> {
         let teams = self.members.iter().filter(|((_, member), role)| *member == person && **role >= least);
         teams.map(|((team, _), _)| *team).chain([person]).collect()
+    }
+
+    fn manages_for(&self, person: Person, owner: Person) -> bool {
+        person == owner
+            || self.vouched.contains(&owner)
+                && self.with_teams(person, MemberRole::Developer).contains(&owner)
     }
 
     fn check_acting(&self, step: Step, person: Person) {
@@ -299,6 +318,10 @@ impl Model {
                 Some(role) => drop(self.members.insert((people[of], people[member]), role)),
                 None => drop(self.members.remove(&(people[of], people[member]))),
             },
+            Step::Vouch { of, member } => {
+                self.members.insert((people[of], people[member]), MemberRole::Developer);
+                self.vouched.insert(people[of]);
+            }
             Step::Visit { of } => self.visits.push((
                 token,
                 Some(people[of]),
@@ -342,6 +365,7 @@ impl Model {
             }
         }
         self.members.retain(|(team, member), _| self.people.contains(team) && self.people.contains(member));
+        self.vouched.retain(|vouched| self.members.keys().any(|(team, _)| team == vouched));
         for (_, account, maker) in &mut self.visits {
             let is_manager = |team: Person| {
                 maker.is_none_or(|maker| self.members.get(&(team, maker)) == Some(&MemberRole::Manager))
@@ -390,7 +414,7 @@ impl Model {
                     holder == known.owner || self.grants.get(&(holder, name)) == Some(&Some(known.owner))
                 };
                 let wanted = self.with_teams(person, MemberRole::Viewer).into_iter().any(is_granted);
-                let manages = self.with_teams(person, MemberRole::Developer).contains(&known.owner);
+                let manages = self.manages_for(person, known.owner);
                 check("managing", state.allows(&team(number), Action::Manage, &function(name)), manages);
                 check("grant", state.allows(&team(number), Action::Invoke, &function(name)), wanted);
             }
@@ -413,10 +437,7 @@ impl Model {
             check("callback", state.callback_of(&call, String::new()).is_some(), has_sender);
             for (number, &person) in self.people.iter().enumerate() {
                 let wanted = person == sender
-                    || has_sender
-                        && reached.is_some_and(|owner| {
-                            self.with_teams(person, MemberRole::Developer).contains(&owner)
-                        });
+                    || has_sender && reached.is_some_and(|owner| self.manages_for(person, owner));
                 check("reading", state.may_see_call(&team(number), &call), wanted);
             }
             for delivery in [NextStep::Succeeded, NextStep::Dead]

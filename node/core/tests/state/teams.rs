@@ -63,8 +63,9 @@ fn change(world: &World, line: &str) -> Command {
         "grant" => accounts::Command::Grant {
             account: name(1),
             pattern: pattern(),
-            actions: [Action::Invoke].into(),
+            actions: [Action::Invoke].into_iter().chain(words.get(3).map(|_| Action::Manage)).collect(),
         },
+        "revoke" => accounts::Command::Revoke { account: name(1), pattern: pattern() },
         "limit" => accounts::Command::SetLimits {
             name: name(1),
             limits: Limits { in_flight: Some(1), ..Limits::default() },
@@ -138,6 +139,7 @@ fn each_change_is_accepted_only_from_those_who_may_make_it() {
         ("notify shop", "ann as shop, boss as shop"),
         ("grant eve cart", "ann as shop, boss as shop, boss"),
         ("grant eve c*", "boss"),
+        ("grant eve cart manage", "boss"),
         ("role shop invoker", "boss"),
         ("limit shop", "boss"),
         ("create new invoker", "bill, boss"),
@@ -206,6 +208,58 @@ fn a_shared_function_gets_no_events_and_its_grant_ends_with_it() {
     );
     run_all(&mut world, "ann", "undeploy cart");
     assert!(world.state.accounts.get("eve").unwrap().grants.is_empty());
+}
+
+#[test]
+fn a_member_keeps_no_share_of_its_team_and_a_holder_can_decline_one() {
+    let (mut world, cart) = (company(), "cart".parse().unwrap());
+    run_all(&mut world, "ann as shop", "grant ann cart, grant eve cart, grant old cart");
+    run_all(&mut world, "boss", "grant dan cart, remove shop ann, remove shop dan");
+    run_all(&mut world, "eve", "revoke eve cart");
+    assert!(run(&mut world, "dan", "revoke dan cart").is_err());
+    let may = ["ann", "eve", "old", "dan"].map(|name| world.state.may_invoke(&account(name), &cart));
+    assert_eq!(may, [false, false, true, true]);
+}
+
+#[test]
+fn a_team_that_made_itself_gets_neither_code_nor_visits_of_its_members_unasked() {
+    let (mut world, trap, cart) = (company(), "trap".parse().unwrap(), "cart".parse().unwrap());
+    run_all(&mut world, "eve", "deploy eve trap, add eve dan developer, add eve ann manager, grant old trap");
+    let unasked = |world: &World, function| {
+        let (state, dan) = (&world.state, &account("dan"));
+        [state.may_put(dan, function), state.trusts_app(dan, function)]
+    };
+    assert_eq!([unasked(&world, &trap), unasked(&world, &cart)], [[false; 2], [true; 2]]);
+    assert!(
+        world.state.may_invoke(&account("dan"), &trap) && !world.state.trusts_app(&account("old"), &trap)
+    );
+    run_all(&mut world, "dan as eve", "deploy eve trap");
+    run_all(&mut world, "boss", "add eve dan developer, grant old trap");
+    run_all(&mut world, "eve", "add eve val viewer");
+    assert_eq!(unasked(&world, &trap), [true; 2]);
+    assert!(world.state.trusts_app(&account("old"), &trap));
+}
+
+#[test]
+fn a_manager_cannot_make_the_providers_membership_permanent() {
+    let mut world = company();
+    let teams = [(account("shop"), MemberRole::Manager)].into();
+    world
+        .apply(world.state.clock.0, Command::Teams(teams::Command::Follow { member: account("eve"), teams }));
+    run_all(&mut world, "eve as shop", "key shop 7");
+    for by in ["eve as shop", "shop with 7"] {
+        assert!(run(&mut world, by, "add shop eve manager").is_err());
+    }
+    run_all(&mut world, "ann as shop", "add shop eve manager");
+}
+
+#[test]
+fn a_key_rotates_itself_only_once() {
+    let mut world = company();
+    run_all(&mut world, "acme with 1", "rotate acme 1 5, rotate acme 1 5");
+    assert!(run(&mut world, "acme with 1", "rotate acme 1 6").is_err());
+    run_all(&mut world, "acme with 5", "rotate acme 5 6");
+    assert_eq!(world.state.accounts.key(KeyId(6)).unwrap().expires_at, None);
 }
 
 #[test]

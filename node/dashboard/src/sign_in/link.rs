@@ -18,6 +18,15 @@ const BYTES_MAX: usize = 2000;
 #[serde(default)]
 pub(super) struct Link {
     pub(super) next: String,
+    /// Whether another site has begun the sign-in. A provider may then finish it without showing a page.
+    #[serde(skip)]
+    pub(super) is_unasked: bool,
+}
+
+impl From<String> for Link {
+    fn from(next: String) -> Self {
+        Link { next, is_unasked: false }
+    }
 }
 
 impl Link {
@@ -44,7 +53,7 @@ impl Link {
 /// Adds the requested page to a redirect to the sign-in.
 pub(crate) async fn remember_link(request: Request, next: Next) -> Response {
     let page = request.uri().path_and_query().filter(|_| request.method() == Method::GET);
-    let link = Link { next: page.map(ToString::to_string).unwrap_or_default() };
+    let link = Link::from(page.map(ToString::to_string).unwrap_or_default());
     let response = next.run(request).await;
     match response.headers().get(LOCATION).is_some_and(|to| to == PATH) {
         true => Redirect::to(&link.through(PATH)).into_response(),
@@ -58,7 +67,7 @@ mod tests {
 
     #[test]
     fn only_paths_of_the_dashboard_are_followed() {
-        let followed = |next: &str| Link { next: next.to_owned() }.path().to_owned();
+        let followed = |next: &str| Link::from(next.to_owned()).path().to_owned();
         for own in ["/ui/nodes", "/ui/functions/a-b_C/logs?search=a%20b&stream=stderr#log"] {
             assert_eq!(followed(own), own);
         }

@@ -91,7 +91,7 @@ async fn with_key(
     extensions: Extensions,
     Form(KeyForm { key, next }): Form<KeyForm>,
 ) -> Result<Response, Failure> {
-    let (key, link) = (key.trim(), Link { next });
+    let (key, link) = (key.trim(), Link::from(next));
     let visitor = Visitor::new(&dashboard, key.to_owned(), extensions.clone());
     match create_session(&visitor).await {
         Ok(Some(session)) => Ok(signed_in(&dashboard, &headers, (&session.token, SESSION_S), &link)),
@@ -130,7 +130,8 @@ fn signed_in(
 ) -> Response {
     let cookies = [(SESSION_COOKIE, token, seconds), (ACTING_COOKIE, "", 0)];
     let cookies = cookies.map(|(name, value, seconds)| set_cookie(dashboard, headers, name, value, seconds));
-    (AppendHeaders(cookies), Redirect::to(link.path())).into_response()
+    let to = if link.is_unasked { link.path().to_owned() } else { visit::with_consent(link.path(), token) };
+    (AppendHeaders(cookies), Redirect::to(&to)).into_response()
 }
 
 fn set_cookie(

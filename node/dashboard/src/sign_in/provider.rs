@@ -23,6 +23,8 @@ const COOKIE_PREFIX: &str = "muster_sign_in_";
 /// With more, browsers would send larger headers than proxies accept.
 const PENDING_MAX: usize = 3;
 const SIGN_IN_S: u32 = 600;
+/// Marks a [link](Link::is_unasked) in that cookie.
+const UNASKED: &str = "!";
 
 pub(super) async fn provider(
     dashboard: &Dashboard,
@@ -80,7 +82,12 @@ pub(super) async fn at_provider(
         .append_pair("code_challenge", &challenge(&verifier))
         .append_pair("code_challenge_method", "S256")
         .append_pair("state", &state_of(&verifier));
-    let value = format!("{verifier}.{}", BASE64URL_NOPAD.encode(link.path().as_bytes()));
+    let is_unasked = headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin");
+    let value = format!(
+        "{verifier}.{}{}",
+        if is_unasked { UNASKED } else { "" },
+        BASE64URL_NOPAD.encode(link.path().as_bytes())
+    );
     let own = set_cookie(&dashboard, &headers, &cookie_of(&state_of(&verifier)), &value, SIGN_IN_S);
     // Browsers send the oldest cookie first.
     let pending = cookies(&headers).filter_map(|(name, _)| name.find(COOKIE_PREFIX).map(|at| &name[at..]));
@@ -124,8 +131,9 @@ pub(super) async fn from_provider(
     let body = Body::from(body.map_err(Failure::unexpected)?);
     let request = Request::post("/v1/sign-in?session=true").body(body);
     let signed: SignedIn = ask(&dashboard, extensions, request).await?;
-    let link = BASE64URL_NOPAD.decode(link.as_bytes()).unwrap_or_default();
-    let link = Link { next: String::from_utf8(link).unwrap_or_default() };
+    let next = BASE64URL_NOPAD.decode(link.trim_start_matches(UNASKED).as_bytes()).unwrap_or_default();
+    let link =
+        Link { next: String::from_utf8(next).unwrap_or_default(), is_unasked: link.starts_with(UNASKED) };
     let mut response = signed_in(&dashboard, &headers, (&signed.key.key, SESSION_S), &link);
     let (header, ended) = set_cookie(&dashboard, &headers, &name, "", 0);
     response.headers_mut().append(header, ended.try_into().map_err(Failure::unexpected)?);

@@ -29,7 +29,7 @@ impl Default for KeyUses {
 }
 
 impl KeyUses {
-    /// Notes a request as another account that makes no change, and so leaves no record of its own. Only those of admins count.
+    /// Notes a request as another account, which may make no change and so leave no record of its own. Only those of admins count.
     pub fn note_acting(&self, state: &ClusterState, by: Caller, account: &AccountName) {
         if by.account != *account && state.accounts.is_admin(&by.account) {
             self.acting.lock().insert((by.account, by.key, account.clone()));

@@ -124,7 +124,7 @@ async fn private_text_reaches_only_its_readers() {
         site.change("root", "POST", "/v1/accounts", json!({"name": name})).await;
         let key = site.change("root", "POST", &format!("/v1/accounts/{name}/keys"), json!({})).await;
         site.keys.extend([name, acting].map(|reader| (reader, key["key"].as_str().unwrap().to_owned())));
-        site.change("shop", "PUT", &format!("/v1/accounts/shop/members/{name}"), json!({"role": role})).await;
+        site.change("root", "PUT", &format!("/v1/accounts/shop/members/{name}"), json!({"role": role})).await;
     }
     site.keys.insert("stranger as shop", site.keys["stranger"].clone());
     site.change("shop", "DELETE", "/v1/accounts/shop/members/leaver", Value::Null).await;

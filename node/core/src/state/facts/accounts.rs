@@ -80,7 +80,7 @@ pub(super) fn team(command: &teams::Command) -> Facts<'_> {
     use teams::Command as T;
     match command {
         T::Put { team, member, role } => {
-            let permission = when(|state, caller| state.may_change_members(caller, team));
+            let permission = when(|state, caller| state.may_put_member(caller, team, member));
             audited(TEAMS_SINCE, permission, Nothing, move |_| {
                 Change::new("member.put", team, format_args!("`{member}`, {role}"))
             })
