@@ -9,6 +9,9 @@ let updatedAt = new Date();
 
 function received(text) {
   const next = parse(text);
+  const [own, present] = [document, next].map((page) => page.querySelector("header [name=token]"));
+  // With the new token, this page's forms would change another account than the one that it shows.
+  if (present.dataset.account !== own.dataset.account) throw new Refusal(`Another tab has switched to ${present.dataset.account}. Reload.`);
   const selection = getSelection();
   for (const part of document.querySelectorAll("[data-live]")) {
     const replacement = next.getElementById(part.id);
@@ -18,8 +21,7 @@ function received(text) {
     if (replacement && !isAimedAt && (!isSelected || part.id === "cluster")) patch(part, replacement);
   }
   // A sign-in in another tab changes the token.
-  const token = next.querySelector("header [name=token]").value;
-  for (const field of document.querySelectorAll("input[name=token]")) field.value = token;
+  for (const field of document.querySelectorAll("input[name=token]")) field.value = present.value;
   updatedAt = new Date();
   connection.hidden = true;
   dispatchEvent(new Event("updated"));

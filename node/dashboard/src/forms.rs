@@ -143,5 +143,5 @@ pub(crate) fn textarea(name: &str, rows: usize, text: &str) -> Markup {
 }
 
 fn token_field(visitor: &Visitor) -> Markup {
-    html! { input type="hidden" name="token" value=(visitor.token()); }
+    html! { input type="hidden" name="token" value=(visitor.token()) data-account=(visitor.caller.account); }
 }

@@ -161,9 +161,13 @@ def test_a_link_to_the_provider_gives_no_consent(company, stranger):
 
 
 def test_two_tabs_sign_in_through_the_provider_at_once(company, stranger):
-    begin = dashboard("/ui/sign-in/provider?next=", base=BASE)
-    at_provider = [stranger.request.get(begin + path, max_redirects=0).headers["location"] for path in ("/ui/usage", "/ui/")]
-    for url, path in zip(at_provider, ("/ui/usage", "/ui/"), strict=True):
+    def begin(path):
+        with stranger.expect_response(lambda response: "/sign-in/provider" in response.url) as redirect:
+            stranger.evaluate("url => fetch(url, {redirect: 'manual'}).then(() => {})", f"/ui/sign-in/provider?next={path}")
+        return path, redirect.value.headers["location"]
+
+    stranger.goto(dashboard("/ui/sign-in", base=BASE))
+    for path, url in [begin("/ui/usage"), begin("/ui/")]:
         stranger.goto(url)
         assert stranger.url == dashboard(path, base=BASE)
 
@@ -178,11 +182,12 @@ def test_a_manager_acts_as_the_team_and_a_viewer_changes_nothing(cluster, strang
     page.get_by_label("Act as").select_option("crew")
     page.get_by_role("button", name="Switch").click()
     page.get_by_role("link", name="Secrets").click()
+    expect(stale.get_by_text("Another tab has switched to crew")).to_be_visible()
     for tab in (stale, page):
         tab.get_by_label("Name").fill("db")
         tab.get_by_label("Value").fill("x")
         tab.get_by_role("button", name="Set secret").click()
-    expect(stale.get_by_role("alert")).to_contain_text("act as another account now")
+    expect(stale.locator("main").get_by_role("alert")).to_contain_text("act as another account now")
     until(lambda: cluster.api("GET", "/v1/secrets", key=keys["crew"]))
     assert cluster.api("GET", "/v1/secrets", key=keys["mia"]) == []
 
