@@ -109,6 +109,8 @@ impl PublicTls {
             .with_no_client_auth()
             .with_cert_resolver(Arc::clone(&certificates) as _);
         acceptor.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        // Without tickets, only the last 256 sessions could resume. Their key is in memory alone, and changes every six hours.
+        acceptor.ticketer = rustls::crypto::ring::Ticketer::new().map_err(Error::Tls)?;
         Ok(PublicTls(Arc::new(Inner {
             files,
             certificates,

@@ -269,6 +269,38 @@ fn the_public_certificate_is_reloaded_when_its_files_change() {
     assert!(PublicTls::load(&dir.path().join("none"), &key).is_err());
 }
 
+#[tokio::test]
+async fn a_session_resumes_after_many_others() {
+    use rustls::HandshakeKind::{Full, Resumed};
+    use rustls::pki_types::pem::PemObject;
+
+    let dir = tempfile::tempdir().unwrap();
+    let (certificate, key) = write_public(dir.path(), "a.example");
+    let (public, mut roots) = (PublicTls::load(&certificate, &key).unwrap(), RootCertStore::empty());
+    roots.add(rustls::pki_types::CertificateDer::from_pem_file(&certificate).unwrap()).unwrap();
+    let client = |version| {
+        let config =
+            ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[version]).unwrap();
+        TlsConnector::from(Arc::new(config.with_root_certificates(roots.clone()).with_no_client_auth()))
+    };
+    let connect = async |client: &TlsConnector| {
+        let (ours, theirs) = duplex(1 << 16);
+        let (ours, theirs) =
+            tokio::join!(client.connect("a.example".try_into().unwrap(), ours), public.accept(theirs));
+        let (mut ours, mut theirs) = (ours.unwrap(), theirs.unwrap());
+        // Tickets arrive after the handshake.
+        theirs.write_u8(1).await.unwrap();
+        ours.read_u8().await.unwrap();
+        ours.get_ref().1.handshake_kind().unwrap()
+    };
+    let returning = [&rustls::version::TLS12, &rustls::version::TLS13].map(client);
+    assert_eq!([connect(&returning[0]).await, connect(&returning[1]).await], [Full; 2]);
+    for _ in 0..300 {
+        connect(&client(&rustls::version::TLS13)).await;
+    }
+    assert_eq!([connect(&returning[0]).await, connect(&returning[1]).await], [Resumed; 2]);
+}
+
 fn only(own: Credentials) -> Certificates {
     Certificates { own, also: None, former: Vec::new() }
 }
