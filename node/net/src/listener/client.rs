@@ -12,8 +12,9 @@ use tokio_util::sync::CancellationToken;
 use super::connection_table::{ActiveRequest, ConnectionRecord};
 use super::early_hints::EarlyHints;
 use super::exchange::Exchange;
-use super::placement::Placement;
+use super::placement::{MoveRequest, Placement};
 use super::write_turn::WriteTurn;
+use crate::workers::Home;
 
 /// The connection of a request. Over HTTP/2 each request has its own, because a connection
 /// carries many at once.
@@ -29,8 +30,9 @@ pub struct ClientConnection {
     pub(super) hints: EarlyHints,
     /// Used over HTTP/1.1 only.
     pub(super) turn: WriteTurn,
-    /// `None` over HTTP/2, whose requests have tasks of their own.
-    placement: Option<Arc<Placement>>,
+    placement: Arc<Placement>,
+    /// `None` over HTTP/1.1, whose requests have no tasks of their own.
+    pub(super) leaves_worker: Option<MoveRequest>,
     /// Used over HTTP/2 only: since when a part of the response waits for the client to read.
     pub(super) unread_since: Mutex<Option<Instant>>,
     /// Used over HTTP/2 only: whether the response ended, or failed for another reason than the client.
@@ -41,18 +43,23 @@ pub struct ClientConnection {
 
 impl ClientConnection {
     pub(super) fn of_http1(record: &Arc<ConnectionRecord>, placement: Arc<Placement>) -> Arc<Self> {
-        Self::new(record, 0, record.abort.clone(), Some(placement))
+        Self::new(record, 0, record.abort.clone(), placement, None)
     }
 
-    pub(super) fn of_stream(record: &Arc<ConnectionRecord>, number: u64) -> Arc<Self> {
-        Self::new(record, number, record.abort.child_token(), None)
+    pub(super) fn of_stream(
+        record: &Arc<ConnectionRecord>,
+        number: u64,
+        placement: Arc<Placement>,
+    ) -> Arc<Self> {
+        Self::new(record, number, record.abort.child_token(), placement, Some(MoveRequest::default()))
     }
 
     fn new(
         record: &Arc<ConnectionRecord>,
         number: u64,
         abort: CancellationToken,
-        placement: Option<Arc<Placement>>,
+        placement: Arc<Placement>,
+        leaves_worker: Option<MoveRequest>,
     ) -> Arc<Self> {
         let (exchange, unread_since) = (Exchange::default(), Mutex::default());
         let (has_responded, was_refused) = (AtomicBool::new(false), AtomicBool::new(false));
@@ -62,6 +69,7 @@ impl ClientConnection {
             abort,
             exchange,
             placement,
+            leaves_worker,
             hints: EarlyHints::default(),
             turn: WriteTurn::default(),
             unread_since,
@@ -112,11 +120,13 @@ impl ClientConnection {
         self.abort.cancel();
     }
 
-    /// Moves the connection to a [worker](crate::workers) after some invocations in a row, and back for any other request.
+    /// Moves the connection to a [worker](crate::workers) after some invocations. Any other request runs on the shared runtime.
     /// To be awaited in the handler's own task, before it does anything else.
     pub async fn choose_thread(&self, is_invocation: bool) {
-        if let Some(placement) = &self.placement {
-            placement.settle(is_invocation).await;
+        match &self.leaves_worker {
+            None => self.placement.settle(is_invocation).await,
+            Some(_) if is_invocation => self.placement.count_stream(),
+            Some(leaves) => leaves.wait_if(Home::current().is_worker()).await,
         }
     }
 

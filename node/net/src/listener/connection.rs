@@ -91,7 +91,7 @@ impl Connection {
         if is_http2 {
             // HTTP/2 has its own way to say that no more requests are accepted.
             close_state.announced();
-            let streams = Streams::new(Arc::clone(&record), tasks.clone(), limits.unread_timeout);
+            let streams = Streams::new(Arc::clone(&record), placement, tasks.token(), limits.unread_timeout);
             let http = http2::builder(streams.clone(), limits.head_max_bytes);
             let service = service(Requests::Http2(streams));
             let service = service_fn(move |request| Arc::clone(&service).call(request));

@@ -5,15 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use hyper::rt::Executor;
 use hyper::server::conn::http2;
 use hyper_util::rt::TokioTimer;
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::time::sleep;
-use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::client::ClientConnection;
 use super::connection_table::ConnectionRecord;
+use super::placement::Placement;
 
 /// Requests over one connection at a time. Clients open another connection when they need more.
 const STREAMS_MAX: u32 = 100;
@@ -54,7 +58,10 @@ pub(super) struct Streams(Arc<Inner>);
 
 struct Inner {
     record: Arc<ConnectionRecord>,
-    tasks: TaskTracker,
+    placement: Arc<Placement>,
+    shared: Handle,
+    /// The listener waits until the tasks of all streams have dropped this.
+    _tracked: TaskTrackerToken,
     unread_timeout: Duration,
     next_number: AtomicU64,
     /// The request whose task starts next: hyper calls the service, and then the executor with what the service
@@ -64,10 +71,18 @@ struct Inner {
 }
 
 impl Streams {
-    pub(super) fn new(record: Arc<ConnectionRecord>, tasks: TaskTracker, unread_timeout: Duration) -> Self {
+    /// To be called on the shared runtime.
+    pub(super) fn new(
+        record: Arc<ConnectionRecord>,
+        placement: Arc<Placement>,
+        tracked: TaskTrackerToken,
+        unread_timeout: Duration,
+    ) -> Self {
         Streams(Arc::new(Inner {
             record,
-            tasks,
+            placement,
+            shared: Handle::current(),
+            _tracked: tracked,
             unread_timeout,
             next_number: AtomicU64::new(0),
             starting: Mutex::default(),
@@ -78,7 +93,7 @@ impl Streams {
     /// To be called by the service for each request.
     pub(super) fn begin(&self) -> Arc<ClientConnection> {
         let number = self.0.next_number.fetch_add(1, Relaxed);
-        let client = ClientConnection::of_stream(&self.0.record, number);
+        let client = ClientConnection::of_stream(&self.0.record, number, Arc::clone(&self.0.placement));
         *self.0.starting.lock() = Some(Arc::clone(&client));
         client
     }
@@ -89,26 +104,35 @@ where
     F: Future<Output = ()> + Send + 'static,
 {
     fn execute(&self, stream: F) {
+        let inner = Arc::clone(&self.0);
         let Some(client) = self.0.starting.lock().take() else {
-            self.0.tasks.spawn(stream);
+            tokio::spawn(stream.map(|()| drop(inner)));
             return;
         };
-        let inner = Arc::clone(&self.0);
-        self.0.tasks.spawn(async move {
-            let mut stream = pin!(stream);
-            tokio::select! {
-                () = &mut stream => inner.count(&client),
-                () = client.abort.cancelled() => return,
-                () = unread_for(&client, inner.unread_timeout) => return,
-            }
-            if client.was_refused.load(Relaxed) {
-                sleep(RESET_DELAY).await;
+        let mut serving: BoxFuture<'static, ()> =
+            crate::boxed(|| Arc::clone(&inner).serve(stream, Arc::clone(&client)));
+        tokio::spawn(async move {
+            if client.leaves_worker.as_ref().expect("it is a stream").run(&mut serving).await {
+                inner.shared.spawn(serving);
             }
         });
     }
 }
 
 impl Inner {
+    async fn serve(self: Arc<Self>, stream: impl Future<Output = ()>, client: Arc<ClientConnection>) {
+        let mut stream = pin!(stream);
+        tokio::select! {
+            biased;
+            () = &mut stream => self.count(&client),
+            () = client.abort.cancelled() => return,
+            () = unread_for(&client, self.unread_timeout) => return,
+        }
+        if client.was_refused.load(Relaxed) {
+            sleep(RESET_DELAY).await;
+        }
+    }
+
     /// Counts a request that ended by itself.
     fn count(&self, client: &ClientConnection) {
         if client.has_responded() {

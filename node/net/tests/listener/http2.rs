@@ -13,7 +13,7 @@ use super::*;
 
 type ClientBody = http_body_util::combinators::UnsyncBoxBody<Bytes, std::convert::Infallible>;
 
-async fn connect(addr: SocketAddr) -> SendRequest<ClientBody> {
+pub(super) async fn connect(addr: SocketAddr) -> SendRequest<ClientBody> {
     connect_with_window(addr, None).await
 }
 
@@ -30,6 +30,10 @@ async fn connect_with_window(addr: SocketAddr, window: Option<u32>) -> SendReque
 fn get(path: &str) -> Request<ClientBody> {
     let request = Request::builder().uri(format!("http://host:1{path}"));
     request.body(Full::default().boxed_unsync()).unwrap()
+}
+
+pub(super) fn post(path: &str, bytes: usize) -> Request<ClientBody> {
+    Request::post(format!("http://host:1{path}")).body(Full::from(vec![0; bytes]).boxed_unsync()).unwrap()
 }
 
 /// Answers by path. Requests for `/wait` wait for the gate.
@@ -71,7 +75,7 @@ async fn listen_http2(gate: Arc<Semaphore>, limits: Limits, stop: CancellationTo
     addr
 }
 
-async fn text(response: Response<Incoming>) -> String {
+pub(super) async fn text(response: Response<Incoming>) -> String {
     String::from_utf8(done(response.into_body().collect()).await.unwrap().to_bytes().to_vec()).unwrap()
 }
 

@@ -10,7 +10,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
-use super::patient;
+use super::{http2, patient};
 
 #[tokio::test]
 async fn only_invocations_in_a_row_run_on_a_worker() {
@@ -44,5 +44,28 @@ async fn only_invocations_in_a_row_run_on_a_worker() {
     }
     stop.cancel();
     // A worker's connection closes at shutdown too.
+    done(serving).await.unwrap();
+}
+
+#[tokio::test]
+async fn over_http2_only_the_other_requests_leave_the_worker() {
+    let (listener, stop) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), CancellationToken::new());
+    let address = listener.local_addr().unwrap();
+    let handler = |request: Request<Incoming>, caller: Caller| async move {
+        caller.connection.choose_thread(request.uri().path() == "/i").await;
+        let thread = if Home::current().is_worker() { 'w' } else { 's' };
+        let bytes = request.into_body().collect().await.unwrap().to_bytes().len();
+        Response::new(Body::from(format!("{thread} {bytes}")))
+    };
+    let serving =
+        tokio::spawn(serve(listener, ListenerTls::None, handler, patient(Limits::default()), stop.clone()));
+    for bytes in [0, 300_000] {
+        let mut client = http2::connect(address).await;
+        for (path, thread) in "aiiaiiiiaiai".chars().zip("sssssswwswsw".chars()) {
+            let response = done(client.send_request(http2::post(&format!("/{path}"), bytes))).await.unwrap();
+            assert_eq!(http2::text(response).await, format!("{thread} {bytes}"));
+        }
+    }
+    stop.cancel();
     done(serving).await.unwrap();
 }
