@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::connection_table::{ActiveRequest, ConnectionRecord};
 use super::early_hints::EarlyHints;
 use super::exchange::Exchange;
+use super::http2_windows::Reservation;
 use super::placement::{MoveRequest, Placement};
 use super::write_turn::WriteTurn;
 use crate::workers::Home;
@@ -39,6 +40,8 @@ pub struct ClientConnection {
     has_responded: AtomicBool,
     /// Used over HTTP/2 only: whether the request was refused and may have a body that was not read.
     pub(super) was_refused: AtomicBool,
+    /// Used over HTTP/2 only.
+    pub(super) reservation: Mutex<Option<Reservation>>,
 }
 
 impl ClientConnection {
@@ -75,6 +78,7 @@ impl ClientConnection {
             unread_since,
             has_responded,
             was_refused,
+            reservation: Mutex::default(),
         })
     }
 
@@ -152,5 +156,6 @@ impl ClientConnection {
 
     pub fn body_ended(&self) {
         self.record.body_ended(self.number);
+        self.reservation.lock().take();
     }
 }

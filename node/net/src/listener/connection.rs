@@ -1,6 +1,6 @@
 //! Serves one client connection: the TLS handshake, its requests, and its end.
 
-use std::future::poll_fn;
+use std::future::{poll_fn, ready};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -8,6 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use futures_util::TryFutureExt;
+use futures_util::future::Either;
+use http::Request;
+use hyper::body::{Body as _, Incoming};
 use hyper::rt::Write;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -24,6 +28,7 @@ use super::connection_table::{ConnectionRecord, TableEntry};
 use super::graceful_close::CloseState;
 use super::handler::Handler;
 use super::http2::{self, Streams};
+use super::http2_windows::{Budget, NoRoom};
 use super::lifetime::{End, Lifetime, shutdown_delay};
 use super::placement::Placement;
 use super::service::{Requests, Service};
@@ -47,6 +52,7 @@ pub(super) struct Connection {
     /// The listener waits for all tasks of its connections.
     pub(super) tasks: TaskTracker,
     pub(super) placement: Arc<Placement>,
+    pub(super) budget: Arc<Budget>,
 }
 
 impl Connection {
@@ -57,7 +63,7 @@ impl Connection {
         limits: Limits,
         shutdown: CancellationToken,
     ) {
-        let Connection { stream, remote, entry, tasks, placement } = self;
+        let Connection { stream, remote, entry, tasks, placement, budget } = self;
         let record = Arc::clone(&entry.0);
         let accepted = tokio::select! {
             accepted = handshake(&tls, stream, remote) => accepted,
@@ -92,9 +98,19 @@ impl Connection {
             // HTTP/2 has its own way to say that no more requests are accepted.
             close_state.announced();
             let streams = Streams::new(Arc::clone(&record), placement, tasks.token(), limits.unread_timeout);
-            let http = http2::builder(streams.clone(), limits.head_max_bytes);
-            let service = service(Requests::Http2(streams));
-            let service = service_fn(move |request| Arc::clone(&service).call(request));
+            let windows = budget.windows();
+            let http = http2::builder(streams.clone(), &windows, limits.head_max_bytes);
+            let service = service(Requests::Http2(streams.clone()));
+            let service = service_fn(move |request: Request<Incoming>| {
+                match windows.reserve(request.body().size_hint().exact()) {
+                    Ok(reservation) => {
+                        let responding = Arc::clone(&service).call(request);
+                        streams.hold_for_latest(reservation);
+                        Either::Left(responding.map_err(|never| match never {}))
+                    }
+                    Err(NoRoom) => Either::Right(ready(Err(streams.refuse()))),
+                }
+            });
             // Boxed, so that tasks of HTTP/1.1 connections do not need space for it.
             let mut serving = Box::pin(http.serve_connection(stream(None), service));
             lifetime

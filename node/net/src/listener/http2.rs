@@ -17,14 +17,12 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::client::ClientConnection;
 use super::connection_table::ConnectionRecord;
+use super::http2_windows::{Reservation, Windows};
 use super::placement::Placement;
 
 /// Requests over one connection at a time. Clients open another connection when they need more.
 const STREAMS_MAX: u32 = 100;
-/// What a client may send before its request's body is read, per stream and in all. So a connection takes at most 1 MiB
-/// for bodies, and eight requests that wait for their function do not stop the others.
-const STREAM_WINDOW_BYTES: u32 = 128 * 1024;
-const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
+
 /// What is kept of a response that its client does not read.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
 /// Pings find clients that are gone although their connection did not close.
@@ -38,12 +36,12 @@ const CANCELLED_MAX: usize = 200;
 /// request's body, the stream is reset. Some clients, such as curl 7, then lose a response that they have not read yet.
 const RESET_DELAY: Duration = Duration::from_secs(1);
 
-pub(super) fn builder(streams: Streams, head_max_bytes: usize) -> http2::Builder<Streams> {
+pub(super) fn builder(streams: Streams, windows: &Windows, head_max_bytes: usize) -> http2::Builder<Streams> {
     let mut http = http2::Builder::new(streams);
     http.timer(TokioTimer::new())
         .max_concurrent_streams(STREAMS_MAX)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_stream_window_size(windows.of_stream())
+        .initial_connection_window_size(windows.of_connection())
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .max_header_list_size(u32::try_from(head_max_bytes).unwrap_or(u32::MAX))
         .keep_alive_interval(PING_INTERVAL)
@@ -96,6 +94,21 @@ impl Streams {
         let client = ClientConnection::of_stream(&self.0.record, number, Arc::clone(&self.0.placement));
         *self.0.starting.lock() = Some(Arc::clone(&client));
         client
+    }
+
+    /// Keeps a reservation until the body of the request that has just [begun](Self::begin) has ended.
+    pub(super) fn hold_for_latest(&self, reservation: Option<Reservation>) {
+        if reservation.is_some()
+            && let Some(client) = &*self.0.starting.lock()
+        {
+            *client.reservation.lock() = reservation;
+        }
+    }
+
+    /// Tells the client that a request was not started, and to use another connection. Browsers and most libraries then send it again.
+    pub(super) fn refuse(&self) -> h2::Error {
+        self.0.record.close.cancel();
+        h2::Reason::REFUSED_STREAM.into()
     }
 }
 

@@ -11,6 +11,7 @@ mod exchange;
 mod graceful_close;
 mod handler;
 mod http2;
+mod http2_windows;
 mod lifetime;
 mod placement;
 mod request_rules;
@@ -39,6 +40,7 @@ use self::connection::Connection;
 use self::connection_table::ConnectionTable;
 pub use self::handler::Caller;
 use self::handler::Handler;
+use self::http2_windows::Budget;
 use self::placement::Placement;
 pub use self::settings::{CONNECTIONS_MAX, IDLE_TIMEOUT, Limits, ListenerTls};
 use crate::body::Body;
@@ -88,6 +90,7 @@ async fn accept_and_serve(
     shutdown: CancellationToken,
 ) {
     let table = ConnectionTable::new(limits.connections);
+    let budget = Budget::new(limits.uploads_max_bytes);
     let tasks = TaskTracker::new();
     let abort_all = CancellationToken::new();
     let spawn = |(stream, remote): (TcpStream, SocketAddr)| {
@@ -100,8 +103,14 @@ async fn accept_and_serve(
             return;
         }
         let placement = Arc::<Placement>::default();
-        let connection =
-            Connection { stream, remote, entry, tasks: tasks.clone(), placement: Arc::clone(&placement) };
+        let connection = Connection {
+            stream,
+            remote,
+            entry,
+            tasks: tasks.clone(),
+            placement: Arc::clone(&placement),
+            budget: Arc::clone(&budget),
+        };
         let serving = connection.serve(tls.clone(), handler.clone(), limits.clone(), shutdown.child_token());
         placement.spawn(Box::pin(tasks.track_future(serving)));
     };

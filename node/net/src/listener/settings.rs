@@ -32,6 +32,8 @@ pub struct Limits {
     /// Headers of a request; the response to more is 431. `None` for hyper's own limit of 100, which needs no
     /// allocation.
     pub headers_max: Option<usize>,
+    /// What HTTP/2 connections with wide windows may hold of unread bodies, all together.
+    pub uploads_max_bytes: u64,
     /// How long a client may take to send a head.
     pub head_timeout: Duration,
     /// How long an idle connection is kept.
@@ -54,6 +56,7 @@ impl Limits {
             },
             head_max_bytes: 64 * 1024,
             headers_max: None,
+            uploads_max_bytes: 512 << 20,
             head_timeout: Duration::from_secs(30),
             idle_timeout: IDLE_TIMEOUT,
             unread_timeout: UNREAD_TIMEOUT,

@@ -189,3 +189,37 @@ async fn a_client_that_only_cancels_is_disconnected() {
     .await;
     assert_eq!(text(done(connect(addr).await.send_request(get("/"))).await.unwrap()).await, "ok");
 }
+
+#[tokio::test]
+async fn uploads_get_wide_windows_until_they_have_used_up_the_budget() {
+    let (gate, stop) = (Arc::new(Semaphore::new(0)), CancellationToken::new());
+    let limits = Limits { uploads_max_bytes: 4 << 20, ..patient(Limits::default()) };
+    let addr = listen_http2(Arc::clone(&gate), limits, stop.clone()).await;
+    let connect = async || {
+        let (client, connection) =
+            h2::client::handshake(TcpStream::connect(addr).await.unwrap()).await.unwrap();
+        tokio::spawn(connection);
+        client
+    };
+    // Also returns how much may be sent of the body, which nobody reads.
+    let upload = async |client: &mut h2::client::SendRequest<Bytes>| {
+        let (response, mut body) = client.send_request(get("/wait").map(drop), false).unwrap();
+        // After a round trip, the client knows the windows.
+        let _perhaps_refused = done(client.send_request(get("/").map(drop), true).unwrap().0).await;
+        body.reserve_capacity(64 << 20);
+        let window = body.capacity();
+        (response, body, window)
+    };
+    let mut wide = connect().await;
+    let waiting = [upload(&mut wide).await, upload(&mut wide).await];
+    assert!(waiting.iter().all(|(.., window)| *window > 256 << 10));
+    let refusal = done(wide.send_request(get("/wait").map(drop), false).unwrap().0).await.unwrap_err();
+    assert_eq!(refusal.reason(), Some(h2::Reason::REFUSED_STREAM));
+    let repeated = upload(&mut connect().await).await;
+    assert_eq!(repeated.2, 128 << 10);
+    gate.add_permits(3);
+    for (response, _open, _) in waiting.into_iter().chain([repeated]) {
+        assert_eq!(done(response).await.unwrap().status(), 200);
+    }
+    stop.cancel();
+}
