@@ -436,8 +436,14 @@ impl Failure {
                 (false, ErrorKind::Broken, format!("the function's instance: cannot connect: {error}"))
             }
             Failure::Deadline { was_sent } => {
-                let detail = "the function did not respond before its deadline";
-                (was_sent, ErrorKind::Deadline, detail.to_owned())
+                let detail = match streamed.filter(|body| body.bytes() > 0 && !body.is_ended()) {
+                    Some(body) => format!(
+                        "the deadline passed during the upload, after {} bytes: it needs a higher `timeout_ms`, or the function has stopped reading",
+                        body.bytes()
+                    ),
+                    None => "the function did not respond before its deadline".to_owned(),
+                };
+                (was_sent, ErrorKind::Deadline, detail)
             }
             Failure::BrokenH2c { was_sent, detail } => {
                 let body = streamed.and_then(StreamedBody::error);

@@ -286,3 +286,16 @@ async fn every_node_refuses_a_huge_host() {
         assert_eq!(read(call(request).await).await.0.status, status);
     }
 }
+
+#[tokio::test]
+async fn a_deadline_during_an_upload_is_not_blamed_on_the_response() {
+    let (cluster, listener) = (Cluster::start(1).await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    cluster.deploy("alpha", |spec| spec.timeout = muster_core::units::Millis(1000));
+    cluster.run(0, "alpha", listener.local_addr().unwrap());
+    let mut upload = request(&cluster.url(0, "alpha"), "");
+    let frames =
+        futures_util::StreamExt::chain(stream::iter([Ok(Frame::data("part".into()))]), stream::pending());
+    *upload.body_mut() = StreamBody::new(frames).boxed_unsync();
+    let (head, problem) = problem(call(upload).await).await;
+    assert!(head.status == 504 && problem.detail.contains("during the upload, after 4 bytes"), "{problem:?}");
+}
