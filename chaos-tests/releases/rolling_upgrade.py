@@ -42,6 +42,7 @@ GATED = [
     (16, "PUT", "/v1/functions/whole", {**NEW_SPEC, "workers": {"idle": {"command": ["true"], "count": 0}}}),
     (17, "PUT", "/v1/plans/private", {"model": "per_invocation", "currency": "EUR", "private": True}),
     (17, "DELETE", "/v1/notifications", None),
+    (18, "PUT", "/v1/functions/compressed", {**NEW_SPEC, "compress": True}),
 ]
 
 

@@ -16,11 +16,11 @@ use muster_testing::wait::{stays, until};
 /// Several times the interval in which the leader checks the members' versions.
 const A_WHILE: Duration = Duration::from_secs(3);
 /// The newest cluster version of this release.
-const CURRENT: u16 = 17;
+const CURRENT: u16 = 18;
 /// The cluster version that only the made-up next release supports.
 const NEWEST: u16 = CURRENT + 1;
 const OLD: Option<&str> = None;
-const NEW: Option<&str> = Some("1..18");
+const NEW: Option<&str> = Some("1..19");
 /// How many writes must be acknowledged in each intermediate state.
 const WRITES: usize = 20;
 

@@ -28,6 +28,11 @@ impl Fields {
         self.0 >= APPS_SINCE.0
     }
 
+    /// Whether the cluster has `compress`, and its own server for static sites.
+    pub(super) fn serves_browsers(self) -> bool {
+        self.0 >= 18
+    }
+
     /// Removes and returns the workers that the CLI must deploy.
     pub(super) fn take_workers(self, spec: &mut FunctionSpec) -> Workers {
         let mut workers = if self.knows_apps() { Workers::new() } else { std::mem::take(&mut spec.workers) };

@@ -251,6 +251,9 @@ async fn pack_file(dir: &Path, mut file: FunctionFile, nodes: &PlatformDetails) 
     volumes::check_support(&file.spec, nodes)?;
     let fields = Fields::of(nodes);
     file.spec = fields.fit(file.spec);
+    if !fields.serves_browsers() && std::mem::take(&mut file.spec.compress) {
+        note("this cluster cannot compress responses yet: deploy again after its upgrade");
+    }
     // Before the build, which may change tracked files.
     if fields.knows_apps() && file.spec.commit.is_none() {
         file.spec.commit = commit::of(dir).await;

@@ -67,7 +67,8 @@ pub struct Range {
 /// Version 14 adds units, the prices of functions, charges for tasks, `cancel_on_disconnect`, the functions that start jobs, and
 /// packages with pieces. Version 15 adds volumes. Version 16 adds the workers, scheduled commands and commits of versions,
 /// `stop_grace_ms`, imports of secrets and their limit. Version 17 adds teams, whole transfers, notifications and private plans.
-pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(17) };
+/// Version 18 adds `compress`.
+pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(18) };
 
 /// The versions that an imaginary next release supports, to test rolling upgrades.
 pub const NEXT_RELEASE: Range = Range { oldest: SUPPORTED.oldest, newest: Version(SUPPORTED.newest.0 + 1) };

@@ -28,6 +28,7 @@
 //! **Invariant.** No lock is held across an await, nor while a slot is handed to another task.
 
 mod admission;
+mod compression;
 mod config;
 mod deps;
 mod error;

@@ -203,6 +203,9 @@ pub struct FunctionSpec {
     /// open until the server responds, and with `units` until the response ends. Not for handlers. Needs cluster version 14.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cancel_on_disconnect: bool,
+    /// Whether responses with text are compressed with zstd or gzip for clients that accept that. Needs cluster version 18.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub compress: bool,
     /// What the function reports for each invocation, such as `["prompt_tokens", "completion_tokens"]`, so that a plan can price
     /// it. At most 8 names of up to 32 of a-z, 0-9 and `_`. Needs cluster version 14.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -233,7 +236,7 @@ printed! {
         labels, serve_without_quorum, services, egress, placement, disk_mb, body_max_bytes, startup_probe,
         reuse_connections, affinity, anonymous_in_flight, anonymous_requests_per_second, sends_events_to,
         secret_env, release_timeout_ms,
-        close_old_versions, worker_of, connector, cancel_on_disconnect, units, volumes, workers, stop_grace_ms, commit;
+        close_old_versions, worker_of, connector, cancel_on_disconnect, compress, units, volumes, workers, stop_grace_ms, commit;
     hidden: command, env, annotations, release
 }
 

@@ -92,7 +92,8 @@ impl Detected {
         };
         let mut text = format!("name = \"{name}\"\n{program}\nmemory_mb = {}\n", self.memory_mb);
         if self.server != Server::Worker {
-            text += &format!("concurrency = {}\nclose_old_versions = true\n", self.concurrency);
+            text +=
+                &format!("concurrency = {}\nclose_old_versions = true\ncompress = true\n", self.concurrency);
         }
         let mut more = Vec::from_iter(&self.more);
         more.sort_by_key(|(key, _)| key.contains('.'));

@@ -198,6 +198,7 @@ fn traffic_from_api(spec: &wire::FunctionSpec) -> Result<Traffic, InvalidSpec> {
     let units: Result<_, InvalidId> = spec.units.iter().map(|name| name.parse()).collect();
     Ok(Traffic {
         cancel_on_disconnect: spec.cancel_on_disconnect,
+        compress: spec.compress,
         units: units.map_err(|error| InvalidSpec { field: "units".into(), problem: error.to_string() })?,
         reuse_connections: spec.reuse_connections.map(|reuse| match reuse {
             wire::ReuseConnections::Auto => ReuseConnections::Auto,
@@ -359,6 +360,7 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         anonymous_requests_per_second,
         cancel_on_disconnect,
         units,
+        compress,
     } = *traffic;
     let functions::App { secret_env, release, release_timeout, purpose, workers, stop_grace, commit } = *app;
     let workers = workers.into_iter().map(|(key, worker)| {
@@ -456,6 +458,7 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         anonymous_in_flight,
         anonymous_requests_per_second,
         cancel_on_disconnect,
+        compress,
         units: units.iter().map(ToString::to_string).collect(),
         volumes: volumes.into_iter().map(volume_to_api).collect(),
     }

@@ -34,7 +34,7 @@ fn a_converted_spec_converts_back() {
     for json in [
         r#"{"image":"a:b","idempotent":true,"close_old_versions":true,"serve_without_quorum":true,"protocol":"h2c"}"#,
         r#"{"image":"a:b","secrets":["DB_PASSWORD","db.pem"],"calls":["resize"]}"#,
-        r#"{"image":"a:b","cancel_on_disconnect":true,"units":["pages","prompt_tokens"]}"#,
+        r#"{"image":"a:b","cancel_on_disconnect":true,"compress":true,"units":["pages","prompt_tokens"]}"#,
         r#"{"image":"a","volumes":[{"name":"a","path":"b","size_mb":5,"failover":"snapshot","shared":false}]}"#,
         r#"{"image":"a:b","webhook":{"scheme":"github","secret":"hook"}}"#,
         r#"{"command":["sh","a.sh"],"protocol":"stdio"}"#,

@@ -44,6 +44,9 @@ pub struct Traffic {
     /// What is counted from the function's responses.
     #[serde(with = "Since::<14>")]
     pub units: BTreeSet<UnitName>,
+    /// Whether the entry node compresses text for clients that accept that.
+    #[serde(with = "Since::<18>")]
+    pub compress: bool,
 }
 
 /// Whether a connection to an instance is used again after a body or an anonymous request.

@@ -15,6 +15,7 @@ use super::permits::RequestPermits;
 use super::stages;
 use crate::admission::admit::called_path;
 use crate::admission::cors::CorsRequest;
+use crate::compression::Compression;
 use crate::deps::BoxFuture;
 use crate::error::InvocationError;
 use crate::gateway::Gateway;
@@ -71,11 +72,15 @@ impl Gateway {
         let is_http1 = head.version < Version::HTTP_2;
         let served = invoke(self, invocation, &mut head, &mut unread, remote, client, &mut timer).await;
         let mut response = match served {
-            Ok((response, held)) => {
+            Ok((response, held, compression)) => {
                 self.metrics.answered();
                 timer.answered(&response);
                 tracing::debug!(%invocation, status = response.status().as_u16(), "responded");
-                response.map(|body| held.until_end_of(body.with_timer(timer)))
+                let response = response.map(|body| held.until_end_of(body.with_timer(timer)));
+                match compression {
+                    Some(compression) => compression.apply(response),
+                    None => response,
+                }
             }
             Err(error) => {
                 self.metrics.failed(error.kind);
@@ -117,7 +122,7 @@ async fn invoke(
     remote: SocketAddr,
     client: Option<Arc<ClientConnection>>,
     timer: &mut InvocationTimer,
-) -> Result<(Response<ResponseBody>, RequestPermits), InvocationError> {
+) -> Result<(Response<ResponseBody>, RequestPermits, Option<Compression>), InvocationError> {
     let address = gateway.client_address(&head.headers, remote.ip());
     let (mut invocation, signature) = stages::admit(gateway, id, head, address, client, timer).await?;
     let mut held = stages::limit_caller(&invocation, address)?;
@@ -128,7 +133,10 @@ async fn invoke(
     // nginx, for one, takes a 103 for the final response. Other HTTP versions get none.
     let may_misread_hints =
         head.version == Version::HTTP_11 && headers::forwarded::names_proxy(&head.headers);
-    invocation.request.accepts_hints = matches!(unread, UnreadBody::Body(_)) && !may_misread_hints;
+    // Otherwise another API translates the response.
+    let is_direct = matches!(unread, UnreadBody::Body(_));
+    invocation.request.accepts_hints = is_direct && !may_misread_hints;
+    let compression = (invocation.spec.traffic.compress && is_direct).then(|| Compression::for_request(head));
     if let Some(signature) = &signature {
         Box::pin(stages::receive_signed_body(&mut invocation, signature, head, address, unread)).await?;
     }
@@ -140,5 +148,5 @@ async fn invoke(
     }
     let mut response = stages::run(&mut invocation, &mut held, timer).await?;
     stages::finish_headers(&mut invocation, stamp, response.headers_mut());
-    Ok((response, held))
+    Ok((response, held, compression))
 }

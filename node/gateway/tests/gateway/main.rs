@@ -11,6 +11,7 @@ mod affinity;
 mod ahead;
 mod answers;
 mod callers;
+mod compression;
 mod early_hints;
 mod failures;
 mod host_queue;
