@@ -3,7 +3,7 @@
 use std::ops::Deref;
 
 use muster_chaos::{Access, Engine};
-use muster_testing::Need;
+use muster_testing::{DOCKER, Need};
 
 use super::projects::{Desk, PYTHON};
 use crate::needs::SANDBOX;
@@ -19,7 +19,7 @@ fn get(desk: &Desk<impl Deref<Target = Access>>, name: &str, path: &str) -> Stri
     desk.shell(&format!("{curl}/function/{name}{path}")).0
 }
 
-#[test(needs(PYTHON))]
+#[test]
 async fn a_static_site_serves_its_pages_and_nothing_private() {
     let desk = Desk::shared().await;
     let site = desk.cluster.name("site");
@@ -29,6 +29,7 @@ async fn a_static_site_serves_its_pages_and_nothing_private() {
         ("a.css", "0123"),
         ("404.html", "lost"),
         (".key", ""),
+        ("long.js", &"let a = 1;\n".repeat(1000)),
     ];
     assert_eq!(desk.up(site, &files).0, "home");
     let styles = get(&desk, site, "/a.css");
@@ -39,6 +40,8 @@ async fn a_static_site_serves_its_pages_and_nothing_private() {
         ("/a.css -r 1-2", 206, "\n12"),
         ("/a.css -r 9-", 416, "*/4"),
         ("/a.css -d x", 405, "GET"),
+        ("/a.css -I", 200, "content-length: 4"),
+        ("/long.js --compressed", 200, "content-encoding: "),
         ("/a%20b", 301, "./a%20b/"),
         ("/a%20b/", 200, "inner"),
         ("/function.toml", 404, "lost"),
@@ -51,6 +54,24 @@ async fn a_static_site_serves_its_pages_and_nothing_private() {
             "{path}\n{response}"
         );
     }
+}
+
+#[test(needs(SANDBOX))]
+async fn a_static_site_runs_in_a_sandbox() {
+    serves_site(Engine::Sandbox).await;
+}
+
+#[test(slow, needs(DOCKER))]
+#[ignore = "left to .ci/full: builds an image"]
+async fn a_static_site_runs_in_a_container() {
+    serves_site(Engine::Docker).await;
+}
+
+async fn serves_site(engine: Engine) {
+    let desk = Desk::new(engine).await;
+    desk.cluster.await_newest_version().await.unwrap();
+    assert_eq!(desk.up("site", &[("index.html", "home")]).0, "home");
+    assert_eq!(desk.shell("muster exec site -- cat index.html").0, "home");
 }
 
 #[test(needs(PYTHON))]

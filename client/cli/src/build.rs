@@ -45,6 +45,11 @@ pub(super) async fn run(output: &Output, arguments: Arguments) -> Result<(), Fai
     };
     let image = arguments.tag.unwrap_or_else(|| format!("muster/{}:latest", name.to_lowercase()));
     let protocol = match spec.protocol {
+        Protocol::Http
+            if command.first().is_some_and(|program| program == muster_core::functions::FILE_SERVER) =>
+        {
+            Some("static")
+        }
         Protocol::Stdio => Some("stdio"),
         Protocol::Lines => Some("lines"),
         Protocol::Http | Protocol::H2c | Protocol::Lambda | Protocol::None => None,

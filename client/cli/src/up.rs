@@ -254,6 +254,9 @@ async fn pack_file(dir: &Path, mut file: FunctionFile, nodes: &PlatformDetails) 
     if !fields.serves_browsers() && std::mem::take(&mut file.spec.compress) {
         note("this cluster cannot compress responses yet: deploy again after its upgrade");
     }
+    if !fields.serves_browsers() {
+        project::serve_files_with_script(&mut file.spec);
+    }
     // Before the build, which may change tracked files.
     if fields.knows_apps() && file.spec.commit.is_none() {
         file.spec.commit = commit::of(dir).await;

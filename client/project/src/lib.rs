@@ -49,6 +49,7 @@ use std::path::{Path, PathBuf};
 use muster_api::PlatformDetails;
 use muster_wire::FunctionSpec;
 
+pub use detect::helpers::serve_files_with_script;
 pub use detect::{django_entry, locate};
 pub use failure::Failure;
 pub use files::Files;

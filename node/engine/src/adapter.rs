@@ -13,7 +13,7 @@ use muster_image::adapter::missing;
 
 /// The command for a program, behind the adapter if the function needs it.
 pub(crate) fn command(adapter: &Path, spec: &Spec, program: PathBuf) -> io::Result<Command> {
-    let Some(protocol) = spec.protocol.adapted() else { return Ok(Command::new(program)) };
+    let Some(protocol) = spec.adapted() else { return Ok(Command::new(program)) };
     if !adapter.is_file() {
         return Err(io::Error::other(missing(adapter)));
     }
@@ -24,7 +24,7 @@ pub(crate) fn command(adapter: &Path, spec: &Spec, program: PathBuf) -> io::Resu
 
 /// The adapter's settings, as environment variables.
 pub(crate) fn settings(spec: &Spec) -> BTreeMap<String, String> {
-    if spec.protocol.adapted().is_none() {
+    if spec.adapted().is_none() {
         return BTreeMap::new();
     }
     BTreeMap::from([

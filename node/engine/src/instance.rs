@@ -140,7 +140,7 @@ impl Launch {
 
     /// The words of a command for an instance that listens at `address`.
     pub(crate) fn expand(&self, command: &[String], address: SocketAddr) -> Vec<String> {
-        match self.spec.source.command().is_some() && self.spec.protocol.adapted().is_none() {
+        match self.spec.source.command().is_some() && self.spec.adapted().is_none() {
             true => muster_image::start::expand(command, address),
             false => command.to_vec(),
         }

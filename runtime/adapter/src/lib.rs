@@ -6,6 +6,7 @@
 //! * [`lambda`] serves the Runtime API of AWS Lambda to the program.
 //! * [`reload`] starts the program of these two again if it ends.
 //! * [`handlers`] has the loops for Python and Node that call a plain function for each request.
+//! * [`site`] serves files itself, as `muster-adapter static muster_static DIRECTORY`.
 //! * [`exec`] runs one command of a user or a release, and not the program.
 //! * [`process`] starts and ends processes.
 //!
@@ -27,6 +28,7 @@ mod message;
 mod pending;
 mod process;
 mod reload;
+mod site;
 mod stdio;
 
 use std::io::Write;
@@ -77,7 +79,7 @@ pub async fn main() -> ExitCode {
         eprintln!("muster-adapter: cannot start `{program}`: {error}");
         return CANNOT_START.into();
     }
-    if command.is_empty() || !matches!(protocol.as_str(), "stdio" | "lines" | "lambda") {
+    if command.is_empty() || !matches!(protocol.as_str(), "stdio" | "lines" | "lambda" | "static") {
         eprintln!("{USAGE}");
         return BAD_USAGE.into();
     }
@@ -85,6 +87,7 @@ pub async fn main() -> ExitCode {
         _ if std::env::var_os(muster_api::ExecMessage::LEASE_VARIABLE).is_some() => {
             exec::serve(&command[0]).await
         }
+        "static" => serve_site(&command[1..]).await,
         "stdio" => serve_stdio(command).await,
         "lambda" => serve_lambda(command).await,
         _ => serve_lines(command).await,
@@ -164,6 +167,13 @@ async fn serve_lines(command: Vec<String>) -> Result<ExitCode, StartupFailure> {
     let serving = Reloader::new(Arc::clone(&lines));
     serve(move |request| Arc::clone(&serving).answer(request)).await?;
     lines.stop().await;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn serve_site(arguments: &[String]) -> Result<ExitCode, StartupFailure> {
+    let site = site::Site::new(arguments).map_err(|message| StartupFailure { message, status: BAD_USAGE })?;
+    let site = Arc::new(site);
+    serve(move |request| Arc::clone(&site).answer(request.into_parts().0)).await?;
     Ok(ExitCode::SUCCESS)
 }
 

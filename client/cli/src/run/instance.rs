@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use muster_core::functions::FILE_SERVER;
 use muster_image::start;
 use muster_wire::{FunctionSpec, Protocol};
 use nix::sys::signal::{Signal, killpg};
@@ -177,6 +178,7 @@ fn command(project: &Project, folder: &Path, address: SocketAddr) -> Result<Comm
 
 fn behind_adapter(spec: &FunctionSpec, program: &Path) -> Result<Command, Failure> {
     let protocol = match spec.protocol {
+        Protocol::Http if program == FILE_SERVER => "static",
         Protocol::Http | Protocol::H2c | Protocol::None => return Ok(without_variables(program)),
         Protocol::Stdio => "stdio",
         Protocol::Lines => "lines",

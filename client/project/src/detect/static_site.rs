@@ -36,7 +36,7 @@ pub(super) fn detect(tree: &Tree) -> Found {
 /// `is_spa`: whether unknown pages get the index.
 pub(super) fn served(root: &str, is_spa: bool) -> Detected {
     let root = shell::quote(if root.is_empty() { "." } else { root });
-    let line = format!("python3 {} {root}{}", helpers::STATIC, if is_spa { " --spa" } else { "" });
+    let line = format!("{} {root}{}", helpers::STATIC, if is_spa { " --spa" } else { "" });
     Detected { server: Server::Files, ..Detected::new("a static site", &line, 64, 64) }
 }
 

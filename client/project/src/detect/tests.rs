@@ -203,15 +203,15 @@ fn other_languages_and_sites() {
         ("go.mod", "module a.example/shop/v2\n", "bin/shop\n"),
         ("web.go", "package main\nfunc main() { serve(\":3000\") }", "port = 3000"),
         ("Cargo.toml", "[package]\nname = 'shop'", "bin/shop\n"),
-        ("index.html", "", "static.py .\n"),
-        ("docs/index.html", "", "static.py docs\n"),
+        ("index.html", "", "muster_static .\n"),
+        ("docs/index.html", "", "muster_static docs\n"),
         ("public/index.php", "", "-t public "),
         ("config.ru", "", "puma --bind"),
         ("hi.rb", "require 'sinatra'", "ruby hi.rb -o"),
     ] {
         check(&[(path, text)], &[part]);
     }
-    check(&[("index.html", ""), ("app.js", "router.listen()")], &["static.py"]);
+    check(&[("index.html", ""), ("app.js", "router.listen()")], &["muster_static"]);
     check(&[("Gemfile", "gem 'webrick'"), ("config.ru", "")], &["bundle exec rackup"]);
     check(&[("build/libs/a-plain.jar", "1"), ("build/libs/a.jar", "12")], &["-jar build/libs/a.jar"]);
     let framework = ("package.json", r#"{"dependencies": {"@google-cloud/functions-framework": "3"}}"#);
@@ -471,8 +471,8 @@ fn a_setup_that_may_drop_tables_never_runs_on_a_database_that_lasts() {
 #[test]
 fn the_output_of_a_build_decides_unless_the_project_starts_a_file_of_its_own() {
     for (start, written, part) in [
-        ("vite", "dist/index.html dist/a.js", "static.py\", \"dist\", \"--spa\"]"),
-        ("astro dev", "dist/index.html dist/a/index.html dist/a.js", "static.py\", \"dist\"]"),
+        ("vite", "dist/index.html dist/a.js", "muster_static\", \"dist\", \"--spa\"]"),
+        ("astro dev", "dist/index.html dist/a/index.html dist/a.js", "muster_static\", \"dist\"]"),
         (
             "ng serve",
             "dist/shop/browser/index.html dist/shop/browser/main.js",
@@ -487,7 +487,7 @@ fn the_output_of_a_build_decides_unless_the_project_starts_a_file_of_its_own() {
         ("", "build/index.js build/handler.js", "node build/index.js"),
         ("nest start", "dist/main.js dist/app.js", "node dist/main.js"),
         ("next start", "", "[\"next\", \"start\"]"),
-        ("next start", "out/index.html out/a.html", "static.py\", \"out\"]"),
+        ("next start", "out/index.html out/a.html", "muster_static\", \"out\"]"),
         ("react-router-serve build/server/index.js", "build/client/index.html", "\"build/client\""),
         ("tsx own.ts", "dist/index.html", "[\"tsx\", \"own.ts\"]"),
     ] {
@@ -520,7 +520,7 @@ fn a_site_is_built_unless_its_output_is_committed() {
         );
         let built = Tree::read(dir.path()).unwrap().after_build(["dist/index.html".to_owned()].into());
         let site = from_sources(&built).unwrap().unwrap();
-        contains(&site.to_toml("a", ""), &["static.py", part]);
+        contains(&site.to_toml("a", ""), &["muster_static", part]);
     }
 }
 

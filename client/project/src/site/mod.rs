@@ -65,7 +65,7 @@ pub(super) fn check(files: &Files, command: &[String]) -> Result<(), Failure> {
 
 /// The [`Site::prefix`] of the directory that a command serves, unless only a node can resolve it.
 fn checked_directory(project: &Path, command: &[String]) -> Option<String> {
-    let arguments = &command[command.iter().position(|word| word.ends_with(helpers::STATIC))? + 1..];
+    let arguments = &command[command.iter().position(|word| helpers::is_file_server(word))? + 1..];
     let named = arguments.iter().find(|word| !word.starts_with("--"))?;
     if named.contains('$') || arguments.iter().any(|word| word == UNCHECKED) {
         return None;

@@ -6,8 +6,7 @@ const SERVER: &str = "import http from'node:http';http.createServer(app).listen(
 
 /// Empty if the site is accepted.
 fn refusal_in(dir: &Path, arguments: &str) -> String {
-    let command =
-        Vec::from_iter(format!("python3 {} {arguments}", helpers::STATIC).split(' ').map(str::to_owned));
+    let command = Vec::from_iter(format!("{} {arguments}", helpers::STATIC).split(' ').map(str::to_owned));
     let checked = check(&Files::list(dir, Built::default()).unwrap(), &command);
     checked.err().map(|failure| failure.to_string()).unwrap_or_default()
 }
@@ -90,4 +89,17 @@ fn the_directory_may_be_a_link() {
     assert_eq!(refusal_in(&dir, "dist"), "");
     std::fs::write(dir.join("dist/_worker.js"), "").unwrap();
     assert!(refusal_in(&dir, "dist").contains("server code"));
+}
+
+#[test]
+fn earlier_nodes_get_the_script_in_place_of_the_file_server() {
+    for (before, after) in [
+        ("muster_static dist --spa", "python3 .muster/helpers/static.py dist --spa"),
+        ("node a.js", "node a.js"),
+    ] {
+        let command = Some(before.split(' ').map(str::to_owned).collect());
+        let mut spec = muster_wire::FunctionSpec { command, ..Default::default() };
+        helpers::serve_files_with_script(&mut spec);
+        assert_eq!(spec.command.unwrap().join(" "), after);
+    }
 }

@@ -52,7 +52,7 @@ pub(crate) async fn wait(
     let margin = if instance.cause.accounts.is_empty() { Duration::ZERO } else { START_ROUNDING };
     let baseline = Baseline {
         ready_at: now.checked_sub(Duration::from_millis(load.ready_ms) + margin).unwrap_or(now),
-        is_adapted: spec.is_some_and(|spec| spec.protocol.adapted().is_some()),
+        is_adapted: spec.is_some_and(|spec| spec.adapted().is_some()),
         is_cautious: sleep_after == Some(KeepAlive::Adaptive),
         habits: context.sleepers.table.lock().work.entry(id).or_default().habits.clone(),
     };

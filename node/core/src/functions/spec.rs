@@ -254,10 +254,16 @@ pub enum Protocol {
     None,
 }
 
-impl Protocol {
-    /// The protocol that the adapter speaks with the program. `None`: the program needs no adapter.
-    pub fn adapted(self) -> Option<&'static str> {
-        match self {
+/// In place of a program, it selects the adapter's server for static sites.
+pub const FILE_SERVER: &str = "muster_static";
+
+impl Spec {
+    /// The mode in which the adapter runs the program. `None`: the program needs no adapter.
+    pub fn adapted(&self) -> Option<&'static str> {
+        match self.protocol {
+            Protocol::Http1 if matches!(self.source.command(), Some([program, ..]) if program == FILE_SERVER) => {
+                Some("static")
+            }
             Protocol::Http1 | Protocol::H2c | Protocol::None => None,
             Protocol::Stdio => Some("stdio"),
             Protocol::Lines => Some("lines"),

@@ -136,7 +136,7 @@ impl Planner {
         plan.owns_stacked = host.has_many_users;
         plan.has_shared_users = launch.volumes.iter().any(|volume| volume.is_shared);
         plan.mounts = launch.volumes.iter().map(|volume| mount(volume, &plan.working_dir)).collect();
-        if let Some(protocol) = launch.spec.protocol.adapted() {
+        if let Some(protocol) = launch.spec.adapted() {
             let adapter =
                 self.adapter.get_or_try_init(|| MountedAdapter::find(self.adapter_path.clone())).await;
             let adapter = adapter.map_err(refused("find the adapter"))?;
@@ -183,6 +183,9 @@ impl Planner {
                 plan.command[0] = format!("{PACKAGE}/{program}");
                 return Ok(plan);
             }
+        }
+        if program == muster_core::functions::FILE_SERVER {
+            return Ok(plan);
         }
         let found = self.host_program(program, by_admin).await;
         let found = found.map_err(|error| EngineError::NoSuchProgram {
@@ -254,7 +257,7 @@ fn of_image(image: &Image, spec: &Spec, has_many_users: bool) -> Result<Plan, En
     let (settings, own) = (image.settings.clone(), (*spec.container).clone());
     let given = |text: Option<String>| text.filter(|text| !text.is_empty());
     // As with Docker, another entry point does not get the image's arguments. With Lambda it does.
-    let keeps_args = own.entrypoint.is_none() || spec.protocol.adapted().is_some();
+    let keeps_args = own.entrypoint.is_none() || spec.adapted().is_some();
     let args = own.args.or(settings.cmd.filter(|_| keeps_args));
     // `[""]` resets the entry point of a base image.
     let entrypoint = own.entrypoint.or(settings.entrypoint).filter(|words| words != &[""]);

@@ -7,7 +7,10 @@ use muster_wire::FunctionSpec;
 use crate::failure::Failure;
 use crate::tools::{self, Built};
 
-pub(crate) const STATIC: &str = ".muster/helpers/static.py";
+/// The file server in the adapter, which needs no script.
+pub(crate) const STATIC: &str = muster_core::functions::FILE_SERVER;
+/// For the function files of 1.0.0, and for nodes without [`STATIC`].
+const STATIC_SCRIPT: &str = ".muster/helpers/static.py";
 pub(super) const PHP_ROUTER: &str = ".muster/helpers/router.php";
 pub(super) const LISTEN_PYTHON: &str = ".muster/helpers/listen.py";
 pub(super) const LISTEN_NODE: &str = ".muster/helpers/listen.cjs";
@@ -16,7 +19,7 @@ pub(super) const LAMBDA_ROUTER: &str = "muster_routes.handle";
 pub(super) const DJANGO_VARIABLE: &str = "MUSTER_DJANGO";
 
 const SCRIPTS: [(&str, &str); 4] = [
-    (STATIC, include_str!("static.py")),
+    (STATIC_SCRIPT, include_str!("static.py")),
     (PHP_ROUTER, include_str!("router.php")),
     (LISTEN_PYTHON, include_str!("listen.py")),
     (LISTEN_NODE, include_str!("listen.cjs")),
@@ -29,8 +32,21 @@ const DJANGO: [(&str, &str); 2] = [
 
 /// Whether the function only serves files, so that dependencies matter only to its `build`.
 pub(crate) fn is_static(dir: &Path, spec: &FunctionSpec) -> bool {
-    spec.command.iter().flatten().any(|word| word == STATIC)
+    spec.command.iter().flatten().any(|word| word == STATIC || word == STATIC_SCRIPT)
         && !tools::read(&dir.join("index.html")).is_ok_and(|page| page.contains("node_modules/"))
+}
+
+pub(crate) fn is_file_server(word: &str) -> bool {
+    word == STATIC || word.ends_with(STATIC_SCRIPT)
+}
+
+/// For nodes without the file server.
+pub fn serve_files_with_script(spec: &mut FunctionSpec) {
+    if let Some(words) =
+        spec.command.as_mut().filter(|words| words.first().is_some_and(|program| program == STATIC))
+    {
+        words.splice(..1, ["python3", STATIC_SCRIPT].map(str::to_owned));
+    }
 }
 
 pub(crate) fn is_php(spec: &FunctionSpec) -> bool {
