@@ -3,8 +3,8 @@
 
 It builds the release profile, unless MUSTER_BIN_DIR names a directory with the binaries of
 `cargo build --release -p muster -p faulty -p muster-bench -p alpha`. The comparisons need Debian's packages nginx-light,
-haproxy, wrk, curl, openssl, etcd-server, redis-server, mosquitto, nats-server, rabbitmq-server and iproute2. Docker needs the
-image from `runtime/images/build.sh --function faulty`.
+haproxy, wrk, nghttp2-client, curl, openssl, etcd-server, redis-server, mosquitto, nats-server, rabbitmq-server and iproute2, and
+conda-forge's traefik and caddy. Docker needs the image from `runtime/images/build.sh --function faulty`.
 
 The figures are kept beside the page, each with its machine and date, and the pages are written after each command. A benchmark
 that is not selected, lacks something or fails keeps its earlier figures. After a failure, the exit code is 1.

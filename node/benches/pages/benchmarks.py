@@ -102,10 +102,11 @@ def section(question: Question, measured: Mapping[Benchmark, Figures], letters: 
 def figures_table(own: Sequence[Figures], letters: Mapping[str, str]) -> str:
     """Leaves out empty columns. Rows name their machine and date only if these differ."""
     is_mixed = len({(found.machine, found.date) for found in own}) > 1
-    lines = [("Measure", "Muster", "Compared with", "Ratio", "Machine, date")]
+    lines = [("Measure", "Muster", "Compared with", "Ratio", "Ratios of the rounds", "Machine, date")]
     for found in own:
         where = f"{letters[found.machine]}, {found.date}" if is_mixed else ""
-        lines += [(row.measure, row.ours, row.other and f"{row.other}: {row.theirs}", row.ratio, where) for row in found.rows]
+        for row in found.rows:
+            lines.append((row.measure, row.ours, row.other and f"{row.other}: {row.theirs}", row.ratio, row.spread, where))
     columns = [column for column in zip(*lines, strict=True) if any(column[1:])]
     header, *rows = zip(*columns, strict=True)
     return table(header, rows)

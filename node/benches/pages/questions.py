@@ -47,6 +47,14 @@ QUESTIONS = (
         ],
     ),
     Question(
+        "How does it compare with Traefik and Caddy, and for browsers?",
+        """One node and the three proxies stand before the same instance, and only Muster authenticates and bills. nginx adds the
+        same headers as Muster, and the other two their own. HTTP/2 has 32 connections with one request at a time and 1.3 kB of
+        headers. The upload includes its TLS handshake, and passes a relay that delays it without limiting its rate. The script has
+        20 kB and a precompressed copy; Caddy serves it as a file, and Muster's CPU time includes the site's instances.""",
+        [Benchmark("browsers.py", "--rounds 1 --seconds 1", ("nginx", "traefik", "caddy", "wrk", "h2load"), rows.browsers)],
+    ),
+    Question(
         "How fast is a warm request in a sandbox?",
         "The method is the same, with the `sandbox` engine.",
         [

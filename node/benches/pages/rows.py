@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from statistics import median
 from typing import Any, NamedTuple
 
+from browsers import TITLES
 from support.routes import LOCAL, NGINX, REMOTE
 from warm_path import WORKLOADS, Rounds, better_proxy, series
 
@@ -21,6 +22,8 @@ class Row(NamedTuple):
     other: str = ""
     theirs: str = ""
     ratio: str = ""
+    # The lowest and the highest ratio of a round.
+    spread: str = ""
 
 
 Rows = Callable[[Json], Iterator[Row]]
@@ -50,6 +53,17 @@ def warm_path(engine: str) -> Rows:
                 yield beside_proxy("… CPU per request", rounds, "cpu_us", " µs")
 
     return rows
+
+
+def browsers(results: Json) -> Iterator[Row]:
+    for name, rounds in results.items():
+        measure, unit = {"upload": ("ms", " ms"), "site": ("cpu_us", " µs")}.get(name, ("per_second", "/s"))
+        title = TITLES[name] + (", CPU per request" if name == "site" else "")
+        ours = series(rounds, LOCAL, measure)
+        for other in (each for each in rounds if each != LOCAL):
+            theirs = series(rounds, other, measure)
+            ratios = [a / b for a, b in zip(ours, theirs, strict=True)]
+            yield beside(title, unit, ours, other, theirs)._replace(spread=f"{min(ratios):.2f} to {max(ratios):.2f}")
 
 
 def forwarding(results: Json) -> Iterator[Row]:

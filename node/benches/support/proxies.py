@@ -9,7 +9,7 @@ from pathlib import Path
 from .scope import Scope, wait_for
 from .web import answers
 
-PACKAGES = {"nginx": "nginx-light", "haproxy": "haproxy", "wrk": "wrk", "curl": "curl", "openssl": "openssl"}
+PACKAGES = {"nginx": "nginx-light", "haproxy": "haproxy", "wrk": "wrk", "curl": "curl", "openssl": "openssl", "h2load": "nghttp2-client"}
 # While this program forbids it, Debian's packages start no service.
 POLICY = Path("/usr/sbin/policy-rc.d")
 
