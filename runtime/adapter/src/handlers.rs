@@ -7,10 +7,10 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::process::Command;
 
 const PYTHON: &str = include_str!("handlers/python.py");
-const NODE: &str = include_str!("handlers/node.js");
+/// In a function, because the top level of a script after `-e` is global, and would be seen by the handler.
+const NODE: &str = concat!("(() => {", include_str!("handlers/node.js"), "})();");
 const LAMBDA_PYTHON: &str =
     concat!(include_str!("handlers/lambda_logging.py"), include_str!("handlers/lambda.py"));
-/// In a function, because the top level of a script after `-e` is global, and would be seen by the handler.
 const LAMBDA_NODE: &str = concat!(
     "(() => {",
     include_str!("handlers/lambda_console.js"),

@@ -1,8 +1,8 @@
 //! `muster-adapter stdio|lines|lambda COMMAND [ARGUMENT…]`: wraps a program in an HTTP server.
 //!
 //! * [`stdio`] starts a process for each request.
-//! * [`lines`] keeps one process, and exchanges a line of JSON with it for each request and answer; [`message`] has
-//!   their form, and [`pending`] keeps those that wait.
+//! * [`lines`] keeps one process, and exchanges a line of JSON with it for each request and answer; [`pending`] keeps
+//!   those that wait. A node can send short requests [directly](muster_lines::direct), with [`tickets`].
 //! * [`lambda`] serves the Runtime API of AWS Lambda to the program.
 //! * [`reload`] starts the program of these two again if it ends.
 //! * [`handlers`] has the loops for Python and Node that call a plain function for each request.
@@ -24,12 +24,12 @@ mod exec;
 mod handlers;
 mod lambda;
 mod lines;
-mod message;
 mod pending;
 mod process;
 mod reload;
 mod site;
 mod stdio;
+mod tickets;
 
 use std::io::Write;
 use std::process::ExitCode;

@@ -5,15 +5,17 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::pin::pin;
 use std::process::{Command, Stdio};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use http::StatusCode;
 use http::request::Parts;
-use muster_api::ahead::{self, PATIENCE};
-use muster_runtime::{Failure, IntoResponse, Request, Response, read_body};
+use http::uri::PathAndQuery;
+use http::{HeaderValue, StatusCode};
+use muster_lines::direct::{ANSWER_MAX_BYTES, Offer, Step};
+use muster_lines::message::{Call, MessageId, NoResponse, ProgramMessage};
+use muster_runtime::{Failure, IntoResponse, Request, Response, Server, read_body};
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
 use tokio::net::UnixStream;
@@ -21,10 +23,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use crate::message::{self, MessageId, ProgramMessage};
-use crate::pending::{Pending, Reply, Timed};
+use crate::pending::{Pending, Reply};
 use crate::process::{Group, Process};
-use crate::reload::{MAY_WAIT, RAN, Reload, returned};
+use crate::reload::{DIRECT, MAY_WAIT, RAN, Reload, returned};
+use crate::tickets::Tickets;
 use crate::{INVOCATION_ID, Settings, StartupFailure, describe, handlers, log_failure};
 
 /// The node has a limit of its own, which is usually lower.
@@ -32,7 +34,7 @@ pub(crate) const BODY_MAX_BYTES: usize = 32 << 20;
 /// JSON needs up to six bytes for one, but such texts are rare.
 const LINE_MAX_BYTES: u64 = 64 << 20;
 /// How many requests may be queued for the program's stdin.
-const UNREAD_MAX: usize = ahead::WAITING_MAX as usize + 1;
+const UNREAD_MAX: usize = 32;
 /// A broken program, for example with a missing module, usually exits within this time.
 const STARTUP_WAIT: Duration = Duration::from_millis(200);
 /// How long a program may take to end after its stdin was closed, and again after SIGTERM.
@@ -46,6 +48,7 @@ pub(crate) struct Lines {
     says_loaded: AtomicBool,
     /// `None` if it has to be started again.
     program: Mutex<Option<Arc<Program>>>,
+    direct: Mutex<Option<Connected>>,
     next_id: AtomicU64,
 }
 
@@ -60,6 +63,8 @@ struct Program {
     has_grace: Arc<AtomicBool>,
 }
 
+/// The program to which the node has connected last, and its requests, which outlast it.
+type Connected = (Weak<Program>, Arc<Mutex<Pending>>);
 type Input = Box<dyn AsyncWrite + Send + Unpin>;
 type Output = Box<dyn AsyncRead + Send + Unpin>;
 
@@ -94,6 +99,7 @@ impl Lines {
             settings,
             says_loaded: is_builtin.into(),
             program: Mutex::new(Some(Arc::new(program))),
+            direct: Mutex::default(),
             next_id: AtomicU64::new(1),
         })
     }
@@ -114,78 +120,126 @@ impl Lines {
     async fn answer(&self, request: Request) -> Result<Response, Failure> {
         let (mut head, body) = request.into_parts();
         let body = read_body(body, BODY_MAX_BYTES).await?;
+        let step = head.headers.remove(DIRECT);
+        match step.as_ref().and_then(|step| Step::parse(step.to_str().ok()?)) {
+            Some(Step::Open { secret }) => self.open(secret).await,
+            Some(Step::Resume { id, ran_us }) => {
+                let mut response = self.resume(id, &head, &body).await;
+                if ran_us > 0 {
+                    response.headers_mut().entry(RAN).or_insert(ran_us.into());
+                }
+                Ok(response)
+            }
+            None => self.call(head, body).await,
+        }
+    }
+
+    async fn call(&self, mut head: Parts, body: Bytes) -> Result<Response, Failure> {
         let may_wait = head.headers.remove(MAY_WAIT).is_some() && self.settings.concurrency == 1;
-        let _permit = if may_wait { None } else { Some(self.settings.slots.acquire().await?) };
-        let program = self.running()?;
+        let _permit = match self.settings.slots.try_acquire() {
+            Ok(permit) => permit,
+            // Nodes of earlier releases send requests ahead to the adapter.
+            Err(_) if may_wait => return Ok(returned()),
+            Err(_) => self.settings.slots.acquire().await?,
+        };
+        let (program, began) = (self.running()?, Instant::now());
         let was_loading = program.pending.lock().loaded_at.is_none();
-        let (reply, ran) = self.exchange(&program, &head, body, may_wait).await;
-        let result = match reply {
-            Reply::Answered(answer) => message::response(answer),
-            Reply::Exited => {
-                let detail = "the function exited before it responded; its log says why";
-                Err(Failure::new(StatusCode::BAD_GATEWAY, detail))
-            }
+        let (id, mut line) = (self.next_id.fetch_add(1, Relaxed), Vec::new());
+        let target = head.uri.path_and_query().map_or("/", PathAndQuery::as_str);
+        let headers = head.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
+        Call::new(head.method.as_str(), target, headers, &body).write(id, &mut line);
+        drop(body);
+        let result = match self.exchange(&program.pending, id, program.input.send(line)).await {
             // Another process would take just as long to load.
-            Reply::TimedOut if was_loading && program.pending.lock().was_held_up_by_loading(ran) => {
-                Err(Failure::new(
-                    StatusCode::GATEWAY_TIMEOUT,
-                    "the function took too long to restart and respond",
-                ))
+            Reply::TimedOut
+                if was_loading && program.pending.lock().was_held_up_by_loading(self.settings.timeout) =>
+            {
+                let detail = "the function took too long to restart and respond";
+                Err(Failure::new(StatusCode::GATEWAY_TIMEOUT, detail))
             }
-            Reply::TimedOut => {
-                eprintln!("restarting the process: it took longer than {} ms for a request", ran.as_millis());
-                self.replace(&program);
-                Err(Failure::new(StatusCode::GATEWAY_TIMEOUT, "the function took too long"))
-            }
-            Reply::Returned => return Ok(returned()),
+            reply => self.response(reply, &Arc::downgrade(&program)),
         };
-        let mut response =
-            result.inspect_err(|_| log_failure(head.headers.get(INVOCATION_ID))).into_response();
-        match may_wait && program.pending.lock().is_serial() {
-            true => {
-                response.headers_mut().insert(RAN, u64::try_from(ran.as_micros()).unwrap_or(u64::MAX).into())
-            }
-            false => response.headers_mut().remove(RAN),
-        };
+        let mut response = logged(result, &head);
+        if may_wait && program.pending.lock().tickets.is_some() {
+            let ran_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
+            response.headers_mut().insert(RAN, ran_us.into());
+        }
         Ok(response)
     }
 
-    async fn exchange(&self, program: &Program, head: &Parts, body: Bytes, may_wait: bool) -> Timed {
-        let id = self.next_id.fetch_add(1, Relaxed);
-        let (has_ticket, reply) = {
-            let mut pending = program.pending.lock();
-            let is_behind = may_wait && !pending.is_empty();
-            if !may_wait && !pending.is_empty() {
-                pending.take_back();
-            } else if is_behind && !pending.issue_ticket(id) {
-                return (Reply::Returned, Duration::ZERO);
-            }
-            (is_behind, pending.add(id))
+    /// Lets the handler listen for the node, and responds with its port.
+    async fn open(&self, secret: &str) -> Result<Response, Failure> {
+        let refusal = || Failure::new(StatusCode::NOT_IMPLEMENTED, "the program takes no direct connection");
+        let program = self.running()?;
+        program.pending.lock().tickets.as_mut().ok_or_else(refusal)?.close();
+        let (id, listen) = (self.next_id.fetch_add(1, Relaxed), Server::from_env()?.address().ip());
+        let mut line = serde_json::to_vec(&Offer { id, listen, secret, answer_max_bytes: ANSWER_MAX_BYTES })?;
+        line.push(b'\n');
+        let Reply::Answered(Ok(answer)) = self.exchange(&program.pending, id, program.input.send(line)).await
+        else {
+            return Err(refusal());
         };
-        let _pending = PendingGuard(&program.pending, id);
-        let line = message::line(id, has_ticket, head, &body);
-        drop(body);
-        // Without yielding, so that lines and tickets have the same order.
-        let unsent = program.input.try_send(line).err();
-        let mut exchange = pin!(async {
-            if let Some(unsent) = unsent {
-                program.pending.lock().fall_behind(id);
-                if !has_ticket {
-                    // If the program has ended, the reply says so.
-                    let _sent = program.input.send(unsent.into_inner()).await;
+        let port = HeaderValue::from_bytes(answer.into_response().map_err(|_| refusal())?.body())?;
+        // The handler has dropped the requests of the previous connection.
+        program.pending.lock().open_tickets();
+        *self.direct.lock() = Some((Arc::downgrade(&program), Arc::clone(&program.pending)));
+        let mut response = StatusCode::NO_CONTENT.into_response();
+        response.headers_mut().insert(DIRECT, port);
+        Ok(response)
+    }
+
+    /// Responds to a request that the node has sent to the handler itself. `answer` is empty if the node has none.
+    async fn resume(&self, id: u64, head: &Parts, answer: &[u8]) -> Response {
+        let direct = self.direct.lock().clone();
+        let reply = match &direct {
+            _ if !answer.is_empty() => {
+                Reply::Answered(serde_json::from_slice(answer).map_err(|problem| problem.to_string()))
+            }
+            Some((_, pending)) if !pending.lock().has_started(id) => return returned(),
+            Some((_, pending)) => self.exchange(pending, id, async {}).await,
+            None => Reply::Exited,
+        };
+        logged(self.response(reply, &direct.map(|(program, _)| program).unwrap_or_default()), head)
+    }
+
+    /// Waits for the reply to a request. If `sending` fails, the program has ended, and the reply says so.
+    async fn exchange(&self, pending: &Mutex<Pending>, id: u64, sending: impl Future) -> Reply {
+        let reply = pending.lock().add(id);
+        let _pending = PendingGuard(pending, id);
+        let exchange = async {
+            drop(sending.await);
+            reply.await.unwrap_or(Reply::Exited)
+        };
+        timeout(self.settings.timeout, exchange).await.unwrap_or(Reply::TimedOut)
+    }
+
+    /// If the answer is invalid or the function has failed, the reason goes to the log alone.
+    fn response(&self, reply: Reply, program: &Weak<Program>) -> Result<Response, Failure> {
+        let (status, detail) = match reply {
+            Reply::Answered(answer) => {
+                match answer.map_err(NoResponse::Invalid).and_then(ProgramMessage::into_response) {
+                    Ok(response) => return Ok(response.map(Into::into)),
+                    Err(NoResponse::Failed(error)) => {
+                        eprintln!("{error}");
+                        (StatusCode::INTERNAL_SERVER_ERROR, "the function failed; its log says why")
+                    }
+                    Err(NoResponse::Invalid(problem)) => {
+                        eprintln!("the function's response is invalid: {problem}");
+                        (StatusCode::BAD_GATEWAY, "the function's response is invalid; its log says why")
+                    }
                 }
             }
-            reply.await.unwrap_or((Reply::Exited, Duration::ZERO))
-        });
-        let mut left = self.settings.timeout;
-        if has_ticket {
-            if let Ok(reply) = timeout(PATIENCE, &mut exchange).await {
-                return reply;
+            Reply::Exited => {
+                (StatusCode::BAD_GATEWAY, "the function exited before it responded; its log says why")
             }
-            program.pending.lock().take_back();
-            left = left.saturating_sub(PATIENCE);
-        }
-        timeout(left, exchange).await.unwrap_or((Reply::TimedOut, self.settings.timeout))
+            Reply::TimedOut => {
+                let ms = self.settings.timeout.as_millis();
+                eprintln!("restarting the process: it took longer than {ms} ms for a request");
+                program.upgrade().inspect(|program| self.replace(program));
+                (StatusCode::GATEWAY_TIMEOUT, "the function took too long")
+            }
+        };
+        Err(Failure::new(status, detail))
     }
 
     /// The program, which is started if it does not run.
@@ -200,11 +254,19 @@ impl Lines {
 
     /// Gives no further request to a program that hangs. It ends when its other requests are done.
     fn replace(&self, program: &Arc<Program>) {
+        program.pending.lock().close_tickets();
         let mut current = self.program.lock();
         if current.as_ref().is_some_and(|current| Arc::ptr_eq(current, program)) {
             *current = None;
         }
     }
+}
+
+/// Logs a failure. What only the adapter may tell the node is removed.
+fn logged(result: Result<Response, Failure>, head: &Parts) -> Response {
+    let mut response = result.inspect_err(|_| log_failure(head.headers.get(INVOCATION_ID))).into_response();
+    response.headers_mut().remove(RAN);
+    response
 }
 
 impl Reload for Lines {
@@ -258,7 +320,9 @@ fn spawn(settings: &Settings, pending: &mut Pending) -> io::Result<(Process, Inp
     command.args(&words[1..]);
     let mut inherited = Vec::new();
     if settings.concurrency == 1 && handlers::has_builtin_handler(words) {
-        inherited.push(pending.offer_tickets(&mut command)?);
+        let (tickets, theirs) = Tickets::offer(&mut command)?;
+        pending.tickets = Some(tickets);
+        inherited.push(theirs);
     }
     if !handlers::takes_socket(words) {
         inherited.extend(handlers::offer_stdout(&mut command)?);

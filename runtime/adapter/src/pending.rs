@@ -1,23 +1,14 @@
-//! The requests that a `lines` program has not answered, and which of them it has not started.
-//!
-//! A request that is sent behind others comes with a *ticket* in a pipe that both sides can read. A built-in handler takes one before
-//! it starts such a request, and skips the request if there is none. So the adapter can take requests back at any time, by
-//! reading the remaining tickets itself, even if the handler is blocked or dead.
+//! The requests that a `lines` program has not answered.
 
 use std::collections::BTreeMap;
-use std::io::{self, PipeReader, PipeWriter, Read, Write};
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
-use muster_api::ahead::WAITING_MAX;
+use muster_lines::direct::FIRST_ID;
+use muster_lines::message::ProgramMessage;
 use tokio::sync::oneshot;
 
-use crate::message::ProgramMessage;
-use crate::process::set_nonblocking;
+use crate::tickets::Tickets;
 
-/// A ticket is the id of its request.
-const TICKET_BYTES: usize = size_of::<u64>();
 /// The default of `startup_timeout_ms`.
 const LOADING_MAX: Duration = Duration::from_secs(60);
 
@@ -25,20 +16,14 @@ pub(crate) enum Reply {
     Answered(Result<ProgramMessage, String>),
     TimedOut,
     Exited,
-    Returned,
 }
 
-/// A reply, and how long the program has worked on its request if it is serial.
-pub(crate) type Timed = (Reply, Duration);
-
 pub(crate) struct Pending {
-    requests: BTreeMap<u64, (oneshot::Sender<Timed>, Instant)>,
-    tickets: Option<(PipeReader, PipeWriter)>,
-    /// Whether the program has said that it takes tickets.
-    is_serial: bool,
-    /// The last request that was taken back, until the program has passed it. It must find no ticket for that one.
-    returned: Option<u64>,
-    answered_at: Instant,
+    requests: BTreeMap<u64, oneshot::Sender<Reply>>,
+    /// Long answers to the [node's own requests](muster_lines::direct), until it asks for them.
+    unclaimed: BTreeMap<u64, Reply>,
+    /// `None` if the program does not take them.
+    pub(crate) tickets: Option<Tickets>,
     started_at: Instant,
     /// `None` until a built-in handler says that it has loaded.
     pub(crate) loaded_at: Option<Instant>,
@@ -47,34 +32,20 @@ pub(crate) struct Pending {
 
 impl Pending {
     pub(crate) fn new(is_loading: bool) -> Self {
-        let (requests, answered_at) = (BTreeMap::new(), Instant::now());
+        let started_at = Instant::now();
         Pending {
-            requests,
+            requests: BTreeMap::new(),
+            unclaimed: BTreeMap::new(),
             tickets: None,
-            is_serial: false,
-            returned: None,
-            answered_at,
-            started_at: answered_at,
-            loaded_at: (!is_loading).then_some(answered_at),
+            started_at,
+            loaded_at: (!is_loading).then_some(started_at),
             has_exited: false,
         }
     }
 
-    /// Returns the descriptor that the program must inherit. The variable also has the pipe's inode, because a wrapper may close it.
-    pub(crate) fn offer_tickets(&mut self, command: &mut Command) -> io::Result<OwnedFd> {
-        let (reader, writer) = io::pipe()?;
-        set_nonblocking(&reader)?;
-        set_nonblocking(&writer)?;
-        let theirs = OwnedFd::from(reader.try_clone()?);
-        let inode = nix::sys::stat::fstat(&theirs)?.st_ino;
-        command.env("MUSTER_TICKETS", format!("{} {inode}", theirs.as_raw_fd()));
-        self.tickets = Some((reader, writer));
-        Ok(theirs)
-    }
-
     pub(crate) fn finish_loading(&mut self, takes_tickets: bool) {
         self.loaded_at = Some(Instant::now());
-        self.is_serial |= takes_tickets && self.tickets.is_some();
+        self.tickets.take_if(|_| !takes_tickets);
     }
 
     /// Whether loading has taken most of a request's time, and does not seem to hang itself.
@@ -82,74 +53,50 @@ impl Pending {
         self.loaded_at.map_or(self.started_at.elapsed() < LOADING_MAX, |at| at.elapsed() < timeout / 2)
     }
 
-    pub(crate) fn is_serial(&self) -> bool {
-        self.is_serial
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.requests.is_empty()
-    }
-
-    /// Returns whether a request can wait behind the others.
-    pub(crate) fn issue_ticket(&mut self, id: u64) -> bool {
-        self.is_serial
-            && self.returned.is_none()
-            && self.requests.len() <= WAITING_MAX as usize
-            && self.tickets.as_mut().is_some_and(|(_, writer)| writer.write_all(&id.to_ne_bytes()).is_ok())
-    }
-
-    pub(crate) fn add(&mut self, id: u64) -> oneshot::Receiver<Timed> {
+    pub(crate) fn add(&mut self, id: u64) -> oneshot::Receiver<Reply> {
         let (sender, receiver) = oneshot::channel();
-        self.requests.insert(id, (sender, Instant::now()));
+        let reply = self.unclaimed.remove(&id).or(self.has_exited.then_some(Reply::Exited));
+        match reply {
+            Some(reply) => drop(sender.send(reply)),
+            None => drop(self.requests.insert(id, sender)),
+        }
         receiver
     }
 
-    /// A late answer has no waiter and is dropped.
+    /// Whether the program has started one of the node's own requests. If not, it never will.
+    pub(crate) fn has_started(&mut self, id: u64) -> bool {
+        let index = id.checked_sub(FIRST_ID);
+        self.tickets.as_mut().zip(index).is_none_or(|(tickets, index)| tickets.settle(index))
+    }
+
+    pub(crate) fn open_tickets(&mut self) {
+        self.unclaimed.clear();
+        self.tickets.iter_mut().for_each(Tickets::open);
+    }
+
+    pub(crate) fn close_tickets(&mut self) {
+        self.tickets.iter_mut().for_each(Tickets::close);
+    }
+
+    /// A late answer to a request of the adapter has no waiter and is dropped.
     pub(crate) fn answer(&mut self, id: u64, answer: Result<ProgramMessage, String>) {
-        self.returned = self.returned.filter(|returned| *returned > id);
-        self.reply(id, Reply::Answered(answer));
-        self.answered_at = Instant::now();
-    }
-
-    /// Returns all requests that the program has not started.
-    pub(crate) fn take_back(&mut self) {
-        // With a single read, so that the program cannot take a ticket in between.
-        let mut tickets = [0; TICKET_BYTES * (WAITING_MAX as usize + 1)];
-        let Some(Ok(length)) = self.tickets.as_mut().map(|(reader, _)| reader.read(&mut tickets)) else {
-            return;
-        };
-        for ticket in tickets[..length].as_chunks().0 {
-            let id = u64::from_ne_bytes(*ticket);
-            self.returned = Some(id);
-            self.reply(id, Reply::Returned);
+        match self.requests.remove(&id) {
+            Some(waiter) => drop(waiter.send(Reply::Answered(answer))),
+            None if id >= FIRST_ID && self.tickets.is_some() => {
+                self.unclaimed.insert(id, Reply::Answered(answer));
+            }
+            None => {}
         }
     }
 
-    /// The program has not even read the lines before this request, so none may wait behind it.
-    pub(crate) fn fall_behind(&mut self, id: u64) {
-        self.take_back();
-        self.returned = Some(id);
-    }
-
-    /// Nobody waits for the request any more, so it must not start later.
     pub(crate) fn abandon(&mut self, id: u64) {
-        if self.requests.remove(&id).is_some() {
-            self.take_back();
-        }
+        self.requests.remove(&id);
     }
 
     pub(crate) fn exit(&mut self) {
         self.has_exited = true;
-        self.take_back();
-        while let Some(id) = self.requests.keys().next().copied() {
-            self.reply(id, Reply::Exited);
-        }
-    }
-
-    fn reply(&mut self, id: u64, reply: Reply) {
-        if let Some((waiter, sent_at)) = self.requests.remove(&id) {
-            let _gone = waiter.send((reply, sent_at.max(self.answered_at).elapsed()));
-        }
+        self.close_tickets();
+        std::mem::take(&mut self.requests).into_values().for_each(|waiter| drop(waiter.send(Reply::Exited)));
     }
 }
 

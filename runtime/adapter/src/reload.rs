@@ -14,6 +14,7 @@ use crate::lines::BODY_MAX_BYTES;
 
 pub(crate) const MAY_WAIT: HeaderName = HeaderName::from_static(ahead::MAY_WAIT);
 pub(crate) const RAN: HeaderName = HeaderName::from_static(ahead::RAN);
+pub(crate) const DIRECT: HeaderName = HeaderName::from_static(muster_lines::direct::HEADER);
 const LOADING: HeaderName = HeaderName::from_static(ahead::LOADING);
 
 pub(crate) trait Reload: Send + Sync + 'static {
@@ -45,19 +46,20 @@ impl<P: Reload> Reloader<P> {
     }
 
     pub(crate) async fn answer(self: Arc<Self>, request: Request) -> Result<Response, Failure> {
-        if request.uri().path() == LOADED_PATH && !request.headers().contains_key(INVOCATION_ID) {
+        let has = |name| request.headers().contains_key(name);
+        if request.uri().path() == LOADED_PATH && !has(INVOCATION_ID) && !has(DIRECT) {
             self.reload();
             self.state.subscribe().wait_for(|state| *state != State::Loading).await?;
             let status =
                 if self.program.is_loaded() { StatusCode::NO_CONTENT } else { StatusCode::BAD_GATEWAY };
             return Ok(status.into_response());
         }
-        let mut response = if self.reload() && request.headers().contains_key(MAY_WAIT) {
+        let mut response = if self.reload() && has(MAY_WAIT) {
             // Otherwise the connection may break before the node has read the response.
             read_body(request.into_body(), BODY_MAX_BYTES).await?;
             returned()
         } else {
-            if self.program.is_loaded() && *self.state.borrow() == State::Unproven {
+            if !has(DIRECT) && self.program.is_loaded() && *self.state.borrow() == State::Unproven {
                 self.state.send_replace(State::Serving);
             }
             Arc::clone(&self.program).respond(request).await?

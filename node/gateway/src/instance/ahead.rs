@@ -1,21 +1,23 @@
 //! Sends short requests ahead to an instance with a serial handler, so that it need not idle between two of them.
 //!
-//! They wait in the adapter, which reports how long each one ran, and returns those that are stuck behind a slow one. An instance
-//! that reports nothing never gets a second request.
+//! They wait on a [direct](super::direct) connection. The handler reports how long each one ran, and those that are stuck behind a slow
+//! one are returned. All other requests go through the adapter, and have the instance alone.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, StatusCode};
-use muster_api::ahead::{self, PATIENCE, RETURNED, WAITING_MAX};
+use muster_api::ahead::{self, RETURNED, WAITING_MAX};
 use muster_core::functions::Protocol;
 use muster_core::ids::AccountName;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
+use super::direct::{Channel, Direct};
 use crate::messages::as_us;
 
 pub(crate) const MAY_WAIT: HeaderName = HeaderName::from_static(ahead::MAY_WAIT);
@@ -24,9 +26,10 @@ pub(crate) const LOADING: HeaderName = HeaderName::from_static(ahead::LOADING);
 
 /// With longer requests, the idle time between them does not matter.
 const SHORT_US: u64 = 1_000;
-/// How much work may wait in the instance. Far below [`PATIENCE`], so that returns are rare.
+/// How much work may wait in the instance. Far below [`ahead::PATIENCE`], so that returns are rare.
 const BACKLOG_US: u64 = 5_000;
 /// The average at the start and after a return. It takes 22 short requests to bring it below [`SHORT_US`].
+/// No duration counts for more, because a busy machine interrupts a request for milliseconds now and then.
 const UNKNOWN_US: u64 = 4_000;
 /// Each duration has this share in the average.
 const AVERAGED: u64 = 16;
@@ -35,6 +38,7 @@ const PERMITS: u32 = WAITING_MAX + 2;
 
 pub(crate) struct Pipeline {
     permits: Arc<Semaphore>,
+    direct: Direct,
     average_us: AtomicU64,
     epoch: Instant,
     /// When a request last ended.
@@ -45,7 +49,7 @@ pub(crate) struct Pipeline {
 
 /// The presence of a request in the instance.
 pub(crate) struct Turn {
-    permit: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
     /// Whether other requests were there first.
     pub(crate) is_behind: bool,
     pub(crate) report: Option<Report>,
@@ -62,6 +66,7 @@ impl Pipeline {
     pub(crate) fn of(protocol: Protocol, concurrency: u32) -> Option<Self> {
         (protocol == Protocol::Lines && concurrency == 1).then(|| Pipeline {
             permits: Arc::new(Semaphore::new(PERMITS as usize)),
+            direct: Direct::default(),
             average_us: AtomicU64::new(UNKNOWN_US),
             epoch: Instant::now(),
             ended_us: AtomicU64::new(0),
@@ -71,14 +76,29 @@ impl Pipeline {
 
     /// How many requests may wait behind the running one.
     pub(crate) fn depth(&self) -> u32 {
-        let average_us = self.average_us.load(Relaxed);
-        if average_us > SHORT_US || self.permits.available_permits() == 0 {
-            return 0;
+        match self.permits.available_permits() > 0 && self.is_short() && self.direct.is_open() {
+            true => depth_for(self.average_us.load(Relaxed)),
+            false => 0,
         }
-        u32::try_from(BACKLOG_US / average_us.max(1)).map_or(WAITING_MAX, |depth| depth.min(WAITING_MAX))
     }
 
-    /// For a request that can be sent again. `None` if another one needs the instance alone.
+    fn is_short(&self) -> bool {
+        self.average_us.load(Relaxed) <= SHORT_US
+    }
+
+    /// The way past the adapter, while requests are short.
+    pub(crate) fn channel(&self) -> Option<Arc<Channel>> {
+        self.is_short().then(|| self.direct.channel()).flatten()
+    }
+
+    /// For a request that has the instance alone.
+    pub(crate) fn open_if_short(&self, adapter: SocketAddr) {
+        if self.is_short() {
+            self.direct.open(adapter);
+        }
+    }
+
+    /// For a request on the [channel](Self::channel). `None` if another one needs the instance alone.
     pub(crate) fn share(&self, account: &AccountName) -> Option<Turn> {
         let permit = Arc::clone(&self.permits).try_acquire_owned().ok()?;
         let is_behind = self.permits.available_permits() < PERMITS as usize - 1;
@@ -87,7 +107,7 @@ impl Pipeline {
             waiters.truncate(WAITING_MAX as usize - 1);
             waiters.push_front(account.clone());
         }
-        Some(Turn { permit, is_behind, report: None })
+        Some(Turn { _permit: permit, is_behind, report: None })
     }
 
     /// The accounts of the requests that wait now, given their number.
@@ -97,22 +117,20 @@ impl Pipeline {
 
     /// Waits until the instance has no other request. `None` if that takes too long.
     pub(crate) async fn alone(&self, until: Instant) -> Option<Turn> {
-        // More of its kind may follow, and they are better off in the queue.
-        self.average_us.fetch_max(UNKNOWN_US, Relaxed);
         let permit =
             timeout_at(until, Arc::clone(&self.permits).acquire_many_owned(PERMITS)).await.ok()?.ok()?;
-        Some(Turn { permit, is_behind: false, report: None })
+        Some(Turn { _permit: permit, is_behind: false, report: None })
     }
 
     /// Returns the time to bill for a request that was sent at `began`, or `None` if it was returned.
     ///
-    /// The adapter runs with the function's rights, so its report is only believed within what this node has seen: at least the time
+    /// The report comes from the instance, so it is only believed within what this node has seen: at least the time
     /// since the previous request ended, and at most the time since this one was sent.
     pub(crate) fn end(&self, turn: &Turn, began: Instant, now: Instant) -> Option<Duration> {
         let ran = match turn.report {
             Some(Report::Ran(ran)) => {
                 // A concurrent update is lost, which an average can bear.
-                let sum = self.average_us.load(Relaxed) * (AVERAGED - 1) + as_us(ran.min(PATIENCE));
+                let sum = self.average_us.load(Relaxed) * (AVERAGED - 1) + as_us(ran).min(UNKNOWN_US);
                 self.average_us.store(sum / AVERAGED, Relaxed);
                 ran
             }
@@ -121,17 +139,27 @@ impl Pipeline {
                 report.is_none().then_some(Duration::ZERO)?
             }
         };
+        Some(ran.max(Duration::from_micros(self.since_previous_us(now))).min(now - began))
+    }
+
+    /// For a direct request whose response must come from the adapter, which costs a connection. Returns how long it ran. The
+    /// next request may end before it, and must not be billed for that time.
+    pub(crate) fn detour(&self, reported_us: u64) -> u64 {
+        self.average_us.fetch_max(UNKNOWN_US, Relaxed);
+        reported_us.max(self.since_previous_us(Instant::now()))
+    }
+
+    fn since_previous_us(&self, now: Instant) -> u64 {
         let now_us = as_us(now - self.epoch);
-        let since_previous = now_us.saturating_sub(self.ended_us.fetch_max(now_us, Relaxed));
-        Some(ran.max(Duration::from_micros(since_previous)).min(now - began))
+        now_us.saturating_sub(self.ended_us.fetch_max(now_us, Relaxed)).max(1)
     }
 }
 
-impl Turn {
-    pub(crate) fn may_wait(&self) -> bool {
-        self.permit.num_permits() == 1
-    }
+fn depth_for(average_us: u64) -> u32 {
+    u32::try_from(BACKLOG_US / average_us.max(1)).map_or(WAITING_MAX, |depth| depth.min(WAITING_MAX))
+}
 
+impl Turn {
     /// Whether the request may never have started, although it was sent.
     pub(crate) fn is_doubtful(&self) -> bool {
         self.is_behind && self.report.is_none()
@@ -164,9 +192,13 @@ mod tests {
             for _ in 0..requests {
                 end(&pipeline, Some(Report::Ran(Duration::from_micros(us))), 0, 0);
             }
-            assert_eq!(pipeline.depth(), depth, "{requests} of {us} µs");
+            let found = pipeline.is_short().then(|| depth_for(pipeline.average_us.load(Relaxed)));
+            assert_eq!(found.unwrap_or(0), depth, "{requests} of {us} µs");
+            assert_eq!(pipeline.depth(), 0, "it has no channel");
+            end(&pipeline, Some(Report::Ran(Duration::from_millis(19))), 0, 0);
+            assert_eq!(pipeline.is_short(), depth > 0, "one interruption changes nothing");
             end(&pipeline, Some(Report::Returned), 0, 0);
-            assert_eq!(pipeline.depth(), 0);
+            assert!(!pipeline.is_short());
         }
     }
 

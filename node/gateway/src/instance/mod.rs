@@ -2,6 +2,7 @@
 
 pub(crate) mod ahead;
 pub(crate) mod connections;
+pub(crate) mod direct;
 pub(crate) mod h2c;
 pub(crate) mod health;
 pub(crate) mod jobs;

@@ -14,6 +14,7 @@ use tokio_util::either::Either;
 /// the instance, and is refused until the node sends a packet.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 
+/// Not TCP in a simulation, and for a [direct](super::direct) request.
 pub(crate) type InstanceSocket = Either<TcpStream, simulated::Socket>;
 
 /// Where an instance listens.
@@ -32,7 +33,7 @@ impl Upstream {
     }
 }
 
-async fn tcp(address: SocketAddr) -> io::Result<TcpStream> {
+pub(super) async fn tcp(address: SocketAddr) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     let probes = TcpKeepalive::new().with_time(PROBE_EVERY).with_interval(PROBE_EVERY);

@@ -25,6 +25,7 @@ use crate::headers::header_value::printable;
 use crate::headers::{self, ACCOUNT, INVOCATION_ID, OptionalHeaders, WAKE};
 use crate::instance::Instance;
 use crate::instance::ahead::{MAY_WAIT, RAN, Report};
+use crate::instance::direct::Channel;
 use crate::instance::h2c::H2cClient;
 use crate::instance::sessions::Session;
 use crate::limits::{Interruption, Limits};
@@ -57,20 +58,14 @@ pub(crate) async fn forward(
     let was_queued_for_it = attempt.queued_at.is_some_and(|since| since < instance.ready_at);
     let cold_start = was_queued_for_it && !instance.adopted;
     let location = Location { node, instance: instance.id, version: instance.version, cold_start };
-    let turn = match &instance.pipeline {
-        None => None,
-        Some(pipeline) if turn::may_wait(&attempt, &message) => {
-            Some(pipeline.share(&attempt.billing.account).ok_or_else(turn::busy)?)
-        }
-        Some(pipeline) => {
-            let is_bound = attempt.billing.is_forwarded && message.body.whole().is_none();
-            Some(Box::pin(turn::alone(pipeline, attempt.deadline, is_bound)).await?)
-        }
-    };
-    let (may_wait, is_behind) = match &turn {
-        Some(turn) => (turn.may_wait(), turn.is_behind),
-        None => (instance.reloads.is_some() && turn::may_wait(&attempt, &message), false),
-    };
+    let may_wait = instance.reloads.is_some() && turn::may_wait(&attempt, &message);
+    let (mut turn, mut channel) = (None, None);
+    if let Some(pipeline) = &instance.pipeline {
+        let whole_bytes = message.body.whole().map(|body| body.len());
+        let (taken, direct) = turn::take(&instance, pipeline, &attempt, whole_bytes, may_wait).await?;
+        (turn, channel) = (Some(taken), direct);
+    }
+    let is_behind = turn.as_ref().is_some_and(|turn| turn.is_behind);
     let mut job = None;
     if let Some(timed) = attempt.job {
         job = Some(Box::pin(begin_job(gateway, &instance, timed)).await?);
@@ -117,7 +112,7 @@ pub(crate) async fn forward(
         protocol: upgrade.as_ref().map(|upgrade| &upgrade.protocol),
         closes: is_last && !instance.connections.is_shared(),
         is_safe,
-        may_wait,
+        may_wait: may_wait && channel.is_none(),
         head_max_bytes: instances.config.upstream_head_max_bytes,
         began: meter.began,
     };
@@ -130,7 +125,7 @@ pub(crate) async fn forward(
             let is_reusable = !is_last && reuse.allows_method(&message.method);
             let (instance, caller) = (Arc::clone(&instance), caller.clone());
             let call = InstanceCall::new(instance, meter, caller, attempt.deadline, is_reusable);
-            let sent = request.send(message, call, &mut limits).await;
+            let sent = request.send(message, channel, call, &mut limits).await;
             sent.map(|response| response.map(Incoming::Instance))
         }
         Some(client) => {
@@ -224,7 +219,7 @@ async fn resume(
 
 /// What an instance gets in addition to the client's request.
 struct InstanceRequest<'a> {
-    instance: &'a Instance,
+    instance: &'a Arc<Instance>,
     /// `None` if the caller is anonymous.
     caller: Option<&'a AccountName>,
     invocation: &'a str,
@@ -261,6 +256,7 @@ impl InstanceRequest<'_> {
     async fn send(
         &self,
         message: Message<'_>,
+        mut channel: Option<Arc<Channel>>,
         mut call: InstanceCall,
         limits: &mut Limits,
     ) -> Result<Response<Box<InstanceResponse>>, Failure> {
@@ -291,25 +287,29 @@ impl InstanceRequest<'_> {
         // The error of a first try that may have reached the function.
         let mut first: Option<SendError> = None;
         loop {
-            let connection =
-                match first.is_none().then(|| connections.take(self.caller, self.began)).flatten() {
-                    Some(connection) => connection,
-                    None => match (limits.apply(Box::pin(connections.connect())).await, first.take()) {
-                        (Ok(Ok(connection)), error) => {
-                            first = error;
-                            connection
-                        }
-                        (_, Some(mut error)) => {
-                            error.finish = Some(call);
-                            return Err(Failure::Broken(error));
-                        }
-                        (Ok(Err(error)), None) => return Err(Failure::Unreachable(error, Box::new(call))),
-                        (Err(Interruption::Removed), None) => return Err(Failure::Removed(None)),
-                        (Err(Interruption::Deadline), None) => {
-                            return Err(Failure::Deadline { was_sent: false });
-                        }
-                    },
-                };
+            let idle = || first.is_none().then(|| connections.take(self.caller, self.began)).flatten();
+            let connection = match channel
+                .take()
+                .map(|channel| channel.connection(Arc::clone(self.instance)))
+                .or_else(idle)
+            {
+                Some(connection) => connection,
+                None => match (limits.apply(Box::pin(connections.connect())).await, first.take()) {
+                    (Ok(Ok(connection)), error) => {
+                        first = error;
+                        connection
+                    }
+                    (_, Some(mut error)) => {
+                        error.finish = Some(call);
+                        return Err(Failure::Broken(error));
+                    }
+                    (Ok(Err(error)), None) => return Err(Failure::Unreachable(error, Box::new(call))),
+                    (Err(Interruption::Removed), None) => return Err(Failure::Removed(None)),
+                    (Err(Interruption::Deadline), None) => {
+                        return Err(Failure::Deadline { was_sent: false });
+                    }
+                },
+            };
             let mut exchange = connection.send(&request, body, call, self.head_max_bytes);
             // This wait is too short to need the limits.
             let is_held = || hints_to.is_some_and(ClientConnection::holds_write);

@@ -1,12 +1,15 @@
 //! Decides whether a request may wait in an instance with a [`Pipeline`], or needs it alone.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_api::ahead::PATIENCE;
 use tokio::time::Instant;
 
 use crate::error::{ErrorKind, InvocationError};
+use crate::instance::Instance;
 use crate::instance::ahead::{Pipeline, Turn};
+use crate::instance::direct::{BODY_MAX_BYTES, Channel};
 use crate::proxy::attempt::{Attempt, Message};
 
 /// With less time left, a request might not be returned before its deadline.
@@ -21,12 +24,30 @@ pub(super) fn may_wait(attempt: &Attempt<'_>, message: &Message<'_>) -> bool {
         && Instant::now() + LEFT_MIN <= attempt.deadline
 }
 
-/// `is_bound`: the request cannot go elsewhere, because another node has begun to stream its body.
-pub(super) async fn alone(
+/// The turn of a request, and the channel for it unless it must go through the adapter.
+pub(super) async fn take(
+    instance: &Instance,
     pipeline: &Pipeline,
-    deadline: Instant,
-    is_bound: bool,
-) -> Result<Turn, InvocationError> {
+    attempt: &Attempt<'_>,
+    whole_bytes: Option<usize>,
+    may_wait: bool,
+) -> Result<(Turn, Option<Arc<Channel>>), InvocationError> {
+    let fits = may_wait && whole_bytes.is_some_and(|bytes| bytes <= BODY_MAX_BYTES);
+    if fits && pipeline.channel().is_some() {
+        let turn = pipeline.share(&attempt.billing.account).ok_or_else(busy)?;
+        // It cannot be replaced during the turn.
+        return Ok((turn, Some(pipeline.channel().ok_or_else(busy)?)));
+    }
+    let is_bound = attempt.billing.is_forwarded && whole_bytes.is_none();
+    let turn = Box::pin(alone(pipeline, attempt.deadline, is_bound)).await?;
+    if fits {
+        pipeline.open_if_short(instance.connections.address());
+    }
+    Ok((turn, None))
+}
+
+/// `is_bound`: the request cannot go elsewhere, because another node has begun to stream its body.
+async fn alone(pipeline: &Pipeline, deadline: Instant, is_bound: bool) -> Result<Turn, InvocationError> {
     let until = if is_bound { deadline } else { deadline.min(Instant::now() + PATIENCE) };
     pipeline.alone(until).await.ok_or_else(|| match until < deadline {
         true => busy(),

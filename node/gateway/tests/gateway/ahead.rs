@@ -1,9 +1,10 @@
-//! Short requests are sent ahead to an adapter that reports their durations.
+//! Short requests are sent ahead to a serial handler, on a direct connection.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 use muster_api::InvocationState;
+use muster_api::ahead::PATIENCE;
 use muster_core::functions::Protocol;
 use muster_core::ids::InstanceId;
 use muster_testing::{resume_clock, stop_clock};
@@ -23,8 +24,95 @@ async fn warm(nodes: u64, protocol: Protocol) -> (Cluster, Arc<Function>, Instan
         let (head, _) = post(&cluster.url(0, "alpha"), "").await;
         assert_eq!((head.status, head.get("muster-ran")), (200, ""));
     }
+    holds(|| protocol != Protocol::Lines || alpha.handler.connections.load(SeqCst) == 1).await;
     alpha.forget();
     (cluster, alpha, instance)
+}
+
+/// Including those that the handler has not read.
+fn sent_ahead(cluster: &Cluster) -> usize {
+    let text = metrics(&cluster.nodes[0].gateway);
+    text.lines()
+        .find_map(|line| line.strip_prefix("muster_requests_sent_ahead_total ")?.parse().ok())
+        .unwrap()
+}
+
+#[tokio::test]
+async fn a_handler_gets_the_whole_request_without_its_adapter() {
+    let (cluster, alpha, _) = warm(1, Protocol::Lines).await;
+    let (head, body) = post(&cluster.url(0, "alpha/a?b=c"), "two\nlines").await;
+    assert_eq!(
+        (head.status, head.get("content-type"), head.get("muster-ran")),
+        (200, "application/json", "")
+    );
+    let seen: serde_json::Value = serde_json::from_slice(&body).unwrap();
+    assert_eq!(
+        [&seen["method"], &seen["path"], &seen["query"], &seen["body"]],
+        ["POST", "/a", "b=c", "two\nlines"]
+    );
+    assert_eq!(seen["headers"]["muster-account"], "alice");
+    assert!(seen["headers"]["authorization"].is_null() && alpha.seen().is_empty());
+    assert_eq!(cluster.usage().1.invocations, WARM_UP + 1);
+}
+
+#[tokio::test]
+async fn the_adapter_responds_if_the_answer_is_no_response() {
+    let error = r#"{"id":1,"error":"why"}"#;
+    for (answer, passed) in
+        [("", ""), (error, error), ("{", "{"), ("exit", ""), ("endless", ""), ("twice", "")]
+    {
+        let (cluster, alpha, _) = warm(1, Protocol::Lines).await;
+        assert_eq!(post(&cluster.url(0, "alpha/unusual"), answer).await.0.status, 299, "{answer}");
+        assert_eq!(*alpha.handler.resumed.lock().unwrap(), [passed]);
+        assert_eq!(cluster.usage().1.invocations, WARM_UP + 1);
+        // It is used again once requests are short again.
+        for _ in 0..WARM_UP {
+            assert_eq!(post(&cluster.url(0, "alpha"), "").await.0.status, 200);
+        }
+        let connections = if matches!(answer, "exit" | "endless" | "twice") { 2 } else { 1 };
+        holds(|| alpha.handler.connections.load(SeqCst) == connections).await;
+    }
+}
+
+#[tokio::test]
+async fn the_time_of_a_failed_request_is_not_billed_to_the_next_one() {
+    let (cluster, alpha, _) = warm(1, Protocol::Lines).await;
+    cluster.account("bob", &["alpha"]);
+    let started = alpha.handler.started.load(SeqCst);
+    cluster.nodes[0].meter.clear();
+    let failing = spawn(request(&cluster.url(0, "alpha/unusual?hold"), ""));
+    holds(|| alpha.handler.started.load(SeqCst) > started).await;
+    let next = spawn(request_by("bob", &cluster.url(0, "alpha"), ""));
+    holds(|| sent_ahead(&cluster) == 1).await;
+    tokio::time::advance(PATIENCE / 2).await;
+    alpha.gate.add_permits(1);
+    for response in [failing, next] {
+        read(done(response).await.unwrap()).await;
+    }
+    let mut billed = Vec::from_iter(
+        cluster.nodes[0].meter.rows().iter().map(|row| (row.account.to_string(), row.usage.busy_ms)),
+    );
+    billed.sort();
+    assert_eq!(billed, [("alice".into(), 10), ("bob".into(), 1)]);
+}
+
+#[tokio::test]
+async fn a_slow_request_keeps_its_slot_and_is_billed_after_its_deadline() {
+    let (cluster, alpha, _) = warm(1, Protocol::Lines).await;
+    let (started, billed) = (alpha.handler.started.load(SeqCst), cluster.usage().1.busy_ms);
+    let slow = spawn(request(&cluster.url(0, "alpha/hold"), ""));
+    holds(|| alpha.handler.started.load(SeqCst) > started).await;
+    tokio::time::advance(PATIENCE * 2).await;
+    holds(|| alpha.handler.resumed.lock().unwrap().len() == 1).await;
+    tokio::time::advance(std::time::Duration::from_secs(10)).await;
+    let (head, problem) = problem(done(slow).await.unwrap()).await;
+    assert_eq!(
+        (head.status, problem.invocation_state, cluster.in_flight()),
+        (504, Some(InvocationState::Started), 1)
+    );
+    alpha.gate.add_permits(1);
+    holds(|| cluster.in_flight() == 0).await;
+    assert_eq!(cluster.usage().1.busy_ms - billed, 10_040);
 }
 
 fn assert_counted(cluster: &Cluster, sent_ahead: usize, returned: usize) {
@@ -40,21 +128,18 @@ async fn a_bounded_number_is_sent_ahead_and_counts_as_waiting() {
     for (protocol, sent) in [(Protocol::Lines, 32), (Protocol::Http1, 1)] {
         let (cluster, alpha, _) = warm(1, protocol).await;
         let held = [(); 34].map(|()| spawn(request(&cluster.url(0, "alpha/hold"), "")));
-        holds(|| cluster.waiting(0) == 33 && alpha.seen().len() == sent).await;
+        holds(|| cluster.waiting(0) == 33 && sent_ahead(&cluster) == sent - 1).await;
         assert_counted(&cluster, sent - 1, 0);
         assert_eq!((cluster.in_flight(), cluster.nodes[0].gateway.queues()[0].accounts[0].1), (1, 33));
         let load = || cluster.nodes[0].gateway.instances().loads().remove(0);
-        let before = load().busy_ms;
-        resume_clock();
-        holds(|| load().busy_ms > before + 200).await;
-        stop_clock();
+        tokio::time::advance(PATIENCE / 2).await;
 
         alpha.gate.add_permits(held.len());
         for response in held {
             assert_eq!(read(done(response).await.unwrap()).await.0.status, 200);
         }
         let (load, (rows, usage)) = (load(), cluster.usage());
-        assert_eq!((alpha.peak.load(SeqCst), usage.invocations), (sent, WARM_UP + 34));
+        assert_eq!((alpha.peak.load(SeqCst), usage.invocations, load.busy_ms), (1, WARM_UP + 34, 10));
         // Each row is rounded up.
         assert!(
             load.busy_ms <= load.ready_ms && usage.busy_ms <= load.busy_ms + rows as u64,
@@ -67,8 +152,9 @@ async fn a_bounded_number_is_sent_ahead_and_counts_as_waiting() {
 async fn returned_requests_go_elsewhere_and_are_billed_once() {
     for entry in [0, 1] {
         let (cluster, alpha, _) = warm(2, Protocol::Lines).await;
-        let calls = [(); 4].map(|()| spawn(request(&cluster.url(entry, "alpha/hold?alone"), "body")));
-        holds(|| alpha.seen().len() == 4).await;
+        let started = alpha.handler.started.load(SeqCst);
+        let calls = [(); 4].map(|()| spawn(request(&cluster.url(entry, "alpha/hold"), "body")));
+        holds(|| sent_ahead(&cluster) == 3 && alpha.handler.started.load(SeqCst) > started).await;
         resume_clock();
         holds(|| cluster.waiting(entry) == 3).await;
         let other = Function::start().await;
@@ -89,9 +175,9 @@ async fn returned_requests_go_elsewhere_and_are_billed_once() {
 
 #[tokio::test]
 async fn requests_behind_another_are_unknown_and_not_counted_if_the_instance_dies() {
-    let (cluster, alpha, instance) = warm(1, Protocol::Lines).await;
+    let (cluster, _alpha, instance) = warm(1, Protocol::Lines).await;
     let calls = [(); 3].map(|()| spawn(request(&cluster.url(0, "alpha/hold"), "")));
-    holds(|| alpha.seen().len() == 3).await;
+    holds(|| sent_ahead(&cluster) == 2).await;
     cluster.nodes[0].gateway.instances().remove(instance);
     let mut states = Vec::new();
     for response in calls {

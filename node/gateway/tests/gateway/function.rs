@@ -21,6 +21,8 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
+use crate::handler::Handler;
+
 /// What a function saw of a request; `/…` answers with it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct ReceivedRequest {
@@ -37,6 +39,7 @@ pub(crate) struct Function {
     pub(crate) peak: AtomicUsize,
     /// `/hold` and each chunk of `/stream` take one permit.
     pub(crate) gate: Semaphore,
+    pub(crate) handler: Handler,
     _server: JoinSet<()>,
 }
 
@@ -71,6 +74,7 @@ impl Function {
                 running: AtomicUsize::new(0),
                 peak: AtomicUsize::new(0),
                 gate: Semaphore::new(0),
+                handler: Handler::default(),
                 _server: server,
             }
         })
@@ -86,8 +90,11 @@ impl Function {
         self.seen.lock().unwrap().clear();
     }
 
-    /// Like the adapter, for requests that may wait.
+    /// Like the adapter, for requests that may wait and for those about a direct connection.
     async fn report(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
+        if request.headers().contains_key(muster_lines::direct::HEADER) {
+            return Handler::step(self, request).await.map(|body| Full::new(body).boxed_unsync());
+        }
         let may_wait = request.headers().contains_key("muster-may-wait");
         let mut response = self.answer(request).await;
         if may_wait {
@@ -122,13 +129,6 @@ impl Function {
         let Ok(body) = body.collect().await else { return text("cut") };
         self.seen.lock().unwrap()[index].body = String::from_utf8_lossy(&body.to_bytes()).into_owned();
         match path.as_str() {
-            "/hold" if running > 1 && head.uri.query() == Some("alone") => {
-                tokio::time::sleep(muster_api::ahead::PATIENCE).await;
-                let mut response = text("");
-                *response.status_mut() = http::StatusCode::SERVICE_UNAVAILABLE;
-                response.headers_mut().insert("muster-ran", "never".parse().unwrap());
-                response
-            }
             "/hold" => {
                 self.gate.acquire().await.unwrap().forget();
                 text("held")

@@ -5,6 +5,7 @@
 
 mod cluster;
 mod function;
+mod handler;
 
 mod access;
 mod affinity;

@@ -1,5 +1,5 @@
 // Calls `handle(event, context)` of a file for each request. See docs/guides/functions.md.
-const { fstatSync, readFileSync, readSync } = require("node:fs");
+const { fstatSync, readFileSync, writeSync } = require("node:fs");
 const path = require("node:path");
 const { pathToFileURL } = require("node:url");
 const { inspect } = require("node:util");
@@ -20,7 +20,11 @@ let hasHooks = false;
 process.on("newListener", (event) => (hasHooks ||= event === "SIGTERM"));
 
 // With shutdown hooks, the process ends when they are done, or when the node's grace period is over.
-function shutDown() {
+async function shutDown() {
+  ahead.length = 0;
+  node?.pause();
+  await lastDirect;
+  closeNode();
   if (!hasHooks) process.exit();
   if (!isSignalled) process.emit("SIGTERM", "SIGTERM");
 }
@@ -56,15 +60,8 @@ async function answer(handle, request) {
   }
   if (result instanceof Uint8Array) message.body_base64 = Buffer.from(result).toString("base64");
   else message.body = result;
-  send(message);
+  return message;
 }
-
-// Requests with a ticket run one at a time, unless the adapter has taken them back. See pending.rs.
-const [tickets, inode] = (process.env.MUSTER_TICKETS ?? "").split(" ").map(Number);
-delete process.env.MUSTER_TICKETS;
-const ticket = Buffer.alloc(8);
-const queued = [];
-let running = 0;
 
 function holds(check) {
   try {
@@ -74,24 +71,87 @@ function holds(check) {
   }
 }
 
-async function serve(handle, request) {
-  running++;
+// Requests from the node's own connection run one at a time, each with a ticket. See runtime/lines/src/direct.rs.
+const [tickets, inode] = (process.env.MUSTER_TICKETS ?? "").split(" ").map(Number);
+delete process.env.MUSTER_TICKETS;
+const ticket = new BigUint64Array([1n]);
+const { uptime } = process;
+const ahead = [];
+let running = 0;
+let listener, node, answerMaxBytes, lastDirect;
+
+// There is none if the adapter has stopped the connection.
+function takeTicket() {
   try {
-    await answer(handle, request);
+    return writeSync(tickets, ticket) > 0;
   } catch (error) {
-    send({ id: request.id, error: inspect(error) });
+    if (error.code !== "EAGAIN") throw error;
+    return false;
   }
+}
+
+function closeNode() {
+  ahead.length = 0;
+  listener?.close();
+  node?.destroy();
+}
+
+function listen(handle, offer) {
+  closeNode();
+  answerMaxBytes = offer.answer_max_bytes;
+  listener = require("node:net").createServer((connection) => {
+    listener.close();
+    node = connection.setNoDelay().on("error", () => {});
+    let isTrusted = false;
+    readLines(connection, (line) => {
+      if (!connection.writable) return;
+      if (isTrusted) ahead.push(line);
+      else if (!(isTrusted = line === offer.secret)) connection.destroy();
+      advance(handle);
+    });
+  });
+  listener.on("error", (error) => send({ id: offer.id, error: String(error) }));
+  listener.listen({ host: offer.listen, port: 0, exclusive: true }, () => send({ id: offer.id, body: listener.address().port }));
+}
+
+// `direct` is the node's connection, if the request came from there.
+async function serve(handle, request, direct) {
+  running++;
+  const began = uptime();
+  let line;
+  try {
+    line = JSON.stringify(await answer(handle, request)) + "\n";
+  } catch (error) {
+    line = JSON.stringify({ id: request.id, error: inspect(error) }) + "\n";
+  }
+  const isForAdapter = !direct || Buffer.byteLength(line) > answerMaxBytes;
+  if (isForAdapter) write(line);
+  direct?.write(`${request.id} ${Math.ceil((uptime() - began) * 1e6)} ${isForAdapter ? "\n" : line}`);
   // The rest of a long response must not wait for the next request.
   if (output.writableLength > 0) await new Promise((written) => write("", written));
+  if (direct?.writableLength > 0) await new Promise((written) => direct.write("", written));
   running--;
   advance(handle);
 }
 
 function advance(handle) {
-  while (running === 0 && queued.length > 0) {
-    const request = queued.shift();
-    if (holds(() => readSync(tickets, ticket, 0, 8, null))) serve(handle, request);
-  }
+  if (running > 0 || ahead.length === 0) return;
+  if (node.writable && takeTicket()) return void (lastDirect = serve(handle, JSON.parse(ahead.shift()), node));
+  ahead.length = 0;
+  node.end();
+}
+
+function readLines(input, take) {
+  let unread = "";
+  return input.setEncoding("utf8").on("data", (piece) => {
+    let start = 0;
+    for (let end; (end = piece.indexOf("\n", start)) >= 0; start = end + 1) {
+      const line = unread + piece.slice(start, end);
+      unread = "";
+      take(line);
+    }
+    unread += piece.slice(start);
+  });
 }
 
 async function main() {
@@ -102,25 +162,13 @@ async function main() {
   const module = isCommonJs ? { default: require(file) } : await import(pathToFileURL(file));
   const handle = module.handle ?? module.default?.handle ?? module.default;
   if (typeof handle !== "function") throw new Error(`${file} exports no function \`handle\``);
-  send({ ready: true, tickets: holds(() => fstatSync(tickets).ino === inode) });
-  let unread = "";
-  const input = (socket || process.stdin).setEncoding("utf8");
-  input.on("end", shutDown).on("data", (piece) => {
-    let start = 0;
-    for (let end; (end = piece.indexOf("\n", start)) >= 0; start = end + 1) {
-      const request = JSON.parse(unread + piece.slice(start, end));
-      unread = "";
-      if (request.ticket) {
-        queued.push(request);
-        advance(handle);
-      } else {
-        // All that are still queued have been taken back.
-        queued.length = 0;
-        serve(handle, request);
-      }
-    }
-    unread += piece.slice(start);
-  });
+  // All eventfds have one inode, but only the adapter's is full.
+  send({ ready: true, tickets: holds(() => fstatSync(tickets).ino === inode && !takeTicket()) });
+  readLines(socket || process.stdin, (line) => {
+    const request = JSON.parse(line);
+    if (request.listen) listen(handle, request);
+    else serve(handle, request);
+  }).on("end", shutDown);
 }
 
 main().catch((error) => {

@@ -1,5 +1,6 @@
 # Calls `handle(event, context)` of a file for each request. See docs/guides/functions.md.
 import binascii, os, sys
+from time import monotonic_ns
 
 SimpleNamespace = type(sys.implementation)
 try:
@@ -34,9 +35,21 @@ except (ValueError, OSError):
 sys.stdout.reconfigure(line_buffering=True, errors="backslashreplace")
 
 parallel = int(os.environ.get("MUSTER_CONCURRENCY", "1")) > 1
+
+
+def take_ticket() -> bool:
+    """There is none if the adapter has stopped the node's connection. See runtime/lines/src/direct.rs."""
+    try:
+        return bool(os.write(tickets, TICKET))
+    except BlockingIOError:
+        return False
+
+
+TICKET = (1).to_bytes(8, sys.byteorder)
 try:
     tickets, inode = map(int, os.environ.pop("MUSTER_TICKETS", "").split())
-    has_tickets = os.fstat(tickets).st_ino == inode and not parallel
+    # All eventfds have one inode, but only the adapter's is full.
+    has_tickets = os.fstat(tickets).st_ino == inode and not parallel and not take_ticket()
 except (ValueError, OSError):
     has_tickets = False
 if has_tickets:
@@ -48,6 +61,12 @@ postpone = lambda *_: None
 signal.signal(signal.SIGTERM, postpone)
 shutdown_hook = signal.SIG_DFL
 forking = local()
+# What to call when a descriptor can be read.
+readers = {}
+# The lines of the adapter, where an empty one stands for their end, and those of the node.
+lines, ahead = [], []
+# The socket that listens for the node, and then its connection.
+node = offer = None
 
 
 def before_fork():
@@ -60,6 +79,11 @@ def after_fork():
 
 
 def in_child():
+    global node
+    if node:
+        ahead.clear()
+        readers.pop(node.fileno(), None)
+        node = node.close()
     if signal.getsignal(signal.SIGTERM) is postpone:
         signal.signal(signal.SIGTERM, shutdown_hook)
     after_fork()
@@ -115,7 +139,8 @@ is_async = bool(getattr(getattr(handle, "__code__", None), "co_flags", 0) & CO_C
 loop = None
 
 
-def send(message):
+def send(message, began=None):
+    """`began` is set for a request from the node's own connection."""
     try:
         text = "".join(make_encoder({}, None, encode_basestring, None, ": ", ", ", False, False, False)(message, 0))
     except Exception:
@@ -125,9 +150,16 @@ def send(message):
 
         text = json.dumps(message, ensure_ascii=False, allow_nan=False)
     line = text.encode() + b"\n"
-    with lock:
-        answers.write(line)
-        answers.flush()
+    if began is None or not node or len(line) > offer["answer_max_bytes"]:
+        with lock:
+            answers.write(line)
+            answers.flush()
+        line = b"\n"
+    if began is not None and node:
+        try:
+            node.sendall(b"%d %d %s" % (message["id"], (monotonic_ns() - began) // 1000, line))
+        except OSError:
+            hang_up()
 
 
 def event_of(body, text):
@@ -185,7 +217,7 @@ def answer(request, result):
         message["body_base64"] = binascii.b2a_base64(result, newline=False).decode()
     else:
         message["body"] = result
-    send(message)
+    send(message, request.get("began"))
 
 
 def fail(request, error):
@@ -195,7 +227,7 @@ def fail(request, error):
     while trace.tb_next and trace.tb_frame.f_code.co_filename == "<string>":
         trace = trace.tb_next
     text = "".join(traceback.format_exception(type(error), error, trace))
-    send({"id": request["id"], "error": text.rstrip()})
+    send({"id": request["id"], "error": text.rstrip()}, request.get("began"))
 
 
 def event_loop():
@@ -237,18 +269,106 @@ def complete(awaitable):
     return result
 
 
-def take_ticket() -> bool:
-    """There is none if the adapter has taken the request back. See pending.rs."""
+def parse(line: bytes) -> dict:
+    return scan(line.decode(), 0)[0]
+
+
+def watch(descriptor: int, reader: "Callable[[], None]") -> None:
+    readers[descriptor] = reader
+    if is_async:
+        event_loop().add_reader(descriptor, lambda: (reader(), advance()))
+
+
+def unwatch(descriptor: int) -> None:
+    if readers.pop(descriptor, None) and is_async:
+        loop.remove_reader(descriptor)
+
+
+def read_lines(descriptor: int, take: "Callable[[list], None]") -> None:
+    unread = bytearray()
+
+    def read() -> None:
+        try:
+            piece = os.read(descriptor, 65536)
+        except OSError:
+            piece = b""
+        unread.extend(piece)
+        if not piece:
+            unwatch(descriptor)
+            take([b""])
+        elif b"\n" in piece:
+            *whole, unread[:] = unread.split(b"\n")
+            take(whole)
+
+    watch(descriptor, read)
+
+
+def listen(request: dict) -> None:
+    global node, offer, poll
     try:
-        return bool(os.read(tickets, 8))
-    except BlockingIOError:
-        return False
+        import _socket
+        from select import poll
+
+        if node:
+            hang_up()
+            node.close()
+        node, offer = _socket.socket(_socket.AF_INET6 if ":" in request["listen"] else _socket.AF_INET), request
+        node.setblocking(False)
+        node.bind((offer["listen"], 0))
+        node.listen(1)
+        watch(node.fileno(), accept)
+        send({"id": request["id"], "body": node.getsockname()[1]})
+    except Exception as error:
+        send({"id": request["id"], "error": repr(error)})
 
 
-def serve(line):
-    request = scan(line.decode(), 0)[0]
-    if "ticket" in request and not take_ticket():
-        return
+def accept() -> None:
+    global node
+    import _socket
+
+    def take(whole: list) -> None:
+        if not whole[0] or ("secret" in offer and whole.pop(0) != offer.pop("secret").encode()):
+            return hang_up()
+        ahead.extend(whole)
+
+    unwatch(node.fileno())
+    listener = node
+    try:
+        node = _socket.socket(fileno=listener._accept()[0])
+        node.setblocking(True)
+        node.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_NODELAY, 1)
+        read_lines(node.fileno(), take)
+    except OSError:
+        hang_up()
+    listener.close()
+
+
+def hang_up() -> None:
+    """Closing a socket with unread requests would discard the last answer."""
+    ahead.clear()
+    unwatch(node.fileno())
+    try:
+        node.shutdown(1)
+    except OSError:
+        pass
+
+
+def next_request() -> "dict | None":
+    if ahead and take_ticket():
+        request = parse(ahead.pop(0))
+        request["began"] = monotonic_ns()
+        return request
+    if ahead:
+        hang_up()
+    while lines and lines[0]:
+        request = parse(lines.pop(0))
+        if "listen" not in request:
+            return request
+        listen(request)
+    return None
+
+
+def serve(request):
     try:
         result = call(request)
         answer(request, complete(result) if hasattr(result, "__await__") else result)
@@ -265,61 +385,66 @@ def serve_in_threads():
     except ImportError:
         from queue import SimpleQueue
 
-    lines, idle = SimpleQueue(), []
+    queued, idle = SimpleQueue(), []
 
     def work() -> None:
         attributes = vars(threading.current_thread())
         own = len(attributes)
         while True:
-            Context().run(serve, lines.get())
+            Context().run(serve, parse(queued.get()))
             if has_locals or threading.local is not WatchedLocal or len(attributes) != own:
                 return
             idle.append(None)
 
     send(READY)
     for line in requests:
-        lines.put(line)
+        queued.put(line)
         if idle:
             idle.pop()
         else:
             threading.Thread(target=work, daemon=True).start()
 
 
+def serve_in_turn() -> None:
+    read_lines(requests.fileno(), lines.extend)
+    send(READY)
+    while not lines:
+        ready = list(readers)
+        if len(ready) > 1:
+            poller = poll()
+            for descriptor in ready:
+                poller.register(descriptor, 1)
+            ready = [descriptor for descriptor, _ in poller.poll()]
+        for descriptor in ready:
+            readers[descriptor]()
+        for request in iter(next_request, None):
+            serve(request)
+
+
+tasks = set()
+
+
+async def serve_as_task(request: dict) -> None:
+    try:
+        answer(request, await call(request))
+    except BaseException as error:
+        fail(request, error)
+
+
+def advance(done=None):
+    tasks.discard(done)
+    while parallel or not tasks:
+        request = next_request()
+        if request is None:
+            return loop.stop() if lines else None
+        task = loop.create_task(serve_as_task(request))
+        tasks.add(task)
+        task.add_done_callback(advance)
+
+
 def serve_on_loop():
     """In the thread that loaded the function. The loop also runs between requests."""
-    # An empty line stands for the end of the input.
-    unread, lines, tasks = bytearray(), [], set()
-
-    async def serve(line):
-        request = scan(line.decode(), 0)[0]
-        if "ticket" in request and not take_ticket():
-            return
-        try:
-            answer(request, await call(request))
-        except BaseException as error:
-            fail(request, error)
-
-    def advance(done=None):
-        tasks.discard(done)
-        while lines and (parallel or not tasks):
-            if not lines[0]:
-                return loop.stop()
-            task = loop.create_task(serve(lines.pop(0)))
-            tasks.add(task)
-            task.add_done_callback(advance)
-
-    def read():
-        piece = os.read(requests.fileno(), 65536)
-        unread.extend(piece)
-        if not piece:
-            loop.remove_reader(requests.fileno())
-            lines.append(b"")
-        elif b"\n" in piece:
-            *whole, unread[:] = unread.split(b"\n")
-            lines.extend(whole)
-        advance()
-
-    event_loop().add_reader(requests.fileno(), read)
+    read_lines(requests.fileno(), lines.extend)
     loop.call_soon(send, READY)
     loop.run_forever()
 
@@ -329,9 +454,7 @@ if is_async:
 elif parallel:
     serve_in_threads()
 else:
-    send(READY)
-    for line in requests:
-        serve(line)
+    serve_in_turn()
 if callable(shutdown_hook):
     from signal import SIGTERM
 

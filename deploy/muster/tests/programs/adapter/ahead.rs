@@ -1,10 +1,11 @@
-//! Requests that a node sends ahead to a serial handler.
+//! Requests that a node sends ahead to a serial handler, on a direct connection.
 
-use std::collections::BTreeSet;
 use std::fs;
+use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
 use muster_testing::Need;
+use muster_testing::wait::{DEADLINE, holds_blocking};
 
 use super::handlers::start;
 use super::{Adapter, read};
@@ -20,6 +21,8 @@ const PYTHON: &str = r#"def handle(event, context):
         while not os.path.exists(event): PAUSE(0.001)
         if event.endswith("exit"): os._exit(1)
     running.pop()
+    if event == "large": return "x" * 200_000
+    if event == "fail": raise ValueError("the reason")
     return {"statusCode": 200, "headers": {"muster-ran": "never"}, "body": seen}
 import asyncio, os, time
 seen, running = [], []
@@ -37,6 +40,8 @@ exports.handle = async (event, context) => {
     if (event.endsWith("exit")) process.exit(1);
   }
   running.pop();
+  if (event === "large") return "x".repeat(200000);
+  if (event === "fail") throw new Error("the reason");
   return { statusCode: 200, headers: { "muster-ran": "never" }, body: seen };
 };
 "#;
@@ -58,51 +63,149 @@ fn seen(adapter: &Adapter) -> Vec<String> {
     seen
 }
 
+/// The node's side of a direct connection.
+struct Direct<'a> {
+    adapter: &'a Adapter,
+    connection: BufReader<TcpStream>,
+    next_id: u64,
+}
+
+impl<'a> Direct<'a> {
+    fn open(adapter: &'a Adapter, secret: &str) -> Self {
+        let (_, head, _) =
+            adapter.ask("POST /.well-known/muster-loaded", "Muster-Direct: open secret\r\n", b"");
+        let port: u16 =
+            head.lines().find_map(|line| line.strip_prefix("muster-direct: ")).unwrap().parse().unwrap();
+        let mut connection = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        connection.set_read_timeout(Some(DEADLINE)).unwrap();
+        writeln!(connection, "{secret}").unwrap();
+        Direct { adapter, connection: BufReader::new(connection), next_id: 1 << 48 }
+    }
+
+    fn send(&mut self, event: &str) -> u64 {
+        let id = self.next_id;
+        let line = serde_json::json!({"id": id, "method": "POST", "path": "/", "query": "", "headers": {}, "body": event});
+        let _hung_up = self.connection.get_mut().write_all(format!("{line}\n").as_bytes());
+        self.next_id += 1;
+        id
+    }
+
+    /// The id and the JSON. `None` if the connection has ended.
+    fn answer(&mut self) -> Option<(u64, String)> {
+        let mut line = String::new();
+        let read = self.connection.read_line(&mut line);
+        assert!(read.as_ref().err().is_none_or(|error| error.kind() == std::io::ErrorKind::ConnectionReset));
+        let mut parts = line.strip_suffix('\n')?.splitn(3, ' ');
+        let (id, _ran_us): (u64, u64) = (parts.next()?.parse().unwrap(), parts.next()?.parse().unwrap());
+        Some((id, parts.next().unwrap().to_owned()))
+    }
+
+    fn resume(&self, id: u64, answer: &str) -> TcpStream {
+        let headers = format!("Connection: close\r\nMuster-Direct: resume {id} 7\r\n");
+        self.adapter.send("POST /.well-known/muster-loaded", &headers, answer.as_bytes())
+    }
+
+    fn is_returned(&self, id: u64) -> bool {
+        read(self.resume(id, "")).1.contains("muster-ran: never")
+    }
+}
+
 fn check(file: &str, code: &str) {
     let (adapter, dir) = start(file, code, "1");
-    let adapter = adapter.ready();
-    for (name, status) in [("continue", 200), ("exit", 502)] {
-        let path = dir.path().join(name);
-        let slow = send(&adapter, path.to_str().unwrap());
+    let mut adapter = adapter.ready();
+    for name in ["continue", "exit"] {
+        let (mut direct, path) = (Direct::open(&adapter, "secret"), dir.path().join(name));
+        let slow = direct.send(path.to_str().unwrap());
         adapter.logged("blocked");
-        drop(send(&adapter, "abandoned"));
-        for behind in [(); 3].map(|()| send(&adapter, "behind")) {
-            assert_eq!(outcome(behind), None);
-        }
+        let (resumed, behind) = (direct.resume(slow, ""), [(); 3].map(|()| direct.send("behind")));
+        assert!(behind.iter().all(|id| direct.is_returned(*id)));
         fs::write(path, "").unwrap();
-        assert_eq!(outcome(slow).unwrap().0, status);
+        match name {
+            "exit" => assert_eq!(read(resumed).0, 502),
+            _ => assert_eq!(direct.answer().unwrap().0, slow),
+        }
+        assert_eq!(direct.answer(), None);
         assert_eq!(adapter.ask("GET /.well-known/muster-loaded", "", b"").0, 204);
+        assert!(direct.is_returned(behind[0]), "also after a restart");
         assert_eq!(seen(&adapter), [""; 0]);
     }
 
-    // However they race, exactly those run that are not returned, and one at a time.
-    let mut served = BTreeSet::new();
-    for round in 0..10 {
-        let events = (0..40).map(|number| format!("r{round}-{number}"));
-        let sent: Vec<_> = events.map(|event| (send(&adapter, &event), event)).collect();
-        for (connection, event) in sent {
-            if let Some((status, _)) = outcome(connection) {
-                assert_eq!(status, 200);
-                served.insert(event);
-            }
-        }
-    }
-    let mut seen = seen(&adapter);
-    seen.sort();
-    assert_eq!(seen, Vec::from_iter(served));
+    let mut stranger = Direct::open(&adapter, "guessed");
+    stranger.send("stranger");
+    assert_eq!(stranger.answer(), None);
 
-    // A request that waits only briefly is served.
-    let waits = |round| {
-        let path = dir.path().join(format!("brief-{round}"));
-        let first = send(&adapter, path.to_str().unwrap());
-        adapter.logged("blocked");
-        let second = send(&adapter, "second");
-        // The adapter responds to this itself, after it has read the request before.
-        adapter.ask("OPTIONS /.well-known/muster-probe", "", b"");
-        fs::write(path, "").unwrap();
-        outcome(first).and(outcome(second)).is_some()
-    };
-    assert!((0..200).any(waits));
+    // However they race, exactly those run that were taken before the tickets ended, and one at a time.
+    let mut served = Vec::new();
+    for round in 0..10 {
+        let mut direct = Direct::open(&adapter, "secret");
+        let events: Vec<_> = (0..30).map(|number| format!("r{round}-{number}")).collect();
+        let ids: Vec<_> = events.iter().map(|event| direct.send(event)).collect();
+        let mut answered: Vec<_> = (0..round).map(|_| direct.answer().unwrap().0).collect();
+        assert!(direct.is_returned(direct.next_id));
+        direct.send("late");
+        answered.extend(std::iter::from_fn(|| direct.answer()).map(|(id, _)| id));
+        assert_eq!(answered, ids[..answered.len()]);
+        assert!(ids[answered.len()..].iter().all(|id| direct.is_returned(*id)));
+        served.extend_from_slice(&events[..answered.len()]);
+    }
+    assert_eq!(seen(&adapter), served);
+
+    let mut direct = Direct::open(&adapter, "secret");
+    let (large, failing) = (direct.send("large"), direct.send("fail"));
+    assert_eq!(direct.answer(), Some((large, String::new())));
+    assert_eq!(read(direct.resume(large, "")).2.len(), 200_000);
+    let (_, error) = direct.answer().unwrap();
+    let (status, head, _) = read(direct.resume(failing, &error));
+    assert!(status == 500 && head.contains("muster-ran: 7"), "{head}");
+    adapter.logged("the reason");
+
+    // The adapter does not know of this request when it stops.
+    let path = dir.path().join("last");
+    let last = direct.send(path.to_str().unwrap());
+    adapter.logged("blocked");
+    adapter.signal_end();
+    holds_blocking(|| TcpStream::connect(("127.0.0.1", adapter.port)).is_err());
+    fs::write(path, "").unwrap();
+    assert_eq!(direct.answer().unwrap().0, last);
+    assert!(adapter.child.wait().unwrap().success());
+}
+
+#[test(needs(Need::program("python3")))]
+fn a_forked_child_runs_none_of_the_waiting_requests() {
+    let code = r#"
+import os, sys
+def handle(event, context):
+    if event == "fork" and os.fork() == 0: sys.exit()
+    return os.getpid()
+"#;
+    let (adapter, _dir) = start("handler.py", code, "1");
+    let adapter = adapter.ready();
+    let (_, parent) = adapter.post("");
+    let mut direct = Direct::open(&adapter, "secret");
+    for id in ["fork", "a", "b", "c"].map(|event| direct.send(event)) {
+        assert_eq!(direct.answer(), Some((id, format!(r#"{{"id": {id}, "body": {parent}}}"#))));
+    }
+    assert!(direct.is_returned(direct.next_id));
+}
+
+#[test(needs(Need::program("python3")))]
+fn a_handler_that_hangs_on_a_direct_request_is_restarted() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("handler.py");
+    fs::write(&file, PYTHON.replace("PAUSE", "time.sleep")).unwrap();
+    let command = ["python3", "-m", "muster_handler", file.to_str().unwrap()];
+    let adapter = Adapter::start("lines", &command, &[("MUSTER_TIMEOUT_MS", "3000")]).ready();
+    let mut direct = Direct::open(&adapter, "secret");
+    let (hanging, behind) = (direct.send("/never"), direct.send("behind"));
+    adapter.logged("blocked");
+    let (status, head, _) = read(direct.resume(hanging, ""));
+    assert!(status == 504 && head.contains("muster-loading") && direct.is_returned(behind), "{head}");
+    assert_eq!(adapter.ask("GET /.well-known/muster-loaded", "", b"").0, 204);
+
+    // Nodes of earlier releases send requests ahead to the adapter.
+    let _slow = send(&adapter, "/never");
+    adapter.logged("blocked");
+    assert_eq!(outcome(send(&adapter, "behind")), None);
 }
 
 #[test(needs(Need::program("python3")))]
@@ -126,4 +229,5 @@ fn a_handler_whose_wrapper_closes_the_tickets_reports_nothing() {
     let adapter = Adapter::start("lines", &command, &[]).ready();
     let (status, head, _) = read(send(&adapter, "a"));
     assert!(status == 200 && !head.contains("muster-ran"), "{head}");
+    assert_eq!(adapter.ask("POST /.well-known/muster-loaded", "Muster-Direct: open a\r\n", b"").0, 501);
 }

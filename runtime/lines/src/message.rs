@@ -4,9 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use data_encoding::BASE64;
-use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
-use muster_runtime::{Failure, Response};
+use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -14,37 +12,29 @@ const USUAL_HEAD_BYTES: usize = 768;
 
 /// A request, for the program.
 #[derive(Debug, Serialize)]
-struct Call<'a> {
+pub struct Call<'a> {
     id: u64,
-    /// Whether the program must take a [ticket](crate::pending) first.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    ticket: bool,
     method: &'a str,
     path: &'a str,
     query: &'a str,
     headers: BTreeMap<&'a str, Cow<'a, str>>,
-    #[serde(flatten)]
-    body: CallBody<'a>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "snake_case")]
-enum CallBody<'a> {
-    Body(&'a str),
+    #[serde(skip_serializing_if = "Option::is_none")]
+    body: Option<&'a str>,
     /// A body that is not UTF-8.
-    BodyBase64(String),
+    #[serde(skip_serializing_if = "Option::is_none")]
+    body_base64: Option<String>,
 }
 
 /// What the program writes: an answer, or that it has loaded.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct ProgramMessage {
-    pub(crate) id: Option<u64>,
+pub struct ProgramMessage {
+    pub id: Option<u64>,
     #[serde(default)]
-    pub(crate) ready: bool,
-    /// With `ready`: it takes tickets.
+    pub ready: bool,
+    /// With `ready`: it takes [tickets](crate::direct).
     #[serde(default)]
-    pub(crate) tickets: bool,
+    pub tickets: bool,
     status: Option<u16>,
     #[serde(default)]
     headers: BTreeMap<String, OneOrMore>,
@@ -57,8 +47,15 @@ pub(crate) struct ProgramMessage {
 
 /// Only the id of a message, whose other fields may be invalid.
 #[derive(Debug, Deserialize)]
-pub(crate) struct MessageId {
-    pub(crate) id: u64,
+pub struct MessageId {
+    pub id: u64,
+}
+
+/// Why an answer is no response. The text is for the log alone.
+#[derive(Debug, PartialEq, Eq)]
+pub enum NoResponse {
+    Failed(String),
+    Invalid(String),
 }
 
 #[derive(Debug, Deserialize)]
@@ -68,46 +65,45 @@ enum OneOrMore {
     More(Vec<String>),
 }
 
-/// The line for a request, with its line break.
-pub(crate) fn line(id: u64, ticket: bool, head: &Parts, body: &[u8]) -> Vec<u8> {
-    let call = Call {
-        id,
-        ticket,
-        method: head.method.as_str(),
-        path: head.uri.path(),
-        query: head.uri.query().unwrap_or_default(),
-        headers: head.headers.keys().map(|name| (name.as_str(), joined(&head.headers, name))).collect(),
-        body: match std::str::from_utf8(body) {
-            Ok(text) => CallBody::Body(text),
-            Err(_) => CallBody::BodyBase64(BASE64.encode(body)),
-        },
-    };
-    let mut line = Vec::with_capacity(USUAL_HEAD_BYTES + body.len());
-    serde_json::to_writer(&mut line, &call).expect("texts and numbers always serialize");
-    line.push(b'\n');
-    line
-}
-
-fn joined<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Cow<'h, str> {
-    let separator = if name == header::COOKIE { "; " } else { ", " };
-    let values = headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
-    values.reduce(|all, value| all + separator + value).unwrap_or_default()
-}
-
-/// The response for an answer. If the answer is invalid or the function has failed, the reason goes to the log alone.
-pub(crate) fn response(answer: Result<ProgramMessage, String>) -> Result<Response, Failure> {
-    if let Ok(ProgramMessage { error: Some(error), .. }) = &answer {
-        eprintln!("{error}");
-        return Err(Failure::new(StatusCode::INTERNAL_SERVER_ERROR, "the function failed; its log says why"));
+impl<'a> Call<'a> {
+    /// `target` is the path with its query. The names of `headers` are in lower case.
+    pub fn new(
+        method: &'a str,
+        target: &'a str,
+        headers: impl Iterator<Item = (&'a str, &'a [u8])>,
+        body: &'a [u8],
+    ) -> Self {
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let mut joined = BTreeMap::<_, Cow<'_, str>>::new();
+        for (name, value) in headers {
+            let value = String::from_utf8_lossy(value);
+            let separator = if name == header::COOKIE { "; " } else { ", " };
+            joined.entry(name).and_modify(|all| all.to_mut().extend([separator, &value])).or_insert(value);
+        }
+        let text = str::from_utf8(body).ok();
+        let body_base64 = text.is_none().then(|| BASE64.encode(body));
+        Call { id: 0, method, path, query, headers: joined, body: text, body_base64 }
     }
-    answer.and_then(ProgramMessage::checked).map_err(|problem| {
-        eprintln!("the function's response is invalid: {problem}");
-        Failure::new(StatusCode::BAD_GATEWAY, "the function's response is invalid; its log says why")
-    })
+
+    /// Appends its line, with the line break.
+    pub fn write(self, id: u64, output: &mut Vec<u8>) {
+        output.reserve(USUAL_HEAD_BYTES + self.body.or(self.body_base64.as_deref()).map_or(0, str::len));
+        serde_json::to_writer(&mut *output, &Call { id, ..self })
+            .expect("texts and numbers always serialize");
+        output.push(b'\n');
+    }
 }
 
 impl ProgramMessage {
-    fn checked(self) -> Result<Response, String> {
+    /// The response has no `Content-Length`.
+    pub fn into_response(self) -> Result<Response<Vec<u8>>, NoResponse> {
+        match self.error {
+            Some(error) => Err(NoResponse::Failed(error)),
+            None => self.checked().map_err(NoResponse::Invalid),
+        }
+    }
+
+    fn checked(self) -> Result<Response<Vec<u8>>, String> {
         let body = self.body.as_deref().map(RawValue::get);
         let (body, kind) = match (body, self.body_base64) {
             (Some(_), Some(_)) => return Err("it has both `body` and `body_base64`".to_owned()),
@@ -122,7 +118,7 @@ impl ProgramMessage {
             }
             (Some(value), None) => (value.as_bytes().to_vec(), "application/json"),
         };
-        let mut response = Response::new(body.into());
+        let mut response = Response::new(body);
         if let Some(status) = self.status {
             let status = StatusCode::from_u16(status).ok().filter(|status| !status.is_informational());
             *response.status_mut() = status.ok_or("`status` must be between 200 and 999")?;
@@ -139,11 +135,16 @@ impl ProgramMessage {
             };
             for value in values {
                 let value = HeaderValue::from_str(&value).map_err(|_| invalid(()))?;
-                response.headers_mut().append(parsed.clone(), value);
+                response
+                    .headers_mut()
+                    .try_append(parsed.clone(), value)
+                    .map_err(|_| "it has too many `headers`")?;
             }
         }
         if !kind.is_empty() && !response.headers().contains_key(header::CONTENT_TYPE) {
-            response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+            let inserted =
+                response.headers_mut().try_insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+            inserted.map_err(|_| "it has too many `headers`")?;
         }
         Ok(response)
     }
@@ -151,29 +152,29 @@ impl ProgramMessage {
 
 #[cfg(test)]
 mod tests {
-    use http::Request;
-    use http_body_util::BodyExt;
-
     use super::*;
+
+    fn response(line: &str) -> Result<Response<Vec<u8>>, NoResponse> {
+        serde_json::from_str::<ProgramMessage>(line).unwrap().into_response()
+    }
 
     #[test]
     fn a_request_is_one_line() {
-        let request =
-            Request::post("/a/b?c=%0A").header("x-a", "1").header("x-a", "2").header("cookie", "a=b");
-        let (head, ()) = request.body(()).unwrap().into_parts();
+        let headers = [("x-a", &b"1"[..]), ("cookie", b"a=b"), ("x-a", b"2"), ("cookie", b"c=d")];
         for (body, field) in
             [(&b"two\nlines"[..], r#""body":"two\nlines""#), (b"\xff\n", r#""body_base64":"/wo=""#)]
         {
-            let line = String::from_utf8(line(7, false, &head, body)).unwrap();
+            let mut line = Vec::new();
+            Call::new("POST", "/a/b?c=%0A", headers.into_iter(), body).write(7, &mut line);
             let want = format!(
-                r#"{{"id":7,"method":"POST","path":"/a/b","query":"c=%0A","headers":{{"cookie":"a=b","x-a":"1, 2"}},{field}}}"#
+                r#"{{"id":7,"method":"POST","path":"/a/b","query":"c=%0A","headers":{{"cookie":"a=b; c=d","x-a":"1, 2"}},{field}}}"#
             );
-            assert_eq!(line, want + "\n");
+            assert_eq!(String::from_utf8(line).unwrap(), want + "\n");
         }
     }
 
-    #[tokio::test]
-    async fn answers_become_responses() {
+    #[test]
+    fn answers_become_responses() {
         for (line, status, kind, body) in [
             (r#"{"id":1}"#, 200, "", ""),
             (r#"{"id":1,"body":"hi"}"#, 200, "text/plain; charset=utf-8", "hi"),
@@ -192,29 +193,28 @@ mod tests {
                 "a",
             ),
         ] {
-            let response = response(Ok(serde_json::from_str(line).unwrap())).unwrap();
-            let (head, content) = response.into_parts();
+            let (head, content) = response(line).unwrap().into_parts();
             let found = head.headers.get("content-type").map_or("", |kind| kind.to_str().unwrap());
             assert_eq!((head.status.as_u16(), found), (status, kind), "{line}");
             assert!(!head.headers.contains_key("content-length"), "{line}");
-            assert_eq!(content.collect().await.unwrap().to_bytes(), body, "{line}");
+            assert_eq!(content, body.as_bytes(), "{line}");
         }
     }
 
     #[test]
-    fn invalid_answers_are_failures_without_details() {
-        for (line, status) in [
-            (r#"{"id":1,"error":"secret"}"#, 500),
-            (r#"{"id":1,"status":99}"#, 502),
-            (r#"{"id":1,"status":100}"#, 502),
-            (r#"{"id":1,"body":"a","body_base64":"aGk="}"#, 502),
-            (r#"{"id":1,"body_base64":"?"}"#, 502),
-            (r#"{"id":1,"headers":{"a b":"c"}}"#, 502),
-            (r#"{"id":1,"headers":{"a":"b\nc: d"}}"#, 502),
+    fn errors_and_invalid_answers_are_no_responses() {
+        assert_eq!(response(r#"{"id":1,"error":"why"}"#).unwrap_err(), NoResponse::Failed("why".into()));
+        let many: BTreeMap<_, _> = (0..40_000).map(|number| (format!("a{number}"), "")).collect();
+        for line in [
+            &*serde_json::json!({"id": 1, "headers": many}).to_string(),
+            r#"{"id":1,"status":99}"#,
+            r#"{"id":1,"status":100}"#,
+            r#"{"id":1,"body":"a","body_base64":"aGk="}"#,
+            r#"{"id":1,"body_base64":"?"}"#,
+            r#"{"id":1,"headers":{"a b":"c"}}"#,
+            r#"{"id":1,"headers":{"a":"b\nc: d"}}"#,
         ] {
-            let failure = response(Ok(serde_json::from_str(line).unwrap())).unwrap_err();
-            assert_eq!(failure.status().as_u16(), status, "{line}");
-            assert!(!format!("{failure:?}").contains("secret"));
+            assert!(matches!(response(line), Err(NoResponse::Invalid(_))), "{line}");
         }
     }
 }
