@@ -2,7 +2,9 @@
 
 use std::hash::{BuildHasher, Hash, RandomState};
 use std::num::NonZero;
-use std::sync::LazyLock;
+use std::ops::Deref;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use parking_lot::{Mutex, MutexGuard};
 
@@ -26,10 +28,90 @@ pub struct Striped<T> {
     hasher: RandomState,
 }
 
+/// A sum to which each worker adds in a cache line of its own. It is small until a worker uses it.
+#[derive(Debug, Default)]
+pub struct Counter {
+    others: AtomicU64,
+    workers: OnceLock<Box<[Alone<AtomicU64>]>>,
+}
+
+/// A reference for one thread. Its clones do not write to the reference count that all threads share.
+#[derive(Debug)]
+pub struct Local<T: ?Sized>(Arc<Alone<Arc<T>>>);
+
+/// A [`Local`] for each worker, and one for all other threads.
+#[derive(Debug)]
+pub struct Locals<T: ?Sized>(Box<[Local<T>]>);
+
 /// Has its cache lines to itself.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-struct Shard<T>(Mutex<T>);
+struct Alone<T>(T);
+
+type Shard<T> = Alone<Mutex<T>>;
+
+fn own<T>(values: &[T], home: Home) -> &T {
+    values.get(home.0).unwrap_or_else(|| &values[home.0 % values.len()])
+}
+
+impl Counter {
+    #[inline]
+    pub fn add(&self, count: u64) {
+        let home = Home::current();
+        let workers = || self.workers.get_or_init(|| (0..=*CORES).map(|_| Alone::default()).collect());
+        let part = if home.is_worker() { &own(workers(), home).0 } else { &self.others };
+        part.fetch_add(count, Relaxed);
+    }
+
+    /// The parts are read one by one. So a sum that also falls can be below zero, which wraps around.
+    #[inline]
+    pub fn subtract(&self, count: u64) {
+        self.add(count.wrapping_neg());
+    }
+
+    pub fn get(&self) -> u64 {
+        self.parts().map(|part| part.load(Relaxed)).fold(0, u64::wrapping_add)
+    }
+
+    /// Returns the sum, and begins again.
+    pub fn take(&self) -> u64 {
+        self.parts().map(|part| part.swap(0, Relaxed)).fold(0, u64::wrapping_add)
+    }
+
+    fn parts(&self) -> impl Iterator<Item = &AtomicU64> {
+        self.workers.get().into_iter().flatten().map(|part| &part.0).chain([&self.others])
+    }
+}
+
+impl<T: ?Sized> Local<T> {
+    pub fn new(shared: Arc<T>) -> Self {
+        Local(Arc::new(Alone(shared)))
+    }
+}
+
+impl<T: ?Sized> Clone for Local<T> {
+    fn clone(&self) -> Self {
+        Local(Arc::clone(&self.0))
+    }
+}
+
+impl<T: ?Sized> Deref for Local<T> {
+    type Target = Arc<T>;
+
+    fn deref(&self) -> &Arc<T> {
+        &self.0.0
+    }
+}
+
+impl<T: ?Sized> Locals<T> {
+    pub fn new(shared: &Arc<T>) -> Self {
+        Locals((0..=*CORES).map(|_| Local::new(Arc::clone(shared))).collect())
+    }
+
+    pub fn local(&self) -> &Local<T> {
+        own(&self.0, Home::current())
+    }
+}
 
 impl<T> PerWorker<T> {
     /// Locks the value of this thread.
@@ -38,7 +120,7 @@ impl<T> PerWorker<T> {
     }
 
     pub fn of(&self, home: Home) -> MutexGuard<'_, T> {
-        self.0.get(home.0).unwrap_or_else(|| &self.0[home.0 % self.0.len()]).0.lock()
+        own(&self.0, home).0.lock()
     }
 
     /// Locks the values one by one, always in the same order.
@@ -83,6 +165,22 @@ mod tests {
             *counts.of(Home(worker)) += 1;
         }
         assert_eq!(counts.all().map(|count| *count).collect::<Vec<_>>(), vec![2; *CORES + 1]);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_counter_adds_up_what_all_threads_have_counted() {
+        let counter = Arc::new(Counter::default());
+        counter.add(5);
+        assert!(counter.workers.get().is_none());
+        let workers = [(); 2].map(|()| crate::workers::least_used().unwrap());
+        for worker in &workers {
+            let counter = Arc::clone(&counter);
+            worker.spawn(async move { counter.subtract(2) }).await.unwrap();
+        }
+        assert_eq!(
+            [counter.others.load(Relaxed), counter.get(), counter.take(), counter.get()],
+            [5, 1, 1, 0]
+        );
     }
 
     #[test]
