@@ -1,6 +1,6 @@
 //! What the gateway needs from the rest of the node.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use muster_api::ErrorCode;
@@ -16,8 +16,14 @@ pub use futures_util::future::BoxFuture;
 
 /// The replicated state as this node knows it, and whether the node may rely on it.
 pub trait ControlPlane: Send + Sync + 'static {
-    /// An immutable snapshot. Called several times per request, so it must be cheap.
+    /// An immutable snapshot.
     fn state(&self) -> Arc<ClusterState>;
+
+    /// Whether [`state`](Self::state) would return this one. Called twice per request, so it should write no shared memory.
+    fn is_current(&self, state: &Weak<ClusterState>) -> bool {
+        // The weak reference keeps other states from getting the same address.
+        Arc::as_ptr(&self.state()) == state.as_ptr()
+    }
 
     /// The cluster's time, for comparison with times in the state. The host's clock may be wrong.
     fn now(&self) -> Timestamp;

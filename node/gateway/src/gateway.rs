@@ -1,7 +1,7 @@
 //! The gateway of one node: its parts, and what the rest of the node sees of them.
 
 use std::net::IpAddr;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use muster_api::ErrorCode;
 use muster_core::functions::{Callee, InvalidSpec, Spec};
 use muster_core::observation::{QueueLoad, VersionCalls};
 use muster_net::PeerClient;
-use muster_net::shards::PerWorker;
+use muster_net::shards::{Locals, PerWorker};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use tokio::sync::Notify;
@@ -18,6 +18,7 @@ use tokio::sync::Notify;
 use crate::admission::admit::{called_name, called_path};
 use crate::admission::aliases::AliasCalls;
 use crate::admission::anonymous::AnonymousLimits;
+use crate::admission::kept::KeptDecisions;
 use crate::admission::key_uses::KeyUses;
 use crate::config::Config;
 use crate::deps::{ControlPlane, Meter};
@@ -44,6 +45,9 @@ pub struct Gateway {
     pub(crate) instances: Instances,
     pub(crate) remote: RemoteGateways,
     pub(crate) metrics: Arc<Metrics>,
+    /// For requests to keep.
+    pub(crate) local_metrics: Locals<Metrics>,
+    pub(crate) kept: KeptDecisions,
     pub(crate) ids: InvocationIds,
     pub(crate) anonymous: Arc<AnonymousLimits>,
     pub(crate) alias_calls: AliasCalls,
@@ -67,6 +71,8 @@ impl Gateway {
         Arc::new(Gateway {
             instances: Instances::new(&config, meter, Arc::clone(&metrics), peers.simulated()),
             remote: RemoteGateways::new(&config, Arc::clone(&control), peers),
+            local_metrics: Locals::new(&metrics),
+            kept: KeptDecisions::default(),
             ids: InvocationIds::default(),
             anonymous: AnonymousLimits::new(&config),
             alias_calls: AliasCalls::default(),
@@ -160,9 +166,10 @@ impl Gateway {
         self.metrics.ended(function, &summary, &ended);
     }
 
-    /// Turns tracing on. Only the first call has an effect.
+    /// Turns tracing on. Only the first call has an effect. It must come before the first request.
     pub fn trace_with(&self, tracer: Tracer) {
         self.tracer.get_or_init(|| Arc::new(tracer));
+        self.metrics.is_tracing.store(true, Relaxed);
     }
 }
 

@@ -104,6 +104,7 @@ impl Rechecks {
 fn clean_up(gateway: &Gateway, state: &ClusterState, tick: u64) {
     let expired = gateway.instances.promised.expire(Duration::from_millis(gateway.config.token_ttl_ms));
     gateway.metrics.tokens_expired.fetch_add(expired as u64, Relaxed);
+    gateway.kept.forget_outdated(&*gateway.control);
     if tick % KEEP_WARM_EVERY == 1 && state.nodes.iter().count() <= KEEP_WARM_NODES_MAX {
         gateway.remote.keep_warm(state, gateway.config.node);
     }

@@ -1,7 +1,7 @@
 //! The replicated state, as the gateway reads it.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use muster_consensus::Consensus;
@@ -29,6 +29,10 @@ pub(crate) struct ReplicatedControlPlane {
 impl ControlPlane for ReplicatedControlPlane {
     fn state(&self) -> Arc<ClusterState> {
         self.consensus.cluster_state()
+    }
+
+    fn is_current(&self, state: &Weak<ClusterState>) -> bool {
+        self.consensus.with_state(|current| std::ptr::eq(current, state.as_ptr()))
     }
 
     fn now(&self) -> Timestamp {

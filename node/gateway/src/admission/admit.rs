@@ -15,11 +15,13 @@ use muster_core::ids::{AccountName, AliasName, FunctionName, NAME_MAX};
 use muster_core::references::Owner;
 use muster_core::units::Timestamp;
 use muster_core::{ClusterState, Rejection};
+use muster_net::shards::Local;
 
 use crate::admission::aliases::{AliasCalls, Sender};
 use crate::admission::credential::Credential;
 use crate::admission::webhook::{SignatureCheck, is_signed, unsigned};
 use crate::config::Config;
+use crate::deps::ControlPlane;
 use crate::error::{ErrorKind, InvocationError, Refusal, SOON_S};
 use crate::headers::api_key::no_api_key;
 use crate::headers::prefix::PREFIX;
@@ -45,7 +47,7 @@ pub(crate) struct AdmittedRequest {
     pub(crate) owner: Owner,
     /// The alias that was called. Another of its versions can serve the request, too.
     pub(crate) alias: Option<AliasName>,
-    pub(crate) spec: Arc<Spec>,
+    pub(crate) spec: Local<Spec>,
     /// What follows the function's name: path and query as the function sees them.
     pub(crate) target: Uri,
     /// Set if the request must have a valid signature.
@@ -53,18 +55,17 @@ pub(crate) struct AdmittedRequest {
     pub(crate) checked: PermissionCheck,
 }
 
-/// The state and the time at which permissions were checked. Another check with the same two has the same result.
-#[derive(Default)]
-pub(crate) struct PermissionCheck(Option<(Weak<ClusterState>, Timestamp)>);
+/// The state with which permissions were checked, and the last moment at which another check would have the same result.
+#[derive(Clone, Default)]
+pub(crate) struct PermissionCheck(Option<Arc<(Weak<ClusterState>, Timestamp)>>);
 
 impl PermissionCheck {
-    pub(crate) fn new(state: &Arc<ClusterState>, now: Timestamp) -> Self {
-        PermissionCheck(Some((Arc::downgrade(state), now)))
+    pub(crate) fn new(state: &Arc<ClusterState>, until: Timestamp) -> Self {
+        PermissionCheck(Some(Arc::new((Arc::downgrade(state), until))))
     }
 
-    pub(crate) fn is_for(&self, state: &Arc<ClusterState>, now: Timestamp) -> bool {
-        // The weak reference keeps other states from getting the same address.
-        self.0.as_ref().is_some_and(|(checked, at)| checked.as_ptr() == Arc::as_ptr(state) && *at == now)
+    pub(crate) fn holds(&self, control: &dyn ControlPlane) -> bool {
+        self.0.as_deref().is_some_and(|(state, until)| control.is_current(state) && control.now() <= *until)
     }
 }
 
@@ -80,9 +81,7 @@ pub(crate) fn admit(
 ) -> Result<AdmittedRequest, InvocationError> {
     let caller = credential.map(|credential| credential.account(state, now)).transpose()?;
     let instance_key = credential.and_then(Credential::instance_key);
-    let path = head.uri.path_and_query().map_or("", PathAndQuery::as_str);
-    let (called, target) = split(path);
-    let (name, qualifier) = split_version(called);
+    let (name, qualifier) = split_version(called(head.uri.path()));
     let refused = |error: InvocationError| match error.kind {
         ErrorKind::Unauthenticated => no_key(&head.headers),
         _ => error,
@@ -107,24 +106,7 @@ pub(crate) fn admit(
     };
     check(version).map_err(refused)?;
     check_calls(state, instance_key, &function)?;
-    if head.method == Method::CONNECT {
-        return Err(InvocationError::not_started(ErrorKind::Malformed, "functions do not support CONNECT"));
-    }
-    if head.headers.get(SERVICE_WORKER).is_some_and(|kind| kind == "script") && !target.starts_with('/') {
-        let detail = "a service worker needs a path below its function, such as `/function/NAME/worker.js`: at this one, it would \
-                      get the requests to other functions too";
-        return Err(InvocationError::not_started(ErrorKind::Malformed, detail));
-    }
-    if target.len() > TARGET_MAX_BYTES {
-        let detail = format!("the path and query are longer than {TARGET_MAX_BYTES} bytes");
-        return Err(InvocationError::not_started(ErrorKind::Malformed, detail));
-    }
-    let malformed = |_| InvocationError::not_started(ErrorKind::Malformed, "the path is not valid");
-    let target = match target.is_empty() {
-        true => PathAndQuery::from_static("/"),
-        false if target.starts_with('/') => PathAndQuery::try_from(target).map_err(malformed)?,
-        false => PathAndQuery::try_from(format!("/{target}")).map_err(malformed)?,
-    };
+    let target = target_of(head)?;
     let callee = Callee { function, version };
     let Some(called) = known.called(version).filter(|_| version.is_some() || qualifier.is_none()) else {
         return Err(no_version(&callee.function, qualifier.unwrap_or_default()));
@@ -136,13 +118,7 @@ pub(crate) fn admit(
         };
         state.check_package(&callee.function, called.version).map_err(removed)?;
     }
-    let body_max_bytes = config.body_limit(&called.version.spec);
-    let length = head.headers.get(CONTENT_LENGTH).and_then(|v| v.to_str().ok()).and_then(|v| v.parse().ok());
-    if length.is_some_and(|length: u64| length > body_max_bytes) {
-        let detail =
-            format!("the request's body exceeds the limit of {body_max_bytes} bytes (`body_max_bytes`)");
-        return Err(InvocationError::not_started(ErrorKind::BodyTooLarge, detail));
-    }
+    check_length(head, config, &called.version.spec)?;
     if called.version.spec.protocol == Protocol::Lambda
         && let Some(caller) = caller
         && !state.allows(caller, Action::Invoke, &callee.function)
@@ -176,10 +152,44 @@ pub(crate) fn admit(
         account: caller.unwrap_or(&known.owner).clone(),
         callee,
         alias: alias.map(|(name, _)| name.clone()),
-        spec: Arc::clone(&called.version.spec),
-        target: Uri::from(target),
+        spec: Local::new(Arc::clone(&called.version.spec)),
+        target,
         checked: PermissionCheck::default(),
     })
+}
+
+/// The path and query for the function, unless no function may get such a request.
+pub(super) fn target_of(head: &Parts) -> Result<Uri, InvocationError> {
+    let (_, target) = split(head.uri.path_and_query().map_or("", PathAndQuery::as_str));
+    if head.method == Method::CONNECT {
+        return Err(InvocationError::not_started(ErrorKind::Malformed, "functions do not support CONNECT"));
+    }
+    if !target.starts_with('/') && head.headers.get(SERVICE_WORKER).is_some_and(|kind| kind == "script") {
+        let detail = "a service worker needs a path below its function, such as `/function/NAME/worker.js`: at this one, it would \
+                      get the requests to other functions too";
+        return Err(InvocationError::not_started(ErrorKind::Malformed, detail));
+    }
+    if target.len() > TARGET_MAX_BYTES {
+        let detail = format!("the path and query are longer than {TARGET_MAX_BYTES} bytes");
+        return Err(InvocationError::not_started(ErrorKind::Malformed, detail));
+    }
+    let malformed = |_| InvocationError::not_started(ErrorKind::Malformed, "the path is not valid");
+    Ok(Uri::from(match target.is_empty() {
+        true => PathAndQuery::from_static("/"),
+        false if target.starts_with('/') => PathAndQuery::try_from(target).map_err(malformed)?,
+        false => PathAndQuery::try_from(format!("/{target}")).map_err(malformed)?,
+    }))
+}
+
+pub(super) fn check_length(head: &Parts, config: &Config, spec: &Spec) -> Result<(), InvocationError> {
+    let body_max_bytes = config.body_limit(spec);
+    let length = head.headers.get(CONTENT_LENGTH).and_then(|v| v.to_str().ok()).and_then(|v| v.parse().ok());
+    if length.is_some_and(|length: u64| length > body_max_bytes) {
+        let detail =
+            format!("the request's body exceeds the limit of {body_max_bytes} bytes (`body_max_bytes`)");
+        return Err(InvocationError::not_started(ErrorKind::BodyTooLarge, detail));
+    }
+    Ok(())
 }
 
 /// The function of a request that was refused although the caller may invoke the function.
@@ -518,15 +528,5 @@ mod tests {
         assert_eq!(apply(1, commands), [Ok(()), Ok(()), Ok(())]);
         let revoke = accounts::Command::Revoke { account: name("manager"), pattern: "f".parse().unwrap() };
         assert_eq!(apply(2, vec![Command::Accounts(revoke)]), [Ok(()), Err(ErrorKind::Forbidden), Ok(())]);
-    }
-
-    #[test]
-    fn a_check_holds_only_for_its_state_and_time() {
-        let mut state = Arc::new(ClusterState::default());
-        let checked = PermissionCheck::new(&state, Timestamp(1));
-        assert!(checked.is_for(&state, Timestamp(1)));
-        assert!(!checked.is_for(&state, Timestamp(2)), "the key may have expired");
-        Arc::make_mut(&mut state).clock = Timestamp(1);
-        assert!(!checked.is_for(&state, Timestamp(1)), "the key may have been revoked");
     }
 }

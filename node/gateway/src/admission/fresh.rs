@@ -24,6 +24,9 @@ pub(crate) async fn admit_fresh(
     gateway.renew_lease(needs).await?;
     let credential = Credential::of(&head.headers)?;
     let credential = credential.as_ref();
+    if let Some(admitted) = gateway.kept.admit(&*gateway.control, &gateway.config, head, credential) {
+        return Ok(admitted);
+    }
     let state = permissions(gateway, credential.and_then(Credential::key));
     let admit = |state: &Arc<ClusterState>| {
         let now = gateway.control.now();
@@ -39,6 +42,10 @@ pub(crate) async fn admit_fresh(
         }?;
         if let Some((by, account)) = credential.and_then(|credential| credential.acting(state, now)) {
             gateway.key_uses.note_acting(state, by, account);
+        }
+        // A request that is committed changes the state.
+        if !matches!(needs, Needs::Quorum) {
+            gateway.kept.keep(state, now, head, &admitted);
         }
         admitted.checked = PermissionCheck::new(state, now);
         Ok::<_, InvocationError>(admitted)

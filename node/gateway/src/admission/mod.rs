@@ -6,6 +6,7 @@ pub(crate) mod anonymous;
 pub(crate) mod cors;
 pub(crate) mod credential;
 pub(crate) mod fresh;
+pub(crate) mod kept;
 pub(crate) mod key_uses;
 pub(crate) mod lease;
 mod max_forwards;

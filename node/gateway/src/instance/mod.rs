@@ -30,6 +30,7 @@ use crate::instance::jobs::Company;
 use crate::instance::pause::PauseState;
 use crate::instance::sessions::Sessions;
 use crate::limits::Removal;
+use crate::queue::pool::Slots;
 use crate::units::Units;
 
 pub(crate) struct Instance {
@@ -54,6 +55,7 @@ pub(crate) struct Instance {
     pub(crate) connection_token: Option<ConnectionToken>,
     /// Cancelled when the instance is removed. Requests that still run on it get no response.
     pub(crate) removal: Arc<Removal>,
+    pub(crate) slots: Slots,
     /// Notified when its last slot becomes free.
     pub(crate) idle: Notify,
     pub(crate) health: Health,

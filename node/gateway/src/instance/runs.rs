@@ -6,19 +6,21 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use muster_core::ids::{FunctionName, InstanceId};
-use muster_net::shards::PerWorker;
+use muster_net::shards::{Local, Locals, PerWorker};
 use muster_net::workers::Home;
 
 /// The most attempts that a node remembers: 3 MiB. The busiest functions lose theirs first.
 const RUNS_MAX: usize = 65_536;
+/// A worker counts this many attempts in advance, because all workers share the count.
+const COUNTED_AT_ONCE: usize = 64;
 /// How long after the end of an attempt its output may still be on the way from the instance.
 const GRACE_NS: u64 = 250_000_000;
 /// The end of an attempt that still runs.
 const RUNNING: u64 = u64::MAX;
 
 /// Clones share the same state.
-#[derive(Clone, Debug, Default)]
-pub struct Runs(Arc<Shared>);
+#[derive(Clone, Debug)]
+pub struct Runs(Arc<Shared>, Arc<Locals<Shared>>);
 
 #[derive(Debug, Default)]
 struct Shared {
@@ -32,6 +34,7 @@ struct Recent {
     /// Ordered by `number`.
     by_function: HashMap<FunctionName, VecDeque<Run>>,
     next_number: u64,
+    counted_ahead: usize,
 }
 
 /// One attempt. Times are nanoseconds since 1970 by the host's clock, like those of log lines.
@@ -46,10 +49,18 @@ struct Run {
 
 /// An attempt that ends when this is dropped.
 pub(crate) struct RunGuard {
-    runs: Runs,
+    runs: Local<Shared>,
     home: Home,
     function: FunctionName,
     number: u64,
+}
+
+impl Default for Runs {
+    fn default() -> Self {
+        let shared = Arc::default();
+        let locals = Arc::new(Locals::new(&shared));
+        Runs(shared, locals)
+    }
 }
 
 impl Runs {
@@ -86,13 +97,17 @@ impl Runs {
         let mut recent = self.0.recent.of(home);
         let number = recent.next_number;
         recent.next_number += 1;
-        self.0.count.fetch_add(1, Relaxed);
+        if recent.counted_ahead == 0 {
+            recent.counted_ahead = COUNTED_AT_ONCE;
+            self.0.count.fetch_add(COUNTED_AT_ONCE, Relaxed);
+        }
+        recent.counted_ahead -= 1;
         let run = Run { number, invocation, instance, began_ns, ended_ns: RUNNING };
         match recent.by_function.get_mut(function) {
             Some(runs) => runs.push_back(run),
             None => drop(recent.by_function.insert(function.clone(), [run].into())),
         }
-        Some(RunGuard { runs: self.clone(), home, function: function.clone(), number })
+        Some(RunGuard { runs: self.1.local().clone(), home, function: function.clone(), number })
     }
 
     fn visit(&self, function: &FunctionName, mut visit: impl FnMut(&Run)) {
@@ -110,9 +125,10 @@ impl Runs {
         if count < RUNS_MAX {
             return;
         }
-        let large = count / all.iter().map(|recent| recent.by_function.len()).sum::<usize>() / 2;
+        let large = count / all.iter().map(|recent| recent.by_function.len()).sum::<usize>().max(1) / 2;
         let mut kept = 0;
         for recent in &mut all {
+            recent.counted_ahead = 0;
             recent.by_function.retain(|_, runs| {
                 if runs.len() >= large {
                     let first_kept = runs.get(runs.len().div_ceil(2)).map_or(u64::MAX, |run| run.number);
@@ -129,7 +145,7 @@ impl Runs {
 
 impl Drop for RunGuard {
     fn drop(&mut self) {
-        if let Some(runs) = self.runs.0.recent.of(self.home).by_function.get_mut(&self.function)
+        if let Some(runs) = self.runs.recent.of(self.home).by_function.get_mut(&self.function)
             && let Some(run) = runs.iter_mut().rfind(|run| run.number == self.number)
         {
             run.ended_ns = now_ns();
@@ -191,7 +207,7 @@ mod tests {
         for id in 1..=2 * RUNS_MAX {
             drop(runs.begin(&busy, InstanceId(2), &format!("{id:x}")));
         }
-        assert!(runs.0.count.load(Relaxed) <= RUNS_MAX);
+        assert!(runs.0.count.load(Relaxed) < RUNS_MAX + COUNTED_AT_ONCE);
         let known = [(&quiet, 0), (&busy, 0), (&busy, 1), (&busy, 2 * RUNS_MAX as u128)];
         assert_eq!(known.map(|(function, id)| runs.of(function, id).len()), [1, 1, 0, 1]);
     }

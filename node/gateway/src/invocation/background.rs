@@ -10,6 +10,7 @@ use http::Response;
 use http::header::CONTENT_LENGTH;
 use http::request::Parts;
 use muster_api::InvocationState;
+use muster_net::shards::Local;
 use muster_net::{Body, ClientConnection};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -216,9 +217,9 @@ impl Gateway {
         }
         summary.is_for_other_owner =
             check_owner(&self.control.state(), &request.callee.function, &request.recipient).is_err();
-        let mut timer = InvocationTimer::start(&self.metrics, summary);
+        let mut timer = InvocationTimer::start(self.local_metrics.local(), summary);
         pool.function_counts().started();
-        timer.pool = Some(Arc::clone(&pool));
+        timer.pool = Some(pool.clone());
         timer.wait = slot.as_ref().map(|_| Duration::ZERO);
         timer.function = counted_function(&self.control.state(), request.callee.function.as_str());
         match invoke_in_background(self, slot, invocation, request, body, waiter, &mut timer).await {
@@ -281,7 +282,8 @@ async fn invoke_in_background(
     let caller = Caller { account, recipient, origin: Origin::Background { is_anonymous, waiter } };
     let request =
         FunctionRequest { headers, payload: Payload::Whole(body), ..FunctionRequest::new(method, target) };
-    let mut invocation = Invocation::new(gateway, id, caller, callee, spec, request, timer.arrived);
+    let mut invocation =
+        Invocation::new(gateway, id, caller, callee, Local::new(spec), request, timer.arrived);
     invocation.recording = timer.recording.clone();
     if let Some(job) = invocation.job() {
         invocation.deadline =

@@ -67,7 +67,7 @@ impl Gateway {
         let id = self.ids.next();
         let invocation = id.as_str();
         let summary = Summary::new(invocation, &head.method, called_path(head.uri.path()));
-        let mut timer = InvocationTimer::start(&self.metrics, summary);
+        let mut timer = InvocationTimer::start(self.local_metrics.local(), summary);
         let expects_continue = head.headers.contains_key(EXPECT);
         let is_http1 = head.version < Version::HTTP_2;
         let served = invoke(self, invocation, &mut head, &mut unread, remote, client, &mut timer).await;

@@ -24,6 +24,7 @@ use muster_core::ids::{AccountName, AliasName};
 use muster_core::references::Owner;
 use muster_http1::HeaderLines;
 use muster_net::ClientConnection;
+use muster_net::shards::Local;
 use tokio::time::Instant;
 
 use self::background_request::Waiter;
@@ -45,8 +46,8 @@ struct Invocation<'a> {
     callee: Callee,
     /// The alias that a client has named. Another of its versions can serve the request, too.
     alias: Option<AliasName>,
-    spec: Arc<Spec>,
-    pool: Arc<Pool>,
+    spec: Local<Spec>,
+    pool: Local<Pool>,
     /// For a job, the end of its wait for a slot.
     deadline: Instant,
     request: FunctionRequest,
@@ -97,7 +98,7 @@ impl<'a> Invocation<'a> {
         id: &'a str,
         caller: Caller,
         callee: Callee,
-        spec: Arc<Spec>,
+        spec: Local<Spec>,
         request: FunctionRequest,
         arrived: Instant,
     ) -> Self {

@@ -6,6 +6,7 @@ use muster_core::access::Via;
 use muster_core::accounts::NO_KEY;
 use muster_core::functions::Callee;
 use muster_core::ids::{KeyId, NodeId};
+use muster_net::shards::Local;
 use tokio::time::Instant;
 
 use super::background_request::Waiter;
@@ -16,9 +17,9 @@ use crate::admission::fresh::permissions;
 use crate::admission::lease::Needs;
 use crate::error::InvocationError;
 use crate::gateway::Gateway;
-use crate::queue::pool::Slot;
 use crate::queue::pool::choice::{Choice, Scope};
 use crate::queue::pool::flight::Flight;
+use crate::queue::pool::{Pool, Slot};
 
 /// How many nodes an invocation tries before it leaves the search to the queue. In a cluster of three, that is enough for
 /// both others' awake instances, and then a sleeper.
@@ -64,7 +65,7 @@ impl Invocation<'_> {
         let Some(version) = other_version(&state, function, alias, chosen, now) else { return false };
         let callee = Callee { function: function.clone(), version: Some(version) };
         let Some(called) = state.functions.called(&callee) else { return false };
-        self.spec = Arc::clone(&called.version.spec);
+        self.spec = Local::new(Arc::clone(&called.version.spec));
         self.pool = self.gateway.instances.pool(&callee);
         self.callee = callee;
         if let Origin::Client { checked, .. } = &mut self.caller.origin {
@@ -74,11 +75,15 @@ impl Invocation<'_> {
     }
 
     fn check_rights(&self) -> Result<(), InvocationError> {
+        if let Origin::Client { checked, .. } = &self.caller.origin
+            && checked.holds(&*self.gateway.control)
+        {
+            return Ok(());
+        }
         let state = permissions(self.gateway, self.caller.key());
         let (callee, now) = (&self.callee, self.gateway.control.now());
         match &self.caller.origin {
             Origin::Background { .. } => permitted(&state, Some(&self.caller.account), callee).map(drop)?,
-            Origin::Client { checked, .. } if checked.is_for(&state, now) => return Ok(()),
             Origin::Client { credential, is_signed, .. } => {
                 let via = Via::new(self.alias.as_ref(), callee.version);
                 still_admitted(&state, now, credential.as_ref(), *is_signed, &callee.function, via)?;
@@ -112,7 +117,8 @@ impl Invocation<'_> {
         loop {
             // Without a quorum no leader declares a silent node down, so a node must first show that it responds: by granting a slot.
             let may_use = |node| *guesses > 0 && control.has_quorum() && remote.avoided_until(node).is_none();
-            let (choice, mut flight) = self.pool.choose(&control.state(), config.node, scope, may_use)?;
+            let (choice, mut flight) =
+                Pool::choose(&self.pool, || control.state(), config.node, scope, may_use)?;
             let (node, is_doubtful) = match choice {
                 Choice::Local(slot) => return Some((Route::Slot(Slot::Local(slot)), flight)),
                 Choice::Node { node, is_doubtful } => (node, is_doubtful),

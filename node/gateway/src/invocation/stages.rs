@@ -70,7 +70,7 @@ pub(super) async fn admit<'a>(
         gateway.key_uses.note(key);
     }
     invocation.pool.function_counts().started();
-    timer.pool = Some(Arc::clone(&invocation.pool));
+    timer.pool = Some(invocation.pool.clone());
     Ok((invocation, unverified))
 }
 
@@ -182,7 +182,7 @@ pub(super) async fn run(
         && error.state == InvocationState::NotStarted
         && invocation.use_other_version()
     {
-        timer.pool = Some(Arc::clone(&invocation.pool));
+        timer.pool = Some(invocation.pool.clone());
         served = invocation.serve(held, &mut timer.wait).await;
     }
     served.map_err(|error| {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use muster_api::OPENFAAS_NAMESPACE;
 use muster_core::ClusterState;
+use muster_net::shards::Counter;
 use prometheus_client::metrics::MetricType;
 
 use super::histogram::{Histogram, TracedHistogram};
@@ -33,7 +34,7 @@ pub(crate) struct FunctionMetrics {
     /// Kept when the function loses its name, so that its counters continue if it is named again.
     own: OnceLock<Box<Counts>>,
     /// Invocations since the last [`name_most_used`].
-    recent: AtomicU64,
+    recent: Counter,
     /// Invocations of the last minutes. Older ones count less.
     usage: AtomicU64,
     pub(crate) anonymous: InFlight,
@@ -43,19 +44,19 @@ pub(crate) struct FunctionMetrics {
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     codes: [CodeCount; CODES_MAX],
-    other_codes: AtomicU64,
+    other_codes: Counter,
     durations: TracedHistogram,
     waits: Histogram,
     cold_starts: AtomicU64,
-    started: AtomicU64,
+    started: Counter,
 }
 
 /// A status and how often it was sent. Zero is not a status: the place is free.
 #[derive(Debug, Default)]
 struct CodeCount {
     code: AtomicU16,
-    count: AtomicU64,
-    durations: Histogram,
+    count: Counter,
+    durations: OnceLock<Box<Histogram>>,
 }
 
 /// The values of one function, or of all that are not named.
@@ -82,12 +83,12 @@ impl FunctionMetrics {
     }
 
     pub(crate) fn used(&self) {
-        self.recent.fetch_add(1, Relaxed);
+        self.recent.add(1);
     }
 
     fn update_usage(&self) {
         let before = self.usage.load(Relaxed);
-        self.usage.store(before - before.div_ceil(32) + self.recent.swap(0, Relaxed), Relaxed);
+        self.usage.store(before - before.div_ceil(32) + self.recent.take(), Relaxed);
     }
 }
 
@@ -114,21 +115,21 @@ pub(crate) fn name_most_used<'a>(functions: impl Iterator<Item = &'a FunctionMet
 
 impl Counts {
     pub(crate) fn started(&self) {
-        self.started.fetch_add(1, Relaxed);
+        self.started.add(1);
     }
 
     pub(crate) fn answered(&self, status: u16, cold_start: bool) {
         let place = self.codes.iter().find(|place| place.takes(status));
-        place.map_or(&self.other_codes, |place| &place.count).fetch_add(1, Relaxed);
+        place.map_or(&self.other_codes, |place| &place.count).add(1);
         if cold_start {
             self.cold_starts.fetch_add(1, Relaxed);
         }
     }
 
-    pub(crate) fn lasted(&self, status: u16, span: Duration, trace: Option<u128>) {
-        self.durations.observe(span, trace);
+    pub(crate) fn lasted(&self, status: u16, span: Duration, is_tracing: bool, trace: Option<u128>) {
+        self.durations.observe(span, is_tracing, trace);
         if let Some(place) = self.codes.iter().find(|place| place.takes(status)) {
-            place.durations.observe(span);
+            place.durations().observe(span);
         }
     }
 
@@ -138,17 +139,21 @@ impl Counts {
 
     /// Each status with its label, in order.
     fn by_code(&self) -> Vec<(String, u64)> {
-        let places = self.codes.iter().map(|place| (place.code.load(Relaxed), place.count.load(Relaxed)));
+        let places = self.codes.iter().map(|place| (place.code.load(Relaxed), place.count.get()));
         let mut counts: Vec<_> =
             places.filter(|(_, count)| *count > 0).map(|(code, count)| (code.to_string(), count)).collect();
         counts.sort();
-        let others = self.other_codes.load(Relaxed);
+        let others = self.other_codes.get();
         counts.extend((others > 0).then(|| (OTHER_CODES.to_owned(), others)));
         counts
     }
 }
 
 impl CodeCount {
+    fn durations(&self) -> &Histogram {
+        self.durations.get_or_init(Box::default)
+    }
+
     /// Whether this is the place of a status. A free place becomes its place.
     fn takes(&self, status: u16) -> bool {
         match self.code.load(Relaxed) {
@@ -205,12 +210,12 @@ fn encode_for_openfaas(out: &mut MetricWriter<'_>, rows: &[Row<'_>], state: &Clu
     let help = "Completed invocations that entered at this node.";
     out.counters("gateway_function_invocation_total", help, each().flat_map(by_code))?;
     let help = "Invocations that this node has admitted.";
-    let started = each().map(|(label, row)| (label, gauge(row.counts.started.load(Relaxed))));
+    let started = each().map(|(label, row)| (label, gauge(row.counts.started.get())));
     out.family("gateway_function_invocation_started", MetricType::Unknown, help, started)?;
     let help = "Time from an invocation's arrival to the end of its response.";
     let durations = each().flat_map(|(label, row)| {
-        let used = row.counts.codes.iter().filter(|place| place.count.load(Relaxed) > 0);
-        used.map(move |place| ((label, [("code", place.code.load(Relaxed))]), &place.durations))
+        let used = row.counts.codes.iter().filter(|place| place.count.get() > 0);
+        used.map(move |place| ((label, [("code", place.code.load(Relaxed))]), place.durations()))
     });
     out.family("gateway_functions_seconds", MetricType::Histogram, help, durations)?;
     let instances =

@@ -1,9 +1,10 @@
 //! Histograms of durations.
 
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::OnceLock;
 use std::time::Duration;
 
+use muster_net::shards::Counter;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::exemplar::HistogramWithExemplars;
@@ -17,39 +18,40 @@ const BUCKETS: [f64; 18] = [
 /// Counts without a lock, unlike the histograms of `prometheus_client`.
 #[derive(Debug, Default)]
 pub(super) struct Histogram {
-    counts: [AtomicU64; BUCKETS.len() + 1],
-    sum_us: AtomicU64,
+    counts: [Counter; BUCKETS.len() + 1],
+    sum_us: Counter,
 }
 
-/// Each bucket has the id of its last trace as exemplar. Only the library's own histogram can have exemplars.
-#[derive(Debug)]
-pub(super) struct TracedHistogram(HistogramWithExemplars<[(&'static str, String); 1]>);
+/// While tracing is on, each bucket has the id of its last trace as exemplar. Only the library's own histogram can have exemplars.
+#[derive(Debug, Default)]
+pub(super) struct TracedHistogram {
+    plain: Histogram,
+    traced: OnceLock<HistogramWithExemplars<[(&'static str, String); 1]>>,
+}
 
 impl Histogram {
     pub(super) fn observe(&self, span: Duration) {
         let seconds = span.as_secs_f64();
-        self.counts[BUCKETS.partition_point(|bound| *bound < seconds)].fetch_add(1, Relaxed);
-        self.sum_us.fetch_add(u64::try_from(span.as_micros()).unwrap_or(u64::MAX), Relaxed);
+        self.counts[BUCKETS.partition_point(|bound| *bound < seconds)].add(1);
+        self.sum_us.add(u64::try_from(span.as_micros()).unwrap_or(u64::MAX));
     }
 }
 
 impl TracedHistogram {
-    pub(super) fn observe(&self, span: Duration, trace: Option<u128>) {
-        self.0.observe(span.as_secs_f64(), trace.map(|id| [("trace_id", format!("{id:032x}"))]), None);
-    }
-}
-
-impl Default for TracedHistogram {
-    fn default() -> Self {
-        TracedHistogram(HistogramWithExemplars::new(BUCKETS.into_iter()))
+    pub(super) fn observe(&self, span: Duration, is_tracing: bool, trace: Option<u128>) {
+        if !is_tracing {
+            return self.plain.observe(span);
+        }
+        let traced = self.traced.get_or_init(|| HistogramWithExemplars::new(BUCKETS.into_iter()));
+        traced.observe(span.as_secs_f64(), trace.map(|id| [("trace_id", format!("{id:032x}"))]), None);
     }
 }
 
 impl EncodeMetric for &Histogram {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         let bounds = BUCKETS.into_iter().chain([f64::INFINITY]);
-        let buckets: Vec<_> = bounds.zip(self.counts.iter().map(|count| count.load(Relaxed))).collect();
-        let sum = Duration::from_micros(self.sum_us.load(Relaxed)).as_secs_f64();
+        let buckets: Vec<_> = bounds.zip(self.counts.iter().map(Counter::get)).collect();
+        let sum = Duration::from_micros(self.sum_us.get()).as_secs_f64();
         encoder.encode_histogram::<NoLabelSet>(
             sum,
             buckets.iter().map(|(_, count)| count).sum(),
@@ -65,7 +67,10 @@ impl EncodeMetric for &Histogram {
 
 impl EncodeMetric for &TracedHistogram {
     fn encode(&self, encoder: MetricEncoder<'_>) -> fmt::Result {
-        self.0.encode(encoder)
+        match self.traced.get() {
+            Some(traced) => traced.encode(encoder),
+            None => (&self.plain).encode(encoder),
+        }
     }
 
     fn metric_type(&self) -> MetricType {
@@ -91,7 +96,7 @@ mod tests {
         let (own, library): &(Histogram, TracedHistogram) = Box::leak(Box::default());
         for span in [0, 125, 500, 500, 60_000, 61_000].map(Duration::from_millis) {
             own.observe(span);
-            library.observe(span, None);
+            library.observe(span, true, None);
         }
         assert_eq!(text(own), text(library));
     }

@@ -9,10 +9,11 @@ pub(crate) mod traces;
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use http::StatusCode;
+use muster_net::shards::Counter;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
@@ -33,12 +34,13 @@ const REFUSALS: [(StatusCode, &str); 2] =
 
 #[derive(Debug, Default)]
 pub struct Metrics {
-    answered: AtomicU64,
+    pub(crate) is_tracing: AtomicBool,
+    answered: Counter,
     failed: [AtomicU64; ErrorKind::ALL.len()],
     durations: Histogram,
     waits: Histogram,
     pub(crate) waiting: AtomicI64,
-    pub(crate) in_flight: AtomicI64,
+    pub(crate) in_flight: Counter,
     pub(crate) cold_starts: AtomicU64,
     pub(crate) forwarded: AtomicU64,
     pub(crate) retries: AtomicU64,
@@ -69,13 +71,13 @@ impl Metrics {
     }
 
     pub(crate) fn encode(&self, out: &mut MetricWriter<'_>) -> fmt::Result {
-        let failed = ErrorKind::ALL.map(|kind| (kind.label(), &self.failed[kind.index()]));
-        let outcomes = [("answered", &self.answered)].into_iter().chain(failed);
+        let failed = ErrorKind::ALL.map(|kind| (kind.label(), self.failed[kind.index()].load(Relaxed)));
+        let outcomes = [("answered", self.answered.get())].into_iter().chain(failed);
         let help = "Invocations that entered at this node, by outcome.";
         out.counters(
             "muster_invocations_total",
             help,
-            outcomes.map(|(outcome, count)| ([("outcome", outcome)], count.load(Relaxed))),
+            outcomes.map(|(outcome, count)| ([("outcome", outcome)], count)),
         )?;
         let refusals = REFUSALS
             .iter()
@@ -90,11 +92,12 @@ impl Metrics {
         ] {
             out.single(name, help, &histogram)?;
         }
+        let (waiting, in_flight) = (self.waiting.load(Relaxed), self.in_flight.get().cast_signed().max(0));
         for (name, help, value) in [
-            ("muster_requests_waiting", "Requests waiting for a slot at this node.", &self.waiting),
-            ("muster_slots_in_use", "Slots of this node's instances that are taken.", &self.in_flight),
+            ("muster_requests_waiting", "Requests waiting for a slot at this node.", waiting),
+            ("muster_slots_in_use", "Slots of this node's instances that are taken.", in_flight),
         ] {
-            out.single(name, help, &ConstGauge::new(value.load(Relaxed)))?;
+            out.single(name, help, &ConstGauge::new(value))?;
         }
         for (name, help, value) in [
             (
@@ -137,7 +140,7 @@ impl Metrics {
     }
 
     pub(crate) fn answered(&self) {
-        self.answered.fetch_add(1, Relaxed);
+        self.answered.add(1);
     }
 
     pub(crate) fn failed(&self, kind: ErrorKind) {

@@ -100,8 +100,13 @@ pub(crate) async fn forward(
     // returned would hide that the first may have started.
     let is_safe = message.method.is_safe() && !billing.is_result_kept && !may_wait;
     let run = instances.runs.begin(&billing.function, instance.id, attempt.invocation);
-    let mut meter =
-        Box::new(AttemptMeter::new(Arc::clone(&instances.meter), billing, slot, cold_start, &message.body));
+    let mut meter = Box::new(AttemptMeter::new(
+        instances.meter.local().clone(),
+        billing,
+        slot,
+        cold_start,
+        &message.body,
+    ));
     (meter.job, meter.run, meter.turn, meter.may_return, meter.tally) = (job, run, turn, may_wait, tally);
     let reuse = instance.connections.reuse;
     let is_last = !reuse.allows_request(caller.is_none(), message.body.whole().map(|body| &body[..]));

@@ -9,6 +9,7 @@ use hyper::body::Frame;
 use muster_core::functions::UsageDurability;
 use muster_core::ids::{AccountName, FunctionName};
 use muster_core::ledger::{UnitCounts, Usage, UsageRow};
+use muster_net::shards::Local;
 use tokio::time::Instant;
 
 use crate::deps::{BoxFuture, Meter, MeterError};
@@ -67,7 +68,7 @@ enum RequestBytes {
 
 /// Holds the slot of an attempt and measures its usage. Ends with [`AttemptMeter::end`] or when it is dropped.
 pub(crate) struct AttemptMeter {
-    meter: Arc<dyn Meter>,
+    meter: Local<dyn Meter>,
     billing: Billing,
     slot: Option<SlotGuard>,
     pub(crate) began: Instant,
@@ -94,7 +95,7 @@ pub(crate) struct AttemptMeter {
 
 impl AttemptMeter {
     pub(crate) fn new(
-        meter: Arc<dyn Meter>,
+        meter: Local<dyn Meter>,
         billing: Billing,
         slot: SlotGuard,
         cold_start: bool,

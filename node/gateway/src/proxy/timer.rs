@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use http::Response;
+use muster_net::shards::Local;
 use tokio::time::Instant;
 
 use crate::error::{ErrorKind, InvocationError, ResponseError};
@@ -21,10 +22,10 @@ const CLIENT_GONE: u16 = 499;
 
 /// Counts an invocation, and measures it until it is dropped.
 pub(crate) struct InvocationTimer {
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) metrics: Local<Metrics>,
     pub(crate) arrived: Instant,
     /// What is called, if the caller may invoke it.
-    pub(crate) pool: Option<Arc<Pool>>,
+    pub(crate) pool: Option<Local<Pool>>,
     /// What is called, even if the caller may not invoke it. Only those who manage the function see these counts.
     pub(crate) function: Option<CountedFunction>,
     /// How long it waited for a slot, if it needed one.
@@ -39,10 +40,9 @@ pub(crate) struct InvocationTimer {
 }
 
 impl InvocationTimer {
-    pub(crate) fn start(metrics: &Arc<Metrics>, summary: Summary) -> Self {
-        let metrics = Arc::clone(metrics);
+    pub(crate) fn start(metrics: &Local<Metrics>, summary: Summary) -> Self {
         InvocationTimer {
-            metrics,
+            metrics: metrics.clone(),
             arrived: Instant::now(),
             pool: None,
             function: None,
@@ -106,7 +106,7 @@ impl Drop for InvocationTimer {
         let status = self.status.unwrap_or(CLIENT_GONE);
         let trace = self.recording.as_ref().and_then(|recording| recording.finish(status));
         if let Some(pool) = &self.pool {
-            pool.function_counts().lasted(status, span, trace);
+            pool.function_counts().lasted(status, span, self.metrics.is_tracing.load(Relaxed), trace);
         }
         let InvocationTimer { wait, is_cold_start, has_broken_off, .. } = *self;
         let ended = Ended { status, duration: span, wait, is_cold_start, has_broken_off };

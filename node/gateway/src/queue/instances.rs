@@ -12,7 +12,7 @@ use muster_core::functions::{Callee, Protocol, Traffic};
 use muster_core::ids::{Generation, InstanceId};
 use muster_core::mutant;
 use muster_core::observation::InstanceLoad;
-use muster_net::shards::PerWorker;
+use muster_net::shards::{Local, Locals, PerWorker};
 use muster_net::simulated::Network;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, mpsc};
@@ -33,7 +33,7 @@ use crate::instance::sessions::Sessions;
 use crate::instance::socket::Upstream;
 use crate::metrics::Metrics;
 use crate::metrics::functions::FunctionMetrics;
-use crate::queue::pool::Pool;
+use crate::queue::pool::{Pool, Slots};
 use crate::queue::promised_slots::PromisedSlots;
 use crate::units::Units;
 
@@ -65,7 +65,7 @@ pub struct ReadyInstance {
 
 pub struct Instances {
     pub(crate) config: Config,
-    pub(crate) meter: Arc<dyn Meter>,
+    pub(crate) meter: Locals<dyn Meter>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) promised: PromisedSlots,
     pub(crate) jobs: Arc<Jobs>,
@@ -75,7 +75,7 @@ pub struct Instances {
     complaints: tokio::sync::Mutex<mpsc::Receiver<(InstanceId, String)>>,
     pools: RwLock<HashMap<Callee, Arc<Pool>>>,
     /// The pools that each worker has used since the last [`remove_unused_pools`](Self::remove_unused_pools).
-    used_pools: PerWorker<HashMap<Callee, Arc<Pool>>>,
+    used_pools: PerWorker<HashMap<Callee, Local<Pool>>>,
     instances: Mutex<HashMap<InstanceId, Entry>>,
     pub(super) pauser: SharedPauser,
     simulated: Option<Arc<dyn Network>>,
@@ -99,7 +99,7 @@ impl Instances {
             complain,
             complaints: complaints.into(),
             config: config.clone(),
-            meter,
+            meter: Locals::new(&meter),
             metrics,
             promised: PromisedSlots::default(),
             jobs: Arc::default(),
@@ -146,6 +146,7 @@ impl Instances {
             }),
             connection_token: ready.connection_token,
             removal: Arc::default(),
+            slots: Slots::default(),
             idle: Notify::new(),
             health: Health::default(),
             reloads: matches!(ready.protocol, Protocol::Lines | Protocol::Lambda)
@@ -176,7 +177,7 @@ impl Instances {
     /// Sends no new requests to an instance. Slots that were granted already can still be used.
     pub fn drain(&self, id: InstanceId) {
         if let Some(entry) = self.get(id) {
-            entry.pool.drain(&entry.instance);
+            entry.instance.drain();
             // It must be able to handle SIGTERM.
             entry.instance.set_tired(false);
         }
@@ -184,13 +185,13 @@ impl Instances {
 
     /// Waits until no slot of an instance is taken. Returns at once if the instance is not on this node.
     pub async fn drained(&self, id: InstanceId) {
-        let Some(Entry { instance, pool }) = self.get(id) else { return };
+        let Some(Entry { instance, .. }) = self.get(id) else { return };
         loop {
             let idle = instance.idle.notified();
             tokio::pin!(idle);
             // Registered before the count is read, so that the last release is not missed.
             idle.as_mut().enable();
-            if pool.in_flight(&instance) == 0 {
+            if instance.in_flight() == 0 {
                 return;
             }
             idle.await;
@@ -292,8 +293,8 @@ impl Instances {
 
     /// Whether an instance that has ended was working on a request then.
     pub fn ended_during_request(&self, id: InstanceId) -> bool {
-        self.get(id).is_some_and(|Entry { instance, pool }| {
-            pool.in_flight(&instance) > 0 || instance.health.dropped_last_request()
+        self.get(id).is_some_and(|Entry { instance, .. }| {
+            instance.in_flight() > 0 || instance.health.dropped_last_request()
         })
     }
 
@@ -323,12 +324,12 @@ impl Instances {
     }
 
     /// The pool of a callee, created if needed. The caller must have checked that the callee exists.
-    pub(crate) fn pool(&self, callee: &Callee) -> Arc<Pool> {
+    pub(crate) fn pool(&self, callee: &Callee) -> Local<Pool> {
         if let Some(pool) = self.used_pools.local().get(callee) {
-            return Arc::clone(pool);
+            return pool.clone();
         }
-        let pool = self.find_or_add_pool(callee);
-        self.used_pools.local().insert(callee.clone(), Arc::clone(&pool));
+        let pool = Local::new(self.find_or_add_pool(callee));
+        self.used_pools.local().insert(callee.clone(), pool.clone());
         pool
     }
 

@@ -29,8 +29,8 @@ impl Instances {
         let mut known = HashMap::new();
         loop {
             sleep(every).await;
-            for Entry { instance, pool } in self.idle_for(after, &mut known) {
-                instance.pause(&self.metrics, || pool.is_busy(&instance, None)).await;
+            for Entry { instance, .. } in self.idle_for(after, &mut known) {
+                instance.pause(&self.metrics, || instance.is_busy(None)).await;
             }
         }
     }

@@ -22,12 +22,12 @@ impl Instances {
     /// Freezes an instance once its requests have ended. With `if_completed`, it stays awake instead unless it is idle now and
     /// has completed that many requests. Returns whether it is asleep.
     pub async fn put_to_sleep(&self, id: InstanceId, if_completed: Option<u64>) -> bool {
-        let Some(Entry { instance, pool }) = self.get(id) else { return false };
+        let Some(Entry { instance, .. }) = self.get(id) else { return false };
         loop {
             if if_completed.is_none() {
                 self.drained(id).await;
             }
-            match instance.sleep(&self.metrics, || pool.is_busy(&instance, if_completed)).await {
+            match instance.sleep(&self.metrics, || instance.is_busy(if_completed)).await {
                 Ok(true) => return true,
                 Ok(false)
                     if if_completed.is_none()

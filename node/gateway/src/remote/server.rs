@@ -11,6 +11,7 @@ use muster_core::functions::{Callee, Spec};
 use muster_core::ids::NodeId;
 use muster_core::load::balance::Tier;
 use muster_net::rpc::{Refusal, Router, Server};
+use muster_net::shards::Local;
 use muster_net::{Body, Caller, ClientConnection, LogLimiter, boxed, linger};
 use tokio::time::{Instant, timeout};
 
@@ -137,7 +138,7 @@ async fn invoke(gateway: Arc<Gateway>, request: Request<Incoming>, caller: Calle
     {
         let began = Instant::now();
         taken = wait_for_slot(&gateway, pool, spec, &mut attempt, key).await.map(|slot| {
-            let flight = pool.track_promised(slot.instance.id);
+            let flight = pool.track_promised(&slot);
             (slot, Some(flight))
         });
         waited_us = u32::try_from(began.elapsed().as_micros()).unwrap_or(u32::MAX);
@@ -196,17 +197,17 @@ async fn invoke(gateway: Arc<Gateway>, request: Request<Incoming>, caller: Calle
 /// There is no pool if the callee was deleted. A promised slot can still be used then.
 fn take_slot<'a>(
     gateway: &Gateway,
-    pool: Option<&'a Arc<Pool>>,
+    pool: Option<&'a Local<Pool>>,
     token: &str,
     accepts: Option<Tier>,
 ) -> Option<(SlotGuard, Option<Flight<'a>>)> {
     if token != ANY_SLOT {
         let slot = gateway.instances.promised.take(token.parse().ok()?)?;
-        let flight = pool.map(|pool| pool.track_promised(slot.instance.id));
+        let flight = pool.map(|pool| pool.track_promised(&slot));
         return Some((slot, flight));
     }
     let scope = Scope::Here(accepts.unwrap_or(Tier::Ejected));
-    match pool?.choose(&gateway.control.state(), gateway.config.node, scope, |_| false)? {
+    match Pool::choose(pool?, || gateway.control.state(), gateway.config.node, scope, |_| false)? {
         (Choice::Local(slot), flight) => Some((slot, Some(flight))),
         (Choice::Node { .. }, _) => None,
     }

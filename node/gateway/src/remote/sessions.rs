@@ -7,6 +7,7 @@ use std::time::Duration;
 use muster_core::functions::Callee;
 use muster_core::ids::{InstanceId, NodeId};
 use muster_net::rpc::{Codec, Endpoint, Refusal, Router};
+use muster_net::shards::Local;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -103,6 +104,6 @@ async fn claim(
     Ok(claimed.map(|slot| gateway.instances.promised.promise(slot).to_string()))
 }
 
-fn pool(gateway: &Gateway, callee: &Callee) -> Option<Arc<Pool>> {
+fn pool(gateway: &Gateway, callee: &Callee) -> Option<Local<Pool>> {
     gateway.control.state().functions.called(callee).map(|_| gateway.instances.pool(callee))
 }

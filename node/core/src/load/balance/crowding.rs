@@ -56,7 +56,7 @@ impl Crowding {
         ahead > 1 && self.is_harmful(ahead) && pace_us * u64::from(ahead) >= SLOW_US
     }
 
-    pub(super) fn is_harmless(&self, ahead: u32) -> bool {
+    pub fn is_harmless(&self, ahead: u32) -> bool {
         level(ahead).is_none_or(|level| self.slowed[level] < NEUTRAL)
     }
 

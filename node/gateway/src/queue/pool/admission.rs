@@ -93,7 +93,7 @@ impl Pool {
     }
 
     fn is_loading(&self) -> bool {
-        self.state.lock().members.iter().any(|member| member.instance.health.is_loading())
+        self.state.lock().instances.iter().any(|instance| instance.health.is_loading())
     }
 
     pub(crate) fn note_host_queue(&self, host: NodeId, account: &AccountName, queue: HostQueue) {

@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_core::ClusterState;
-use muster_core::ids::NodeId;
+use muster_core::ids::{Generation, NodeId};
 use muster_core::load::balance::{self, Candidate, Crowding, Moment, Policy, TRIAL_PAUSE_MIN_US, Tier};
+use muster_net::shards::Local;
 use tokio::time::Instant;
 
 use super::flight::{Flight, Target};
 use super::hosts::Hosts;
-use super::state::{Member, State, Taken};
+use super::member::{Member, Taken};
+use super::state::State;
 use super::{Pool, SlotGuard};
 use crate::instance::pause::Rest;
 use crate::messages::as_us;
@@ -36,9 +38,14 @@ pub(crate) enum Scope {
     Here(Tier),
 }
 
-pub(super) struct Balance {
+#[derive(Clone, Copy)]
+pub(super) struct Clock {
     epoch: Instant,
     pub(super) requests: u64,
+}
+
+pub(super) struct Balance {
+    pub(super) clock: Clock,
     /// The round-robin positions for requests of this node and of others.
     turns: [u64; 2],
     pub(super) crowding: Crowding,
@@ -48,7 +55,7 @@ pub(super) struct Balance {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+pub(super) enum Place {
     Member(usize),
     Node(NodeId),
 }
@@ -56,28 +63,46 @@ enum Place {
 impl Pool {
     /// Chooses a target if nothing is queued and a slot is probably free. `may_use` is called under the pool's lock.
     pub(crate) fn choose<'a>(
-        self: &'a Arc<Self>,
-        cluster: &Arc<ClusterState>,
+        pool: &'a Local<Pool>,
+        cluster: impl FnOnce() -> Arc<ClusterState>,
         own: NodeId,
         scope: Scope,
         may_use: impl Fn(NodeId) -> bool,
     ) -> Option<(Choice, Flight<'a>)> {
-        let (mut state, now) = (self.state.lock(), Instant::now());
-        state.balance.hosts.observe(cluster, &self.callee, own);
-        let (place, tier) = state.choose(scope, &may_use, now)?;
-        Some(match place {
-            Place::Member(index) => {
-                let slot = self.guard(state.members[index].take(now));
-                let flight = Flight::begin(self, &mut state, Target::Instance(slot.instance.id), tier, now);
-                (Choice::Local(slot), flight)
+        if !matches!(scope, Scope::Elsewhere | Scope::Here(Tier::Trial))
+            && let Some((slot, flight)) = Pool::choose_quickly(pool)
+        {
+            return Some((Choice::Local(slot), flight));
+        }
+        let cluster = cluster();
+        let (mut state, now) = (pool.state.lock(), Instant::now());
+        state.balance.hosts.observe(&cluster, &pool.callee, own);
+        loop {
+            match state.choose(scope, &may_use, now)? {
+                (Place::Member(index), tier) => {
+                    let mut member = Member::lock(&state.instances[index]);
+                    let is_quick = member.gauge.is_unrivaled(state.balance.moment(now).us);
+                    // A quick choice may have been first.
+                    let Some(taken) = member.take(now) else { continue };
+                    drop(member);
+                    let is_quick = is_quick && !state.balance.hosts.has_affinity;
+                    pool.renew_view(&mut state, is_quick.then_some(index), now);
+                    let flight =
+                        Flight::begin(pool, &mut state, Target::Instance(Arc::clone(&taken.0)), tier, now);
+                    return Some((Choice::Local(SlotGuard::new(pool.clone(), taken)), flight));
+                }
+                (Place::Node(node), tier) => {
+                    pool.renew_view(&mut state, None, now);
+                    let is_silent =
+                        !state.balance.hosts.others[&node].is_in_contact(state.balance.moment(now).us);
+                    let flight = Flight::begin(pool, &mut state, Target::Node(node), tier, now);
+                    return Some((
+                        Choice::Node { node, is_doubtful: is_silent && flight.accepts.is_some() },
+                        flight,
+                    ));
+                }
             }
-            Place::Node(node) => {
-                let is_silent =
-                    !state.balance.hosts.others[&node].is_in_contact(state.balance.moment(now).us);
-                let flight = Flight::begin(self, &mut state, Target::Node(node), tier, now);
-                (Choice::Node { node, is_doubtful: is_silent && flight.accepts.is_some() }, flight)
-            }
-        })
+        }
     }
 
     /// Whether queued requests should rather wait than get slots of a node.
@@ -90,7 +115,7 @@ impl Pool {
 
     pub(crate) fn hint(&self, ahead: u32) -> Hint {
         let (state, now) = (self.state.lock(), Instant::now());
-        let serving = || state.members.iter().filter(|member| !member.draining);
+        let serving = || state.members().filter(|member| !member.draining);
         let healths = serving().map(|member| member.health(state.balance.moment(now).us));
         let (health, avoided_for_us) = healths.min().unwrap_or((Tier::Awake, 0));
         let avoided_for = Duration::from_micros(avoided_for_us);
@@ -101,35 +126,45 @@ impl Pool {
 impl State {
     /// Takes a slot on this node for the queue. A poll gets no place behind another request.
     pub(super) fn take_free(&mut self, is_for_poll: bool) -> Option<Taken> {
-        let now = Instant::now();
-        // Slots are granted in batches, before their requests are pending.
-        self.list_members(now, Tier::Ejected, |member| member.in_flight);
-        if is_for_poll {
-            self.drop_places_ahead();
+        loop {
+            let now = Instant::now();
+            // Slots are granted in batches, before their requests are pending.
+            self.list_members(now, Tier::Ejected, |member| member.in_flight);
+            if is_for_poll {
+                self.drop_places_ahead();
+            }
+            let chosen = self.pick(self.balance.policy(), now)?;
+            let Place::Member(index) = chosen.target else { return None };
+            if chosen.tier == Tier::Ejected && self.awaits_better(true, now) {
+                return None;
+            }
+            let mut member = Member::lock(&self.instances[index]);
+            // A quick choice may have been first.
+            if let Some(taken) = if is_for_poll { member.take_unused(now) } else { member.take(now) } {
+                member.is_promised = is_for_poll;
+                return Some(taken);
+            }
         }
-        let chosen = self.pick(self.balance.policy(), now)?;
-        let Place::Member(index) = chosen.target else { return None };
-        let is_shunned = chosen.tier == Tier::Ejected && self.awaits_better(true, now);
-        (!is_shunned).then(|| {
-            self.members[index].is_promised = is_for_poll;
-            self.members[index].take(now)
-        })
     }
 
     /// Takes a slot on this node for a job that can go to another host if the instances here are failing.
     pub(super) fn take_healthy(&mut self) -> Option<Taken> {
-        let now = Instant::now();
-        self.list_members(now, Tier::Asleep, |member| member.in_flight);
-        // A job is never sent ahead.
-        self.drop_places_ahead();
-        let Place::Member(index) = self.pick(self.balance.policy(), now)?.target else { return None };
-        Some(self.members[index].take(now))
+        loop {
+            let now = Instant::now();
+            self.list_members(now, Tier::Asleep, |member| member.in_flight);
+            // A job is never sent ahead.
+            self.drop_places_ahead();
+            let Place::Member(index) = self.pick(self.balance.policy(), now)?.target else { return None };
+            if let Some(taken) = Member::lock(&self.instances[index]).take_unused(now) {
+                return Some(taken);
+            }
+        }
     }
 
     /// For candidates that were listed with their requests in flight.
     fn drop_places_ahead(&mut self) {
         self.balance.candidates.retain(|candidate| {
-            matches!(candidate.target, Place::Member(index) if candidate.pending < self.members[index].instance.concurrency)
+            matches!(candidate.target, Place::Member(index) if candidate.pending < self.instances[index].concurrency)
         });
     }
 
@@ -171,34 +206,24 @@ impl State {
     }
 
     pub(super) fn has_choice(&self) -> bool {
-        self.members.len() + self.balance.hosts.others.len() > 1
+        self.instances.len() + self.balance.hosts.others.len() > 1
     }
 
     /// Whether the best instance on this node need not be compared with other hosts.
     fn stays(&self, local: &Candidate<Place>, scope: Scope, now: Instant) -> bool {
         let Place::Member(index) = local.target else { return false };
-        let is_unrivaled = self.members[index].gauge.is_unrivaled(self.balance.moment(now).us);
+        let is_unrivaled =
+            Member::lock(&self.instances[index]).gauge.is_unrivaled(self.balance.moment(now).us);
         local.tier <= Tier::Awake && (is_unrivaled || scope == Scope::Nearby && local.pending == 0)
     }
 
-    fn list_members(&mut self, now: Instant, worst: Tier, pending: fn(&Member) -> u32) {
+    fn list_members(&mut self, now: Instant, worst: Tier, pending: fn(&Member<'_>) -> u32) {
         let moment = self.balance.moment(now);
         self.balance.candidates.clear();
-        for (index, member) in self.members.iter().enumerate() {
-            if (member.rest() == Rest::Asleep || member.has_free_slot(now))
-                && let tier = member.tier(moment.us)
-                && tier <= worst
-            {
-                self.balance.candidates.push(Candidate {
-                    target: Place::Member(index),
-                    tier,
-                    is_local: true,
-                    order: self.balance.hosts.own_order.unwrap_or(member.instance.generation),
-                    instances: 1,
-                    pending: pending(member),
-                    reading: member.gauge.read(moment),
-                });
-            }
+        for (index, member) in self.instances.iter().map(Member::lock).enumerate() {
+            let candidate =
+                member.candidate(index, self.balance.hosts.own_order, pending(&member), moment, now);
+            self.balance.candidates.extend(candidate.filter(|candidate| candidate.tier <= worst));
         }
     }
 
@@ -208,7 +233,7 @@ impl State {
         loop {
             let chosen = balance::choose(candidates.iter().copied(), policy, crowding)?;
             match chosen.target {
-                Place::Member(index) if !self.members[index].has_free_slot(now) => {
+                Place::Member(index) if !Member::lock(&self.instances[index]).has_free_slot(now) => {
                     candidates.retain(|candidate| candidate.target != chosen.target);
                 }
                 _ => return Some(chosen),
@@ -220,15 +245,35 @@ impl State {
     /// so only for a moment, because an ejection is a guess.
     fn awaits_better(&self, anywhere: bool, now: Instant) -> bool {
         let (hosts, now_us) = (&self.balance.hosts, self.balance.moment(now).us);
-        let serves = |member: &Member| {
+        let serves = |member: Member<'_>| {
             !member.draining && member.rest() != Rest::Asleep && member.health(now_us).0 <= Tier::Awake
         };
         self.queue.next_since().is_none_or(|since| now < since + hosts.patience())
-            && (self.members.iter().any(serves) || anywhere && hosts.any_serves(now_us))
+            && (self.members().any(serves) || anywhere && hosts.any_serves(now_us))
     }
 }
 
-impl Member {
+impl Member<'_> {
+    /// `None` if it has no free slot. `order` replaces its own.
+    pub(super) fn candidate(
+        &self,
+        index: usize,
+        order: Option<Generation>,
+        pending: u32,
+        moment: Moment,
+        now: Instant,
+    ) -> Option<Candidate<Place>> {
+        (self.rest() == Rest::Asleep || self.has_free_slot(now)).then(|| Candidate {
+            target: Place::Member(index),
+            tier: self.tier(moment.us),
+            is_local: true,
+            order: order.unwrap_or(self.instance.generation),
+            instances: 1,
+            pending,
+            reading: self.gauge.read(moment),
+        })
+    }
+
     /// Its tier while it is awake, and the microseconds until it is worth a trial.
     pub(super) fn health(&self, now_us: u64) -> (Tier, u64) {
         match self.instance.health.fails_probe() && !self.instance.may_be_paused() {
@@ -237,7 +282,7 @@ impl Member {
         }
     }
 
-    fn tier(&self, now_us: u64) -> Tier {
+    pub(super) fn tier(&self, now_us: u64) -> Tier {
         let (health, _) = self.health(now_us);
         match self.rest() {
             _ if self.instance.company.is_claimed() => health.max(Tier::Suspect),
@@ -248,12 +293,18 @@ impl Member {
     }
 }
 
-impl Balance {
+impl Clock {
     pub(super) fn moment(&self, now: Instant) -> Moment {
         Moment { us: as_us(now.saturating_duration_since(self.epoch)), requests: self.requests }
     }
+}
 
-    fn policy(&self) -> Policy {
+impl Balance {
+    pub(super) fn moment(&self, now: Instant) -> Moment {
+        self.clock.moment(now)
+    }
+
+    pub(super) fn policy(&self) -> Policy {
         if self.hosts.may_sleep { Policy::Pack } else { Policy::Spread }
     }
 }
@@ -261,6 +312,7 @@ impl Balance {
 impl Default for Balance {
     fn default() -> Self {
         let (crowding, hosts) = Default::default();
-        Balance { epoch: Instant::now(), requests: 0, turns: [0; 2], crowding, hosts, candidates: Vec::new() }
+        let clock = Clock { epoch: Instant::now(), requests: 0 };
+        Balance { clock, turns: [0; 2], crowding, hosts, candidates: Vec::new() }
     }
 }

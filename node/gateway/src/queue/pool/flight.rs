@@ -1,19 +1,23 @@
 //! Measures an attempt for balancing, from the choice of its target until its response head.
 
+use std::sync::Arc;
+
 use http::Response;
 use muster_api::InvocationState;
-use muster_core::ids::{InstanceId, NodeId};
-use muster_core::load::balance::{Gauge, Tier};
+use muster_core::ids::NodeId;
+use muster_core::load::balance::{Gauge, Moment, Tier};
 use tokio::time::Instant;
 
-use super::state::{Member, State};
-use super::{Pool, Slot};
+use super::choice::Clock;
+use super::member::Member;
+use super::state::State;
+use super::{Pool, Slot, SlotGuard};
 use crate::error::InvocationError;
+use crate::instance::Instance;
 use crate::remote::hints::{Hint, Room};
 
-#[derive(Clone, Copy)]
 pub(super) enum Target {
-    Instance(InstanceId),
+    Instance(Arc<Instance>),
     Node(NodeId),
 }
 
@@ -34,6 +38,8 @@ pub(crate) struct Flight<'a> {
     pool: &'a Pool,
     /// `None` if it is gone.
     target: Option<Target>,
+    /// Set after a [quick](super::quick) choice. Then it ends without the pool's lock too.
+    clock: Option<Clock>,
     began_us: u64,
     pub(crate) ahead: u32,
     /// The worst tier that another host may use. `None` if there is no choice, so that its load does not matter either.
@@ -47,7 +53,7 @@ impl Pool {
     /// Begins an attempt on a slot that was granted, not chosen.
     pub(crate) fn track(&self, slot: &Slot) -> Flight<'_> {
         let target = match slot {
-            Slot::Local(slot) => Target::Instance(slot.instance.id),
+            Slot::Local(slot) => Target::Instance(Arc::clone(&slot.instance)),
             Slot::Remote(slot) => Target::Node(slot.node),
             Slot::AtHost(node) => Target::Node(*node),
         };
@@ -55,31 +61,42 @@ impl Pool {
     }
 
     /// Begins an attempt of another node on a slot that was promised to it.
-    pub(crate) fn track_promised(&self, instance: InstanceId) -> Flight<'_> {
-        Flight::begin(self, &mut self.state.lock(), Target::Instance(instance), Tier::Ejected, Instant::now())
+    pub(crate) fn track_promised(&self, slot: &SlotGuard) -> Flight<'_> {
+        let target = Target::Instance(Arc::clone(&slot.instance));
+        Flight::begin(self, &mut self.state.lock(), target, Tier::Ejected, Instant::now())
     }
 }
 
 impl<'a> Flight<'a> {
     /// The result must not be dropped while `state` is locked.
     pub(super) fn begin(pool: &'a Pool, state: &mut State, target: Target, tier: Tier, now: Instant) -> Self {
-        state.balance.requests += 1;
+        state.balance.clock.requests += 1;
         let now = state.balance.moment(now);
-        let has_choice = state.has_choice();
-        let ahead = match target {
-            Target::Node(node) => state.balance.hosts.others.get_mut(&node).map(|host| host.begin(now)),
-            Target::Instance(id) => state.member_by_id(id).map(|member| {
-                member.failures.begin(now.us);
-                member.gauge.begin(now);
-                member.gauge.pending() - 1
-            }),
+        let ahead = match &target {
+            Target::Node(node) => state.balance.hosts.others.get_mut(node).map(|host| host.begin(now)),
+            Target::Instance(instance) => Some(Member::lock(instance).begin(now)),
         };
+        let mut flight = Flight::new(pool, ahead.map(|_| target), ahead.unwrap_or(0), now);
+        flight.accepts = state.has_choice().then_some(tier.max(Tier::Awake));
+        flight
+    }
+
+    /// The result must not be dropped while `member` is locked.
+    pub(super) fn quick(pool: &'a Pool, member: &mut Member<'_>, clock: Clock, now: Instant) -> Self {
+        let (target, now) = (Target::Instance(Arc::clone(member.instance)), clock.moment(now));
+        let mut flight = Flight::new(pool, Some(target), member.begin(now), now);
+        flight.clock = Some(clock);
+        flight
+    }
+
+    fn new(pool: &'a Pool, target: Option<Target>, ahead: u32, now: Moment) -> Self {
         Flight {
             pool,
-            target: ahead.map(|_| target),
+            target,
+            clock: None,
             began_us: now.us,
-            ahead: ahead.unwrap_or(0),
-            accepts: has_choice.then_some(tier.max(Tier::Awake)),
+            ahead,
+            accepts: None,
             hint: None,
             room: None,
             ending: Ending::Abandoned,
@@ -103,31 +120,52 @@ impl<'a> Flight<'a> {
     }
 }
 
-impl Drop for Flight<'_> {
-    fn drop(&mut self) {
-        let Some(target) = self.target else { return };
-        let mut state = self.pool.state.lock();
-        let now = state.balance.moment(Instant::now());
+impl Flight<'_> {
+    /// Returns how long it took and how many requests it found ahead, if it was served.
+    fn measure(&self, gauge: &mut Gauge, now: Moment) -> Option<(u64, u32)> {
+        if self.ending != Ending::Served {
+            gauge.fail(now);
+            return None;
+        }
         let waited_us = self.room.map_or(0, |room| u64::from(room.waited_us));
         let took_us = now.us.saturating_sub(self.began_us + waited_us);
-        let Some(gauge) = state.gauge(target) else { return };
-        if self.ending == Ending::Served {
-            let ahead = self.hint.map_or(self.ahead, |hint| hint.ahead);
-            gauge.succeed(now, took_us, ahead);
-            state.balance.crowding.record(took_us, ahead);
-        } else {
-            gauge.fail(now);
+        let ahead = self.hint.map_or(self.ahead, |hint| hint.ahead);
+        gauge.succeed(now, took_us, ahead);
+        Some((took_us, ahead))
+    }
+
+    fn end_at(&self, instance: &Arc<Instance>, clock: Clock) -> Option<(u64, u32)> {
+        let (mut member, now) = (Member::lock(instance), clock.moment(Instant::now()));
+        match self.ending {
+            Ending::Served => member.failures.succeed(),
+            Ending::Failed => member.failures.fail(now.us),
+            Ending::Abandoned | Ending::Refused | Ending::Unreachable => {}
         }
-        if let Target::Instance(id) = target
-            && let Some(member) = state.member_by_id(id)
-        {
-            match self.ending {
-                Ending::Served => member.failures.succeed(),
-                Ending::Failed => member.failures.fail(now.us),
-                Ending::Abandoned | Ending::Refused | Ending::Unreachable => {}
+        self.measure(&mut member.gauge, now)
+    }
+}
+
+impl Drop for Flight<'_> {
+    fn drop(&mut self) {
+        let Some(target) = &self.target else { return };
+        if let (Target::Instance(instance), Some(clock)) = (target, self.clock) {
+            self.end_at(instance, clock);
+            return;
+        }
+        let mut state = self.pool.state.lock();
+        let (balance, now) = (&mut state.balance, Instant::now());
+        let now = balance.moment(now);
+        let measured = match target {
+            Target::Instance(instance) => self.end_at(instance, balance.clock),
+            Target::Node(node) => {
+                balance.hosts.others.get_mut(node).and_then(|host| self.measure(&mut host.gauge, now))
             }
-        } else if let Target::Node(node) = target
-            && let Some(host) = state.balance.hosts.others.get_mut(&node)
+        };
+        if let Some((took_us, ahead)) = measured {
+            balance.crowding.record(took_us, ahead);
+        }
+        if let Target::Node(node) = *target
+            && let Some(host) = balance.hosts.others.get_mut(&node)
         {
             let places = self.room.map(|room| room.places);
             let is_full = self.ending == Ending::Refused || places == Some(0);
@@ -147,15 +185,11 @@ impl Drop for Flight<'_> {
     }
 }
 
-impl State {
-    fn member_by_id(&mut self, id: InstanceId) -> Option<&mut Member> {
-        self.members.iter_mut().find(|member| member.instance.id == id)
-    }
-
-    fn gauge(&mut self, target: Target) -> Option<&mut Gauge> {
-        Some(match target {
-            Target::Instance(id) => &mut self.member_by_id(id)?.gauge,
-            Target::Node(node) => &mut self.balance.hosts.others.get_mut(&node)?.gauge,
-        })
+impl Member<'_> {
+    /// Returns how many requests the new one finds on the instance.
+    fn begin(&mut self, now: Moment) -> u32 {
+        self.failures.begin(now.us);
+        self.gauge.begin(now);
+        self.gauge.pending() - 1
     }
 }

@@ -75,7 +75,7 @@ impl Pool {
     /// start within [`HOST_WAIT_MAX`]. `None` unless they are short and an instance makes progress.
     fn depth(&self, state: &State) -> Option<u32> {
         let now = Instant::now();
-        let serving = state.members.iter().filter(|member| {
+        let serving = state.members().filter(|member| {
             !member.draining
                 && member.rest() != Rest::Asleep
                 && member.taken_at.back().is_none_or(|newest| now < *newest + HOST_WAIT_MAX)

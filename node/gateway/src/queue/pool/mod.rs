@@ -10,7 +10,9 @@ pub(crate) mod choice;
 pub(crate) mod flight;
 pub(crate) mod forwarded;
 mod hosts;
+mod member;
 mod queue;
+mod quick;
 mod reports;
 mod self_calls;
 pub(crate) mod sessions;
@@ -18,23 +20,27 @@ mod slot;
 mod spare;
 mod state;
 
-use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use muster_core::functions::Callee;
 use muster_core::ids::{AccountName, InstanceId, NodeId};
 use muster_core::mutant;
+use muster_net::shards::{Counter, PerWorker};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use self::admission::Admission;
-use self::queue::{Position, Queue, Waiter};
+use self::member::Member;
+pub(crate) use self::member::Slots;
+use self::queue::{Position, Waiter};
+use self::quick::View;
 use self::self_calls::SelfCalls;
 pub(crate) use self::slot::SlotGuard;
-use self::state::{Member, State};
+use self::state::State;
 use crate::error::{ErrorKind, InvocationError, SOON_S};
 use crate::instance::Instance;
 use crate::instance::sessions::Sessions;
@@ -66,7 +72,7 @@ pub(crate) struct Pool {
     /// Shared by all versions of the function.
     pub(crate) function_metrics: Arc<FunctionMetrics>,
     /// Calls that entered at this node.
-    ended_calls: AtomicU64,
+    ended_calls: Counter,
     failed_calls: AtomicU64,
     /// Queued requests for which no client waits.
     pub(crate) background_waiting: AtomicU32,
@@ -75,6 +81,11 @@ pub(crate) struct Pool {
     /// Where the sessions that entered at this node were served last, on any node.
     pub(crate) sessions: Sessions<InstanceId>,
     state: Mutex<State>,
+    /// Whether any queue may have a waiter. It is set before the instances are searched for a slot, so a slot that is freed later
+    /// finds it set.
+    has_waiters: AtomicBool,
+    /// Locked after `state`, and before an instance.
+    views: OnceLock<PerWorker<Option<View>>>,
     admission: Admission,
     self_calls: SelfCalls,
     created_at: Instant,
@@ -111,12 +122,14 @@ impl Pool {
             callee,
             metrics,
             function_metrics,
-            ended_calls: AtomicU64::new(0),
+            ended_calls: Counter::default(),
             failed_calls: AtomicU64::new(0),
             background_waiting: AtomicU32::new(0),
             needing_slots: AtomicU32::new(0),
             sessions: Sessions::default(),
             state: Mutex::default(),
+            has_waiters: AtomicBool::new(false),
+            views: OnceLock::new(),
             admission: Admission::default(),
             self_calls: SelfCalls::default(),
             created_at: Instant::now(),
@@ -125,7 +138,7 @@ impl Pool {
 
     /// Counts a call that was answered or failed. `failed`: by the fault of the function.
     pub(crate) fn count_call(&self, failed: bool) {
-        self.ended_calls.fetch_add(1, Relaxed);
+        self.ended_calls.add(1);
         if failed {
             self.failed_calls.fetch_add(1, Relaxed);
         }
@@ -260,50 +273,18 @@ impl Pool {
 
     pub(crate) fn add(self: &Arc<Self>, instance: Arc<Instance>) {
         let mut state = self.state.lock();
-        state.members.push(Member {
-            instance,
-            in_flight: 0,
-            draining: false,
-            is_promised: false,
-            avoided_until: None,
-            busy: Duration::ZERO,
-            counted_at: Instant::now(),
-            taken_at: VecDeque::new(),
-            completed: 0,
-            awaited_since: VecDeque::new(),
-            failures: Default::default(),
-            gauge: Default::default(),
-            queue: Queue::default(),
-        });
+        let instances = state.instances.iter().cloned().chain([instance]).collect();
+        self.set_instances(&mut state, instances);
         drop(state);
         self.offer_slots();
     }
 
-    pub(crate) fn drain(&self, instance: &Arc<Instance>) {
-        if let Some(member) = self.state.lock().member(instance) {
-            member.draining = true;
-            // Its sessions move to other instances.
-            member.queue = Queue::default();
-        }
-    }
-
     pub(crate) fn remove(&self, instance: &Arc<Instance>) {
         let mut state = self.state.lock();
-        state.members.retain(|member| !Arc::ptr_eq(&member.instance, instance));
-    }
-
-    /// The number of slots of an instance that are taken. Zero if the instance is not in this pool.
-    pub(crate) fn in_flight(&self, instance: &Arc<Instance>) -> u32 {
-        self.state.lock().member(instance).map_or(0, |member| member.in_flight)
-    }
-
-    /// Whether an instance loads, a slot of it is taken, or it has completed another number of requests than `completed`.
-    pub(crate) fn is_busy(&self, instance: &Arc<Instance>, completed: Option<u64>) -> bool {
-        self.state.lock().member(instance).is_some_and(|member| {
-            member.in_flight > 0
-                || instance.health.is_loading()
-                || completed.is_some_and(|completed| completed != member.completed)
-        })
+        instance.drain();
+        Member::lock(instance).is_removed = true;
+        let others = state.instances.iter().filter(|other| !Arc::ptr_eq(other, instance)).cloned().collect();
+        self.set_instances(&mut state, others);
     }
 
     /// For slots that are new, or have become usable again.
@@ -315,18 +296,20 @@ impl Pool {
 
     /// Whether an instance on this node accepts requests.
     pub(crate) fn can_serve(&self) -> bool {
-        self.state.lock().members.iter().any(|member| !member.draining)
+        self.state.lock().members().any(|member| !member.draining)
     }
 
     pub(crate) fn is_unused(&self) -> bool {
         let state = self.state.lock();
-        state.members.is_empty() && state.queue.is_empty() && state.polled.is_empty()
+        state.instances.is_empty() && state.queue.is_empty() && state.polled.is_empty()
     }
 
     /// Grants free slots to the oldest waiters.
     fn grant_slots(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
         let mut grants = Grants::default();
+        self.has_waiters.store(true, Relaxed);
         self.collect_grants(&mut state, &mut grants);
+        self.has_waiters.store(!state.ahead.is_empty() || !state.has_no_waiters(), Relaxed);
         drop(state);
         grants.send();
     }

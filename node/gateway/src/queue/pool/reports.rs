@@ -12,7 +12,8 @@ use muster_core::load::running::Running;
 use muster_core::observation::{Health, InstanceLoad, QueueLoad, Signals, VersionCalls};
 use tokio::time::Instant;
 
-use super::state::{Member, State};
+use super::member::Member;
+use super::state::State;
 use super::{Pool, whole_ms};
 use crate::instance::health::Vitals;
 use crate::instance::pause::Rest;
@@ -20,14 +21,14 @@ use crate::instance::pause::Rest;
 impl Pool {
     /// The calls that entered at this node.
     pub(crate) fn calls(&self) -> VersionCalls {
-        let calls = Calls { ended: self.ended_calls.load(Relaxed), failed: self.failed_calls.load(Relaxed) };
+        let calls = Calls { ended: self.ended_calls.get(), failed: self.failed_calls.load(Relaxed) };
         VersionCalls::new(&self.callee, calls)
     }
 
     /// `None` if no request is queued.
     pub(crate) fn queue_load(&self) -> Option<QueueLoad> {
         let state = self.state.lock();
-        let in_instances: u32 = state.members.iter().map(Member::sent_ahead).sum();
+        let in_instances: u32 = state.members().map(|member| member.sent_ahead()).sum();
         let waiting =
             state.queue.requests() + state.queue.forwarded() + state.ahead.requests() + in_instances;
         if waiting == 0 {
@@ -37,7 +38,7 @@ impl Pool {
         for (name, requests) in state.queue.requests_by_account().chain(state.ahead.requests_by_account()) {
             *accounts.entry(name.clone()).or_default() += requests;
         }
-        for member in &state.members {
+        for member in state.members() {
             for name in member.instance.pipeline.iter().flat_map(|line| line.waiters(member.sent_ahead())) {
                 *accounts.entry(name).or_default() += 1;
             }
@@ -50,7 +51,7 @@ impl Pool {
     }
 
     pub(crate) fn vitals(&self) -> Vec<Vitals> {
-        let vitals = |member: &Member| Vitals {
+        let vitals = |member: Member<'_>| Vitals {
             instance: member.instance.id,
             in_flight: member.in_flight,
             signs_of_life: member.instance.health.responses() + member.completed,
@@ -58,17 +59,17 @@ impl Pool {
             awaited_since: member.awaited_since.front().copied(),
         };
         let runs =
-            |member: &&Member| !member.instance.may_be_paused() && !member.instance.health.is_loading();
-        self.state.lock().members.iter().filter(runs).map(vitals).collect()
+            |member: &Member<'_>| !member.instance.may_be_paused() && !member.instance.health.is_loading();
+        self.state.lock().members().filter(runs).map(vitals).collect()
     }
 
     /// Called for each report, so it also ends the measurements that expire.
     pub(crate) fn loads(self: &Arc<Self>) -> Vec<InstanceLoad> {
         self.admission.forget_outdated(self.clock(Instant::now()));
-        let (mut state, now) = (self.state.lock(), Instant::now());
-        let State { members, balance, .. } = &mut *state;
+        let (state, now) = (self.state.lock(), Instant::now());
+        let State { balance, .. } = &*state;
         let moment = balance.moment(now);
-        let load = |member: &mut Member| {
+        let load = |mut member: Member<'_>| {
             member.count(now);
             let running = Running { oldest_ms: member.taken_at.front().map_or(0, |at| whole_ms(now - *at)) };
             let (health, pending) = (&member.instance.health, member.gauge.pending().min(member.running()));
@@ -89,7 +90,7 @@ impl Pool {
                 },
             }
         };
-        let loads = members.iter_mut().filter(|member| member.rest() != Rest::Asleep).map(load).collect();
+        let loads = state.members().filter(|member| member.rest() != Rest::Asleep).map(load).collect();
         // An ejection may have expired as well.
         if !state.queue.is_empty() || !state.ahead.is_empty() {
             self.grant_slots(state);

@@ -27,7 +27,7 @@ pub(crate) struct SelfCall<'a> {
 impl Pool {
     /// `None` unless the caller is in this pool and has one slot. With more, its other requests may still end.
     pub(crate) fn self_call(&self, caller: InstanceId, now: Millis) -> Option<SelfCall<'_>> {
-        self.state.lock().members.iter().find(|m| m.instance.id == caller && m.instance.concurrency == 1)?;
+        self.state.lock().instances.iter().find(|one| one.id == caller && one.concurrency == 1)?;
         self.self_calls.waiting.lock().push((caller, now));
         Some(SelfCall { pool: self, entry: (caller, now) })
     }
@@ -39,7 +39,7 @@ impl Pool {
             return 0;
         }
         let state = self.state.lock();
-        let serving = state.members.iter().filter(|member| !member.draining);
+        let serving = state.members().filter(|member| !member.draining);
         // A request that began later than the call does not wait for it.
         let began =
             serving.filter_map(|member| Some((member.instance.id, self.clock(*member.taken_at.front()?))));

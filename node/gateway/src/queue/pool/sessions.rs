@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
+use super::member::Member;
 use super::queue::{Position, Waiter};
 use super::{Pool, SlotGuard};
 use crate::instance::Instance;
@@ -36,8 +37,7 @@ pub(crate) enum NoSlot {
 }
 
 /// Leaves the queue of an instance when it is dropped.
-struct Place<'a> {
-    pool: &'a Pool,
+struct Place {
     instance: Arc<Instance>,
     position: Position,
 }
@@ -46,8 +46,7 @@ impl Pool {
     /// The instance on this node that has a session.
     pub(crate) fn instance_of(&self, session: Session) -> Option<InstanceId> {
         let state = self.state.lock();
-        let mut serving =
-            state.members.iter().filter(|member| !member.draining).map(|member| &member.instance);
+        let mut serving = state.members().filter(|member| !member.draining).map(|member| member.instance);
         serving.find(|instance| instance.sessions.get(session).is_some()).map(|instance| instance.id)
     }
 
@@ -64,26 +63,24 @@ impl Pool {
         slots.ok().and_then(|mut slots| slots.pop()).ok_or(NoSlot::Unavailable)
     }
 
-    fn enter(self: &Arc<Self>, claim: &Claim, since: Instant, waiter: Waiter) -> Result<Place<'_>, NoSlot> {
-        let mut state = self.state.lock();
-        let member =
-            state.members.iter_mut().find(|member| member.instance.id == claim.instance && !member.draining);
-        let member = member.ok_or(NoSlot::Unavailable)?;
+    fn enter(self: &Arc<Self>, claim: &Claim, since: Instant, waiter: Waiter) -> Result<Place, NoSlot> {
+        let state = self.state.lock();
+        let mut member =
+            state.member(claim.instance).filter(|member| !member.draining).ok_or(NoSlot::Unavailable)?;
         if member.queue.polls() >= claim.max_waiting as usize && !member.has_free_slot(Instant::now()) {
             return Err(NoSlot::QueueFull);
         }
         member.instance.sessions.insert(claim.session, ());
         let (instance, position) =
-            (Arc::clone(&member.instance), member.queue.push(&claim.account, since, waiter));
+            (Arc::clone(member.instance), member.queue.push(&claim.account, since, waiter));
+        drop(member);
         self.grant_slots(state);
-        Ok(Place { pool: self, instance, position })
+        Ok(Place { instance, position })
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for Place {
     fn drop(&mut self) {
-        if let Some(member) = self.pool.state.lock().member(&self.instance) {
-            member.queue.remove(&self.position);
-        }
+        Member::lock(&self.instance).queue.remove(&self.position);
     }
 }

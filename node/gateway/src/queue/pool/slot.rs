@@ -4,15 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use muster_net::shards::Local;
 use tokio::time::{Instant, sleep_until};
 
 use super::Pool;
-use super::state::Taken;
+use super::member::{Member, Taken};
 use crate::instance::Instance;
 
 /// Dropping it frees the slot.
 pub(crate) struct SlotGuard {
-    pub(super) pool: Arc<Pool>,
+    pool: Local<Pool>,
     pub(crate) instance: Arc<Instance>,
     pub(super) taken_at: Instant,
     served: bool,
@@ -20,6 +21,11 @@ pub(crate) struct SlotGuard {
 }
 
 impl SlotGuard {
+    pub(super) fn new(pool: Local<Pool>, (instance, taken_at): Taken) -> Self {
+        pool.metrics.in_flight.add(1);
+        SlotGuard { pool, instance, taken_at, served: false, is_abandoned: false }
+    }
+
     /// Counts a served request when the slot is freed.
     pub(crate) fn mark_served(&mut self) {
         self.served = true;
@@ -27,22 +33,18 @@ impl SlotGuard {
 
     /// Its caller has left.
     pub(crate) fn abandon(&mut self) {
-        if let Some(member) = self.pool.state.lock().member(&self.instance) {
-            member.forget_caller(self.taken_at);
-            self.is_abandoned = true;
-        }
+        Member::lock(&self.instance).forget_caller(self.taken_at);
+        self.is_abandoned = true;
     }
 
     /// Sends no requests to the instance for a moment, because it could not be reached.
     pub(crate) fn avoid_instance(&self, span: Duration) {
         let until = Instant::now() + span;
-        let mut state = self.pool.state.lock();
-        let now_us = state.balance.moment(Instant::now()).us;
-        if let Some(member) = state.member(&self.instance) {
-            member.avoided_until = Some(until);
-            member.failures.fail(now_us);
-        }
-        drop(state);
+        let now_us = self.pool.state.lock().balance.moment(Instant::now()).us;
+        let mut member = Member::lock(&self.instance);
+        member.avoided_until = Some(until);
+        member.failures.fail(now_us);
+        drop(member);
         let pool = Arc::downgrade(&self.pool);
         tokio::spawn(async move {
             sleep_until(until).await;
@@ -55,34 +57,30 @@ impl SlotGuard {
 
 impl Drop for SlotGuard {
     fn drop(&mut self) {
-        self.pool.release(self);
+        self.pool.metrics.in_flight.subtract(1);
+        let mut member = Member::lock(&self.instance);
+        member.count(Instant::now());
+        member.in_flight -= 1;
+        member.is_promised = false;
+        let index = member.taken_at.partition_point(|at| *at < self.taken_at);
+        member.taken_at.remove(index);
+        member.completed += u64::from(self.served);
+        if !self.is_abandoned {
+            member.forget_caller(self.taken_at);
+        }
+        let is_idle = member.in_flight == 0 || member.is_removed;
+        drop(member);
+        if self.pool.has_waiters.load(Relaxed) {
+            self.pool.grant_slots(self.pool.state.lock());
+        }
+        if is_idle {
+            self.instance.idle.notify_waiters();
+        }
     }
 }
 
 impl Pool {
-    pub(super) fn guard(self: &Arc<Self>, (instance, taken_at): Taken) -> SlotGuard {
-        self.metrics.in_flight.fetch_add(1, Relaxed);
-        SlotGuard { pool: Arc::clone(self), instance, taken_at, served: false, is_abandoned: false }
-    }
-
-    fn release(self: &Arc<Self>, slot: &SlotGuard) {
-        let (mut state, now) = (self.state.lock(), Instant::now());
-        self.metrics.in_flight.fetch_sub(1, Relaxed);
-        let mut is_idle = true;
-        if let Some(member) = state.member(&slot.instance) {
-            member.count(now);
-            member.in_flight -= 1;
-            member.is_promised = false;
-            member.taken_at.remove(member.taken_at.partition_point(|at| *at < slot.taken_at));
-            member.completed += u64::from(slot.served);
-            is_idle = member.in_flight == 0;
-            if !slot.is_abandoned {
-                member.forget_caller(slot.taken_at);
-            }
-        }
-        self.grant_slots(state);
-        if is_idle {
-            slot.instance.idle.notify_waiters();
-        }
+    pub(super) fn guard(self: &Arc<Self>, taken: Taken) -> SlotGuard {
+        SlotGuard::new(Local::new(Arc::clone(self)), taken)
     }
 }

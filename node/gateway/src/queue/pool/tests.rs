@@ -26,7 +26,7 @@ impl Meter for NoMeter {
 fn instances() -> (Instances, Arc<Pool>) {
     let instances = Instances::new(&Config::default(), Arc::new(NoMeter), Arc::default(), None);
     let pool = instances.pool(&FunctionName::new("f").unwrap().into());
-    (instances, pool)
+    (instances, Arc::clone(&pool))
 }
 
 fn add(instances: &Instances, id: u64, concurrency: u32) {
@@ -65,9 +65,9 @@ async fn slots_are_taken_from_the_least_loaded_instance() {
     let slots: Vec<_> = std::iter::from_fn(|| pool.try_take()).collect();
     let order: Vec<_> = slots.iter().map(|slot| slot.instance.id.0).collect();
     assert_eq!(order, [1, 2, 2, 2]);
-    assert_eq!(pool.metrics.in_flight.load(Relaxed), 4);
+    assert_eq!(pool.metrics.in_flight.get(), 4);
     drop(slots);
-    assert_eq!(pool.metrics.in_flight.load(Relaxed), 0);
+    assert_eq!(pool.metrics.in_flight.get(), 0);
     assert!(pool.loads().iter().all(|load| load.in_flight == 0));
 }
 
@@ -264,4 +264,45 @@ async fn a_job_that_was_assigned_ahead_is_demand_and_yields_to_later_requests() 
     drop(granted(&mut request).unwrap());
     assert!(job.now_or_never().flatten().is_some());
     assert_eq!(pool.metrics.waiting.load(Relaxed), 0);
+}
+
+/// A lost wake-up would leave a waiter in the queue for ever.
+#[test]
+fn threads_never_exceed_the_slots_and_no_waiter_is_forgotten() {
+    use super::choice::Scope;
+    use super::flight::Ending;
+
+    let (instances, pool) = instances();
+    (1..=2).for_each(|id| add(&instances, id, 1));
+    let (pool, running) = (instances.pool(&pool.callee), [(); 2].map(|()| AtomicU32::new(0)));
+    let cluster = Arc::default();
+    let work = async || {
+        let own = match Pool::choose(&pool, || Arc::clone(&cluster), NodeId(1), Scope::Anywhere, |_| false) {
+            Some((choice::Choice::Local(slot), mut flight)) => {
+                flight.ending = Ending::Served;
+                Some(slot)
+            }
+            _ => None,
+        };
+        let slot = match own {
+            Some(slot) => slot,
+            None => match pool.queue(&account("a"), Instant::now(), None).unwrap().granted().await {
+                Some(Ok(Slot::Local(slot))) => slot,
+                _ => panic!("no slot"),
+            },
+        };
+        let running = &running[usize::from(slot.instance.id.0 == 2)];
+        assert_eq!(running.fetch_add(1, Relaxed), 0);
+        std::thread::yield_now();
+        running.fetch_sub(1, Relaxed);
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..3 {
+            scope.spawn(|| {
+                let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+                (0..1_000).for_each(|_| runtime.block_on(muster_testing::wait::done(work())));
+            });
+        }
+    });
+    assert_eq!((pool.metrics.in_flight.get(), pool.queued()), (0, 0));
 }
