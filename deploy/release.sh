@@ -9,7 +9,7 @@ usage: release.sh [--out DIR] [--binaries DIR]
   --out DIR        where the files go (target/dist); they replace those of an earlier release
   --binaries DIR   packs these binaries for this machine's architecture, instead of building any
 
-Builds `muster-node`, `muster` and `muster-adapter` for x86-64 and arm64, each if its Rust target and linker are installed. Writes
+Builds `muster-node`, `muster` and `muster-adapter` for x86-64 and arm64, each if its Rust target is installed. Writes
 muster-VERSION-linux-ARCH.tar.gz, muster_VERSION_ARCH.deb, muster-VERSION-sbom.json (CycloneDX) and SHA256SUMS.
 USAGE
 }
@@ -33,42 +33,10 @@ source .ci/tools.bash
 out=${out:-$target/dist}
 declare -rA archive_name=([x86_64]=x86-64 [aarch64]=arm64) debian_name=([x86_64]=amd64 [aarch64]=arm64)
 
-installed() { [ -d "$(rustc --print sysroot)/lib/rustlib/$1/lib" ]; }
-
-# The Rust target for an architecture. musl is preferred: its binaries need nothing of their host.
-triple_of() {
-    local libc
-    for libc in musl gnu; do
-        installed "$1-unknown-linux-$libc" && { echo "$1-unknown-linux-$libc"; return; }
-    done
-    return 1
-}
-
-linker_of() { # architecture
-    if [ "$(uname -m)" = "$1" ]; then echo cc; else echo "$1-linux-gnu-gcc"; fi
-}
-
 # Whether this machine can build for an architecture; says what is missing.
 can_build() { # architecture
-    triple_of "$1" >/dev/null || { say "skipped $1: run \`rustup target add $1-unknown-linux-musl\`"; return 1; }
-    command -v "$(linker_of "$1")" >/dev/null || { say "skipped $1: $(linker_of "$1") is not installed"; return 1; }
-}
-
-build() { # architecture
-    local triple linker variable flags='-C target-feature=+crt-static'
-    triple=$(triple_of "$1")
-    linker=$(linker_of "$1")
-    say "building for $triple"
-    if [[ $triple == *-gnu ]]; then
-        # A static glibc crashes when a lookup of a user or a host loads one of the system's NSS modules, such as systemd's.
-        flags=
-        say "these binaries need glibc; for static ones, run \`rustup target add $1-unknown-linux-musl\`"
-    fi
-    variable=CARGO_TARGET_$(tr 'a-z-' 'A-Z_' <<<"$triple")_LINKER
-    # The C compiler has the headers of glibc, so mimalloc would call `backtrace`, which musl does not have.
-    env -u MUSTER_TEST_HOOKS MIMALLOC_DEFINES=MI_HAS_EXECINFOH=0 "$variable=$linker" "CC_${triple//-/_}=$linker" \
-        RUSTFLAGS="$flags" cargo build --profile static --locked --target "$triple" -p muster
-    pack "$1" "$target/$triple/static"
+    local triple=$1-unknown-linux-gnu
+    [ -d "$(rustc --print sysroot)/lib/rustlib/$triple/lib" ] || { say "skipped $1: run \`rustup target add $triple\`"; return 1; }
 }
 
 check_version() { # a directory of binaries
@@ -111,7 +79,9 @@ if [ -n "$binaries" ]; then
 else
     for architecture in x86_64 aarch64; do
         can_build "$architecture" || continue
-        build "$architecture" # not in a condition, where bash ignores failures
+        say "building for $architecture"
+        built=$(deploy/build.sh "$architecture")
+        pack "$architecture" "$built"
     done
 fi
 compgen -G "$staging/dist/*.tar.gz" >/dev/null || fail "nothing was built"

@@ -30,11 +30,7 @@ jobs:
           awk -v title="## ${GITHUB_REF_NAME#v}" '/^## / { inside = ($0 == title); next } inside' CHANGELOG.md >dist/notes.md
           test -s dist/notes.md
       - uses: ./.github/actions/setup
-      - name: Install the targets and the linker for arm64
-        run: |
-          rustup target add x86_64-unknown-linux-musl aarch64-unknown-linux-musl
-          sudo apt-get update
-          sudo apt-get install -y gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+      - run: rustup target add aarch64-unknown-linux-gnu
       - run: deploy/release.sh --out dist
         env:
           DEBFULLNAME: ${{ vars.DEBFULLNAME }}
