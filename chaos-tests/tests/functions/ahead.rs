@@ -93,7 +93,7 @@ for kind in KINDS:
 print("done")
 "#;
 
-#[test(needs(PYTHON, muster_testing::Need::program("node")))]
+#[test(slow, needs(PYTHON, muster_testing::Need::program("node")))]
 async fn answers_of_every_kind_reach_their_own_callers() {
     let desk = Desk::new(Engine::Process).await;
     desk.write(".", &[("clients.py", KINDS_CLIENTS)]);

@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::request::Parts;
@@ -142,14 +142,16 @@ impl Lines {
             Err(_) if may_wait => return Ok(returned()),
             Err(_) => self.settings.slots.acquire().await?,
         };
-        let (program, began) = (self.running()?, Instant::now());
+        let program = self.running()?;
         let was_loading = program.pending.lock().loaded_at.is_none();
         let (id, mut line) = (self.next_id.fetch_add(1, Relaxed), Vec::new());
         let target = head.uri.path_and_query().map_or("/", PathAndQuery::as_str);
         let headers = head.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
         Call::new(head.method.as_str(), target, headers, &body).write(id, &mut line);
         drop(body);
-        let result = match self.exchange(&program.pending, id, program.input.send(line)).await {
+        let reply = self.exchange(&program.pending, id, program.input.send(line)).await;
+        let ran_us = if let Reply::Answered(Ok(answer)) = &reply { answer.ran_us } else { None };
+        let result = match reply {
             // Another process would take just as long to load.
             Reply::TimedOut
                 if was_loading && program.pending.lock().was_held_up_by_loading(self.settings.timeout) =>
@@ -160,8 +162,7 @@ impl Lines {
             reply => self.response(reply, &Arc::downgrade(&program)),
         };
         let mut response = logged(result, &head);
-        if may_wait && program.pending.lock().tickets.is_some() {
-            let ran_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
+        if let Some(ran_us) = ran_us.filter(|_| may_wait && program.pending.lock().tickets.is_some()) {
             response.headers_mut().insert(RAN, ran_us.into());
         }
         Ok(response)

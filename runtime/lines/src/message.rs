@@ -35,6 +35,9 @@ pub struct ProgramMessage {
     /// With `ready`: it takes [tickets](crate::direct).
     #[serde(default)]
     pub tickets: bool,
+    /// How long a built-in handler has worked on the request. Unlike the adapter's own measure, it has no waits for a CPU before
+    /// and after.
+    pub ran_us: Option<u64>,
     status: Option<u16>,
     #[serde(default)]
     headers: BTreeMap<String, OneOrMore>,

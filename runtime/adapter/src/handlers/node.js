@@ -118,15 +118,17 @@ function listen(handle, offer) {
 async function serve(handle, request, direct) {
   running++;
   const began = uptime();
+  const ranUs = () => Math.max(0, Math.ceil((uptime() - began) * 1e6));
+  const lineOf = (message) => JSON.stringify(direct ? message : { ...message, ran_us: ranUs() }) + "\n";
   let line;
   try {
-    line = JSON.stringify(await answer(handle, request)) + "\n";
+    line = lineOf(await answer(handle, request));
   } catch (error) {
-    line = JSON.stringify({ id: request.id, error: inspect(error) }) + "\n";
+    line = lineOf({ id: request.id, error: inspect(error) });
   }
   const isForAdapter = !direct || Buffer.byteLength(line) > answerMaxBytes;
   if (isForAdapter) write(line);
-  direct?.write(`${request.id} ${Math.ceil((uptime() - began) * 1e6)} ${isForAdapter ? "\n" : line}`);
+  direct?.write(`${request.id} ${ranUs()} ${isForAdapter ? "\n" : line}`);
   // The rest of a long response must not wait for the next request.
   if (output.writableLength > 0) await new Promise((written) => write("", written));
   if (direct?.writableLength > 0) await new Promise((written) => direct.write("", written));

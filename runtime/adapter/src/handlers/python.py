@@ -46,6 +46,7 @@ def take_ticket() -> bool:
 
 
 TICKET = (1).to_bytes(8, sys.byteorder)
+FIRST_DIRECT_ID = 1 << 48
 try:
     tickets, inode = map(int, os.environ.pop("MUSTER_TICKETS", "").split())
     # All eventfds have one inode, but only the adapter's is full.
@@ -140,7 +141,10 @@ loop = None
 
 
 def send(message, began=None):
-    """`began` is set for a request from the node's own connection."""
+    is_direct = node and message.get("id", 0) >= FIRST_DIRECT_ID
+    ran_us = began and max(0, monotonic_ns() - began) // 1000
+    if began and not is_direct:
+        message["ran_us"] = ran_us
     try:
         text = "".join(make_encoder({}, None, encode_basestring, None, ": ", ", ", False, False, False)(message, 0))
     except Exception:
@@ -150,14 +154,14 @@ def send(message, began=None):
 
         text = json.dumps(message, ensure_ascii=False, allow_nan=False)
     line = text.encode() + b"\n"
-    if began is None or not node or len(line) > offer["answer_max_bytes"]:
+    if not is_direct or len(line) > offer["answer_max_bytes"]:
         with lock:
             answers.write(line)
             answers.flush()
         line = b"\n"
-    if began is not None and node:
+    if is_direct:
         try:
-            node.sendall(b"%d %d %s" % (message["id"], (monotonic_ns() - began) // 1000, line))
+            node.sendall(b"%d %d %s" % (message["id"], ran_us, line))
         except OSError:
             hang_up()
 
@@ -270,7 +274,10 @@ def complete(awaitable):
 
 
 def parse(line: bytes) -> dict:
-    return scan(line.decode(), 0)[0]
+    began = monotonic_ns()
+    request = scan(line.decode(), 0)[0]
+    request["began"] = began
+    return request
 
 
 def watch(descriptor: int, reader: "Callable[[], None]") -> None:
@@ -355,9 +362,7 @@ def hang_up() -> None:
 
 def next_request() -> "dict | None":
     if ahead and take_ticket():
-        request = parse(ahead.pop(0))
-        request["began"] = monotonic_ns()
-        return request
+        return parse(ahead.pop(0))
     if ahead:
         hang_up()
     while lines and lines[0]:
