@@ -195,7 +195,7 @@ def test_a_manager_acts_as_the_team_and_a_viewer_changes_nothing(cluster, strang
     page.goto(dashboard("/ui/functions/crew-api/settings"))
     page.get_by_label("Environment name of secret 1").fill("DB")
     page.get_by_label("Its secret 1").fill("db")
-    page.get_by_role("button", name="Save and deploy").click()
+    press(page, "Save and deploy", "Version 2 is created")
     until(lambda: cluster.invoke("crew-api") == (200, "x\n"))
     page.goto(dashboard("/ui/accounts/crew"))
     page.get_by_role("textbox", name="Member").fill("vic")
