@@ -11,6 +11,10 @@ use std::sync::{Arc, OnceLock, mpsc};
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Handle};
 
+/// The sockets that a worker takes up in one round. Few enough that their memory is still cached when their turn to write comes,
+/// and that the round ends before tokio looks for further events.
+const EVENTS_MAX: usize = 24;
+
 static WORKERS: OnceLock<Vec<Arc<Handle>>> = OnceLock::new();
 
 thread_local! {
@@ -65,7 +69,7 @@ fn start(number: usize) -> io::Result<Handle> {
     let (started, handle) = mpsc::channel();
     std::thread::Builder::new().name(format!("invocations-{number}")).spawn(move || {
         HOME.set(Home(number));
-        match Builder::new_current_thread().enable_all().build() {
+        match Builder::new_current_thread().max_io_events_per_tick(EVENTS_MAX).enable_all().build() {
             Ok(runtime) => {
                 let _sent = started.send(Ok(runtime.handle().clone()));
                 runtime.block_on(std::future::pending())
