@@ -104,6 +104,11 @@ pub fn needed_for(value: &impl Serialize) -> Version {
     write_oldest(measure).0
 }
 
+/// For `serialize_with` on bytes, which serde would write one by one. bincode's output is the same.
+pub(crate) fn at_once<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(bytes)
+}
+
 #[derive(Clone, Copy)]
 struct Scope {
     layout: Version,
