@@ -164,3 +164,24 @@ impl State {
         Some(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::instance::direct::BODY_MAX_BYTES;
+
+    #[tokio::test]
+    async fn a_handler_that_does_not_read_gets_a_bounded_number_of_bytes() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let channel = Channel::start(TcpStream::connect(address).await.unwrap(), address);
+        let (_handler, body) = (listener.accept().await.unwrap(), vec![b'x'; BODY_MAX_BYTES]);
+        let send = |_| channel.send(Call::new("POST", "/", std::iter::empty(), &body));
+        let sent = (0..1_000).map_while(send).count();
+        assert!((UNSENT_MAX_BYTES / (2 * BODY_MAX_BYTES)..1_000).contains(&sent), "{sent}");
+        assert!(!channel.takes_requests());
+        assert!(channel.state.lock().unsent.len() < UNSENT_MAX_BYTES + 2 * BODY_MAX_BYTES);
+    }
+}
