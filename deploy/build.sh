@@ -4,8 +4,10 @@
 #     deploy/build.sh [x86_64|aarch64] [ARGUMENT…]
 #
 # The C compiler and the C library come from conda-forge. So the binaries run on older hosts than this one, and do not depend on the
-# defaults of its compiler.
+# defaults of its compiler. For this machine's architecture, a first build runs node/benches/train.py, and its profile guides the
+# optimization of the second (PGO).
 set -euo pipefail
+shopt -s inherit_errexit
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 source .ci/tools.bash
 
@@ -19,16 +21,43 @@ esac
 triple=$architecture-unknown-linux-gnu root=$cache/gcc-$gcc-glibc-$glibc-$architecture
 tools=$root/bin/$architecture-conda-linux-gnu
 
-if [ ! -x "$tools-gcc" ]; then
-    command -v micromamba >/dev/null || { echo "build.sh: install micromamba, which fetches the C compiler" >&2 && exit 1; }
-    micromamba create -y -q -p "$root" -c conda-forge "gcc_impl_$platform=$gcc" "sysroot_$platform=$glibc" >&2
-fi
+fetch() { # a directory, a program in it, packages
+    [ ! -x "$1/bin/$2" ] || return 0
+    command -v micromamba >/dev/null || { echo "build.sh: install micromamba, which fetches ${*:3}" >&2 && exit 1; }
+    micromamba create -y -q -p "$1" -c conda-forge "${@:3}" >&2
+}
+
+compile() { # flags for rustc, then arguments for Cargo
+    local name=${triple//-/_}
+    env -u MUSTER_TEST_HOOKS -u RUSTFLAGS "CARGO_TARGET_${name^^}_LINKER=$tools-gcc" "CC_$name=$tools-gcc" "AR_$name=$tools-ar" \
+        cargo --config "target.$triple.rustflags = [$1]" build --profile dist --locked --target "$triple" -p muster "${@:2}" >&2
+}
+
+# Prints the path of the profile. Training is repeated only for new binaries.
+train() { # arguments for Cargo
+    local llvm training=$target/training
+    llvm=$(rustc --version --verbose | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
+    fetch "$cache/llvm-$llvm" llvm-profdata "llvm-tools=$llvm"
+    # Another Cargo profile would give the functions other names. So flags turn LTO off, which would only take time here.
+    compile "'-Cprofile-generate=$training/counts', '-Clto=off', '-Clinker-plugin-lto=no'" --target-dir "$training" \
+        --bin muster --bin muster-node --bin muster-adapter "$@"
+    local trained=$training/$triple/dist profile=$training/muster.profdata
+    if [ ! -f "$profile" ] || [ -n "$(find "$trained"/muster{,-node,-adapter} -newer "$profile")" ]; then
+        rm -rf "$training/counts"
+        MUSTER_BIN_DIR=$trained python3 node/benches/train.py >&2
+        # Without the functions that never ran, which would be optimized for size.
+        "$cache/llvm-$llvm/bin/llvm-profdata" merge --sparse --output "$profile" "$training/counts"
+    fi
+    echo "$profile"
+}
+
+fetch "$root" "${tools##*/}-gcc" "gcc_impl_$platform=$gcc" "sysroot_$platform=$glibc"
 # With this file, the binaries would look for libraries in the compiler's folder.
 rm -f "$root"/lib/gcc/*/*/specs
 
-name=${triple//-/_}
-env -u MUSTER_TEST_HOOKS "CARGO_TARGET_${name^^}_LINKER=$tools-gcc" "CC_$name=$tools-gcc" "AR_$name=$tools-ar" \
-    cargo build --profile dist --locked --target "$triple" -p muster "${@:2}" >&2
+flags=
+[ "$architecture" != "$(uname -m)" ] || flags="'-Cprofile-use=$(train "${@:2}")'"
+compile "$flags" "${@:2}"
 
 binaries=$target/$triple/dist
 needs=$(LC_ALL=C "$tools-readelf" --dynamic --version-info "$binaries"/muster{,-node,-adapter})
