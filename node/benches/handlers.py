@@ -132,7 +132,7 @@ def responds(port: int) -> bool:
         return response.status == 200 and bool(response.read())
 
 
-def requests(project: Project, rounds: int) -> dict[str, dict[str, float]]:
+def requests(project: Project, rounds: int) -> dict[str, dict[str, list[float]]]:
     results = {}
     with Scope() as scope:
         nginx, key = project.behind_nginx(scope), project.muster.key
@@ -144,13 +144,13 @@ def requests(project: Project, rounds: int) -> dict[str, dict[str, float]]:
             for figure, connections in figures.items():
                 field = figure.removeprefix("concurrent_")
                 pairs = [[load.wrk(url, key, connections, 1)[field] for url in urls] for _ in range(rounds)]
-                ours, theirs = map(median, zip(*pairs, strict=True))
-                ratio = median(one / other for one, other in pairs)
-                results[f"{project.name}_{figure}"] = {"muster": ours, "nginx": theirs, "ratio": ratio}
+                ours, theirs = map(list, zip(*pairs, strict=True))
+                ratios = [one / other for one, other in pairs]
+                results[f"{project.name}_{figure}"] = {"muster": ours, "nginx": theirs, "ratio": ratios}
     return results
 
 
-def cold_starts(scope: Scope, project: Project, trials: int) -> dict[str, float]:
+def cold_starts(scope: Scope, project: Project, trials: int) -> dict[str, list[float]]:
     project.scale(project.spec["concurrency"], min=0, max=1, window_ms=500, keep_alive_ms=0)
     nodes, pairs = project.muster.ids, []
     # The first start on each node fills its caches.
@@ -160,8 +160,8 @@ def cold_starts(scope: Scope, project: Project, trials: int) -> dict[str, float]
         pairs.append((project.cold_start(nodes[trial % len(nodes)]) * 1000, by_hand * 1000))
     project.wait_until_cold()
     del pairs[: len(nodes)]
-    ours, theirs = map(median, zip(*pairs, strict=True))
-    return {"muster_ms": ours, "by_hand_ms": theirs, "added_ms": median(one - other for one, other in pairs)}
+    ours, theirs = map(list, zip(*pairs, strict=True))
+    return {"muster_ms": ours, "by_hand_ms": theirs, "added_ms": [one - other for one, other in pairs]}
 
 
 def main() -> None:
@@ -174,7 +174,7 @@ def main() -> None:
     arguments = parser.parse_args()
     proxies.install("nginx", "wrk")
     run = report.Run("handlers", arguments)
-    results: dict[str, dict[str, dict[str, float]]] = {"requests": {}, "cold_starts": {}}
+    results: dict[str, dict[str, dict[str, list[float]]]] = {"requests": {}, "cold_starts": {}}
     with Scope() as scope:
         parent = Path(arguments.projects or scope.dir).resolve()
         parent.mkdir(parents=True, exist_ok=True)
@@ -186,7 +186,7 @@ def main() -> None:
             if arguments.trials:
                 results["cold_starts"][name] = cold_starts(scope, project, arguments.trials)
         for title, rows in results.items():
-            cells = [[name, *(f"{value:.2f}" for value in row.values())] for name, row in rows.items()]
+            cells = [[name, *(f"{median(values):.2f}" for values in row.values())] for name, row in rows.items()]
             report.table(title, ["", *next(iter(rows.values()), {})], cells)
         run.finish(scope, results)
 

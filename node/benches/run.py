@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Runs the published benchmarks, and writes benchmarks.md and the measured part of cluster-size.md.
 
-It builds the release profile, unless MUSTER_BIN_DIR names a directory with the binaries of
-`cargo build --release -p muster -p faulty -p muster-bench -p alpha`. The comparisons need Debian's packages nginx-light,
+It measures the binaries of a release. Unless MUSTER_BIN_DIR names their directory, it builds them with
+`deploy/build.sh ARCH -p faulty -p muster-bench -p alpha`. The comparisons need Debian's packages nginx-light,
 haproxy, wrk, nghttp2-client, curl, openssl, etcd-server, redis-server, mosquitto, nats-server, rabbitmq-server and iproute2, and
 conda-forge's traefik and caddy. Docker needs the image from `runtime/images/build.sh --function faulty`.
 
@@ -24,7 +24,7 @@ from pages import benchmarks, cluster_size
 from pages.questions import BENCHMARKS, COSTS, Benchmark
 from pages.rows import Json
 from support import docker, proxies, report
-from support.muster import PROGRAMS, ROOT, binary, build
+from support.muster import PROGRAMS, ROOT, binary, build_shipped
 
 DOCS = ROOT / "docs/internals"
 ZRAM_CONTROL = Path("/sys/class/zram-control/hot_add")
@@ -92,7 +92,7 @@ def main() -> int:
     if arguments.smoke and not arguments.output:
         parser.error("--smoke needs --output, because its figures mean nothing")
     if selected:
-        binaries = Path(os.environ.get("MUSTER_BIN_DIR") or build()).resolve()
+        binaries = Path(os.environ.get("MUSTER_BIN_DIR") or build_shipped()).resolve()
         if absent := [name for name in PROGRAMS if not (binaries / name).is_file()]:
             parser.error(f"{binaries} lacks {', '.join(absent)}")
         os.environ["MUSTER_BIN_DIR"] = str(binaries)

@@ -19,13 +19,13 @@ PAGE, FIGURES, CHART = "benchmarks.md", "benchmarks/figures.json", "benchmarks/r
 
 INTRODUCTION = """Three nodes and the load generator share one machine, so ratios say more than absolute figures. Do not compare figures
     from different [machines](#machines). Figures are medians, and the compared systems alternate. A ratio is Muster's figure divided
-    by the other. It is the median of the ratios within each round, so it can differ from the ratio of the two figures shown. For cold
-    starts and failover, it is the ratio of the medians."""
+    by the other. It is the median of the ratios within each round, so it can differ from the ratio of the two figures shown. Where a
+    table shows no ratios of rounds, it is the ratio of the medians."""
 COUNTS = """`counts.py` counts the work of the thread that serves a request, under callgrind and without the kernel. The counts depend
     on the kind of CPU, but hardly on its speed or load. These are the recorded counts that [the tests](testing.md) compare a build
-    with."""
+    with. They are from `cargo build --release`, which has neither LTO nor PGO."""
 COMMANDS = """\
-    python3 node/benches/run.py                         # builds the release profile, and runs every benchmark
+    python3 node/benches/run.py                         # builds the binaries of a release, and runs every benchmark
     python3 node/benches/run.py --only writes failover  # runs the commands that contain one of these texts
     python3 node/benches/run.py --only                  # only writes this page, as needed after counts.py --record"""
 REPEATING = """`run.py` writes this page after each command. A benchmark that does not run, or fails, keeps its figures with their

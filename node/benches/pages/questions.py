@@ -77,7 +77,14 @@ QUESTIONS = (
         """One instance of a template of `muster new` runs in a sandbox. Rates are measured with 32 connections, first with the
         template's `concurrency` of 1. The comparison is the same handler file in an ordinary server behind nginx: one process
         outside of a sandbox, without an access log. uvicorn has uvloop and httptools.""",
-        [Benchmark("handlers.py --rounds 3 --trials 0 --only python node", "--only node --rounds 1", HANDLERS, rows.handlers)],
+        [Benchmark("handlers.py --rounds 5 --trials 0 --only python node", "--only node --rounds 1", HANDLERS, rows.handlers)],
+    ),
+    Question(
+        "What do many instances and many cores cost?",
+        """Two cores cannot show contention, so valgrind counts its cause. Two connections on two threads send requests in turn to one
+        instance, and each write to a cache line that the other thread wrote last counts. The instructions are those of the thread that
+        serves a GET with a key, while the function has 32 instances on the node, or one.""",
+        [Benchmark("cores.py", "", ("valgrind", "pkg-config", "gcc", "nginx"), rows.cores, is_charted=False)],
     ),
     Question(
         "How long does a cold start take?",
@@ -132,7 +139,7 @@ QUESTIONS = (
         time to the start is measured at up to 50 jobs a second, where Dramatiq's workers poll. The writes are the mean over the three
         nodes.""",
         [
-            Benchmark("jobs.py --only finished start", "--rounds 1 --jobs 100", ("redis-server",), rows.jobs),
+            Benchmark("jobs.py --only finished start --rounds 5", "--rounds 1 --jobs 100", ("redis-server",), rows.jobs),
             Benchmark("jobs.py --only ordered backlog --rounds 1 --jobs 1000", "--jobs 100 --backlog 500", (), rows.jobs, is_charted=False),
         ],
     ),
@@ -153,7 +160,7 @@ QUESTIONS = (
         four connections per member, as one or four programs with etcd's own client would. A single client writes to the leader. More
         clients write to the leader or to all nodes, and each system's fastest layout counts. Revocations are slower, because they wait
         for every node.""",
-        [Benchmark("writes.py --rounds 3 --seconds 2 --clients 1,256", "--rounds 1 --seconds 1", ("etcd",), rows.writes)],
+        [Benchmark("writes.py --rounds 5 --seconds 2 --clients 1,256", "--rounds 1 --seconds 1", ("etcd",), rows.writes)],
     ),
     Question(
         "How long does it take to recover from a failure?",

@@ -30,9 +30,10 @@ Rows = Callable[[Json], Iterator[Row]]
 
 
 def beside(measure: str, unit: str, ours: Sequence[float], other: str, theirs: Sequence[float]) -> Row:
-    """The medians of the rounds, and the median of the ratios within a round."""
-    ratio = median(a / b for a, b in zip(ours, theirs, strict=True))
-    return Row(measure, number(median(ours)) + unit, other, number(median(theirs)) + unit, f"{ratio:.2f}")
+    """The medians of the rounds, and the median and the range of the ratios within a round."""
+    ratios = [a / b for a, b in zip(ours, theirs, strict=True)]
+    spread = f"{min(ratios):.2f} to {max(ratios):.2f}" if len(ratios) > 1 else ""
+    return Row(measure, number(median(ours)) + unit, other, number(median(theirs)) + unit, f"{median(ratios):.2f}", spread)
 
 
 def beside_proxy(title: str, rounds: Rounds, measure: str, unit: str) -> Row:
@@ -61,9 +62,12 @@ def browsers(results: Json) -> Iterator[Row]:
         title = TITLES[name] + (", CPU per request" if name == "site" else "")
         ours = series(rounds, LOCAL, measure)
         for other in (each for each in rounds if each != LOCAL):
-            theirs = series(rounds, other, measure)
-            ratios = [a / b for a, b in zip(ours, theirs, strict=True)]
-            yield beside(title, unit, ours, other, theirs)._replace(spread=f"{min(ratios):.2f} to {max(ratios):.2f}")
+            yield beside(title, unit, ours, other, series(rounds, other, measure))
+
+
+def cores(results: Json) -> Iterator[Row]:
+    yield beside("Instructions of a request with 32 instances", "", [results["many"]], "with one", [results["one"]])
+    yield Row("Its writes to cache lines that another thread has written", number(results["shared_writes"], 2))
 
 
 def forwarding(results: Json) -> Iterator[Row]:
@@ -121,10 +125,9 @@ def handlers(results: Json) -> Iterator[Row]:
             ("`concurrency = 32`", "concurrent_per_second", "/s"),
         ):
             if found := results["requests"].get(f"{language.lower()}_{figure}"):
-                ours, theirs = (number(found[name]) + unit for name in ("muster", "nginx"))
-                yield Row(f"{language} template: {title}", ours, f"{server} and nginx", theirs, f"{found['ratio']:.2f}")
+                yield beside(f"{language} template: {title}", unit, found["muster"], f"{server} and nginx", found["nginx"])
     for name, start in results["cold_starts"].items():
-        yield beside(f"Cold start of `{name}`", " ms", [start["muster_ms"]], "by hand", [start["by_hand_ms"]])
+        yield beside(f"Cold start of `{name}`", " ms", start["muster_ms"], "by hand", start["by_hand_ms"])
 
 
 def sleep(storage: str) -> Rows:

@@ -32,8 +32,14 @@ def binary(name):
     return path
 
 
+def build_shipped():
+    """Builds all of `PROGRAMS` as a release does, and returns their directory."""
+    command = [ROOT / "deploy/build.sh", os.uname().machine, *(f"--package={package}" for package in PACKAGES)]
+    return Path(subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout.strip())
+
+
 def build():
-    """Builds all of `PROGRAMS`, and returns their directory."""
+    """Builds all of `PROGRAMS` without LTO and PGO, which is quicker, and returns their directory."""
     cargo("build", "--release", *(f"--package={package}" for package in PACKAGES))
     return target() / "release"
 
