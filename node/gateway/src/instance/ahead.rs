@@ -50,7 +50,7 @@ pub(crate) struct Pipeline {
 /// The presence of a request in the instance.
 pub(crate) struct Turn {
     _permit: OwnedSemaphorePermit,
-    /// Whether other requests were there first.
+    /// Whether other requests were there first, and nothing shows yet that this one has started.
     pub(crate) is_behind: bool,
     pub(crate) report: Option<Report>,
 }
@@ -157,13 +157,6 @@ impl Pipeline {
 
 fn depth_for(average_us: u64) -> u32 {
     u32::try_from(BACKLOG_US / average_us.max(1)).map_or(WAITING_MAX, |depth| depth.min(WAITING_MAX))
-}
-
-impl Turn {
-    /// Whether the request may never have started, although it was sent.
-    pub(crate) fn is_doubtful(&self) -> bool {
-        self.is_behind && self.report.is_none()
-    }
 }
 
 impl Report {

@@ -148,7 +148,7 @@ impl AttemptMeter {
         self.tally.iter_mut().for_each(|tally| tally.read_head(response));
         let report = self.may_return.then(|| Report::of(response.status, &response.headers)).flatten();
         self.is_returned = report == Some(Report::Returned);
-        self.turn.iter_mut().for_each(|turn| turn.report = report);
+        self.turn.iter_mut().for_each(|turn| (turn.report, turn.is_behind) = (report, false));
     }
 
     /// Nobody waits for the attempt any more.
@@ -192,7 +192,7 @@ impl AttemptMeter {
         let mut busy = now - self.began;
         if let Some((turn, pipeline)) = turn.zip(slot.instance.pipeline.as_ref()) {
             busy = pipeline.end(&turn, self.began, now)?;
-            if outcome == Outcome::Failed && turn.is_doubtful() {
+            if outcome == Outcome::Failed && turn.is_behind {
                 outcome = Outcome::Retried;
             }
         }

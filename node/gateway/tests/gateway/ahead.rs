@@ -115,6 +115,27 @@ async fn a_slow_request_keeps_its_slot_and_is_billed_after_its_deadline() {
     assert_eq!(cluster.usage().1.busy_ms - billed, 10_040);
 }
 
+#[tokio::test]
+async fn a_request_that_was_sent_ahead_and_times_out_is_counted() {
+    let (cluster, alpha, _) = warm(1, Protocol::Lines).await;
+    let started = alpha.handler.started.load(SeqCst);
+    let first = spawn(request(&cluster.url(0, "alpha/hold"), ""));
+    holds(|| alpha.handler.started.load(SeqCst) > started).await;
+    let hanging = spawn(request(&cluster.url(0, "alpha/hold"), ""));
+    holds(|| sent_ahead(&cluster) == 1).await;
+    alpha.gate.add_permits(1);
+    read(done(first).await.unwrap()).await;
+    holds(|| alpha.handler.started.load(SeqCst) > started + 1).await;
+    tokio::time::advance(PATIENCE * 2).await;
+    holds(|| alpha.handler.resumed.lock().unwrap().len() == 1).await;
+    tokio::time::advance(std::time::Duration::from_secs(10)).await;
+    assert_eq!(problem(done(hanging).await.unwrap()).await.0.status, 504);
+    alpha.handler.timed_out.notify_one();
+    holds(|| cluster.in_flight() == 0).await;
+    let (_, usage) = cluster.usage();
+    assert_eq!((usage.invocations, usage.failures), (WARM_UP + 2, 1));
+}
+
 fn assert_counted(cluster: &Cluster, sent_ahead: usize, returned: usize) {
     let text = metrics(&cluster.nodes[0].gateway);
     for (name, count) in [("sent_ahead", sent_ahead), ("returned", returned)] {

@@ -11,6 +11,7 @@ use muster_lines::direct::{ANSWER_MAX_BYTES, FIRST_ID, HEADER, Step};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
+use tokio::sync::Notify;
 
 use crate::function::Function;
 
@@ -24,6 +25,8 @@ pub(crate) struct Handler {
     pub(crate) resumed: Mutex<Vec<Bytes>>,
     /// Whether the adapter responds to the request to resume one that has started.
     has_outcome: AtomicBool,
+    /// Otherwise it reports a timeout once this is notified.
+    pub(crate) timed_out: Notify,
 }
 
 impl Handler {
@@ -43,10 +46,12 @@ impl Handler {
             Step::Resume { ran_us, .. } => {
                 let answer = body.collect().await.unwrap().to_bytes();
                 this.resumed.lock().unwrap().push(answer);
-                if !this.has_outcome.swap(false, SeqCst) {
-                    std::future::pending::<()>().await;
+                if this.has_outcome.swap(false, SeqCst) {
+                    Response::builder().status(299).header("muster-ran", ran_us)
+                } else {
+                    this.timed_out.notified().await;
+                    Response::builder().status(504)
                 }
-                Response::builder().status(299).header("muster-ran", ran_us)
             }
         };
         response.body(Bytes::new()).unwrap()
