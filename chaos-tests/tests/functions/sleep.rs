@@ -11,7 +11,7 @@ use muster_testing::wait::{DEADLINE, stays, until};
 use muster_testing::{DOCKER, Need, ROOT};
 use reqwest::Method;
 
-use super::projects::{Desk, PYTHON};
+use super::projects::{Desk, PYTHON, PYTHON_HANDLER};
 use super::reuse::await_version;
 use crate::needs::SANDBOX;
 
@@ -113,6 +113,36 @@ async fn a_process_sleeps_wakes_and_is_metered_apart() {
         Ok(())
     };
     until("all its time is charged once", is_conserved).await.unwrap();
+}
+
+/// Goes on until a request that takes 10 ms has passed the adapter. After it, the handler has sent later than it has received.
+const SHORT_REQUESTS: &str = r#"
+import http.client, os, time
+connection = http.client.HTTPConnection(os.environ["MUSTER_URL"].split(",")[-1].split("/")[2])
+def ask(seconds):
+    connection.request("POST", "/function/a", str(seconds), {"Authorization": "Bearer " + os.environ["MUSTER_KEY"]})
+    return connection.getresponse().read()
+deadline = time.monotonic() + 60
+while [ask(seconds) for seconds in [0] * 100 + [0.01]][-1] != b"direct":
+    assert time.monotonic() < deadline
+"#;
+const SHORT_HANDLER: &str = "import sys, time
+def handle(event, context):
+    if event: time.sleep(event)
+    caller = sys._getframe(1).f_locals['request']
+    return 'direct' if caller['id'] >= 1 << 48 else 'adapter'
+";
+
+#[test(needs(PYTHON))]
+#[ignore = "left to .ci/full: depends on short timeouts"]
+async fn a_handler_with_a_direct_connection_sleeps_and_wakes() {
+    let desk = desk(Settings::default().nodes(1)).await;
+    let settings = format!("{PYTHON_HANDLER}scaling = {{ max = 1, sleep_after_ms = 300 }}");
+    desk.write("a", &[("function.toml", &settings), ("handler.py", SHORT_HANDLER)]);
+    desk.write(".", &[("clients.py", SHORT_REQUESTS)]);
+    desk.shell("muster up a; python3 clients.py");
+    let first = sleeper(&desk.cluster, "a").await;
+    assert_eq!(wake(&desk.cluster, 1, &first).await, "direct");
 }
 
 #[test(needs(PYTHON))]

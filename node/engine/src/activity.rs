@@ -34,6 +34,8 @@ pub struct Activity {
     pub servers: BTreeSet<i32>,
     /// The TCP connections that the instance has opened to others, by inode.
     pub connections: BTreeMap<u64, TcpInfo>,
+    /// The instance's own port in each of them.
+    pub ports: BTreeMap<u64, u16>,
     /// False also if it is unknown.
     pub has_open_transaction: bool,
 }
@@ -78,6 +80,13 @@ impl Activity {
         tokio::task::spawn_blocking(read).await.ok()?
     }
 
+    /// Leaves out what the instance has accepted at a port at which it no longer listens. That looks like a connection to others.
+    #[must_use]
+    pub fn without_accepted(mut self, port: Option<u16>) -> Activity {
+        self.connections.retain(|inode, _| self.ports.get(inode).copied() != port);
+        self
+    }
+
     fn add_sockets(&mut self, pids: &[i32]) {
         let (mut ports, mut connections) = (BTreeSet::new(), Vec::new());
         let files = pids.iter().flat_map(|&pid| procfs::open_files(pid).map(move |file| (pid, file)));
@@ -100,6 +109,7 @@ impl Activity {
             let is_internal = peer.ip() == own.ip() && ports.contains(&peer.port());
             if info.is_established && !is_internal && !ports.contains(&own.port()) {
                 self.connections.insert(inode, info);
+                self.ports.insert(inode, own.port());
             }
         }
     }

@@ -44,7 +44,9 @@ pub(crate) async fn wait(
     }
     let Some(instance) = ready() else { return false };
     let Some(engine) = context.engines.get(&instance.engine) else { return true };
-    let Some(first) = engine.activity(id).await else { return true };
+    let direct_port = context.gateway.instances().direct_port(id);
+    let read = || async { Some(engine.activity(id).await?.without_accepted(direct_port)) };
+    let Some(first) = read().await else { return true };
     let (Some(load), now) = (idle(), Instant::now()) else { return false };
     let is_full = context.consensus.with_state(|state| !has_room(state, context.node, instance.resources));
     let sleep_after = spec.and_then(|spec| spec.scaling.sleep_after);
@@ -66,7 +68,7 @@ pub(crate) async fn wait(
     let (mut watch, mut window) = (Watch::new(baseline, now, first), idle_for.clamp(WINDOW_MIN, READ_EVERY));
     loop {
         tokio::time::sleep(std::mem::replace(&mut window, READ_EVERY)).await;
-        let activity = engine.activity(id).await;
+        let activity = read().await;
         if !is_wanted() || ready().is_none() || idle().is_none_or(|now| now.completed != load.completed) {
             return false;
         }

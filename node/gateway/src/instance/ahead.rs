@@ -91,6 +91,10 @@ impl Pipeline {
         self.is_short().then(|| self.direct.channel()).flatten()
     }
 
+    pub(crate) fn direct_port(&self) -> Option<u16> {
+        self.direct.port()
+    }
+
     /// For a request that has the instance alone.
     pub(crate) fn open_if_short(&self, adapter: SocketAddr) {
         if self.is_short() {

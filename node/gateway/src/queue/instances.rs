@@ -314,6 +314,11 @@ impl Instances {
         self.get(id).is_some_and(|entry| entry.instance.may_be_paused())
     }
 
+    /// The port at which the instance's handler has accepted this node's own connection.
+    pub fn direct_port(&self, id: InstanceId) -> Option<u16> {
+        self.get(id)?.instance.pipeline.as_ref()?.direct_port()
+    }
+
     /// Sets how instances are paused and resumed. Only the first call has an effect.
     pub fn set_pauser(&self, pauser: Arc<dyn InstancePauser>) {
         let _first_call = self.pauser.set(pauser);

@@ -61,6 +61,10 @@ impl Channel {
         channel
     }
 
+    pub(super) fn port(&self) -> Option<u16> {
+        self.stream.peer_addr().ok().map(|handler| handler.port())
+    }
+
     pub(super) fn takes_requests(&self) -> bool {
         !self.is_retired.load(Relaxed)
     }

@@ -46,6 +46,11 @@ impl Direct {
         self.0.lock().channel.as_ref().is_some_and(|channel| channel.takes_requests())
     }
 
+    /// The handler's end of the latest channel.
+    pub(crate) fn port(&self) -> Option<u16> {
+        self.0.lock().channel.as_ref()?.port()
+    }
+
     /// Opens a channel in the background, unless there is one. No request may be left on an earlier one.
     pub(crate) fn open(&self, adapter: SocketAddr) {
         let mut state = self.0.lock();
