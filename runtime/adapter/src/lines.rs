@@ -16,6 +16,7 @@ use http::{HeaderValue, StatusCode};
 use muster_lines::direct::{ANSWER_MAX_BYTES, Offer, Step};
 use muster_lines::message::{Call, MessageId, NoResponse, ProgramMessage};
 use muster_runtime::{Failure, IntoResponse, Request, Response, Server, read_body};
+use nix::sys::signal::Signal;
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
 use tokio::net::UnixStream;
@@ -253,9 +254,11 @@ impl Lines {
         Ok(Arc::clone(current.insert(Arc::new(program))))
     }
 
-    /// Gives no further request to a program that hangs. It ends when its other requests are done.
+    /// Gives no further request to a program that hangs. It is killed when its other requests are done: otherwise it would work
+    /// beside its successor and beside the retry of a job, or fall asleep and continue at the next wake.
     fn replace(&self, program: &Arc<Program>) {
         program.pending.lock().close_tickets();
+        program.pending.lock().hangs = true;
         let mut current = self.program.lock();
         if current.as_ref().is_some_and(|current| Arc::ptr_eq(current, program)) {
             *current = None;
@@ -360,10 +363,16 @@ async fn supervise(
         () = &mut reading => {}
         () = async {
             is_asked_to_end.store(writing.await, Relaxed);
+            if pending.lock().hangs {
+                return;
+            }
             sleep(END_DEADLINE).await;
         } => {}
     }
     pending.lock().exit();
+    if pending.lock().hangs {
+        process.signal(Signal::SIGKILL);
+    }
     if has_grace.load(Relaxed) {
         process.ended().await;
     }

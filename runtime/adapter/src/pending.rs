@@ -28,6 +28,8 @@ pub(crate) struct Pending {
     /// `None` until a built-in handler says that it has loaded.
     pub(crate) loaded_at: Option<Instant>,
     pub(crate) has_exited: bool,
+    /// Whether a request has timed out.
+    pub(crate) hangs: bool,
 }
 
 impl Pending {
@@ -40,6 +42,7 @@ impl Pending {
             started_at,
             loaded_at: (!is_loading).then_some(started_at),
             has_exited: false,
+            hangs: false,
         }
     }
 

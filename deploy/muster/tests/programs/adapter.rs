@@ -287,6 +287,22 @@ fn lines_keeps_its_program_and_starts_it_again() {
 }
 
 #[test]
+fn a_program_that_has_timed_out_gets_no_time_to_go_on() {
+    let dir = tempfile::tempdir().unwrap();
+    // It would go on once its input has ended.
+    let script =
+        format!("echo \"pid $$\" >{0}/pid; cat >/dev/null; sleep 1.5; touch {0}/late", dir.path().display());
+    let adapter = Adapter::start("lines", &["sh", "-c", &script], &[("MUSTER_TIMEOUT_MS", "300")]).ready();
+    let pid =
+        || Some(fs::read_to_string(dir.path().join("pid")).ok()?.strip_prefix("pid ")?.trim().to_owned());
+    holds_blocking(|| pid().is_some());
+    let first = pid().unwrap();
+    assert_eq!(adapter.post("a").0, 504);
+    holds_blocking(|| !runs(&first));
+    assert!(!dir.path().join("late").exists());
+}
+
+#[test]
 fn lines_replaces_a_program_that_hangs() {
     let adapter = Adapter::start("lines", &["sh", "-c", LINES], &[("MUSTER_TIMEOUT_MS", "300")]).ready();
     // On a busy machine, the program may be too slow for some requests.
