@@ -1,4 +1,4 @@
-//! The disaster drill: the commands of `docs/operations/recovery.md`, on hosts with the configuration that `muster-node install`
+//! The disaster drill: the commands of `docs/operations/failures.md`, on hosts with the configuration that `muster-node install`
 //! writes. After each disaster, everything that was acknowledged before it is still there.
 
 #![expect(clippy::unwrap_used, reason = "test code may panic")]

@@ -18,7 +18,7 @@
 //! have had an effect. [`detailed()`] adds the code of the error.
 //!
 //! `transport.rs` does the failover, and `nodes.rs` finds a node that responds; the endpoints are in one file per resource. The
-//! `muster` command line (`client/cli`) uses only this library.
+//! `muster` command line (`client/cli`) is built on this library.
 
 mod accounts;
 mod audit;

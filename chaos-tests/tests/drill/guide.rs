@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-const GUIDE: &str = include_str!("../../../docs/operations/recovery.md");
+const GUIDE: &str = include_str!("../../../docs/operations/failures.md");
 
 pub(super) struct Guide {
     blocks: BTreeSet<String>,

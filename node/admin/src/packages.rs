@@ -40,8 +40,8 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 /// Uploads a package.
 ///
 /// For admins, developers, and accounts that own a function or have a `manage` grant. The digest is `sha256:` and the
-/// SHA-256 of the body in hexadecimal. For Docker a package is an image archive as `docker save` writes it, for the
-/// process engine a tar archive of a directory. Both may be compressed with gzip. Only accounts that have uploaded the
+/// SHA-256 of the body in hexadecimal. A package is either an image archive as `docker save` writes it, or
+/// a tar archive of a directory. Both may be compressed with gzip. Only accounts that have uploaded the
 /// file can deploy functions from it. If the first entry of a directory's archive is `.muster/dependencies` with the digest of
 /// another uploaded package, the files of that one appear beside its own.
 #[utoipa::path(

@@ -22,7 +22,7 @@ pub struct Engine {
     /// How many sandboxes, or network namespaces for Docker, are kept ready to shorten cold starts: 0 to 32. On Docker
     /// each is a small waiting container.
     pub prepared_namespaces: usize,
-    /// Whether `iptables` rules keep Docker containers from reaching this host, the nodes' ports and link-local
+    /// Whether firewall rules keep Docker containers from reaching this host, the nodes' ports and link-local
     /// addresses. For sandboxes the firewall is always on.
     pub firewall: bool,
     /// The port at which sandboxes and containers invoke other functions, on this host's address in their network.
@@ -106,8 +106,8 @@ pub enum EngineChoice {
     Process,
     /// Docker for images, and processes for commands.
     Both,
-    /// Runs images, packages and binaries of the host in Muster's own containers. Needs Linux 5.12, and root and
-    /// `iptables` for full isolation.
+    /// Runs images, packages and binaries of the host in Muster's own containers. Needs Linux 5.12. Full isolation also
+    /// needs root, and `nft` or `iptables`.
     Sandbox,
 }
 

@@ -26,8 +26,8 @@ impl Default for Controller {
 /// How long usage is kept by hour and by day. Older usage is kept by month, forever. The leader's settings apply, so
 /// use the same on all nodes. Raising them does not bring back detail that was rolled up.
 ///
-/// A row takes about 150 bytes of memory and 60 of disk. With the defaults, an account that uses a function all day has
-/// up to 864 hourly rows, 400 daily rows, and twelve more for each year.
+/// Every node keeps all rows in memory. With the defaults, an account that uses a function all day has up to 864 hourly rows,
+/// 400 daily rows, and twelve more for each year.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Ledger {

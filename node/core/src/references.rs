@@ -1,4 +1,4 @@
-//! Which owner the name of a function means in a spec or a grant (ADR 114 and 115). The name itself can pass to another
+//! Which owner the name of a function means in a spec or a grant (ADR 114). The name itself can pass to another
 //! account, by a transfer or after a deletion.
 
 use std::collections::{BTreeMap, BTreeSet};

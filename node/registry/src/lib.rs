@@ -4,6 +4,8 @@
 //! client and does the `auth`entication with the operator's [`credentials`]. It finds the [`manifest`] and fetches each
 //! [`blob`]. Later pulls get what it has left in the [`Downloads`], and obey the [`Throttles`] that it has met.
 //!
+//! Resuming and throttling need status codes, `Retry-After`, HEAD and `Range`, which the crate `oci-client` hides.
+//!
 //! **Invariant.** This crate knows no accounts and unpacks nothing. The caller checks that an image may be pulled.
 
 mod auth;

@@ -137,7 +137,7 @@ pub(crate) fn choices(config: &Config) -> String {
         "The choices: put its latest data back in {dir}, without a file `rebuilding`; \
          start the other nodes if they are down; move its data away and join \
          with a token of `muster cluster replace {node}` (docs/operations/cluster.md); or, if the majority is lost, use `muster-node \
-         recover` on an intact node or `muster-node restore` (docs/operations/recovery.md). To give up the cluster and start \
+         recover` on an intact node or `muster-node restore` (docs/operations/failures.md). To give up the cluster and start \
          afresh, remove {dir}, {} and this node's `peer-*.key` beside it",
         file.display()
     )

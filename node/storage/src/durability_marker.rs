@@ -12,6 +12,8 @@
 //! | the same round | vote, identity, snapshot, and the ends of log and journal must be as the marker says |
 //! | an earlier round | the database has lost acknowledged writes |
 //!
+//! Syncing the marker would double the latency of writes.
+//!
 //! The file has two slots, written in turn. Each fits into one disk sector.
 
 use std::fs::{File, OpenOptions};

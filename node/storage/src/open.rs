@@ -319,6 +319,7 @@ fn remove(path: &Path) -> Result<(), StoreError> {
 fn open_sled(dir: &Path, cache_bytes: u64) -> Result<sled::Db, StoreError> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
+        // sled's background thread would wake an idle node, and sync outside the durability thread. Writes clean old segments.
         let config = sled::Config::new().path(dir).cache_capacity(cache_bytes).flush_every_ms(None);
         // sled checks some of what it reads with assertions. One that fails means that the file is damaged.
         let source = match catch_unwind(AssertUnwindSafe(|| config.open())) {

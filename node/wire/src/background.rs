@@ -72,7 +72,7 @@ pub struct Schedule {
     #[serde(default)]
     pub catch_up: CatchUp,
     /// A shell command that each run starts in a new instance, instead of sending a request. The run fails unless it exits with
-    /// code 0. Needs cluster version 16.
+    /// code 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<String>,
 }
@@ -128,8 +128,7 @@ pub struct EventFilter {
 
 printed!(EventFilter; shown: source, kind as "type", subject);
 
-/// Marks a function with `sends_events_to` as a connector, whose backlog stays in its broker. `muster connect` sets it. Needs
-/// cluster version 11.
+/// Marks a function with `sends_events_to` as a connector, whose backlog stays in its broker. `muster connect` sets it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]

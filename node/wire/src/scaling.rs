@@ -126,7 +126,7 @@ pub struct Queue {
     /// instance.
     pub max_waiting: u32,
     /// How long a request may wait for a slot before it returns 429, in milliseconds: 1 to 86,400,000. The start of an instance
-    /// extends it. If absent, a third of `timeout_ms`, which applies only if the queue keeps growing. Needs cluster version 11.
+    /// extends it. If absent, a third of `timeout_ms`, which applies only if the queue keeps growing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_wait_ms: Option<u64>,
 }

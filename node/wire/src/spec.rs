@@ -86,7 +86,7 @@ pub struct FunctionSpec {
     pub public: bool,
     /// Whether invoking an earlier version by its number needs a grant, even if that version was `public` or had a `webhook`.
     /// Aliases are not affected, nor are versions whose own settings make them public. A rollback keeps this on. `muster new`
-    /// and `muster up` write it for new projects. Needs cluster version 11.
+    /// and `muster up` write it for new projects.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub close_old_versions: bool,
     #[serde(default)]
@@ -135,7 +135,7 @@ pub struct FunctionSpec {
     pub annotations: BTreeMap<String, String>,
     /// Whether a node without a quorum keeps serving the instances that it reaches, with the last permissions that it
     /// knew. Revocations, rate limits and budgets take effect only when the quorum is back. No instance can be launched
-    /// meanwhile, so set `scaling.min` too. Needs cluster version 2. Responses omit it if false.
+    /// meanwhile, so set `scaling.min` too. Responses omit it if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub serve_without_quorum: bool,
     /// The services that instances may reach, at most 32: `db` as `db.internal`, at the service's port. The variable
@@ -180,50 +180,50 @@ pub struct FunctionSpec {
     pub anonymous_requests_per_second: Option<u32>,
     /// The function that gets every event which instances send to `/events`, whatever its filters, with the address in
     /// `MUSTER_URL` and the key in `MUSTER_KEY`. This allows no invocation. The owner must be allowed to invoke it, and
-    /// pays. `muster connect` sets it. Needs cluster version 7.
+    /// pays. `muster connect` sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sends_events_to: Option<String>,
     /// Environment variables whose values are the owner's secrets, at most 100: `{ DATABASE_URL = "db-url" }` names the secret
-    /// `db-url`. The values must be UTF-8 without NUL, and may take 256 KiB together. Needs cluster version 10.
+    /// `db-url`. The values must be UTF-8 without NUL, and may take 256 KiB together.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secret_env: BTreeMap<String, String>,
     /// A shell command, such as `python manage.py migrate`, that runs in an instance of each new version before the version gets
-    /// requests. If it fails, the previous version keeps serving. Needs cluster version 10.
+    /// requests. If it fails, the previous version keeps serving.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<String>,
     /// How long `release` may run, in milliseconds: 1 to 86,400,000. If absent, 10 minutes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release_timeout_ms: Option<u64>,
-    /// The app that has this function among its `workers`. The cluster sets it. Needs cluster version 11.
+    /// The app that has this function among its `workers`. The cluster sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker_of: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connector: Option<Connector>,
     /// Whether the server sees at once that its caller has left, so that it can stop its work. Otherwise the connection stays
-    /// open until the server responds, and with `units` until the response ends. Not for handlers. Needs cluster version 14.
+    /// open until the server responds, and with `units` until the response ends. Not for the protocols `lines` and `lambda`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cancel_on_disconnect: bool,
-    /// Whether responses with text are compressed with zstd or gzip for clients that accept that. Needs cluster version 18.
+    /// Whether responses with text are compressed with zstd or gzip for clients that accept that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub compress: bool,
     /// What the function reports for each invocation, such as `["prompt_tokens", "completion_tokens"]`, so that a plan can price
-    /// it. At most 8 names of up to 32 of a-z, 0-9 and `_`. Needs cluster version 14.
+    /// it. At most 8 names of up to 32 of a-z, 0-9 and `_`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub units: Vec<String>,
-    /// At most 8. Unless all are `shared`, the instances run on one host, and the old version
-    /// stops before the new one starts. A worker gets the volumes of its app that it lists. Needs cluster version 15.
+    /// A function may have at most 8 volumes. Unless all are `shared`, the instances run on one host, and the old version
+    /// stops before the new one starts. A worker gets the volumes of its app that it lists.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<VolumeSpec>,
-    /// At most 32. The cluster runs `workers.mail` of `shop` as the function `shop-mail`, from the newest version of `shop` that has
-    /// been ready. Needs cluster version 16.
+    /// An app may have at most 32 workers. The cluster runs `workers.mail` of `shop` as the function `shop-mail`, from the newest
+    /// version of `shop` that has been ready.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub workers: BTreeMap<String, Worker>,
     /// The time between SIGTERM and SIGKILL when an instance is stopped, in milliseconds: 0 to 3,600,000. If absent, the node's
-    /// `agent.stop_grace_ms`, and for a worker at least 30 seconds. Needs cluster version 16.
+    /// `agent.stop_grace_ms`, and for a worker at least 30 seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_grace_ms: Option<u64>,
     /// The Git commit of the code, with `-dirty` if tracked files differed from it. `muster up` and `muster apply` set it. Another
-    /// commit alone makes no new version. Needs cluster version 16.
+    /// commit alone makes no new version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
 }
@@ -285,7 +285,7 @@ pub enum Protocol {
     Lines,
     /// The function polls for requests with the AWS Lambda Runtime API.
     Lambda,
-    /// The function is a worker without a port. `scaling.min` instances run, and at least one. Needs cluster version 10.
+    /// The function is a worker without a port. `scaling.min` instances run, and at least one.
     None,
 }
 

@@ -1,7 +1,7 @@
 //! Without a fault, no invocation of a working function by an authorized caller fails, even during rollouts and scale-downs.
 //!
 //! Failures during a fault and shortly after it are allowed, and while the machine is too slow. If a function could not be
-//! launched because of a fault, it may also fail until the end of its documented back-off (`docs/operations/cluster.md`).
+//! launched because of a fault, it may also fail until the end of its documented back-off (`docs/operations/monitoring.md`).
 
 use super::super::catalog::{ACCOUNTS, ACKNOWLEDGED, COLD, DROWSY, IDEMPOTENT, INTERVAL, REPLICATED};
 use super::super::disturbance::Spans;

@@ -70,7 +70,7 @@ fn unchecked_from_api(spec: wire::FunctionSpec) -> Result<Spec, InvalidSpec> {
         (None, Some(command)) => Program::Command(command),
         (Some(_), Some(_)) => return Err(invalid("image", "give either `image` or `command`, not both")),
         (None, None) => {
-            return Err(invalid("image", "give `image` (for Docker) or `command` (for the process engine)"));
+            return Err(invalid("image", "give either `image` or `command`"));
         }
     };
     let secrets: Result<_, InvalidId> = spec.secrets.iter().map(|name| name.parse()).collect();

@@ -108,6 +108,7 @@ const OF_PREVIEW: [Column; 5] = [
 ];
 
 const SINCE_1_0: [Column; 4] = [
+    // Muster issues no invoices. Validator 2.2.1 lists `InvoiceId-C-005-C` as failed, but the alternative rule allows null.
     ("InvoiceId", null),
     ("ServiceSubcategory", |row| service(row)[1].to_owned()),
     ("SkuMeter", description),

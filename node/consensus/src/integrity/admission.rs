@@ -106,7 +106,7 @@ impl Replica {
                 tracing::warn!(
                     "the data directory is a copy, and this node does not vote until it knows that the copy is current. Start \
                      the nodes {absent:?}. Or, if this node has not run since the copy was made, create the file \
-                     `{COPY_IS_CURRENT}` in its data directory (docs/operations/wrong-data.md)"
+                     `{COPY_IS_CURRENT}` in its data directory (docs/operations/cluster.md)"
                 );
             }
         }

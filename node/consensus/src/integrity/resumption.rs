@@ -133,7 +133,7 @@ impl Replica {
                         let absent: Vec<u64> = absent.iter().map(|node| node.0).collect();
                         tracing::warn!(
                             "the data of this node is an old copy, and the cluster has no quorum. This node serves nothing, and \
-                             waits. Start the nodes {absent:?}, or choose the data to keep (docs/operations/wrong-data.md)"
+                             waits. Start the nodes {absent:?}, or choose the data to keep (docs/operations/failures.md)"
                         );
                     }
                 }

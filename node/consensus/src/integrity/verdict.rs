@@ -19,7 +19,7 @@ use crate::endpoints::WITHDRAW;
 use crate::reads::Reads;
 use crate::replica::Replica;
 
-const MANUAL: &str = "docs/operations/wrong-data.md";
+const MANUAL: &str = "docs/operations/failures.md";
 /// A node may be rebuilt between two scrapes of the metrics, so its divergence is reported for this long.
 const REPORTED_FOR: Duration = Duration::from_secs(300);
 

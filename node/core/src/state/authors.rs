@@ -1,4 +1,6 @@
 //! A new account is not the author of what an earlier one with its name has deployed (ADR 114).
+//!
+//! The earlier author is renamed. Comparing times would not do, because rollbacks copy the author into later versions.
 
 use super::ClusterState;
 use crate::accounts::Accounts;

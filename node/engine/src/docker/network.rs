@@ -1,5 +1,5 @@
 //! The cluster's bridge network on this host. Containers can connect to the outside, and the host can connect to them.
-//! They cannot connect to each other.
+//! They cannot connect to each other. A network for each account would be slow to create, and Docker allows only about 30.
 
 use std::collections::HashMap;
 use std::net::IpAddr;

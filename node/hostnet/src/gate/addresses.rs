@@ -1,4 +1,6 @@
 //! The addresses of the host names in `egress` and of services.
+//!
+//! A sandbox's own lookups change no rules, or a function could make its node run the firewall's tool hundreds of times a second.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};

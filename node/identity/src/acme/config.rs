@@ -38,8 +38,9 @@ pub struct AcmeConfig {
     pub eab_key_id: Option<String>,
     /// A file with the HMAC key for `eab_key_id`, in base64url as the authority shows it.
     pub eab_hmac_key_file: Option<PathBuf>,
-    /// A function waits for its first certificate below `http.apps_domain` while this many first ones were issued there in the
-    /// last seven days. Private functions wait from half as many. With 0, no new one is ordered: give `[http.tls]` a wildcard certificate.
+    /// How many new host names below `http.apps_domain` get a certificate within seven days. Further functions wait for theirs,
+    /// and private functions already wait once half of this number is used. With 0, no new certificate is ordered there, so give
+    /// `[http.tls]` a wildcard certificate.
     #[serde(default = "apps_per_week")]
     pub apps_per_week: usize,
     /// Set by the node.

@@ -32,7 +32,7 @@ pub struct ProviderConfig {
     pub ca_file: Option<PathBuf>,
     /// The first matching rule applies. A token that matches none is refused.
     pub rules: Vec<Rule>,
-    /// The memberships that people get, and lose, each time they sign in.
+    /// These entries apply each time a person signs in, and both add and remove memberships.
     #[serde(default)]
     pub teams: Vec<TeamRule>,
 }

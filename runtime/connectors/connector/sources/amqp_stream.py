@@ -1,7 +1,7 @@
 """The position in one of RabbitMQ's stream queues.
 
 Over AMQP 0-9-1 the broker remembers no offset, and an acknowledgement only asks for more. So the offset is kept as the
-only message of a second queue.
+only message of a second queue. RabbitMQ's stream protocol would need a plugin, another port and another library.
 """
 
 from __future__ import annotations
