@@ -334,7 +334,10 @@ impl Cluster {
     /// For a shell: `source env`.
     fn write_env(&self, key: &str) -> Result<(), Error> {
         let urls: Vec<String> = self.numbers().map(|n| self.url(n)).collect();
-        self.folder.write(ENV_FILE, &format!("export MUSTER_URL={} MUSTER_KEY={key}\n", urls.join(",")))
+        let (urls, dir) = (urls.join(","), self.folder.path().to_string_lossy());
+        let dir = shlex::try_quote(&dir).expect("a path contains no NUL");
+        self.folder
+            .write(ENV_FILE, &format!("export MUSTER_URL={urls} MUSTER_KEY={key} MUSTER_LOCAL_DIR={dir}\n"))
     }
 
     async fn await_condition(&self, n: u64, wanted: Condition, began: Instant) -> Result<(), Error> {

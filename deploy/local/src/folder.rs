@@ -19,7 +19,7 @@ pub(crate) const OVERRIDES_FILE: &str = "overrides.toml";
 pub(crate) const CLUSTER_ID_FILE: &str = "cluster_id";
 /// The sessions of all nodes ever started.
 pub(crate) const SESSIONS_FILE: &str = "sessions";
-/// The URLs and the root key, for `source`.
+/// The URLs, the root key and this folder, for `source`.
 pub(crate) const ENV_FILE: &str = "env";
 /// The key that encrypts secrets. The nodes write it beside their configuration.
 const SECRETS_KEY_FILE: &str = "secrets.key";

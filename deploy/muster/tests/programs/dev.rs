@@ -201,6 +201,19 @@ fn nodes_keep_no_files_of_the_caller_and_are_found_without_their_pid_file() {
 }
 
 #[test]
+fn a_shell_that_has_read_env_stops_this_cluster() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = fs::canonicalize(home.path()).unwrap().join("it's $here");
+    let up = run(&dir, &format!("dev up --nodes 1 --engine process --port-base {}", port_base()));
+    let mut shell = Command::new("sh");
+    shell.args(["-c", r#". "$1"/env && "$0" dev down"#, MUSTER]).arg(&dir);
+    let down = shell.env_clear().env("HOME", home.path()).output().unwrap();
+    let left = nodes_of(&dir);
+    run(&dir, "dev wipe");
+    assert!(up.status.success() && left.is_empty(), "{up:?} {down:?}");
+}
+
+#[test]
 fn the_example_does_not_replace_a_function_of_the_user() {
     let (cluster, base) = (BackgroundCluster::new(), port_base());
     let up = format!("up --nodes 1 --engine process --port-base {base}");
