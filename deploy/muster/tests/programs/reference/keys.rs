@@ -113,7 +113,10 @@ impl<'a> Page<'a> {
         let (path, heading, file) = match (split(&field.ty), file) {
             (_, Value::Array(tables)) => (path.to_owned(), format!("`[[{path}]]`"), &mut tables[0]),
             ((kind, arguments), Value::Table(tables)) if kind == "BTreeMap" => {
-                about += &format!(" `NAME` is {}.", self.type_of(arguments[0], source).0);
+                let names = self.type_of(arguments[0], source).0;
+                if names != "string" {
+                    about += &format!(" `NAME` is {names}.");
+                }
                 let (_, first) = tables.iter_mut().next().expect("the map has an entry");
                 (format!("{path}.NAME"), format!("`[{path}.NAME]`"), first)
             }
