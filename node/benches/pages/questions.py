@@ -131,6 +131,12 @@ QUESTIONS = (
         [Benchmark("volumes.py", "--trials 1", ("sandbox",), rows.volumes, is_charted=False)],
     ),
     Question(
+        "What does a large model cost?",
+        """The [example with two models](../guides/models.md) runs in a sandbox on one node without swap. Its first deployment installs the
+        dependencies and is measured once, with the wheels and weights on the local disk. The other figures are medians of three trials.""",
+        [Benchmark("models.py", "--trials 1", ("sandbox",), rows.models, is_charted=False)],
+    ),
+    Question(
         "How fast do jobs run?",
         """The jobs have 200 bytes and do nothing. They run with the Python template's settings, a longer timeout and the `process`
         engine. Running workers drain a backlog of 3,000, or of 1,000 with an ordering key. Dramatiq 1.18 and Celery 5.5 have their

@@ -172,6 +172,16 @@ def volumes(results: Json) -> Iterator[Row]:
     yield Row("An idle app with 100 MB serves again after its host has died", f"{number(results['loss_seconds'], 2)} s")
 
 
+def models(results: Json) -> Iterator[Row]:
+    for name, title in (("first deployment", "The first deployment"), ("one line", "A change of one line")):
+        found = {measure: number(value, 2) for measure, value in results[name].items()}
+        yield Row(f"{title} is accepted, and ready, after", f"{found['accepted s']} s, {found['ready s']} s")
+        yield Row("… what it stores", f"{found['stored MiB']} MiB")
+        yield Row("… peak memory of the CLI, and of the node", f"{found['CLI MiB']} MiB, {found['node MiB']} MiB")
+    woken, started = (f"{number(results['first token'][name])} s" for name in ("after a sleep s", "by hand s"))
+    yield Row("The first token after a sleep", woken, "a start by hand", started)
+
+
 def launch_rate(results: Json) -> Iterator[Row]:
     yield Row("Sandboxes launched and removed", f"{number(results['per_second'])}/s")
 
