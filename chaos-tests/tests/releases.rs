@@ -1,8 +1,8 @@
-//! Stores and backups that earlier releases wrote. `chaos-tests/releases/write_golden.py` made them with those releases'
-//! binaries.
+//! Stores and backups that earlier releases wrote. `chaos-tests/releases/record.py` makes them with a release's binaries.
 
 mod host;
 mod version_10;
+mod version_18;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -16,9 +16,9 @@ use serde_json::{Value, json};
 
 use host::Host;
 
-/// The stores of 3cc5843 and 75e0889 have what their cluster versions add under each of these names.
+/// The stores from 3cc5843 on have what their cluster versions add under each of these names.
 const PLACES: [&str; 2] = ["in-snapshot", "in-log"];
-/// The store of 75e0889 has these in settings, in output, and in decisions that name another function.
+/// The stores from 75e0889 on have these in settings, in output, and in decisions that name another function.
 const PRIVATE_WORDS: [&str; 6] = ["confidential", "TOKEN", "sesame", "hunter2", "-giver", "-taker"];
 
 #[test]

@@ -5,21 +5,27 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use http::Method;
+use muster_chaos::cluster::programs;
 use muster_testing::wait::until;
 use serde_json::{Value, json};
 
+use super::version_18::has_versions_11_to_18;
 use super::{Host, PLACES, assert_includes, echoed, has_everything, runs_secrets_and_aliases};
 
 #[test]
-async fn a_store_of_75e0889_opens() {
-    opens(Host::of("75e0889", "version-10").await).await;
+async fn the_stores_from_75e0889_on_open() {
+    for (release, version) in releases() {
+        opens(Host::of(&release, &format!("version-{version}")).await, version).await;
+    }
 }
 
 #[test]
-async fn a_backup_of_75e0889_restores() {
-    let host = Host::of("75e0889", "version-10").await;
-    host.restore(&[]);
-    opens(host).await;
+async fn the_backups_from_75e0889_on_restore() {
+    for (release, version) in releases() {
+        let host = Host::of(&release, &format!("version-{version}")).await;
+        host.restore(&[]);
+        opens(host, version).await;
+    }
 }
 
 #[test]
@@ -46,7 +52,24 @@ async fn a_paused_restore_holds_the_workers_and_connectors_of_75e0889() {
     until("the worker and the connector are launched", are_launched).await.unwrap();
 }
 
-async fn opens(mut host: Host) {
+/// Each recorded release that has cluster version 10 or a later one, with that version.
+fn releases() -> Vec<(String, u16)> {
+    let mut found = Vec::new();
+    for release in fs::read_dir(programs::repository().join("chaos-tests/tests/golden")).unwrap() {
+        let release = release.unwrap();
+        for file in fs::read_dir(release.path()).unwrap() {
+            let name = file.unwrap().file_name().into_string().unwrap();
+            if let Some(version) = name.strip_prefix("version-").and_then(|rest| rest.strip_suffix(".json")) {
+                found.push((release.file_name().into_string().unwrap(), version.parse::<u16>().unwrap()));
+            }
+        }
+    }
+    found.retain(|(_, version)| *version >= 10);
+    assert!(found.iter().any(|(release, _)| release == "75e0889"), "{found:?}");
+    found
+}
+
+async fn opens(mut host: Host, version: u16) {
     host.start().await;
     has_everything(&host).await;
     runs_secrets_and_aliases(&host).await;
@@ -67,6 +90,9 @@ async fn opens(mut host: Host) {
     host.start().await;
     for name in PLACES {
         delivers_what_waited(&host, name).await;
+    }
+    if version >= 18 {
+        has_versions_11_to_18(&host).await;
     }
 }
 
@@ -132,7 +158,12 @@ async fn runs_and_removes_worker(host: &Host, name: &str) {
     fs::create_dir(host.dir().join(&app)).unwrap();
     fs::write(host.dir().join(&app).join("function.toml"), file.to_string()).unwrap();
     host.muster(name, &["up", &app, "--name", &app]);
-    assert_eq!(host.send(name, Method::GET, &worker, "").await.unwrap().status(), 404);
+    let is_deleted = || async {
+        let status = host.send(name, Method::GET, &worker, "").await?.status();
+        ensure!(status == 404, "it returns {status}");
+        Ok(())
+    };
+    until("the worker is deleted", is_deleted).await.unwrap();
 }
 
 async fn delivers_what_waited(host: &Host, name: &str) {
