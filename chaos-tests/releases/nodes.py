@@ -15,20 +15,15 @@ sys.path.append(str(Path(__file__).resolve().parents[1]))
 from kit.programs import ROOT, TARGET, package, run
 from kit.wait import DEADLINE_S, Failure, check, until
 
-__all__ = ["DEADLINE_S", "ROOT", "TARGET", "Failure", "Node", "Response", "build", "check", "check_out", "package", "run", "send", "until"]
+__all__ = ["DEADLINE_S", "ROOT", "TARGET", "Failure", "Node", "Response", "build", "check", "package", "run", "send", "until"]
 
 
-def check_out(commit: str) -> Path:
+def build(commit: str) -> Path:
+    """Makes a debug build of a commit, and returns the directory with its binaries: `target/debug` in its checkout."""
     source = TARGET / "releases" / commit
     source.mkdir(parents=True, exist_ok=True)
     archive = subprocess.run(["git", "archive", commit], cwd=ROOT, check=True, stdout=subprocess.PIPE)
     subprocess.run(["tar", "-x"], cwd=source, input=archive.stdout, check=True)
-    return source
-
-
-def build(commit: str) -> Path:
-    """Makes a debug build of a commit, and returns the directory with its binaries."""
-    source = check_out(commit)
     subprocess.run(["cargo", "build", "--locked", "--workspace", "--target-dir", "target"], cwd=source, check=True)
     return source / "target" / "debug"
 

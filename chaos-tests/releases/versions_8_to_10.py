@@ -51,8 +51,7 @@ class Tenant:
         self.add_connector()
         # Otherwise its worker and its connector would change the state as soon as the store opens.
         self.stop_instances()
-        functions = [found["name"] for found in self.node.get("/v1/functions") if found["name"].startswith(f"{name}-")]
-        self.paths += [f"/v1/functions/{function}/versions" for function in functions]
+        self.release.readers[name] = ["/v1/secrets", f"/v1/decisions?function={name}-crashes"]
 
     def call(self, method: str, path: str, body: object = None, **headers: str) -> Any:
         return self.node.call(method, path, body, self.release.keys[self.name], **headers).json()
@@ -109,15 +108,18 @@ class Tenant:
     def add_references(self) -> None:
         """A target changes its owner. One of two functions and one of two async invocations follow it."""
         target = self.deploy("moved")
-        self.node.call("PUT", f"/v1/accounts/{self.name}/grants/{target}", {"actions": ["invoke"]})
+        # The owner's own async invocations would move with the target.
+        sender = self.release.keys["bob"]
+        for account in [self.name, "bob"]:
+            self.node.call("PUT", f"/v1/accounts/{account}/grants/{target}", {"actions": ["invoke"]})
         for suffix in ["stays", "follows"]:
             self.deploy(suffix, calls=[target], env={"MODE": "reach"})
-            accepted = self.node.call("POST", f"/async-function/{target}", suffix.encode(), self.release.keys[self.name], Muster_Delay="1h")
+            accepted = self.node.call("POST", f"/async-function/{target}", suffix.encode(), sender, Muster_Delay="1h")
             self.facts[suffix] = accepted.headers["Muster-Invocation-Id"]
         owner = {"account": "alice"}
         self.node.call("PUT", f"/v1/functions/{target}/owner", owner)
         self.call("PUT", f"/v1/functions/{self.name}-follows/targets/{target}", owner)
-        self.call("PUT", f"/v1/invocations/{self.facts['follows']}/recipient", owner)
+        self.node.call("PUT", f"/v1/invocations/{self.facts['follows']}/recipient", owner, sender)
         self.paths += [f"/v1/invocations?function={target}", f"/v1/functions/{target}/uses"]
 
     def add_tickets(self) -> None:

@@ -1,31 +1,28 @@
-#!/usr/bin/env python3
-"""Runs a release, and keeps what it wrote in chaos-tests/tests/golden/COMMIT, for the tests in releases.rs.
+"""Runs a release, and keeps what it wrote for the tests in releases.rs. record.py calls it.
 
-    data.tar.zst  the node's data directory after SIGKILL, and the cluster's keys
-    NAME.backup   a backup
-    NAME.json     the time of that backup, API keys, and the release's responses at that time: to root, and in `seen_by` to others
+    data.tar.zst      the node's data directory after SIGKILL, and the cluster's keys
+    version-N.backup  a backup at its cluster version
+    version-N.json    the time of that backup, API keys, and the release's responses at that time: to root, and in `seen_by` to others
 
 The node's clock is set to fixed dates. The files of a release are written once and never changed.
 """
 
-import argparse
 import json
-import shutil
-import ssl
 import struct
 import subprocess
 import tarfile
-import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from authority import Authority
-from nodes import ROOT, Node, build, check, package, until
+from nodes import Node, check, package, until
 from versions_8_to_10 import Tenant
+from versions_11_to_18 import Team
 
+# The store holds what the cluster versions up to this one add.
+COVERED_VERSION = 18
 # Usage of the first date is rolled up by month at the last one, and usage of the second by day.
 DATES = ["2026-01-15T12:00:00+00:00", "2026-05-20T12:00:00+00:00", "2026-06-15T12:00:00+00:00"]
 SETTINGS = [
@@ -39,7 +36,7 @@ SETTINGS = [
 # More than a queue holds uncompressed.
 WAITING = 600
 # What changes by itself, or describes running instances.
-VOLATILE = {"instances", "last_used_at", "retry_at", "used", "in_effect", "utilization", "in_flight", "blocked"}
+VOLATILE = {"instances", "last_used_at", "retry_at", "used", "in_effect", "utilization", "in_flight", "blocked", "problem"}
 SMALL = {"memory_mb": 16, "cpu_millis": 20, "usage_durability": "replicated"}
 BRIEF = {"keep_alive_ms": 1000, "window_ms": 500}
 
@@ -55,19 +52,18 @@ class Release:
         self.starts = 0
         self.settings = list(SETTINGS)
         self.keys: dict[str, str] = {}
-        self.versions: dict[str, list[Any]] = {}
         self.last_node_id = 1
         # The paths to record with the keys of other accounts than root.
         self.readers: dict[str, list[str]] = {}
         (directory / "peer.secret").write_text("0123456789abcdef" * 4)
 
-    def start_at(self, date: str, env: dict[str, str] | None = None) -> None:
+    def start_at(self, date: str) -> None:
         if self.starts:
             self.node.stop()
         self.shift_s = datetime.fromisoformat(date).timestamp() - time.time()
         # The layout is that of chaos-tests/clock.
         Path(self.env["MUSTER_CLOCK_FILE"]).write_bytes(struct.pack("q", int(self.shift_s * 1e9)).ljust(2080, b"\0"))
-        self.node.start(self.binaries, self.node.founding([self.node]) + self.settings, self.env | (env or {}))
+        self.node.start(self.binaries, self.node.founding([self.node]) + self.settings, self.env)
         self.starts += 1
         self.node.await_ready(self.starts)
 
@@ -86,9 +82,7 @@ class Release:
             call("PUT", f"/v1/accounts/{account}/grants/{pattern}", {"actions": ["invoke"]})
 
     def deploy(self, name: str, spec: dict[str, Any], by: str = "alice") -> None:
-        function = self.node.call("PUT", f"/v1/functions/{name}", SMALL | spec, self.keys[by]).json()
-        version = {"version": function["version"], "created_at": function["changed_at"], "spec": function["spec"]}
-        self.versions.setdefault(name, []).insert(0, version)
+        self.node.call("PUT", f"/v1/functions/{name}", SMALL | spec, self.keys[by])
 
     def upload(self, comment: str) -> str:
         """Uploads a package whose program `serve` runs `faulty`, and returns its digest."""
@@ -116,7 +110,6 @@ class Release:
         self.deploy("deleted", {"command": ["faulty"], "scaling": BRIEF})
         self.invoke("deleted", "alice")
         self.node.call("DELETE", "/v1/functions/deleted?force=true")
-        del self.versions["deleted"]
         self.deploy("broken", {"command": ["faulty"], "env": {"MODE": "crash"}, "timeout_ms": 1000})
         check(self.node.request("GET", "/function/broken").status >= 500, "`broken` has started")
         self.await_idle()
@@ -164,8 +157,9 @@ class Release:
 
         until(has_snapshot, "a snapshot has all entries so far")
 
-    def record(self, name: str, paths: list[str], facts: dict[str, Any] | None = None) -> None:
+    def record(self, name: str, paths: list[str], facts: dict[str, Any]) -> None:
         """Writes a backup, and the responses for the same log index."""
+        paths = [*paths, *(f"/v1/functions/{function['name']}/versions" for function in self.node.get("/v1/functions"))]
         paths = ["/v1/functions", "/v1/accounts", "/v1/packages", "/v1/decisions", "/v1/usage?by=hour", *paths]
 
         def attempt() -> bool:
@@ -186,11 +180,12 @@ class Release:
                     del instance["ended_at"], instance["reason"]
                     instance.pop("sleeping", None)
                     instance["phase"] = "lost"
-            # 36a0362 has no such path, so the versions come from its responses to the deployments.
-            for function, versions in self.versions.items():
-                bodies.setdefault(f"/v1/functions/{function}/versions", versions)
+            for path, body in bodies.items():
+                if path.startswith("/v1/volumes/"):
+                    # After a restore, no host has its files.
+                    del body["node"]
             golden = {"time_ms": int((time.time() + self.shift_s) * 1000), "last_node_id": self.last_node_id}
-            text = json.dumps(golden | {"keys": self.keys, **(facts or {}), "responses": bodies, "seen_by": seen_by}, indent=1)
+            text = json.dumps(golden | {"keys": self.keys, **facts, "responses": bodies, "seen_by": seen_by}, indent=1)
             check(str(self.node.directory) not in text, "a response contains a path of this host")
             (self.out / f"{name}.json").write_text(text + "\n")
             (self.out / f"{name}.backup").write_bytes(backup.body)
@@ -221,30 +216,6 @@ def stable(value: Any) -> Any:
     if isinstance(value, dict):
         return {name: stable(field) for name, field in value.items() if name not in VOLATILE}
     return [stable(item) for item in value] if isinstance(value, list) else value
-
-
-def write_36a0362(release: Release) -> None:
-    """One backup for each cluster version, because each has its own snapshot format."""
-    release.start_at(DATES[0], {"MUSTER_CLAIM_VERSIONS": "1..1"})
-    release.add_accounts()
-    release.add_functions()
-    release.record("version-1", [])
-
-    release.start_at(DATES[1], {"MUSTER_CLAIM_VERSIONS": "1..2"})
-    until(lambda: release.node.get("/v1/cluster")["version"] == 2, "the version is 2")
-    release.add_packages()
-    release.record("version-2", [])
-
-    release.start_at(DATES[2])
-    until(lambda: release.node.get("/v1/cluster")["version"] == 3, "the version is 3")
-    release.add_and_remove_node()
-    release.upload("unused")
-    release.add_idle_history()
-    release.deploy("echo", {"command": ["faulty"], "payer": "callers"})
-    release.invoke("echo", "alice", "bob", "bob")
-    release.await_rollups()
-    release.record("version-3", [])
-    release.keep_data()
 
 
 def add_all_of_d51ae4f(release: Release) -> tuple[list[str], dict[str, Any]]:
@@ -313,15 +284,9 @@ def add_all_of_d51ae4f(release: Release) -> tuple[list[str], dict[str, Any]]:
 
     paths = ["/v1/plans", "/v1/audit", "/v1/accounts/bob/limits", "/v1/accounts/alice/webhook-secret"]
     paths += ["/v1/functions/packaged/aliases", "/v1/functions/scheduled/schedules"]
-    paths += [f"/v1/functions/{name}/versions" for name in release.versions]
     paths += [f"/v1/statements/{name}?period={month}" for name in ["alice", "bob"] for month in ["2026-01", "2026-05"]]
     paths += [f"/v1/invocations/{invocation}" for invocation in [*waiting[::100], large, *ended]]
     return paths, {"waiting": waiting, "large": large}
-
-
-def write_d51ae4f(release: Release) -> None:
-    release.record("version-1", *add_all_of_d51ae4f(release))
-    release.keep_data()
 
 
 def add_all_of_fa31001e(release: Release) -> tuple[list[str], dict[str, Any]]:
@@ -332,142 +297,33 @@ def add_all_of_fa31001e(release: Release) -> tuple[list[str], dict[str, Any]]:
     return [*paths, "/v1/services"], facts
 
 
-def write_fa31001e(release: Release) -> None:
-    release.record("version-4", *add_all_of_fa31001e(release))
-    release.keep_data()
-
-
-def add_versions_5_to_7(release: Release, name: str, authority: Authority) -> tuple[list[str], str]:
-    """Uses `name` for all that it adds, and leaves an instance asleep. Returns paths to record, and a delayed invocation."""
-    node, call, alice, function = release.node, release.node.call, release.keys["alice"], f"/v1/functions/{name}"
-    call("PUT", f"/v1/plans/{name}", {"model": "instance_time", "currency": "EUR", "prices": {"gib_second": "2", "sleep_gib_second": "0.5"}})
-    release.keys[name] = call("POST", "/v1/sessions", key=release.keys["bob"]).json()["token"]
-    call("PUT", f"/v1/secrets/{name}", b"Bearer token")
-    webhook = {"url": f"{authority.url}/usage", "interval_ms": 3_600_000, "header_secrets": {"Authorization": name}}
-    call("PUT", "/v1/usage/webhook", webhook)
-
-    spec: dict[str, Any] = {"command": ["faulty"], "anonymous_in_flight": 3, "anonymous_requests_per_second": 4}
-    release.deploy(name, spec | {"reuse_connections": "never", "affinity": {"cookie": "user"}, "scaling": BRIEF})
-    release.deploy(name, spec | {"reuse_connections": "always", "scaling": {"sleep_after_ms": "adaptive"}})
-    release.deploy(name, spec)
-    spec |= {"reuse_connections": "auto", "affinity": {"header": "x-user"}, "events": [{"source": f"/{name}"}]}
-    release.deploy(name, spec | {"scaling": {"max": 1, "sleep_after_ms": 1000, "keep_alive_ms": 15_000, "window_ms": 500}})
-    background = {"retry": {"attempts": 2}, "max_age_ms": 21_600_000, "on_failure": "echo"}
-    live = {"primary": 1, "public": True, "cors": {"origins": ["https://app.example"]}, "cors_max_age_s": 5, "background": background}
-    settings = {"1": {"description": "published"}, "2": {}, "3": {}, "live": live, "$LATEST": {"annotations": {"a": "b"}}}
-    aliases = {"live": {"weights": {"1": 100}}, "newest": {"weights": {"4": 100}}}
-    edit = {"aliases": aliases, "settings": settings | {"newest": {"follows_current": True}}}
-    call("PATCH", f"{function}/settings", {"if_revision": node.get(f"{function}/settings")["revision"], **edit}, alice)
-    call("DELETE", f"{function}/versions/3")
-    delayed = call("POST", f"/async-function/{name}:live", name.encode(), alice, Muster_Delay="1h").headers["Muster-Invocation-Id"]
-
-    issued, limited = f"{name}.example", f"limited.{name}.example"
-    routes = [{"host": issued}, {"host": limited}]
-    release.deploy(f"{name}-source", {"command": ["faulty"], "sends_events_to": name, "routes": routes}, by="carol")
-
-    def has_advice() -> object:
-        domains = {domain["host"]: domain for domain in node.get("/v1/domains")}
-        check(str(domains[issued]["next_order_at"]).startswith("2026-08-01"), str(domains))
-        return domains[limited]["problem"]
-
-    until(has_advice, "the authority has named a time for each host")
-
-    def is_asleep() -> bool:
-        return [instance.get("sleeping") for instance in node.get("/v1/instances")] == [True]
-
-    # Events with one key are accepted as a chain.
-    events = [{"specversion": "1.0", "id": str(n), "source": f"/{name}", "type": "order", "partitionkey": "a"} for n in range(3)]
-    call("POST", "/events", events, alice, Content_Type="application/cloudevents-batch+json")
-    until(lambda: len(node.get(f"/v1/invocations?function={name}&state=succeeded")) == len(events), "the events have run")
-    until(is_asleep, "the instance sleeps")
-    check(call("GET", f"/function/{name}", key=alice).headers["Muster-Wake"], "the request has woken no instance")
-    until(lambda: not is_asleep(), "the instance is awake")
-    until(is_asleep, "the instance sleeps again")
-    paths = [f"{function}/{part}" for part in ["settings", "aliases", "versions"]]
-    return [*paths, f"/v1/invocations?function={name}", "/v1/accounts/bob/sessions"], delayed
-
-
-def write_3cc5843(release: Release) -> None:
-    """The store has what cluster versions 5 to 7 add twice: in its snapshot, and in the log entries after it."""
+def write(release: Release) -> None:
+    """The store has what the cluster versions from 8 on add twice: in its snapshot, and in the log entries after it."""
     node = release.node
+    release.settings.append("callbacks.allow_private = true")
     paths, facts = add_all_of_fa31001e(release)
-    authority = Authority(node.directory)
-    node.tls = ssl.create_default_context(cafile=node.directory / "own.pem")
-    release.settings += [
-        'http.tls = { certificate_file = "own.pem", key_file = "key.pem" }',
-        f'acme = {{ directory = "{authority.url}/directory", ca_file = "own.pem", listen = "127.0.0.1:{release.port_base}" }}',
-        "callbacks.allow_private = true",
-    ]
-    release.start_at("2026-06-15T12:10:00+00:00")
-    early, facts["in-snapshot"] = add_versions_5_to_7(release, "in-snapshot", authority)
-    release.await_snapshot()
-    check(node.get("/v1/instances"), "the sleeping instance has stopped too early")
-    release.await_idle()
-
-    release.settings.remove("raft.snapshot_after_entries = 100")
-    release.start_at("2026-06-15T12:20:00+00:00")
-    applied = node.get("/v1/cluster")["digest"]["index"]
-    late, facts["in-log"] = add_versions_5_to_7(release, "in-log", authority)
-    release.record("asleep", [*early, *late])
-    check(node.get("/v1/instances"), "the sleeping instance has stopped too early")
-    release.await_idle()
-    release.record("version-7", [*paths, *early, *late], facts)
-    check(node.metric("muster_raft_snapshot_index") <= applied, "a snapshot has replaced the log entries")
-    release.keep_data()
-
-
-def write_75e0889(release: Release) -> None:
-    """The store has what cluster versions 8 to 10 add twice: in its snapshot, and in the log entries after it."""
-    node = release.node
-    paths, facts = add_all_of_fa31001e(release)
+    version = node.get("/v1/cluster")["version"]
+    check(version == COVERED_VERSION, f"the release has cluster version {version}, but the writer covers {COVERED_VERSION}")
+    facts["software"] = node.host()["version"]
     release.readers = {"reader": ["/v1/functions"], "giver": ["/v1/decisions"], "taker": ["/v1/decisions"]}
     for name in release.readers:
         node.call("POST", "/v1/accounts", {"name": name, "role": "user"})
     release.readers["auditor"] = ["/v1/decisions", "/v1/instances?all=true"]
     for name in release.readers:
         release.keys[name] = node.call("POST", f"/v1/accounts/{name}/keys").json()["key"]
-    early, late = Tenant(release, "in-snapshot"), Tenant(release, "in-log")
-    early.add_all()
+    early, late = ([Team(release, f"team-{place}"), Tenant(release, place)] for place in ["in-snapshot", "in-log"])
+    for tenant in early:
+        tenant.add_all()
     release.await_snapshot()
 
     release.settings.remove("raft.snapshot_after_entries = 100")
     release.start_at("2026-06-15T12:20:00+00:00")
     applied = node.get("/v1/cluster")["digest"]["index"]
-    late.add_all()
-    for tenant in (early, late):
+    for tenant in late:
+        tenant.add_all()
+    for tenant in early + late:
         paths += tenant.paths
         facts[tenant.name] = tenant.facts
-        release.readers[tenant.name] = ["/v1/secrets", f"/v1/decisions?function={tenant.name}-crashes"]
-    release.record("version-10", [*paths, "/v1/plan-changes", "/v1/grants", "/v1/months/2026-05"], facts)
+    release.record(f"version-{version}", [*paths, "/v1/plan-changes", "/v1/grants", "/v1/months/2026-05"], facts)
     check(node.metric("muster_raft_snapshot_index") <= applied, "a snapshot has replaced the log entries")
     release.keep_data()
-
-
-def main() -> None:
-    writers = {"36a0362": write_36a0362, "d51ae4f": write_d51ae4f, "fa31001e": write_fa31001e, "3cc5843": write_3cc5843}
-    writers["75e0889"] = write_75e0889
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("commit", choices=writers)
-    parser.add_argument("--binaries", type=Path, help="a debug build of the commit; by default it is built")
-    parser.add_argument("--clock", type=Path, help="libmuster_clock.so; by default the one beside the binaries")
-    parser.add_argument("--port-base", type=int, default=18600)
-    arguments = parser.parse_args()
-    out = ROOT / "chaos-tests/tests/golden" / arguments.commit
-    if out.exists():
-        parser.error(f"{out} exists, and golden files are never rewritten")
-    binaries = (arguments.binaries or build(arguments.commit)).resolve()
-    clock = (arguments.clock or binaries / "libmuster_clock.so").resolve(strict=True)
-    # It stays after a failure, for its logs.
-    directory = Path(tempfile.mkdtemp(prefix="muster-golden-"))
-    (directory / "out").mkdir()
-    release = Release(binaries, clock, directory, arguments.port_base, directory / "out")
-    try:
-        writers[arguments.commit](release)
-    finally:
-        release.node.kill()
-    shutil.copytree(release.out, out)
-    shutil.rmtree(directory)
-
-
-if __name__ == "__main__":
-    main()

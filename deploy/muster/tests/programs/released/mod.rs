@@ -5,17 +5,16 @@ mod openapi;
 
 use std::fs::{self, File};
 use std::io::Write;
-use std::path::Path;
+use std::path::PathBuf;
 
 /// Cargo runs a test in the directory of its package.
 const GOLDEN: &str = "tests/golden";
-/// If it is set to a commit, the tests add the present interfaces as those of that release.
+/// `chaos-tests/releases/record.py` sets it to a directory, to which the tests then write the present interfaces.
 const FREEZE_VARIABLE: &str = "MUSTER_FREEZE";
 
 /// Calls `breaks` with each release's file of this name, and with `present`.
 fn check(name: &str, present: &str, breaks: fn(&str, &str) -> Vec<String>) {
-    if let Some(commit) = std::env::var_os(FREEZE_VARIABLE) {
-        let dir = Path::new(GOLDEN).join(commit);
+    if let Some(dir) = std::env::var_os(FREEZE_VARIABLE).map(PathBuf::from) {
         fs::create_dir_all(&dir).unwrap();
         let mut file = File::create_new(dir.join(name)).expect("golden files are never rewritten");
         file.write_all(present.as_bytes()).unwrap();
