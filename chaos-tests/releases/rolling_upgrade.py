@@ -1,13 +1,16 @@
 #!/usr/bin/env python3
 """Upgrades three nodes from an earlier release to this one under load, goes back, and upgrades for good.
 
+From 75e0889 on, the cluster also holds the app of app.py.
+
 Exit code 1: a request failed, something acknowledged is missing, replicas differ, or a step did not do what
 docs/operations/upgrade.md says. The nodes' logs and data are kept then.
 """
 
 import argparse
 import http.client
-import os
+import json
+import re
 import secrets
 import shutil
 import subprocess
@@ -17,12 +20,12 @@ import time
 from pathlib import Path
 from typing import Any
 
+from app import App
 from load import Load
 from nodes import ROOT, TARGET, Failure, Node, build, check, run, until
 
-# The newest cluster version of each release.
-RELEASES = {"d51ae4f": 1, "3cc5843": 7, "75e0889": 10}
-LAST_RELEASE = list(RELEASES)[-1]
+# Workers, release commands and secrets as variables need this cluster version.
+APPS_SINCE = 10
 # Frequent snapshots and a short log, so that each release has to read snapshots of the other.
 SETTINGS = ["raft.snapshot_after_entries = 100", "raft.keep_entries = 20"]
 HOLD = "raft.hold_version = true"
@@ -46,11 +49,26 @@ GATED = [
 ]
 
 
+def recorded_releases() -> dict[str, int]:
+    """The newest cluster version of each release that record.py has recorded, oldest release first."""
+    found = []
+    for file in ROOT.glob("chaos-tests/tests/golden/*/version-*.json"):
+        # Two releases may have one cluster version.
+        software = [int(number) for number in re.findall(r"\d+", json.loads(file.read_text()).get("software", ""))]
+        if software:
+            found.append((software, file.parent.name, int(file.stem.removeprefix("version-"))))
+    return {commit: version for _, commit, version in sorted(found)}
+
+
+RELEASES = {"d51ae4f": 1, "3cc5843": 7, "75e0889": 10} | recorded_releases()
+
+
 class Upgrade:
     def __init__(self, directory: Path, release: str, old: Path, new: Path, port_base: int) -> None:
         self.release, self.old, self.new = release, old, new
         self.nodes = [Node(directory, number, port_base) for number in (1, 2, 3)]
         self.load = Load(self.nodes, "echo")
+        self.app = App(self.nodes[0], self.muster) if RELEASES[release] >= APPS_SINCE else None
         self.restarts = 0
         self.comparisons = 0
         self.began = time.monotonic()
@@ -65,6 +83,8 @@ class Upgrade:
             node.await_ready()
         self.await_version(old_version)
         self.deploy("echo", SPEC)
+        if self.app:
+            self.app.create(self.old)
         with self.load:
             self.say("upgrade with raft.hold_version")
             self.roll(self.new, HOLD)
@@ -92,6 +112,10 @@ class Upgrade:
             self.deploy("released", RELEASE_SPEC)
             if old_version < new_version:
                 self.see_old_release_refused(self.nodes[-1])
+            if self.app:
+                self.say("run the waiting jobs, and deploy the app with the new CLI")
+                self.app.run_jobs()
+                self.app.deploy(self.new)
         self.load.verify(first)
         self.compare_digests()
 
@@ -136,6 +160,8 @@ class Upgrade:
                 node.call("GET", "/v1/functions/echo/requests")
             # So that each release leads a mixed cluster.
             self.make_leader(node)
+            if self.app:
+                self.app.verify()
             self.compare_digests()
 
     def make_leader(self, node: Node) -> None:
@@ -165,10 +191,14 @@ class Upgrade:
         check(len({digest["digest"] for digest in digests}) == 1, f"the replicas differ: {digests}")
         self.comparisons += 1
 
+    def muster(self, binaries: Path, command: str) -> None:
+        first = self.nodes[0]
+        env = {"MUSTER_URL": ",".join(f"http://127.0.0.1:{node.port}" for node in self.nodes), "MUSTER_KEY": first.root_key}
+        env |= dict.fromkeys(["HOME", "XDG_CACHE_HOME", "XDG_CONFIG_HOME"], str(first.directory))
+        run(binaries / "muster", *command.split(), env=env, cwd=first.directory, input="")
+
     def use_old_cli(self) -> None:
         first = self.nodes[0]
-        urls = ",".join(f"http://127.0.0.1:{node.port}" for node in self.nodes)
-        env = os.environ | {"MUSTER_URL": urls, "MUSTER_KEY": first.root_key, "HOME": str(first.directory)}
         file = first.directory / "cli.toml"
         file.write_text(f'name = "cli"\ncommand = ["faulty"]\nmemory_mb = 16\nenv.N = "{self.restarts}"\n')
         for command in [
@@ -186,9 +216,7 @@ class Upgrade:
             "cluster backup --verify cli.backup",
             "delete cli --force",
         ]:
-            arguments = [str(self.old / "muster"), *command.split()]
-            done = subprocess.run(arguments, cwd=first.directory, env=env, capture_output=True, text=True, check=False)
-            check(done.returncode == 0, f"`muster {command}` of {self.release}: {done.stderr}")
+            self.muster(self.old, command)
         (first.directory / "cli.backup").unlink()
 
     def see_old_release_refused(self, node: Node) -> None:
@@ -221,7 +249,7 @@ class Upgrade:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--release", choices=RELEASES, default=LAST_RELEASE, help="by default the last one")
+    parser.add_argument("--release", choices=RELEASES, default=list(RELEASES)[-1], help="by default the last one")
     parser.add_argument("--old", type=Path, help="the binaries of that release; by default they are built from git")
     parser.add_argument("--new", type=Path, help="the binaries to upgrade to; by default the workspace is built")
     parser.add_argument("--port-base", type=int, default=18600)
