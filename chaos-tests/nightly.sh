@@ -13,7 +13,7 @@ The parts, of which all run unless some are named:
   simulation   simulated clusters
   interop      the slow tests with clients and servers of other projects
   browser      the slow tests of the dashboard
-  upgrades     rolling upgrades from three releases
+  upgrades     rolling upgrades from earlier releases
   hosts        the Debian package in QEMU
   mutants      all seeded bugs
 
@@ -171,6 +171,7 @@ fi
 if wanted upgrades; then
     upgrade=(logged upgrades chaos-tests/releases/rolling_upgrade.py --new "$MUSTER_BIN_DIR")
     check "an upgrade from the last release" "${upgrade[@]}"
+    check "an upgrade from 75e0889" "${upgrade[@]}" --release 75e0889
     check "an upgrade from 3cc5843" "${upgrade[@]}" --release 3cc5843
     check "an upgrade from d51ae4f" "${upgrade[@]}" --release d51ae4f
 fi

@@ -13,4 +13,8 @@ mod release_3cc5843;
 #[expect(unused, clippy::all, reason = "generated, and only type-checked")]
 #[path = "golden/75e0889.rs"]
 mod release_75e0889;
+#[rustfmt::skip]
+#[expect(unused, clippy::all, reason = "generated, and only type-checked")]
+#[path = "golden/0a340d4e.rs"]
+mod release_0a340d4e;
 mod sealed;
