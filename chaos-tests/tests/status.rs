@@ -90,6 +90,8 @@ async fn a_leader_reports_dead_followers_also_after_its_restart() {
     let [first, second] = cluster.others(leader)[..] else { panic!("three nodes") };
     await_quorum(&cluster, leader, 1, &[]).await;
     assert_eq!(cluster.metric(leader, "muster_engine_up").await.unwrap(), 1);
+    // A node stores that an entry is committed with its next write. So the last entry must not be its own registration.
+    cluster.client().put_function("written", &functions::command("/nowhere")).await.unwrap();
     cluster.kill(first).unwrap();
     await_quorum(&cluster, second, 0, &[first]).await;
     cluster.kill(second).unwrap();
