@@ -65,8 +65,23 @@ async fn sleeper(cluster: &Cluster, name: &str) -> Instance {
     until("the instance sleeps", sleeps).await.unwrap()
 }
 
-/// Sends a request that must wake the instance, and returns the response.
+/// Like [`wake_on_host`], and waits for the host's report. Until that is committed, the instance is still listed as sleeping.
 async fn wake(cluster: &Cluster, n: u64, sleeper: &Instance) -> String {
+    let last_wake = || async {
+        let all: Vec<Decision> = cluster.get(n, "/v1/decisions").await?;
+        anyhow::Ok(
+            all.into_iter().find(|it| it.action == "wake" && it.instance.as_ref() == Some(&sleeper.id)),
+        )
+    };
+    let before = until("the decisions are read", last_wake).await.unwrap();
+    let response = wake_on_host(cluster, n, sleeper).await;
+    let is_recorded = || async { (last_wake().await? != before).then_some(()).context("no new decision") };
+    until("the wake is recorded", is_recorded).await.unwrap();
+    response
+}
+
+/// Sends a request that must wake the instance, and returns the response.
+async fn wake_on_host(cluster: &Cluster, n: u64, sleeper: &Instance) -> String {
     let path = format!("/function/{}", sleeper.function);
     let response = cluster.request(n, Method::POST, &path, Some(cluster.root_key())).send().await.unwrap();
     let header = |name| response.headers().get(name).map(|value| value.to_str().unwrap().to_owned());
@@ -254,7 +269,7 @@ async fn a_sleeper_wakes_through_any_node_and_without_a_leader() {
     }
     let last = sleeper(&cluster, "a").await;
     cluster.others(last.node).into_iter().try_for_each(|n| cluster.kill(n)).unwrap();
-    wake(&cluster, last.node, &last).await;
+    wake_on_host(&cluster, last.node, &last).await;
 }
 
 /// Removes a node's zram device, also after a failure.
