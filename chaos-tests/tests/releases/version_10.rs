@@ -13,15 +13,27 @@ use super::version_18::has_versions_11_to_18;
 use super::{Host, PLACES, assert_includes, echoed, has_everything, runs_secrets_and_aliases};
 
 #[test]
-async fn the_stores_from_75e0889_on_open() {
-    for (release, version) in releases() {
+async fn a_store_of_75e0889_opens() {
+    opens(Host::of("75e0889", "version-10").await, 10).await;
+}
+
+#[test]
+async fn a_backup_of_75e0889_restores() {
+    let host = Host::of("75e0889", "version-10").await;
+    host.restore(&[]);
+    opens(host, 10).await;
+}
+
+#[test]
+async fn the_stores_of_later_releases_open() {
+    for (release, version) in later_releases() {
         opens(Host::of(&release, &format!("version-{version}")).await, version).await;
     }
 }
 
 #[test]
-async fn the_backups_from_75e0889_on_restore() {
-    for (release, version) in releases() {
+async fn the_backups_of_later_releases_restore() {
+    for (release, version) in later_releases() {
         let host = Host::of(&release, &format!("version-{version}")).await;
         host.restore(&[]);
         opens(host, version).await;
@@ -52,8 +64,8 @@ async fn a_paused_restore_holds_the_workers_and_connectors_of_75e0889() {
     until("the worker and the connector are launched", are_launched).await.unwrap();
 }
 
-/// Each recorded release that has cluster version 10 or a later one, with that version.
-fn releases() -> Vec<(String, u16)> {
+/// Each recorded release after 75e0889, with its cluster version.
+fn later_releases() -> Vec<(String, u16)> {
     let mut found = Vec::new();
     for release in fs::read_dir(programs::repository().join("chaos-tests/tests/golden")).unwrap() {
         let release = release.unwrap();
@@ -64,8 +76,8 @@ fn releases() -> Vec<(String, u16)> {
             }
         }
     }
-    found.retain(|(_, version)| *version >= 10);
-    assert!(found.iter().any(|(release, _)| release == "75e0889"), "{found:?}");
+    found.retain(|(release, version)| *version >= 10 && release != "75e0889");
+    assert!(found.iter().any(|(release, _)| release == "0a340d4e"), "{found:?}");
     found
 }
 
