@@ -23,6 +23,7 @@ from support.web import answers
 
 TEMPLATES = ["python", "node"]
 EXAMPLES = ["fastapi", "pandas"]
+ROUND_SECONDS = 3
 ASGI = """
 from handler import handle
 async def app(scope, receive, send):
@@ -143,7 +144,7 @@ def requests(project: Project, rounds: int) -> dict[str, dict[str, list[float]]]
                 load.wrk(url, key, 32, 2)  # Node compiles what runs often
             for figure, connections in figures.items():
                 field = figure.removeprefix("concurrent_")
-                pairs = [[load.wrk(url, key, connections, 1)[field] for url in urls] for _ in range(rounds)]
+                pairs = [[load.wrk(url, key, connections, ROUND_SECONDS)[field] for url in urls] for _ in range(rounds)]
                 ours, theirs = map(list, zip(*pairs, strict=True))
                 ratios = [one / other for one, other in pairs]
                 results[f"{project.name}_{figure}"] = {"muster": ours, "nginx": theirs, "ratio": ratios}

@@ -45,8 +45,8 @@ def main() -> None:
     parser.add_argument("--trials", type=int, default=3)
     arguments = parser.parse_args()
     run = report.Run("replacement", arguments)
-    results = {role: report.median([trial(role) for _ in range(arguments.trials)]) for role in ("follower", "leader")}
-    rows = [[role, f"{seconds:.2f} s"] for role, seconds in results.items()]
+    results = {role: [trial(role) for _ in range(arguments.trials)] for role in ("follower", "leader")}
+    rows = [[role, f"{report.median(seconds):.2f} s"] for role, seconds in results.items()]
     report.table("Until the instance of a killed node is replaced (medians)", ["killed", "time"], rows)
     with Scope() as scope:
         run.finish(scope, results)

@@ -4,10 +4,11 @@
 It measures the binaries of a release. Unless MUSTER_BIN_DIR names their directory, it builds them with
 `deploy/build.sh ARCH -p faulty -p muster-bench -p alpha`. The comparisons need Debian's packages nginx-light,
 haproxy, wrk, nghttp2-client, curl, openssl, etcd-server, redis-server, mosquitto, nats-server, rabbitmq-server and iproute2, and
-conda-forge's traefik and caddy. Docker needs the image from `runtime/images/build.sh --function faulty`.
+conda-forge's traefik and caddy. Docker needs the image from `runtime/images/build.sh --function faulty`. So that no
+download is timed, run `download.py` in runtime/examples/models first, and put that example's wheels in pip's cache.
 
-The figures are kept beside the page, each with its machine and date, and the pages are written after each command. A benchmark
-that is not selected, lacks something or fails keeps its earlier figures. After a failure, the exit code is 1.
+The figures are kept beside the page, and the pages are written after each command. A benchmark that is not selected, lacks
+something or fails keeps its earlier figures, if they are from this machine and this kind of build. After a failure, the exit code is 1.
 """
 
 import argparse
@@ -21,7 +22,7 @@ from pathlib import Path
 
 from cold_start import IMAGE
 from pages import benchmarks, cluster_size
-from pages.questions import BENCHMARKS, COSTS, Benchmark
+from pages.questions import BENCHMARKS, COSTS, WEIGHTS, Benchmark
 from pages.rows import Json
 from support import docker, proxies, report
 from support.muster import PROGRAMS, ROOT, binary, build_shipped
@@ -37,6 +38,8 @@ def is_available(need: str) -> bool:
         return bool(docker.available(IMAGE))
     if need == "alpha":
         return bool(binary("muster").with_name(need).is_file())
+    if need == WEIGHTS:
+        return (ROOT / need).is_dir()
     if need == "zram":
         return ZRAM_CONTROL.exists() and bool(ZRAM_CONTROL.stat().st_mode & stat.S_IRUSR)
     return bool(proxies.find(need))
@@ -67,7 +70,8 @@ def renew(selected: list[Benchmark], output: Path, smoke: bool) -> bool:
         if missing := [describe(need) for need in benchmark.needs if not is_available(need)]:
             skipped.append(f"{benchmark.command} needs {', '.join(missing)}")
         elif record := measure(benchmark, smoke):
-            figures[benchmark.command] = benchmarks.Figures.of(benchmark, record)
+            new = benchmarks.Figures.of(benchmark, record, build=binary("muster").parent.name)
+            figures = {command: old for command, old in figures.items() if old.is_comparable(new)} | {benchmark.command: new}
             benchmarks.write(output, figures)
             if benchmark == COSTS:
                 page = (DOCS / "cluster-size.md").read_text()

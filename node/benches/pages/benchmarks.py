@@ -1,15 +1,15 @@
 """The benchmark page, and the file that keeps its figures between runs."""
 
 import json
-from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
+from statistics import median
 
 from counts import CHECKED, RECORDED
 
 from . import chart
-from .markdown import bullet, number, paragraph, table
+from .markdown import number, paragraph, table
 from .questions import BENCHMARKS, QUESTIONS, Benchmark, Question
 from .rows import Json, Row
 
@@ -17,10 +17,16 @@ __all__ = ["Figures", "Json", "read", "write"]
 
 PAGE, FIGURES, CHART = "benchmarks.md", "benchmarks/figures.json", "benchmarks/ratios.svg"
 
-INTRODUCTION = """Three nodes and the load generator share one machine, so ratios say more than absolute figures. Do not compare figures
-    from different [machines](#machines). Figures are medians, and the compared systems alternate. A ratio is Muster's figure divided
-    by the other. It is the median of the ratios within each round, so it can differ from the ratio of the two figures shown. Where a
-    table shows no ratios of rounds, it is the ratio of the medians."""
+INTRODUCTION = """Three nodes and the load generator share one machine, so ratios say more than absolute figures. Figures are medians,
+    and the compared systems alternate. A ratio is Muster's figure divided by the other. It is the median of the ratios within each
+    round, so it can differ from the ratio of the two figures shown. Where a table shows no ratios of rounds, it is the ratio of the
+    medians."""
+# By the name of the directory that Cargo puts the binaries in.
+BUILDS = {
+    "dist": "The binaries are those of the packages, from `deploy/build.sh`.",
+    "release": """The binaries are from `cargo build --release`, like those of `cargo install`. Those of the packages are
+        [optimized further](decisions/code.md#164-releases-are-optimized-with-a-profile-against-an-old-glibc).""",
+}
 COUNTS = """`counts.py` counts the work of the thread that serves a request, under callgrind and without the kernel. The counts depend
     on the kind of CPU, but hardly on its speed or load. These are the recorded counts that [the tests](testing.md) compare a build
     with. They are from `cargo build --release`, which has neither LTO nor PGO."""
@@ -28,8 +34,8 @@ COMMANDS = """\
     python3 node/benches/run.py                         # builds the binaries of a release, and runs every benchmark
     python3 node/benches/run.py --only writes failover  # runs the commands that contain one of these texts
     python3 node/benches/run.py --only                  # only writes this page, as needed after counts.py --record"""
-REPEATING = """`run.py` writes this page after each command. A benchmark that does not run, or fails, keeps its figures with their
-    machine and date. `run.py --help` lists the packages that the comparisons need. The scripts take built binaries from
+REPEATING = """`run.py` writes this page after each command, and drops the figures of any other machine or kind of build. With `--output`,
+    it writes to another directory. `run.py --help` lists what the comparisons need. The scripts take built binaries from
     `MUSTER_BIN_DIR`, and some install libraries with pip."""
 OTHERS = """`compare.py OTHER/muster-node` compares two builds in alternating rounds, and `replay.py` measures
     [scaling](scaling-policies.md) with real arrivals. `calls.py`, `fairness.py`, `growth.py`, `launches.py`, `memory.py` and
@@ -38,21 +44,23 @@ OTHERS = """`compare.py OTHER/muster-node` compares two builds in alternating ro
 
 @dataclass(frozen=True)
 class Figures:
-    """What one command has measured. A string is empty if its value is not known."""
+    """What one command has measured."""
 
     date: str
     commit: str
     machine: str
-    fdatasync: str
+    build: str
+    fdatasync_ms: float
     rows: list[Row]
-    # A caveat about this run, which can be added to the file by hand.
-    note: str = ""
 
     @staticmethod
-    def of(benchmark: Benchmark, record: Json) -> "Figures":
-        machine = "{cpus} cores ({model}), {memory_gb} GiB, Linux {kernel}".format(**record["machine"])
-        fdatasync = f"{number(record['fdatasync_p50_ms'], 2)} ms"
-        return Figures(record["date"][:10], record["commit"], machine, fdatasync, list(benchmark.rows(record["results"])))
+    def of(benchmark: Benchmark, record: Json, build: str) -> "Figures":
+        machine = "{cpus} cores ({model}), {memory_gb} GiB and Linux {kernel}".format(**record["machine"])
+        rows = list(benchmark.rows(record["results"]))
+        return Figures(record["date"][:10], record["commit"], machine, build, record["fdatasync_p50_ms"], rows)
+
+    def is_comparable(self, other: "Figures") -> bool:
+        return (self.machine, self.build) == (other.machine, other.build)
 
 
 def read(directory: Path) -> dict[str, Figures]:
@@ -74,47 +82,39 @@ def write(directory: Path, figures: Mapping[str, Figures]) -> None:
 
 
 def page(measured: Mapping[Benchmark, Figures]) -> Iterator[str]:
-    machines = dict.fromkeys(found.machine for found in measured.values())
-    letters = {machine: chr(ord("A") + index) for index, machine in enumerate(machines)}
     yield from ("# Benchmarks", "<!-- written by node/benches/run.py -->", paragraph(INTRODUCTION))
+    if measured:
+        yield paragraph(origin(list(measured.values())))
     yield f"![{chart.TITLE}, on a logarithmic scale]({CHART})"
     for question in QUESTIONS:
-        yield from section(question, measured, letters)
+        yield from section(question, measured)
     yield from ("## How much work is a warm request?", counts(), paragraph(COUNTS))
-    yield "## Machines"
-    yield "\n".join(bullet(f"Machine {letter} has {machine}.") for machine, letter in letters.items())
     yield from ("## Repeating the benchmarks", COMMANDS, paragraph(REPEATING), paragraph(OTHERS))
 
 
-def section(question: Question, measured: Mapping[Benchmark, Figures], letters: Mapping[str, str]) -> Iterator[str]:
+def origin(figures: Sequence[Figures]) -> str:
+    machine, build = figures[0].machine, figures[0].build
+    dates, commits = (" and ".join(sorted(set(values))) for values in zip(*((each.date, each.commit) for each in figures), strict=True))
+    sync = number(median(each.fdatasync_ms for each in figures), 2)
+    return f"""The machine has {machine}, and `fdatasync` takes {sync} ms. The figures were measured on {dates}, at commit
+        {commits}. {BUILDS.get(build, f"The binaries are from a directory named `{build}`.")}"""
+
+
+def section(question: Question, measured: Mapping[Benchmark, Figures]) -> Iterator[str]:
     yield f"## {question.title}"
-    own = [measured[benchmark] for benchmark in question.benchmarks if benchmark in measured]
-    if own:
-        yield figures_table(own, letters)
+    if rows := [row for benchmark in question.benchmarks if benchmark in measured for row in measured[benchmark].rows]:
+        yield figures_table(rows)
     yield paragraph(question.method)
-    commands = defaultdict(list)
-    for benchmark in question.benchmarks:
-        found = measured.get(benchmark)
-        commands[(origin(found, letters), found.note) if found else ("Not measured", "")].append(f"`{benchmark.command}`")
-    yield "\n".join(bullet(f"{where}: {', '.join(listed)}. {note}") for (where, note), listed in commands.items())
+    yield "\n".join(f"    {each.command}{'' if each in measured else '  # not measured'}" for each in question.benchmarks)
 
 
-def figures_table(own: Sequence[Figures], letters: Mapping[str, str]) -> str:
-    """Leaves out empty columns. Rows name their machine and date only if these differ."""
-    is_mixed = len({(found.machine, found.date) for found in own}) > 1
-    lines = [("Measure", "Muster", "Compared with", "Ratio", "Ratios of the rounds", "Machine, date")]
-    for found in own:
-        where = f"{letters[found.machine]}, {found.date}" if is_mixed else ""
-        for row in found.rows:
-            lines.append((row.measure, row.ours, row.other and f"{row.other}: {row.theirs}", row.ratio, row.spread, where))
+def figures_table(rows: Sequence[Row]) -> str:
+    """Leaves out empty columns."""
+    lines = [("Measure", "Muster", "Range of its trials", "Compared with", "Ratio", "Ratios of the rounds")]
+    lines += [(row.measure, row.ours, row.trials, row.other and f"{row.other}: {row.theirs}", row.ratio, row.spread) for row in rows]
     columns = [column for column in zip(*lines, strict=True) if any(column[1:])]
-    header, *rows = zip(*columns, strict=True)
-    return table(header, rows)
-
-
-def origin(found: Figures, letters: Mapping[str, str]) -> str:
-    details = (found.commit and f"commit {found.commit}", found.fdatasync and f"`fdatasync` {found.fdatasync}")
-    return ", ".join([f"[Machine {letters[found.machine]}](#machines)", found.date, *filter(None, details)])
+    header, *cells = zip(*columns, strict=True)
+    return table(header, cells)
 
 
 def counts() -> str:

@@ -13,13 +13,9 @@ def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "\n".join(lines)
 
 
-def paragraph(text: str, indent: str = "") -> str:
+def paragraph(text: str) -> str:
     words = " ".join(text.split())
-    return textwrap.fill(words, WIDTH, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
-
-
-def bullet(text: str) -> str:
-    return paragraph(f"* {text}", indent="  ")
+    return textwrap.fill(words, WIDTH, break_long_words=False, break_on_hyphens=False)
 
 
 def number(value: float, digits: int = 3) -> str:

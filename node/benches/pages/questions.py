@@ -24,8 +24,10 @@ class Question:
     benchmarks: list[Benchmark]
 
 
+QUICK = "--rounds 1 --seconds 1"
 PROXIES = ("nginx", "haproxy", "wrk", "curl")
 HANDLERS = ("sandbox", "nginx", "wrk", "node")
+WEIGHTS = "runtime/examples/models/weights"
 SLEEP = ("sandbox", "node", "java", "swapon", "alpha")
 BROKERS = {"mqtt": ("mosquitto",), "nats": ("nats-server",), "redis": ("redis-server",), "amqp": ("rabbitmq-server",), "kafka": ()}
 COSTS = Benchmark("costs.py", "--functions 5000 --accounts 5000 --rows 20000 --seconds 1", ("ss",), rows.idle_memory)
@@ -39,8 +41,8 @@ QUESTIONS = (
         Muster also authenticates, authorizes, limits concurrency and records usage.""",
         [
             Benchmark(
-                "warm_path.py --rounds 5 --seconds 1 --large-mib 256 --only get post public latency large",
-                "--rounds 1 --large-mib 8",
+                "warm_path.py --rounds 5 --seconds 3 --large-mib 256 --only get post public latency large",
+                "--rounds 1 --seconds 1 --large-mib 8",
                 PROXIES,
                 rows.warm_path("process"),
             )
@@ -52,15 +54,15 @@ QUESTIONS = (
         same headers as Muster, and the other two their own. HTTP/2 has 32 connections with one request at a time and 1.3 kB of
         headers. The upload includes its TLS handshake, and passes a relay that delays it without limiting its rate. The script has
         20 kB and a precompressed copy; Caddy serves it as a file, and Muster's CPU time includes the site's instances.""",
-        [Benchmark("browsers.py", "--rounds 1 --seconds 1", ("nginx", "traefik", "caddy", "wrk", "h2load"), rows.browsers)],
+        [Benchmark("browsers.py --seconds 3", QUICK, ("nginx", "traefik", "caddy", "wrk", "h2load"), rows.browsers)],
     ),
     Question(
         "How fast is a warm request in a sandbox?",
         "The method is the same, with the `sandbox` engine.",
         [
             Benchmark(
-                "warm_path.py --engine sandbox --rounds 5 --seconds 1 --only get post public",
-                "--rounds 1",
+                "warm_path.py --engine sandbox --rounds 5 --seconds 3 --only get post public",
+                QUICK,
                 ("sandbox", *PROXIES),
                 rows.warm_path("sandbox"),
             )
@@ -70,11 +72,11 @@ QUESTIONS = (
         "How fast is a request through another node?",
         """The function is a stock nginx with 32 connections. It has 512 slots, so that some are always free, or 8, so that they are
         full. The comparison is nginx through a second nginx over mutual TLS, which does not limit concurrency.""",
-        [Benchmark("forwarding.py --rounds 5 --seconds 1", "--rounds 1", ("nginx", "wrk", "openssl"), rows.forwarding)],
+        [Benchmark("forwarding.py --rounds 5 --seconds 3", QUICK, ("nginx", "wrk", "openssl"), rows.forwarding)],
     ),
     Question(
         "How fast are Python and Node handlers?",
-        """One instance of a template of `muster new` runs in a sandbox. Rates are measured with 32 connections, first with the
+        """One instance of a template of `muster new` runs in a sandbox. Rounds last 3 s. Rates have 32 connections, first with the
         template's `concurrency` of 1. The comparison is the same handler file in an ordinary server behind nginx: one process
         outside of a sandbox, without an access log. uvicorn has uvloop and httptools.""",
         [Benchmark("handlers.py --rounds 5 --trials 0 --only python node", "--only node --rounds 1", HANDLERS, rows.handlers)],
@@ -135,7 +137,7 @@ QUESTIONS = (
         "What does a large model cost?",
         """The [example with two models](../guides/models.md) runs in a sandbox on one node without swap. Its first deployment installs the
         dependencies and is measured once, with the wheels and weights on the local disk. The other figures are medians of three trials.""",
-        [Benchmark("models.py", "--trials 1", ("sandbox",), rows.models, is_charted=False)],
+        [Benchmark("models.py", "--trials 1", ("sandbox", WEIGHTS), rows.models, is_charted=False)],
     ),
     Question(
         "How fast do jobs run?",
@@ -147,7 +149,13 @@ QUESTIONS = (
         nodes.""",
         [
             Benchmark("jobs.py --only finished start --rounds 5", "--rounds 1 --jobs 100", ("redis-server",), rows.jobs),
-            Benchmark("jobs.py --only ordered backlog --rounds 1 --jobs 1000", "--jobs 100 --backlog 500", (), rows.jobs, is_charted=False),
+            Benchmark(
+                "jobs.py --only ordered backlog --rounds 3 --jobs 1000",
+                "--rounds 1 --jobs 100 --backlog 500",
+                (),
+                rows.jobs,
+                is_charted=False,
+            ),
         ],
     ),
     Question(
@@ -167,7 +175,7 @@ QUESTIONS = (
         four connections per member, as one or four programs with etcd's own client would. A single client writes to the leader. More
         clients write to the leader or to all nodes, and each system's fastest layout counts. Revocations are slower, because they wait
         for every node.""",
-        [Benchmark("writes.py --rounds 5 --seconds 2 --clients 1,256", "--rounds 1 --seconds 1", ("etcd",), rows.writes)],
+        [Benchmark("writes.py --rounds 5 --seconds 3 --clients 1,256", QUICK, ("etcd",), rows.writes)],
     ),
     Question(
         "How long does it take to recover from a failure?",
@@ -182,14 +190,15 @@ QUESTIONS = (
                 ("etcd",),
                 rows.failover,
             ),
-            Benchmark("replacement.py --trials 1", "", (), rows.replacement),
+            Benchmark("replacement.py --trials 3", "--trials 1", (), rows.replacement),
             Benchmark("mass_start.py", "--functions 3 --cpu-seconds 0.2", ("sandbox",), rows.mass_start, is_charted=False),
         ],
     ),
     Question(
         "What do many hosts cost?",
-        """One cluster grows from five voters, with all hosts on one machine. Each size is measured once, for 5 s.""",
-        [Benchmark("hosts.py --hosts 60,200", "--hosts 7 --seconds 1", (), rows.hosts, is_charted=False)],
+        """One cluster grows from five voters, with all hosts on one machine. Each size is measured once, for 5 s. The cores
+        limit the sizes: if the hosts saturate them, connections to the voters time out, and the benchmark fails.""",
+        [Benchmark("hosts.py --hosts 60,120", "--hosts 7 --seconds 1", (), rows.hosts, is_charted=False)],
     ),
     Question(
         "What do nodes, sandboxes and many functions cost?",

@@ -24,6 +24,8 @@ class Row(NamedTuple):
     ratio: str = ""
     # The lowest and the highest ratio of a round.
     spread: str = ""
+    # Muster's lowest and highest figure, if no rounds pair it with the other system's.
+    trials: str = ""
 
 
 Rows = Callable[[Json], Iterator[Row]]
@@ -34,6 +36,10 @@ def beside(measure: str, unit: str, ours: Sequence[float], other: str, theirs: S
     ratios = [a / b for a, b in zip(ours, theirs, strict=True)]
     spread = f"{min(ratios):.2f} to {max(ratios):.2f}" if len(ratios) > 1 else ""
     return Row(measure, number(median(ours)) + unit, other, number(median(theirs)) + unit, f"{median(ratios):.2f}", spread)
+
+
+def with_trials(row: Row, values: Sequence[float], unit: str, digits: int = 3) -> Row:
+    return row._replace(trials=f"{number(min(values), digits)} to {number(max(values), digits)}{unit}")
 
 
 def beside_proxy(title: str, rounds: Rounds, measure: str, unit: str) -> Row:
@@ -113,8 +119,10 @@ def cold_start(results: Json) -> Iterator[Row]:
     for engine, result in results.items():
         p50 = {name: median(times) for name, times in result["times_ms"].items()}
         other, alone = ("Docker alone", "joined") if engine == "docker" else ("bare process", "bare")
-        yield beside(f"Cold start, `{engine}`", " ms", [p50["muster"]], other, [p50[alone]])
-        yield Row(f"Paused instance, `{engine}`", f"{number(p50['muster, paused'])} ms")
+        cold = beside(f"Cold start, `{engine}`", " ms", [p50["muster"]], other, [p50[alone]])
+        yield with_trials(cold, result["times_ms"]["muster"], " ms")
+        paused = Row(f"Paused instance, `{engine}`", f"{number(p50['muster, paused'])} ms")
+        yield with_trials(paused, result["times_ms"]["muster, paused"], " ms")
 
 
 def handlers(results: Json) -> Iterator[Row]:
@@ -150,13 +158,15 @@ def sleep(storage: str) -> Rows:
 def failover(results: Json) -> Iterator[Row]:
     gap = {name: result["median_ms"] for name, result in results.items()}
     for other, name in (("etcd", "etcd"), ("tuned etcd", "etcd-50-250")):
-        yield beside("Failover after SIGKILL", " ms", [gap["muster"]], f"{other} {results[name]['version']}", [gap[name]])
-    yield Row("Failover after SIGTERM", f"{number(gap['muster-planned'])} ms")
+        killed = beside("Failover after SIGKILL", " ms", [gap["muster"]], f"{other} {results[name]['version']}", [gap[name]])
+        yield with_trials(killed, results["muster"]["gaps_ms"], " ms")
+    planned = Row("Failover after SIGTERM", f"{number(gap['muster-planned'])} ms")
+    yield with_trials(planned, results["muster-planned"]["gaps_ms"], " ms")
 
 
 def replacement(results: Json) -> Iterator[Row]:
     for role, seconds in results.items():
-        yield Row(f"Replacing a killed {role}'s instance", f"{seconds:.1f} s")
+        yield with_trials(Row(f"Replacing a killed {role}'s instance", f"{number(median(seconds), 2)} s"), seconds, " s", 2)
 
 
 def mass_start(results: Json) -> Iterator[Row]:
