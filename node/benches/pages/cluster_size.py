@@ -23,8 +23,8 @@ def with_costs(page: str, record: Json) -> str:
 def costs(record: Json) -> str:
     results = record["results"]
     host = results["host"]
-    method = """Measured at commit {commit} by adding 6 learners to 3 voters, and {functions:,} functions, {accounts:,}
-        accounts or {rows:,} ledger rows to a single node:""".format(commit=record["commit"], **record["parameters"])
+    method = """The [benchmarks](benchmarks.md) add 6 learners to 3 voters, and {functions:,} functions, {accounts:,}
+        accounts or {rows:,} ledger rows to a single node:""".format(**record["parameters"])
     units = [
         (unit, size(results[unit]["memory_bytes"]), size(results[unit]["snapshot_bytes"]))
         for unit in ("host", *LARGE_STATE)
@@ -39,21 +39,19 @@ def costs(record: Json) -> str:
         {size(total["snapshot_bytes"])} in a snapshot. The idle functions cost the leader
         {number(planning_cores, 2)} cores."""
     log = f"""The leader sends each host {size(host["idle_bytes_per_second"])}/s while idle. Each log entry adds
-        {size(host["entry_bytes"])} and {number(host["entry_cpu_seconds"] * 1e6, 2)} µs of the leader's CPU per host.
-        Extrapolated, with {ENTRIES_PER_HOST_SECOND} entries a second from each busy host:"""
+        {size(host["entry_bytes"])} per host. Extrapolated, with {ENTRIES_PER_HOST_SECOND} entries a second from each busy host:"""
     parts = [
         paragraph(method),
         table(("One more", "Memory", "Snapshot"), units),
         paragraph(state),
         paragraph(log),
-        table(("Hosts, all busy", "Leader's cores for the log", "Leader's traffic"), [leader(host, n) for n in HOSTS]),
+        table(("Hosts, all busy", "Leader's traffic"), [leader(host, n) for n in HOSTS]),
     ]
     return "\n\n".join(parts)
 
 
-def leader(host: Json, hosts: int) -> tuple[str, str, str]:
-    """What the leader spends on the other hosts."""
+def leader(host: Json, hosts: int) -> tuple[str, str]:
+    """What the leader sends to the other hosts."""
     others, entries = hosts - 1, hosts * ENTRIES_PER_HOST_SECOND
-    log_cores = others * entries * host["entry_cpu_seconds"]
     traffic = others * (host["idle_bytes_per_second"] + entries * host["entry_bytes"])
-    return str(hosts), number(log_cores, 2), f"{size(traffic)}/s"
+    return str(hosts), f"{size(traffic)}/s"
