@@ -20,7 +20,7 @@ def with_section(page: str, text: str) -> str:
 
 def section(results: list[Json], commit: str, machine: Json, engine: str) -> str:
     """`results` has one entry for each function of each run."""
-    method = f"""Measured at commit {commit} with the {engine} engine on {machine["cpus"]} cores ({machine["model"]}).
+    method = f"""Measured once, at commit {commit} with the {engine} engine on {machine["cpus"]} cores ({machine["model"]}).
         Each cell gives **live / simulated / ideal**, as the mean of four functions."""
     groups = itertools.groupby(results, lambda result: (result["trace"], result["settings"], result["load_ms"]))
     rows = [
