@@ -6,8 +6,6 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from statistics import median
 
-from counts import CHECKED, RECORDED
-
 from . import chart
 from .markdown import number, paragraph, table
 from .questions import BENCHMARKS, QUESTIONS, Benchmark, Question
@@ -24,16 +22,13 @@ INTRODUCTION = """Three nodes and the load generator share one machine, so ratio
 # By the name of the directory that Cargo puts the binaries in.
 BUILDS = {
     "dist": "The binaries are those of the packages, from `deploy/build.sh`.",
-    "release": """The binaries are from `cargo build --release`, like those of `cargo install`. Those of the packages are
-        [optimized further](decisions/code.md#164-releases-are-optimized-with-a-profile-against-an-old-glibc).""",
+    "release": """The binaries are from `cargo build --release`, like those of `cargo install`. The packages also use LTO and
+        [PGO](decisions/code.md#164-releases-are-optimized-with-a-profile-against-an-old-glibc), which saves CPU time.""",
 }
-COUNTS = """`counts.py` counts the work of the thread that serves a request, under callgrind and without the kernel. The counts depend
-    on the kind of CPU, but hardly on its speed or load. These are the recorded counts that [the tests](testing.md) compare a build
-    with. They are from `cargo build --release`, which has neither LTO nor PGO."""
 COMMANDS = """\
     python3 node/benches/run.py                         # builds the binaries of a release, and runs every benchmark
     python3 node/benches/run.py --only writes failover  # runs the commands that contain one of these texts
-    python3 node/benches/run.py --only                  # only writes this page, as needed after counts.py --record"""
+    python3 node/benches/run.py --only                  # only writes this page"""
 REPEATING = """`run.py` writes this page after each command, and drops the figures of any other machine or kind of build. With `--output`,
     it writes to another directory. `run.py --help` lists what the comparisons need. The scripts take built binaries from
     `MUSTER_BIN_DIR`, and some install libraries with pip."""
@@ -88,7 +83,6 @@ def page(measured: Mapping[Benchmark, Figures]) -> Iterator[str]:
     yield f"![{chart.TITLE}, on a logarithmic scale]({CHART})"
     for question in QUESTIONS:
         yield from section(question, measured)
-    yield from ("## How much work is a warm request?", counts(), paragraph(COUNTS))
     yield from ("## Repeating the benchmarks", COMMANDS, paragraph(REPEATING), paragraph(OTHERS))
 
 
@@ -115,12 +109,3 @@ def figures_table(rows: Sequence[Row]) -> str:
     columns = [column for column in zip(*lines, strict=True) if any(column[1:])]
     header, *cells = zip(*columns, strict=True)
     return table(header, cells)
-
-
-def counts() -> str:
-    rows = [
-        (workload, *(f"{found[measure]:,.0f}" for measure in CHECKED), f"`{kind}`")
-        for kind, workloads in json.loads(RECORDED.read_text()).items()
-        for workload, found in workloads.items()
-    ]
-    return table(("Request", *(measure.capitalize() for measure in CHECKED), "CPU"), rows)

@@ -30,7 +30,7 @@ HANDLERS = ("sandbox", "nginx", "wrk", "node")
 WEIGHTS = "runtime/examples/models/weights"
 SLEEP = ("sandbox", "node", "java", "swapon", "alpha")
 BROKERS = {"mqtt": ("mosquitto",), "nats": ("nats-server",), "redis": ("redis-server",), "amqp": ("rabbitmq-server",), "kafka": ()}
-COSTS = Benchmark("costs.py", "--functions 5000 --accounts 5000 --rows 20000 --seconds 1", ("ss",), rows.idle_memory)
+COSTS = Benchmark("costs.py --seconds 15", "--functions 5000 --accounts 5000 --rows 20000 --seconds 1", ("ss",), rows.idle_memory)
 
 QUESTIONS = (
     Question(
@@ -80,6 +80,13 @@ QUESTIONS = (
         template's `concurrency` of 1. The comparison is the same handler file in an ordinary server behind nginx: one process
         outside of a sandbox, without an access log. uvicorn has uvloop and httptools.""",
         [Benchmark("handlers.py --rounds 5 --trials 0 --only python node", "--only node --rounds 1", HANDLERS, rows.handlers)],
+    ),
+    Question(
+        "How much work is a warm request?",
+        """Callgrind counts the work of the thread that serves a request, without the kernel. The counts depend on the kind of CPU, but
+        hardly on its speed or load, so [a test](testing.md#the-work-of-a-request) watches them. nginx is a plain proxy in front of a
+        stock nginx, and its allocations from its own pools do not count.""",
+        [Benchmark("counts.py", "", ("valgrind", "gcc", "nginx"), rows.counts, is_charted=False)],
     ),
     Question(
         "What do many instances and many cores cost?",

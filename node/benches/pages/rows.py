@@ -5,6 +5,7 @@ from statistics import median
 from typing import Any, NamedTuple
 
 from browsers import TITLES
+from support.callgrind import ALLOCATIONS, COPIED, INSTRUCTIONS, SYSTEM_CALLS
 from support.routes import LOCAL, NGINX, REMOTE
 from warm_path import WORKLOADS, Rounds, better_proxy, series
 
@@ -69,6 +70,14 @@ def browsers(results: Json) -> Iterator[Row]:
         ours = series(rounds, LOCAL, measure)
         for other in (each for each in rounds if each != LOCAL):
             yield beside(title, unit, ours, other, series(rounds, other, measure))
+
+
+def counts(results: Json) -> Iterator[Row]:
+    for workload, found in results.items():
+        ours, nginx = found["Muster"], found["nginx"]
+        yield beside(f"Instructions, {workload}", "", [ours[INSTRUCTIONS]], "nginx", [nginx[INSTRUCTIONS]])
+        our_rest, its_rest = (f"{each[ALLOCATIONS]:.0f}; {number(each[COPIED])}; {each[SYSTEM_CALLS]:.0f}" for each in (ours, nginx))
+        yield Row("… allocations, bytes copied and system calls", our_rest, "nginx", its_rest)
 
 
 def cores(results: Json) -> Iterator[Row]:
