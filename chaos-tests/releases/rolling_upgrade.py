@@ -46,6 +46,7 @@ GATED = [
     (17, "PUT", "/v1/plans/private", {"model": "per_invocation", "currency": "EUR", "private": True}),
     (17, "DELETE", "/v1/notifications", None),
     (18, "PUT", "/v1/functions/compressed", {**NEW_SPEC, "compress": True}),
+    (19, "PUT", "/v1/functions/limited", {**NEW_SPEC, "allowed_paths": ["/v1"]}),
 ]
 
 

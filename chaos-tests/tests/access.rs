@@ -77,6 +77,39 @@ async fn a_version_needs_a_grant_unless_it_is_open() {
     );
 }
 
+#[test]
+async fn only_managers_reach_what_is_not_in_allowed_paths() {
+    use {Caller::*, Way::*};
+    let cluster = SharedCluster::join().await.unwrap();
+    let scene = Scene::new(&cluster).await;
+    let mut limited = scene.routed(true);
+    limited.set_setting("allowed_paths", json!(["/open"])).unwrap();
+    cluster.client().put_full_function(scene.function, &limited).await.unwrap();
+    cluster.await_applied().await.unwrap();
+    // The earlier version has no list of its own.
+    for version in ["", ":2", ":to-public"] {
+        for way in [Direct, OpenFaas, Idempotent, Domain, Async, Lambda, LambdaEvent] {
+            for caller in [Anonymous, Stranger, Instance, Grantee, Owner] {
+                for (stage, rest) in ["/open/a", "/opened", ""].into_iter().enumerate() {
+                    let is_lambda = matches!(way, Lambda | LambdaEvent);
+                    if is_lambda && !rest.is_empty() || (caller, way) == (Anonymous, Async) {
+                        continue;
+                    }
+                    let Some(status) = scene.status_at(rest, caller, version, way, stage).await else {
+                        continue;
+                    };
+                    let wanted = match way {
+                        _ if caller != Owner && rest != "/open/a" => 403,
+                        Async | LambdaEvent => 202,
+                        _ => 200,
+                    };
+                    assert_eq!(status, wanted, "{caller:?} requests `{version}{rest}`, {way:?}");
+                }
+            }
+        }
+    }
+}
+
 fn spec(public: bool) -> FullSpec {
     let mut spec = functions::faulty("hello");
     (spec.public, spec.concurrency, spec.scaling.max, spec.cpu_millis) = (public, 32, 1, 100);
@@ -155,16 +188,27 @@ impl<'a> Scene<'a> {
         }
     }
 
-    /// `None` if there is no such request.
     async fn status(&self, caller: Caller, version: &str, way: Way, stage: usize) -> Option<u16> {
+        self.status_at("", caller, version, way, stage).await
+    }
+
+    /// `rest`: the path for the function. `None` if there is no such request.
+    async fn status_at(
+        &self,
+        rest: &str,
+        caller: Caller,
+        version: &str,
+        way: Way,
+        stage: usize,
+    ) -> Option<u16> {
         let cluster = self.cluster;
         let called = format!("{}{version}", self.function);
         let path = match way {
-            Way::Direct | Way::Idempotent => format!("/function/{called}"),
-            Way::OpenFaas => format!("/function/{called}.openfaas-fn"),
+            Way::Direct | Way::Idempotent => format!("/function/{called}{rest}"),
+            Way::OpenFaas => format!("/function/{called}.openfaas-fn{rest}"),
             Way::Domain if version.contains(char::is_numeric) => return None,
-            Way::Domain => "/".to_owned(),
-            Way::Async => format!("/async-function/{called}"),
+            Way::Domain => format!("/{}", rest.trim_start_matches('/')),
+            Way::Async => format!("/async-function/{called}{rest}"),
             Way::Lambda | Way::LambdaEvent => format!("/2015-03-31/functions/{called}/invocations"),
             Way::LambdaStream => format!("/2021-11-15/functions/{called}/response-streaming-invocations"),
         };

@@ -179,6 +179,8 @@ fn details(function: &Function) -> String {
         Some(ms) => format!("each for {}", duration(ms)),
         None => "under overload each for a third of the timeout".to_owned(),
     };
+    let only =
+        |list: Option<&[String]>| list.map_or(String::new(), |list| format!("only [{}]", list.join(", ")));
     let schedules = spec.schedules.iter().map(|schedule| schedule.name.as_str());
     Table::of_fields(&[
         ("Name", function.name.clone()),
@@ -211,6 +213,7 @@ fn details(function: &Function) -> String {
         ("Queue", format!("up to {} requests per node, {wait}", spec.queue.max_waiting)),
         ("Payer", payer.to_owned()),
         ("Callers", callers.to_owned()),
+        ("Allowed paths", only(spec.allowed_paths.as_deref())),
         ("Anonymous", anonymous.into_iter().flatten().collect::<Vec<_>>().join(", ")),
         ("Affinity", affinity),
         ("Connections", reuse.to_owned()),
@@ -224,7 +227,7 @@ fn details(function: &Function) -> String {
                 .join(", "),
         ),
         ("Services", spec.services.join(", ")),
-        ("Egress", spec.egress.as_ref().map_or(String::new(), |to| format!("only [{}]", to.join(", ")))),
+        ("Egress", only(spec.egress.as_deref())),
         (
             "Placement",
             spec.placement

@@ -1,4 +1,4 @@
-//! Who may invoke which version of a function. Every way to invoke asks [`ClusterState::access`]: when a request arrives, and
+//! Who may invoke which version and path of a function. Every way to invoke asks [`ClusterState::access`]: when a request arrives, and
 //! again when it has waited.
 
 use crate::ClusterState;
@@ -34,6 +34,8 @@ pub enum Denial {
     StillPrivate,
     /// Its deployer may not manage the function any more, and its code could read what the function may read now.
     FormerManager { version: u64 },
+    /// The path is not in `allowed_paths`.
+    Path,
 }
 
 impl<'a> Via<'a> {
@@ -58,7 +60,8 @@ impl<'a> Via<'a> {
 }
 
 impl ClusterState {
-    /// A version that does not exist is judged like the function.
+    /// A version that does not exist is judged like the function. `path` is as the function sees it, without the query. With
+    /// `None`, only the version is judged.
     ///
     /// # Errors
     /// If `invoker` may not reach the version in this way.
@@ -68,6 +71,7 @@ impl ClusterState {
         name: &FunctionName,
         function: &Function,
         via: Via<'_>,
+        path: Option<&str>,
     ) -> Result<(), Denial> {
         let may = |action| invoker.account().is_some_and(|account| self.allows(account, action, name));
         let named = via.version().and_then(|number| function.version(number));
@@ -78,6 +82,9 @@ impl ClusterState {
             if named.is_none() && self.serves_private_code(invoker, name, function) {
                 return Err(Denial::StillPrivate);
             }
+        }
+        if path.is_some_and(|path| !function.allows_path(named, path)) && !may(Action::Manage) {
+            return Err(Denial::Path);
         }
         // The version of an alias is a manager's choice.
         match named {
@@ -90,6 +97,12 @@ impl ClusterState {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Whether `allowed_paths` lets events and deliveries of `sender` through. They are requests for `/`.
+    pub fn allows_root(&self, sender: &AccountName, name: &FunctionName) -> bool {
+        self.functions.get(name.as_str()).is_none_or(|function| function.allows_path(None, "/"))
+            || self.allows(sender, Action::Manage, name)
     }
 
     /// Earlier versions serve a function until the current one has replaced them, which never happens if it fails to start.
@@ -121,6 +134,13 @@ impl Function {
         self.versions()
             .iter()
             .any(|version| self.has_closed(version) && Invoker::Signed.passes(None, &version.spec))
+    }
+
+    /// The current list applies to earlier versions too, besides their own.
+    fn allows_path(&self, named: Option<&Version>, path: &str) -> bool {
+        let versions = named.into_iter().chain([self.current()]);
+        let mut lists = versions.filter_map(|version| version.spec.traffic.allowed_paths.as_ref());
+        lists.all(|paths| paths.covers(path))
     }
 
     fn has_closed(&self, version: &Version) -> bool {

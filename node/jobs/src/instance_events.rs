@@ -124,7 +124,12 @@ impl Sender {
         }
         let recipient =
             if state.may_invoke(&self.owner, &self.target) { state.owner_of(&self.target) } else { None };
-        recipient.ok_or_else(|| self.no_grant())
+        let recipient = recipient.ok_or_else(|| self.no_grant())?;
+        if !state.allows_root(&self.owner, &self.target) {
+            let problem = format!("events go to `/`, which is not in `allowed_paths` of `{}`", self.target);
+            return Err(ApiError::new(ErrorCode::Forbidden, problem));
+        }
+        Ok(recipient)
     }
 
     fn alias(

@@ -90,6 +90,10 @@ pub struct FunctionSpec {
     /// and `muster up` write it for new projects.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub close_old_versions: bool,
+    /// The only paths that callers who do not manage the function may request, at most 64: `/v1/models` also allows
+    /// `/v1/models/small`. Other requests get 403. If absent, every path is allowed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allowed_paths: Option<Vec<String>>,
     #[serde(default)]
     pub cors: Cors,
     /// How the function receives requests.
@@ -236,7 +240,7 @@ printed! {
         calls, retry, on_success, on_failure, schedules, events, rate, webhook, background, routes, container,
         labels, serve_without_quorum, services, egress, placement, disk_mb, body_max_bytes, startup_probe,
         reuse_connections, affinity, anonymous_in_flight, anonymous_requests_per_second, sends_events_to,
-        secret_env, release_timeout_ms,
+        secret_env, release_timeout_ms, allowed_paths,
         close_old_versions, worker_of, connector, cancel_on_disconnect, compress, units, volumes, workers, stop_grace_ms, commit;
     hidden: command, env, annotations, release
 }

@@ -106,8 +106,10 @@ fn leaves(path: String, value: &Value) -> BTreeMap<String, &Value> {
             let dot = if path.is_empty() { "" } else { "." };
             fields.iter().flat_map(|(name, value)| leaves(format!("{path}{dot}{name}"), value)).collect()
         }
-        // An empty `egress` refuses all connections. Other empty lists mean the same as none.
-        Value::Array(items) if items.iter().all(Value::is_object) && path != "egress" => {
+        // An empty `egress` or `allowed_paths` refuses everything. Other empty lists mean the same as none.
+        Value::Array(items)
+            if items.iter().all(Value::is_object) && !matches!(&*path, "egress" | "allowed_paths") =>
+        {
             items.iter().enumerate().flat_map(|(at, item)| leaves(format!("{path}[{at}]"), item)).collect()
         }
         _ => BTreeMap::from([(path, value)]),

@@ -200,6 +200,7 @@ fn traffic_from_api(spec: &wire::FunctionSpec) -> Result<Traffic, InvalidSpec> {
     Ok(Traffic {
         cancel_on_disconnect: spec.cancel_on_disconnect,
         compress: spec.compress,
+        allowed_paths: spec.allowed_paths.clone().map(functions::PathPrefixes),
         units: units.map_err(|error| InvalidSpec { field: "units".into(), problem: error.to_string() })?,
         reuse_connections: spec.reuse_connections.map(|reuse| match reuse {
             wire::ReuseConnections::Auto => ReuseConnections::Auto,
@@ -362,6 +363,7 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         cancel_on_disconnect,
         units,
         compress,
+        allowed_paths,
     } = *traffic;
     let functions::App { secret_env, release, release_timeout, purpose, workers, stop_grace, commit } = *app;
     let workers = workers.into_iter().map(|(key, worker)| {
@@ -460,6 +462,7 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         anonymous_requests_per_second,
         cancel_on_disconnect,
         compress,
+        allowed_paths: allowed_paths.map(|paths| paths.0),
         units: units.iter().map(ToString::to_string).collect(),
         volumes: volumes.into_iter().map(volume_to_api).collect(),
     }

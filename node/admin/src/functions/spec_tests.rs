@@ -36,6 +36,8 @@ fn a_converted_spec_converts_back() {
         r#"{"image":"a:b","secrets":["DB_PASSWORD","db.pem"],"calls":["resize"]}"#,
         r#"{"image":"a:b","cancel_on_disconnect":true,"compress":true,"units":["pages","prompt_tokens"]}"#,
         r#"{"image":"a","volumes":[{"name":"a","path":"b","size_mb":5,"failover":"snapshot","shared":false}]}"#,
+        r#"{"image":"a:b","allowed_paths":["/v1/","/health"]}"#,
+        r#"{"image":"a:b","allowed_paths":[]}"#,
         r#"{"image":"a:b","webhook":{"scheme":"github","secret":"hook"}}"#,
         r#"{"command":["sh","a.sh"],"protocol":"stdio"}"#,
         r#"{"command":["a"],"protocol":"lines"}"#,

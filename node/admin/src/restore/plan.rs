@@ -150,6 +150,9 @@ impl Plan {
             let present = &function.current().spec;
             spec.routes.clone_from(&present.routes);
             spec.close_old_versions |= present.close_old_versions;
+            if present.traffic.allowed_paths.is_some() {
+                spec.traffic.allowed_paths.clone_from(&present.traffic.allowed_paths);
+            }
             if !present.public && take(&mut spec.public) {
                 self.report.omitted.push(format!("`public`, because `{name}` is private now"));
             }

@@ -15,7 +15,7 @@ pub const ROUTES_MAX: usize = 32;
 const HOST_MAX: usize = 253;
 const LABEL_MAX: usize = 63;
 /// Also limits the look-ups for one request.
-const PATH_MAX: usize = 200;
+pub(super) const PATH_MAX: usize = 200;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Route {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::cors::is_token;
-use super::{InvalidSpec, check, within};
+use super::{InvalidSpec, PathPrefixes, check, within};
 use crate::ids::UnitName;
 use crate::layout::Since;
 use crate::ledger::UNITS_MAX;
@@ -47,6 +47,9 @@ pub struct Traffic {
     /// Whether the entry node compresses text for clients that accept that.
     #[serde(with = "Since::<18>")]
     pub compress: bool,
+    /// What callers who do not manage the function may request. `None`: every path.
+    #[serde(with = "Since::<19>")]
+    pub allowed_paths: Option<PathPrefixes>,
 }
 
 /// Whether a connection to an instance is used again after a body or an anonymous request.
@@ -69,6 +72,7 @@ pub enum Affinity {
 impl Traffic {
     pub(super) fn validate(&self) -> Result<(), InvalidSpec> {
         self.affinity.iter().try_for_each(Affinity::validate)?;
+        self.allowed_paths.iter().try_for_each(|paths| paths.validate("allowed_paths"))?;
         within("units", self.units.len() as u64, 0, UNITS_MAX as u64)?;
         within("anonymous_in_flight", self.anonymous_in_flight.unwrap_or(1).into(), 1, ANONYMOUS_MAX)?;
         let rate = self.anonymous_requests_per_second.unwrap_or(1);
@@ -76,7 +80,8 @@ impl Traffic {
     }
 
     pub(super) fn texts(&self) -> impl Iterator<Item = &String> {
-        self.affinity.iter().map(|(Affinity::Header(name) | Affinity::Cookie(name))| name)
+        let names = self.affinity.iter().map(|(Affinity::Header(name) | Affinity::Cookie(name))| name);
+        names.chain(self.allowed_paths.iter().flat_map(|paths| &paths.0))
     }
 }
 

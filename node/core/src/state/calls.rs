@@ -112,6 +112,7 @@ impl ClusterState {
             // The function has no part in the death of a job whose sender has left.
             && self.is_sender(&call.account, call)
             && self.may_invoke(&call.account, &call.function)
+            && (call.kind != CallKind::Destination || self.allows_root(&call.account, &call.function))
         {
             let at = (self.version >= crate::notifications::PROBLEMS_SINCE).then_some(self.clock);
             self.calls.records.count(

@@ -96,6 +96,7 @@ impl ClusterState {
             || self.accounts.is_admin(&known.owner)
             || self.references.earlier_filters.get(function) == Some(&known.current().spec.background.events);
         self.allows_itself(sender, Action::Invoke, function)
+            && self.allows_root(sender, function)
             && (known.owner == *sender
                 || self.is_chosen_by_admin(sender, function)
                 || is_trusted && account.is_granted(Action::Invoke, function, || true))

@@ -93,7 +93,11 @@ pub(crate) fn admit(
         let called = version.and_then(|number| known.version(number)).unwrap_or(known.current());
         let invoker = invoker(caller, known.webhook_of(called).is_some());
         let via = Via::new(alias.map(|(name, _)| name), version);
-        state.access(invoker, &function, known, via).map_err(|why| denied(state, invoker, &function, why))
+        // An event can name any path, whichever it is sent to.
+        let path = if is_lambda_event(head, &called.spec) { "/" } else { called_path(head.uri.path()) };
+        state
+            .access(invoker, &function, known, via, Some(path))
+            .map_err(|why| denied(state, invoker, &function, why))
     };
     let version = match alias {
         Some((name, alias)) if alias.weights.keys().any(|version| check(Some(*version)).is_ok()) => {
@@ -130,10 +134,9 @@ pub(crate) fn admit(
         state.check_package(&callee.function, called.version).map_err(removed)?;
     }
     check_length(head, config, &called.version.spec)?;
-    if called.version.spec.protocol == Protocol::Lambda
+    if is_lambda_event(head, &called.version.spec)
         && let Some(caller) = caller
         && !state.allows(caller, Action::Invoke, &callee.function)
-        && LAMBDA_EVENT_HEADERS.iter().any(|name| head.headers.contains_key(*name))
     {
         let detail =
             "only the URL of this function is public: to send it other events, the account needs a grant";
@@ -167,6 +170,11 @@ pub(crate) fn admit(
         target,
         checked: PermissionCheck::default(),
     })
+}
+
+fn is_lambda_event(head: &Parts, spec: &Spec) -> bool {
+    spec.protocol == Protocol::Lambda
+        && LAMBDA_EVENT_HEADERS.iter().any(|name| head.headers.contains_key(*name))
 }
 
 /// The path and query for the function, unless no function may get such a request.
@@ -225,9 +233,10 @@ pub(crate) fn still_admitted(
     is_signed: bool,
     function: &FunctionName,
     via: Via<'_>,
+    path: &str,
 ) -> Result<(), InvocationError> {
     let caller = credential.map(|credential| credential.account(state, now)).transpose()?;
-    permitted_via(state, invoker(caller, is_signed), function, via)?;
+    permitted_via(state, invoker(caller, is_signed), function, via, Some(path))?;
     check_calls(state, credential.and_then(Credential::instance_key), function)
 }
 
@@ -314,9 +323,10 @@ pub(crate) fn permitted<'a>(
     state: &'a ClusterState,
     caller: Option<&AccountName>,
     callee: &Callee,
+    path: Option<&str>,
 ) -> Result<&'a Function, InvocationError> {
     // The entry node has checked the signature, if one is needed.
-    permitted_via(state, invoker(caller, true), &callee.function, Via::admitted(callee.version))
+    permitted_via(state, invoker(caller, true), &callee.function, Via::admitted(callee.version), path)
 }
 
 fn permitted_via<'a>(
@@ -324,12 +334,13 @@ fn permitted_via<'a>(
     invoker: Invoker<'_>,
     function: &FunctionName,
     via: Via<'_>,
+    path: Option<&str>,
 ) -> Result<&'a Function, InvocationError> {
     let known = state
         .functions
         .get(function.as_str())
         .ok_or_else(|| missing(invoker.account(), function.as_str()))?;
-    state.access(invoker, function, known, via).map_err(|why| denied(state, invoker, function, why))?;
+    state.access(invoker, function, known, via, path).map_err(|why| denied(state, invoker, function, why))?;
     Ok(known)
 }
 
@@ -349,6 +360,12 @@ fn denied(
                 format!("`{function}` needs a grant until its new version has replaced a private one");
             let error = InvocationError::not_started(ErrorKind::NoCapacity, detail);
             error.with_code(ErrorCode::Unavailable).retry_after(SOON_S)
+        }
+        (Denial::Path, _) => {
+            let detail = format!(
+                "this path is not in `allowed_paths` of `{function}`, so only accounts that manage the function may request it"
+            );
+            InvocationError::not_started(ErrorKind::Forbidden, detail)
         }
         (_, None) => no_key(&HeaderMap::new()),
         (Denial::FormerManager { version }, Some(_)) => {

@@ -99,6 +99,11 @@ impl KeptDecisions {
             called.health.consecutive_failures == 0
                 && called.version.release.has_passed()
                 && called.function.webhook_of(called.version).is_none()
+                && called
+                    .function
+                    .versions()
+                    .iter()
+                    .all(|version| version.spec.traffic.allowed_paths.is_none())
         });
         if admitted.alias.is_some()
             || !is_plain(spec)

@@ -98,7 +98,7 @@ impl Gateway {
             let state = gateway.control.state();
             state
                 .visitor(visit, gateway.control.now())
-                .is_some_and(|account| permitted(&state, Some(account), &callee).is_ok())
+                .is_some_and(|account| permitted(&state, Some(account), &callee, None).is_ok())
         })
     }
 

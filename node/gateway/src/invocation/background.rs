@@ -271,7 +271,7 @@ async fn invoke_in_background(
     timer.recording =
         gateway.tracer.get().and_then(|tracer| tracer.record(&mut headers, id, &callee, timer.arrived));
     let state = gateway.control.state();
-    let function = permitted(&state, Some(&account), &callee)?;
+    let function = permitted(&state, Some(&account), &callee, Some(target.path()))?;
     check_owner(&state, &callee.function, &recipient)?;
     let version = match function.called(callee.version) {
         Some(called) => called.version,

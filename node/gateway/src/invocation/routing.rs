@@ -85,11 +85,14 @@ impl Invocation<'_> {
         let state = permissions(self.gateway, self.caller.key());
         let callee = &self.callee;
         let now = self.gateway.control.now();
+        let path = self.request.target.path();
         match &self.caller.origin {
-            Origin::Background { .. } => permitted(&state, Some(&self.caller.account), callee).map(drop)?,
+            Origin::Background { .. } => {
+                permitted(&state, Some(&self.caller.account), callee, Some(path)).map(drop)?
+            }
             Origin::Client { credential, is_signed, .. } => {
                 let via = Via::new(self.alias.as_ref(), callee.version);
-                still_admitted(&state, now, credential.as_ref(), *is_signed, &callee.function, via)?;
+                still_admitted(&state, now, credential.as_ref(), *is_signed, &callee.function, via, path)?;
             }
         }
         check_owner(&state, &callee.function, &self.caller.recipient)

@@ -46,7 +46,7 @@ pub(super) async fn wait_for_slot(
     let state = has_lease().then(|| gateway.control.state())?;
     let caller = attempt.billing.caller();
     let is_permitted = caller.is_none_or(|account| is_valid(&state, account, key, gateway.control.now()))
-        && permitted(&state, caller, &pool.callee).is_ok()
+        && permitted(&state, caller, &pool.callee, None).is_ok()
         && (Arc::ptr_eq(&state, &before) || state.owner_of(function) == before.owner_of(function));
     is_permitted.then_some(slot)
 }

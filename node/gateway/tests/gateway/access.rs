@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures_util::FutureExt;
 use http::{HeaderMap, Method, Uri};
-use muster_core::functions::{Callee, Program};
+use muster_core::functions::{Callee, PathPrefixes, Program};
 use muster_gateway::{BackgroundRequest, ControlPlane, Waiter};
 
 use crate::cluster::*;
@@ -80,6 +80,61 @@ async fn a_stored_request_is_checked_against_its_own_version() {
         let waiter = Waiter::Client(std::future::ready(true).boxed().shared());
         let result = done(cluster.nodes[0].gateway.attempt("1", request, Bytes::new(), waiter)).await;
         assert_eq!(result.response.status(), status);
+    }
+}
+
+fn allow(cluster: &Cluster, path: &str) {
+    let paths = PathPrefixes(vec![path.to_owned()]);
+    cluster.deploy("alpha", |spec| (spec.public, spec.traffic.allowed_paths) = (true, Some(paths)));
+}
+
+#[tokio::test]
+async fn an_allowed_request_does_not_admit_the_next_one() {
+    let cluster = with_versions(&[]).await;
+    let server = Function::start().await;
+    allow(&cluster, "/open");
+    cluster.run(0, "alpha", server.addr);
+    for refused in ["alpha", "alpha?/open", "alpha/other", "alpha/open/../other", "alpha/open/%2e%2e%2fother"]
+    {
+        assert_eq!(post(&cluster.url(0, "alpha/open?to=/../"), "").await.0.status, 200);
+        let (head, body) = post(&cluster.url(0, refused), "").await;
+        assert_eq!(head.status, 403, "{refused}");
+        assert!(String::from_utf8_lossy(&body).contains("`allowed_paths`"), "{body:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_new_list_of_paths_applies_to_waiting_requests() {
+    let cluster = with_versions(&[("old", true)]).await;
+    let server = Function::start().await;
+    let waiting = ["alpha/open", "alpha/other"].map(|path| spawn(request(&cluster.url(0, path), "")));
+    holds(|| cluster.waiting(0) == 2).await;
+    allow(&cluster, "/open");
+    cluster.run(0, "alpha", server.addr);
+    for (request, status) in waiting.into_iter().zip([200, 403]) {
+        assert_eq!(read(done(request).await.unwrap()).await.0.status, status);
+    }
+}
+
+#[tokio::test]
+async fn a_stored_request_is_checked_against_the_allowed_paths() {
+    let cluster = with_versions(&[]).await;
+    let server = Function::start().await;
+    allow(&cluster, "/open");
+    cluster.run(0, "alpha", server.addr);
+    for (account, target, status) in [("alice", "/", 403), ("alice", "/open?a", 200), ("root", "/", 200)] {
+        let request = BackgroundRequest {
+            account: account.parse().unwrap(),
+            callee: function("alpha").into(),
+            recipient: cluster.plane.state().owner_of(&function("alpha")).unwrap(),
+            method: Method::POST,
+            target: Uri::from_static(target),
+            headers: HeaderMap::new(),
+            is_anonymous: false,
+        };
+        let waiter = Waiter::Client(std::future::ready(true).boxed().shared());
+        let result = done(cluster.nodes[0].gateway.attempt("1", request, Bytes::new(), waiter)).await;
+        assert_eq!(result.response.status(), status, "{account} {target}");
     }
 }
 
