@@ -129,6 +129,9 @@ impl Project {
         if let Some(warning) = detect::exposure_warning(&self.dir, &self.spec) {
             note(&warning);
         }
+        if self.spec.allowed_paths.is_none() && self.spec.units.iter().any(|unit| unit.ends_with("_tokens")) {
+            note("routes that report no tokens are free for customers: list the others in `allowed_paths`");
+        }
         detect::risks(&self.dir, &self.spec).iter().for_each(|message| note(message));
         if let Some(files) = &self.files {
             warnings::of_package(files, self.spec.command.as_deref().unwrap_or_default());

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use super::settings::Detected;
 use super::sleep;
-use super::tree::{Tree, capture};
+use super::tree::{Tree, capture, matches};
 use crate::platform;
 use crate::terminal::note;
 
@@ -18,9 +18,22 @@ pub(super) fn detect(tree: &Tree) -> Option<Detected> {
     if let Some(port) = port.and_then(|port| port.parse::<u16>().ok()) {
         found.set("port", u32::from(port));
     }
+    super::model_routes::of_server(&start(tree.text("Dockerfile")), &mut found);
     found.notes.push(sleep::stays_off(sleep::UNKNOWN));
     super::volumes::apply(tree, &mut found);
     Some(found)
+}
+
+/// What names the program of the image: its command, or its base image if the command is at most options for that.
+fn start(dockerfile: &str) -> String {
+    let text = dockerfile.replace("\\\n", " ");
+    let last_stage = text.rsplit("\nFROM ").next().unwrap_or_default();
+    let command = |name: &str| capture(&format!(r"^{name} +(.*)"), last_stage);
+    let words: Vec<&str> = command("ENTRYPOINT").into_iter().chain(command("CMD")).collect();
+    match words.first() {
+        Some(first) if !matches(r#"^[\["\s]*(-|serve\b)"#, first) => words.join(" "),
+        _ => last_stage.lines().next().unwrap_or_default().to_owned(),
+    }
 }
 
 /// Only a trial shows whether the daemon, the base images and the context are there. Docker's cache keeps the work.

@@ -20,6 +20,7 @@ mod htaccess;
 mod imports;
 mod jar;
 mod migrations;
+mod model_routes;
 mod models;
 mod node;
 mod old_pins;

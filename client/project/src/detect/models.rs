@@ -1,5 +1,6 @@
 //! Settings for a server that runs a model: it loads slowly, answers slowly, and needs memory for its weights.
 
+use super::model_routes;
 use super::settings::{Detected, Server};
 use super::tree::Tree;
 
@@ -11,7 +12,9 @@ const CONCURRENCY_MAX: u32 = 4;
 const LIMIT: &str = "10m";
 
 pub(super) fn apply(tree: &Tree, found: &mut Detected) {
-    let Some(library) = tree.needs(LIBRARIES) else { return };
+    let command = found.line.clone();
+    let is_known_server = found.server != Server::Worker && model_routes::of_server(&command, found);
+    let Some(library) = tree.needs(LIBRARIES).or(is_known_server.then_some("a model server")) else { return };
     if found.server == Server::Files {
         return;
     }
@@ -21,6 +24,9 @@ pub(super) fn apply(tree: &Tree, found: &mut Detected) {
     found.memory_mb = found.memory_mb.max(1024).saturating_add(weights_mb.try_into().unwrap_or(u32::MAX));
     if found.server == Server::Worker {
         return;
+    }
+    if !is_known_server {
+        model_routes::of_app(tree, found);
     }
     found.set("startup_timeout_ms", LIMIT);
     found.set("cancel_on_disconnect", true);

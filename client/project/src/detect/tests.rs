@@ -46,6 +46,28 @@ fn a_model_server_gets_time_and_memory_for_its_weights() {
 }
 
 #[test]
+fn only_a_model_server_is_limited_to_its_api() {
+    let llama = ["\"/v1/chat/completions\"", "\"/completion\"", "!/slots", "!\"/models\"", "!/api/chat"];
+    check(&[("Procfile", "web: llama-server -m a.gguf --port $PORT")], &llama);
+    check(&[("Dockerfile", "FROM ghcr.io/ggml-org/llama.cpp:server\nCMD [\"-m\", \"a.gguf\"]")], &llama);
+    check(&[("Dockerfile", "ARG V\nFROM ollama/ollama:$V")], &["\"/api/chat\"", "!/api/pull"]);
+    check(&[("Dockerfile", "FROM a\nENTRYPOINT [\"vllm\"]\nCMD [\"serve\", \"b\"]")], &["allowed_paths"]);
+    check(&[NEEDS, ("Procfile", "web: python -m llama_cpp.server")], &["allowed_paths", "!/infill"]);
+    check(&[("Dockerfile", "FROM ollama/ollama\nENTRYPOINT [\"python3\", \"app.py\"]")], &["!allowed_paths"]);
+    check(&[NEEDS, FLASK, ("Procfile", "web: ollama serve & gunicorn app:app")], &["!allowed_paths"]);
+    let api = "app = FastAPI()\n@app.post('/v1/embeddings')\n@app.get('/v1/models/{name}')\n";
+    for (library, more, part) in [
+        ("transformers", "", r#"allowed_paths = ["/v1/embeddings", "/v1/models"]"#),
+        ("transformers", "@app.get('/')", "!allowed_paths"),
+        ("transformers", "@app.post('/upload')", "!allowed_paths"),
+        ("transformers", "app.include_router(pages)", "!allowed_paths"),
+        ("numpy", "", "!allowed_paths"),
+    ] {
+        check(&[("main.py", &format!("{api}{more}")), ("requirements.txt", library)], &[part]);
+    }
+}
+
+#[test]
 fn only_what_is_outside_of_quotes_is_changed_in_a_procfile() {
     for (line, part) in [
         (
