@@ -89,7 +89,7 @@ async fn a_budget_stops_calls_through_all_nodes_and_is_on_the_statement() {
     admin.set_limits("alice", &Limits { budget, ..Limits::default() }).await.unwrap();
     // Each client continues until it was refused often, so that none stops too early.
     let (served, refused) = load(&cluster, &key, "echo", |refused, _| refused >= 50).await;
-    assert!((495..=505).contains(&served), "{served} calls for a budget of 500");
+    assert_eq!(served, 500);
     assert!(refused >= 600, "{refused}");
     let complete = || async {
         let statement = admin.statement("alice", None, None).await?;
@@ -103,19 +103,6 @@ async fn a_budget_stops_calls_through_all_nodes_and_is_on_the_statement() {
     until("the statement has all calls", complete).await.unwrap();
     // Other accounts are not limited.
     assert_eq!(cluster.invoke(1, cluster.root_key(), "echo", "").await.unwrap().status, 200);
-}
-
-#[test]
-#[ignore = "left to .ci/full: checks rates or quotas in real time"]
-async fn the_first_call_under_a_budget_waits_for_the_usage_of_earlier_calls() {
-    let (cluster, key) = cluster(&[("echo", UsageDurability::Interval)]).await;
-    let budget = Budget { amount: "1".to_owned(), period: BudgetPeriod::Month, at_end: AtEnd::Stop };
-    let limits = Limits { budget: Some(budget), ..Limits::default() };
-    cluster.client().set_limits("alice", &limits).await.unwrap();
-    let began = Instant::now();
-    assert_eq!(cluster.invoke(2, &key, "echo", "").await.unwrap().status, 200);
-    // The leader counts in whole milliseconds.
-    assert!(began.elapsed() >= Duration::from_millis(299), "{:?}", began.elapsed());
 }
 
 #[test]

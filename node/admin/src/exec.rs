@@ -136,7 +136,7 @@ fn placement(
         ApiError::new(ErrorCode::NoVersion, format!("`{name}` has no such version or alias"))
     })?;
     if state.is_out_of_budget_for_tasks(&function.owner, app.consensus.now()) {
-        let detail = format!("the budget of the owner of `{name}` is used up");
+        let detail = format!("the budget or credit of the owner of `{name}` is used up");
         return Err(ApiError::new(ErrorCode::BudgetExhausted, detail));
     }
     let node = state.node_for_exec(name, version, &app.silent.borrow());

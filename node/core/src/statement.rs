@@ -17,8 +17,8 @@ use crate::units::{Month, Timestamp};
 pub type Rows = BTreeMap<(Timestamp, Option<FunctionName>, Size), Quantities>;
 
 /// MB-milliseconds in a GiB-second.
-const GIB_SECOND: u128 = 1024 * 1000;
-const MILLION: u128 = 1_000_000;
+pub(crate) const GIB_SECOND: u128 = 1024 * 1000;
+pub(crate) const MILLION: u128 = 1_000_000;
 const GIB: u128 = 1 << 30;
 /// Packages are measured in 10⁻¹² GiB-months, rounded down.
 const MONTH_DECIMALS: usize = 12;
@@ -307,14 +307,6 @@ impl Terms<'_> {
         let total = lines.iter().map(Line::charge).sum();
         (lines, total)
     }
-
-    /// The part of the [charge](Self::charge) that comes from functions with prices of their own.
-    pub(crate) fn sold(&self, rows: &Rows) -> Decimal {
-        let sales = rows.iter().flat_map(|((period, function, _), used)| {
-            (self.prices)(*period).1.sales(function.as_ref(), used)
-        });
-        sales.map(|sale| amount(sale.count.into(), sale.price, MILLION)).sum()
-    }
 }
 
 fn is_charged(price: &TieredPrice, of_size: Option<Decimal>) -> bool {
@@ -345,7 +337,7 @@ fn line(key: LineKey, LineSum { units, plan }: LineSum) -> Line {
 }
 
 /// `units` × `price` / `priced_units`, rounded half to even to 9 decimals.
-fn amount(units: u128, price: Decimal, priced_units: u128) -> Decimal {
+pub(crate) fn amount(units: u128, price: Decimal, priced_units: u128) -> Decimal {
     let divisor = priced_units * TRILLIONTHS_PER_BILLIONTH;
     let price = price.trillionths();
     // Divided before it is multiplied, so that no product overflows.

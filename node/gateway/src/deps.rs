@@ -8,9 +8,11 @@ use muster_core::ClusterState;
 use muster_core::functions::UsageDurability;
 use muster_core::ids::{AccountName, FunctionName, InstanceId, NodeId};
 use muster_core::ledger::UsageRow;
+use muster_core::plans::Decimal;
 use muster_core::secrets::SecretName;
 use muster_core::units::{Hour, Timestamp};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 pub use futures_util::future::BoxFuture;
 
@@ -52,14 +54,22 @@ pub trait ControlPlane: Send + Sync + 'static {
         true
     }
 
-    /// Reserves a call if its account or its function has limits on calls, otherwise returns `None`. Called for each
-    /// request, so it must be cheap without limits.
-    fn reserve(
-        &self,
-        _caller: &AccountName,
-        _function: &FunctionName,
-    ) -> Option<BoxFuture<'static, Result<Box<dyn LimitedCall>, CallLimitError>>> {
-        None
+    /// Whether a call's account or function has limits on calls. Called for each request, so it must be cheap without limits.
+    fn is_limited(&self, _caller: &AccountName, _function: &FunctionName) -> bool {
+        false
+    }
+
+    /// Waits until the limits admit a call that [is limited](Self::is_limited).
+    fn admit<'a>(
+        &'a self,
+        _call: WantedCall<'a>,
+    ) -> BoxFuture<'a, Result<Box<dyn LimitedCall>, CallLimitError>> {
+        Box::pin(std::future::ready(Err(CallLimitError::NoLeader)))
+    }
+
+    /// Reserves what an attempt on this node may cost, until the result is dropped and the attempt's usage is in the ledger.
+    fn reserve(&self, _account: &AccountName, _cost: Decimal) -> Arc<dyn Send + Sync> {
+        Arc::new(())
     }
 
     /// The value of an account's secret. An error says what is wrong, for the node's log.
@@ -73,10 +83,21 @@ pub trait ControlPlane: Send + Sync + 'static {
     }
 }
 
+/// A call that limits apply to.
+#[derive(Clone, Copy, Debug)]
+pub struct WantedCall<'a> {
+    pub caller: &'a AccountName,
+    pub function: &'a FunctionName,
+    /// What it reserves of the caller's budget or credit.
+    pub cost: Decimal,
+    /// When it stops waiting for the reservations of other calls.
+    pub waits_until: Instant,
+}
+
 /// A call that counts towards limits. It is in flight until this is dropped.
 pub trait LimitedCall: Send + Sync {
-    /// Sets whether the call's usage will be recorded, so that it counts towards a budget after its end. At first it will not.
-    fn set_charged(&mut self, is_charged: bool);
+    /// Sets whether an attempt is under way, whose host [reserves](ControlPlane::reserve) the cost in place of this call.
+    fn set_sent(&mut self, is_sent: bool);
 }
 
 /// Why a limited call was not reserved.

@@ -56,7 +56,9 @@ pub use admission::key_uses::KeyUses;
 pub use admission::routes::{Routing, host_name};
 pub use admission::visits::RETURN_PATH;
 pub use config::{Config, ConfigError};
-pub use deps::{BoxFuture, CallLimitError, ControlPlane, InstancePauser, LimitedCall, Meter, MeterError};
+pub use deps::{
+    BoxFuture, CallLimitError, ControlPlane, InstancePauser, LimitedCall, Meter, MeterError, WantedCall,
+};
 pub use error::Refusal;
 pub use gateway::Gateway;
 pub use headers::api_key::{BadCredentials, acting, api_key, bearer_token, no_api_key};

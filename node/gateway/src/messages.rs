@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use muster_core::functions::{Callee, UsageDurability};
 use muster_core::ids::{AccountName, FunctionName, KeyId};
+use muster_core::plans::Decimal;
 use muster_net::rpc::{Codec, Endpoint};
 use serde::{Deserialize, Serialize};
 
@@ -102,6 +103,9 @@ pub(crate) struct Envelope<'a> {
     /// is anonymous.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) wait_key: Option<KeyId>,
+    /// What the host must reserve of the account's budget or credit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cost: Option<Decimal>,
 }
 
 /// Identifies a slot that a node has promised to another. Random, so that tokens cannot be guessed.

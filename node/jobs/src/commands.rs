@@ -115,7 +115,7 @@ impl Calls {
         let found = state.functions.get(name.as_str()).and_then(|it| Some((&it.owner, it.version(number)?)));
         let (owner, version) = found.ok_or((FAILED, "its version was deleted".to_owned()))?;
         if state.is_out_of_budget_for_tasks(owner, self.consensus.now()) {
-            return Err((LIMITED, format!("the budget of the owner of `{name}` is used up")));
+            return Err((LIMITED, format!("the budget or credit of the owner of `{name}` is used up")));
         }
         let node = state.node_for_exec(name, version, &self.silent.borrow());
         let exec = Exec {

@@ -8,9 +8,10 @@ use muster_consensus::Consensus;
 use muster_controller::quotas::Quotas;
 use muster_core::ClusterState;
 use muster_core::ids::{AccountName, FunctionName};
+use muster_core::plans::Decimal;
 use muster_core::secrets::SecretName;
 use muster_core::units::Timestamp;
-use muster_gateway::{BoxFuture, CallLimitError, ControlPlane, LimitedCall};
+use muster_gateway::{BoxFuture, CallLimitError, ControlPlane, LimitedCall, WantedCall};
 use muster_identity::secrets::Secrets;
 use tokio::sync::watch;
 
@@ -55,12 +56,19 @@ impl ControlPlane for ReplicatedControlPlane {
         self.consensus.had_quorum_within(Duration::MAX)
     }
 
-    fn reserve(
-        &self,
-        caller: &AccountName,
-        function: &FunctionName,
-    ) -> Option<BoxFuture<'static, Result<Box<dyn LimitedCall>, CallLimitError>>> {
-        self.quotas.reserve(caller, function)
+    fn is_limited(&self, caller: &AccountName, function: &FunctionName) -> bool {
+        self.quotas.is_limited(caller, function)
+    }
+
+    fn admit<'a>(
+        &'a self,
+        call: WantedCall<'a>,
+    ) -> BoxFuture<'a, Result<Box<dyn LimitedCall>, CallLimitError>> {
+        Box::pin(self.quotas.admit(call))
+    }
+
+    fn reserve(&self, account: &AccountName, cost: Decimal) -> Arc<dyn Send + Sync> {
+        self.quotas.reserve(account, cost)
     }
 
     fn secret(&self, owner: &AccountName, name: &SecretName) -> BoxFuture<'_, Result<Vec<u8>, String>> {

@@ -103,7 +103,7 @@ async fn exec_limit(context: &Context, id: InstanceId) -> Failure {
             .get(id)
             .is_some_and(|instance| state.is_out_of_budget_for_tasks(&instance.owner, now))
         {
-            return "the budget of the function's owner is used up".into();
+            return "the budget or credit of the function's owner is used up".into();
         }
     }
     "it did not end within a day".into()

@@ -133,8 +133,7 @@ impl Controller {
     fn grant_calls(&self, node: NodeId, requests: &[Request]) -> Result<Vec<Grant>, ReportError> {
         // Without a quorum there may be a newer leader, which grants the same calls.
         let leads = self.0.consensus.reached_quorum_within(QUORUM_AGE_MAX);
-        let grant =
-            || self.0.quotas.grant(&self.0.consensus.state().state, self.0.consensus.now(), node, requests);
+        let grant = || self.0.quotas.grant(&self.0.consensus, node, requests);
         leads.then(grant).flatten().ok_or(ReportError::NoLeader)
     }
 

@@ -1,108 +1,127 @@
 //! The leader's side of the limits on calls: answers the nodes' requests. See `muster_core::quota`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use muster_consensus::{AppliedState, Consensus};
 use muster_core::ClusterState;
 use muster_core::ids::NodeId;
-use muster_core::quota::{Balance, Grant, Quota, Request, Subject};
+use muster_core::nodes::Condition;
+use muster_core::quota::{Funds, Grant, Quota, Request, Subject};
 use muster_core::units::{Millis, Timestamp};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// How long a computed balance is used. The calls since then are counted separately.
-const BALANCE_AGE_MAX: Duration = Duration::from_millis(50);
-/// How long a new leader collects the nodes' reports of calls in flight before it grants more calls.
-const FIRST_GRANT_DELAY: Duration = Duration::from_millis(250);
+/// How long computed funds are used while the state does not change. Running instances cost money meanwhile.
+const FUNDS_AGE_MAX: Duration = Duration::from_millis(50);
+/// How long a new leader waits for the report of the last node, which is usually its failed predecessor.
+const LAST_REPORT_MAX: Duration = Duration::from_millis(250);
+/// How long it waits if several reports are missing.
+const REPORTS_MAX: Duration = Duration::from_secs(1);
 /// Above this number of subjects, the leader forgets the idle ones.
 const SUBJECTS_MAX: usize = 10_000;
 
+/// `None` while this node does not lead, or does not know yet what earlier leaders have committed.
+#[derive(Debug, Default)]
+pub(super) struct Quotas(Mutex<Option<Term>>);
+
 #[derive(Debug)]
-pub(super) struct Quotas {
+struct Term {
     began: Instant,
-    /// `None` while this node does not lead, or does not know yet what earlier leaders have committed.
-    grants_from: Mutex<Option<Instant>>,
-    by_subject: Mutex<BTreeMap<Subject, SubjectQuota>>,
+    /// The nodes that have reported their calls and reservations in this term.
+    reported: BTreeSet<NodeId>,
+    by_subject: BTreeMap<Subject, SubjectQuota>,
 }
 
 #[derive(Debug, Default)]
 struct SubjectQuota {
     quota: Quota,
-    balance: Option<CachedBalance>,
+    funds: Option<CachedFunds>,
 }
 
 #[derive(Debug)]
-struct CachedBalance {
+struct CachedFunds {
     computed_at: Instant,
-    balance: Balance,
-}
-
-impl Default for Quotas {
-    fn default() -> Self {
-        Quotas { began: Instant::now(), grants_from: Mutex::default(), by_subject: Mutex::default() }
-    }
+    /// The position of the state in the log.
+    index: u64,
+    funds: Funds,
 }
 
 impl Quotas {
-    /// Starts granting calls after a delay. All entries of earlier terms must have been applied.
+    /// Starts collecting reports. All entries of earlier terms must have been applied.
     pub(super) fn begin(&self) {
-        *self.grants_from.lock() = Some(Instant::now() + FIRST_GRANT_DELAY);
+        let term = Term { began: Instant::now(), reported: BTreeSet::new(), by_subject: BTreeMap::new() };
+        *self.0.lock() = Some(term);
     }
 
     /// Forgets everything at the end of a term.
     pub(super) fn end(&self) {
-        *self.grants_from.lock() = None;
-        self.by_subject.lock().clear();
+        *self.0.lock() = None;
     }
 
-    /// Returns a grant for each request of `node`, or `None` if this node does not lead or has not applied the entries of
+    /// Decides the requests of `node` that ask for calls. Returns `None` if this node does not lead or has not applied the entries of
     /// earlier terms yet.
     pub(super) fn grant(
         &self,
-        state: &ClusterState,
-        clock: Timestamp,
+        consensus: &Consensus,
         node: NodeId,
         requests: &[Request],
     ) -> Option<Vec<Grant>> {
-        let grants_from = (*self.grants_from.lock())?;
-        let mut by_subject = self.by_subject.lock();
-        let now = Millis(u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX));
-        if by_subject.len() > SUBJECTS_MAX {
-            by_subject.retain(|_, known| !known.quota.is_idle(now));
+        let mut term = self.0.lock();
+        let term = term.as_mut()?;
+        // Read under the lock, so that it has the usage of every reservation that a node has reported as released.
+        let applied = consensus.state();
+        let now = Millis(u64::try_from(term.began.elapsed().as_millis()).unwrap_or(u64::MAX));
+        if term.by_subject.len() > SUBJECTS_MAX {
+            term.by_subject.retain(|_, known| !known.quota.is_idle(now));
         }
-        let is_new_leader = Instant::now() < grants_from;
-        let grant = |request: &Request| {
-            let known = by_subject.entry(request.subject.clone()).or_default();
-            let limits = state.call_limits(&request.subject);
-            let balance = limits.budget.and_then(|_| known.balance(state, &request.subject, clock));
-            let waits = known.quota.waits_for_earlier_usage(&request.subject, &limits, balance.as_ref(), now);
-            if waits || is_new_leader {
+        term.reported.insert(node);
+        let awaits_reports = term.awaits_reports(&applied.state);
+        let mut grants = Vec::new();
+        for request in requests {
+            let known = term.by_subject.entry(request.subject.clone()).or_default();
+            if awaits_reports || request.waiting == 0 && request.ahead == 0 {
                 known.quota.note(node, request, now);
-                return Grant { subject: request.subject.clone(), calls: 0, refusal: None };
+                continue;
             }
-            if let Some(budget) = &limits.budget
-                && let Some(balance) = &balance
-                && let Some(percent) = known.quota.warning(budget, balance)
-            {
-                let subject = &request.subject;
-                let spent = balance.spent;
-                tracing::warn!(?subject, %spent, budget = %budget.amount, "{percent} % of a budget is used");
-            }
-            known.quota.grant(&limits, balance.as_ref(), node, request, now)
-        };
-        Some(requests.iter().map(grant).collect())
+            let limits = applied.state.call_limits(&request.subject);
+            let funds = known.funds(&applied, &request.subject, consensus.now());
+            grants.push(known.quota.grant(&limits, funds, node, request, now));
+        }
+        Some(grants)
+    }
+}
+
+impl Term {
+    fn awaits_reports(&self, state: &ClusterState) -> bool {
+        let age = self.began.elapsed();
+        if age >= REPORTS_MAX {
+            return false;
+        }
+        let live = state.nodes.iter().filter(|(_, node)| node.condition != Condition::Down);
+        let missing = live.filter(|(id, _)| !self.reported.contains(id)).count();
+        missing > usize::from(age >= LAST_REPORT_MAX)
     }
 }
 
 impl SubjectQuota {
-    fn balance(&mut self, state: &ClusterState, subject: &Subject, now: Timestamp) -> Option<Balance> {
-        if let Some(cached) = &self.balance
-            && cached.computed_at.elapsed() < BALANCE_AGE_MAX
+    fn funds(&mut self, applied: &AppliedState, subject: &Subject, now: Timestamp) -> Funds {
+        let index = applied.applied_index();
+        if let Some(cached) = &self.funds
+            && cached.index == index
+            && cached.computed_at.elapsed() < FUNDS_AGE_MAX
         {
-            return Some(cached.balance);
+            return cached.funds;
         }
-        let balance = state.balance(subject, now)?;
-        self.balance = Some(CachedBalance { computed_at: Instant::now(), balance });
-        Some(balance)
+        if let Some(budget) = applied.state.call_limits(subject).budget
+            && let Some(balance) = applied.state.balance(subject, now)
+            && let Some(percent) = self.quota.warning(&budget, &balance)
+        {
+            let spent = balance.spent;
+            tracing::warn!(?subject, %spent, budget = %budget.amount, "{percent} % of a budget is used");
+        }
+        let funds = applied.state.funds(subject, now);
+        self.funds = Some(CachedFunds { computed_at: Instant::now(), index, funds });
+        funds
     }
 }

@@ -41,6 +41,16 @@ impl Decimal {
     pub const fn minus(self, other: Decimal) -> Decimal {
         Decimal(self.0.saturating_sub(other.0))
     }
+
+    #[must_use]
+    pub const fn plus(self, other: Decimal) -> Decimal {
+        Decimal(self.0.saturating_add(other.0))
+    }
+
+    #[must_use]
+    pub const fn times(self, count: u64) -> Decimal {
+        Decimal(self.0.saturating_mul(count as u128))
+    }
 }
 
 /// An amount of money, which is negative for a credit.

@@ -1,9 +1,14 @@
-//! Shares the limits on calls among the nodes: calls per second, calls in flight, and budgets.
+//! Shares the limits on calls among the nodes: calls per second, calls in flight, budgets and credit.
 //!
 //! The leader decides, because only it gets reports from all nodes. A node asks it for calls as soon as a limited call
 //! arrives, for all calls that wait at once, and reports the state of its earlier calls with each request. So the nodes
 //! get as much as they need, and a lost message or a new leader does no lasting harm.
+//!
+//! **Invariant.** Only recorded spending refuses a call. What a call [may cost](estimate) is *reserved* from its grant until
+//! its usage is recorded, and calls wait while the reservations cover all that is left. So the last call that is granted is
+//! the only one that can exceed a budget, as long as none costs more than its reservation.
 
+pub mod estimate;
 mod rate;
 
 use std::collections::BTreeMap;
@@ -12,24 +17,26 @@ use serde::{Deserialize, Serialize};
 
 pub use rate::Rate;
 
-use crate::accounts::{AtEnd, Budget};
+use crate::accounts::Budget;
 use crate::ids::{AccountName, FunctionName, NodeId};
+use crate::layout::Since;
 use crate::plans::Decimal;
 use crate::units::Millis;
+use crate::version::Version;
+
+/// From this version on, calls reserve what they may cost.
+pub const RESERVATIONS_SINCE: Version = Version(19);
+/// How often a node asks again for calls that wait for reservations.
+pub const ASK_EVERY: Millis = Millis(20);
 
 /// A node that has not asked for this long has no calls in flight any more.
 const SILENT: Millis = Millis::from_secs(5);
-/// If nothing was recorded and no call has ended for this long, the usage of other calls will probably never be recorded,
-/// for example because their node went down. They count no longer.
-const UNRECORDED_MAX: Millis = Millis::from_secs(5);
-/// How long the nodes need to learn of a new budget, and to record the calls that they admitted without it.
-const NEW_BUDGET_DELAY: Millis = Millis(300);
+/// A node whose calls wait loses its turn if it has not asked for this long.
+const TURN_MAX: Millis = Millis(5 * ASK_EVERY.0);
 /// For requests that have not arrived yet, a node gets at most one in this many of the calls that the limits still allow.
 const AHEAD_IF_LEFT: u64 = 8;
 /// The calls per second that are admitted once a budget that throttles is used up.
 const THROTTLED_PER_SECOND: u64 = 1;
-/// The most calls in flight under a budget while it is not known what a call costs.
-const FIRST_CALLS: u64 = 10;
 /// The retry delay if the limit may allow a call soon.
 const SOON: Millis = Millis::from_secs(1);
 /// Shares of a budget, in percent, whose use is reported.
@@ -41,7 +48,7 @@ pub enum Subject {
     /// The account that calls.
     Caller(AccountName),
     Function(FunctionName),
-    /// The account that pays for the instances of a function. Only its budget counts.
+    /// The account that pays for the instances of a function. Only its budget and its credit count.
     Owner(AccountName),
 }
 
@@ -56,8 +63,21 @@ pub struct Request {
     /// Calls that were granted and have not arrived yet.
     pub unused: u32,
     pub in_flight: u32,
-    /// All calls that have ended on this node and are charged.
+    /// Always zero. Release 1.1 needs the field.
     pub ended: u64,
+    #[serde(with = "Since::<19>")]
+    pub costs: Costs,
+}
+
+/// The money in a [`Request`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Costs {
+    /// What each waiting call may cost, the oldest first. Those after the last entry are free.
+    pub waiting: Vec<Decimal>,
+    /// What each of the calls ahead may cost.
+    pub ahead: Decimal,
+    /// All that the node has reserved, for unused calls too.
+    pub reserved: Decimal,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +86,9 @@ pub struct Grant {
     pub calls: u32,
     /// Why not all waiting calls are granted. Without a refusal, the others wait and the node asks again.
     pub refusal: Option<Refusal>,
+    /// What is reserved for `calls`.
+    #[serde(with = "Since::<19>")]
+    pub reserved: Decimal,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,11 +101,16 @@ pub struct Refusal {
 pub enum Limit {
     PerSecond(u64),
     InFlight(u64),
+    /// A budget of this amount is used up.
     Budget(Decimal),
     /// A budget of this amount, which throttles, is used up.
     Throttled(Decimal),
-    /// Until the first call of an account with a budget has ended, the cost of its calls is unknown.
+    /// Only a leader of release 1.1 sends it, while it does not know what a call costs.
     FirstCalls(u64),
+    /// Other calls have reserved all that is left. It refuses only the calls that cannot wait any longer.
+    Reserved,
+    /// The prepaid credit is used up.
+    Credit,
 }
 
 /// The limits of a subject.
@@ -91,18 +119,24 @@ pub struct Limits {
     pub per_second: Option<u64>,
     pub in_flight: Option<u64>,
     pub budget: Option<Budget>,
+    pub is_prepaid: bool,
 }
 
-/// How much of a budget is used, by the leader's ledger.
+/// What an account has used of this month's budget, by the ledger.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Balance {
     pub spent: Decimal,
-    /// The expected cost of each further call. `None`: there is no earlier call to estimate it from.
-    pub per_call: Option<Decimal>,
-    /// The calls whose usage is recorded.
-    pub recorded: u64,
     /// The time until the budget begins again.
     pub renewed_in: Millis,
+}
+
+/// What recorded spending has left of a subject's budget and credit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Funds {
+    Unlimited,
+    /// It is zero only for a budget of zero whose calls are free so far.
+    Left(Decimal),
+    UsedUp(Refusal),
 }
 
 /// The calls of one subject, as the leader knows them.
@@ -110,50 +144,35 @@ pub struct Balance {
 pub struct Quota {
     rate: Rate,
     nodes: BTreeMap<NodeId, Share>,
-    /// Ended calls whose usage is not recorded yet. Negative if usage is recorded before its node reports the
-    /// end.
-    unrecorded: i64,
-    /// [`Balance::recorded`] at the last request.
-    recorded: Option<u64>,
-    /// When a call last ended or was recorded.
-    changed_at: Millis,
-    /// When the first request under the present budget arrived.
-    budget_since: Option<Millis>,
     /// The last entry of [`WARN_AT`] that was reached.
     warned: u8,
 }
 
 /// What the leader knows of the calls on one node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Share {
     /// When the node's last request arrived.
     at: Millis,
     /// Calls in flight, and granted ones that may still begin.
     taken: u64,
-    ended: u64,
+    reserved: Decimal,
+    /// Since when its calls wait for reservations, and it has got none.
+    waits_since: Option<Millis>,
 }
 
 impl Quota {
-    /// Decides a request of a node. `balance` is `None` without a budget. `now` is read from the leader's monotonic clock.
+    /// Decides a request of a node. `funds` must have all usage that was recorded before the request was sent. `now` is read
+    /// from the leader's monotonic clock.
     pub fn grant(
         &mut self,
         limits: &Limits,
-        balance: Option<&Balance>,
+        funds: Funds,
         node: NodeId,
         request: &Request,
         now: Millis,
     ) -> Grant {
         self.note(node, request, now);
-        match balance {
-            Some(balance) => self.settle(balance, now),
-            // Without a budget nothing is settled, so a later budget begins without open calls.
-            None => {
-                self.unrecorded = 0;
-                self.recorded = None;
-            }
-        }
         let waiting = u64::from(request.waiting);
-        let ahead = u64::from(request.ahead);
         let mut left = u64::MAX;
         let mut refusal = None;
         let mut restrict = |allowed: u64, limit: Limit, retry_after: Millis| {
@@ -163,61 +182,40 @@ impl Quota {
             }
         };
         if let Some(max) = limits.in_flight {
-            restrict(max.saturating_sub(self.taken()), Limit::InFlight(max), SOON);
+            let taken = self.nodes.values().map(|share| share.taken).sum();
+            restrict(max.saturating_sub(taken), Limit::InFlight(max), SOON);
         }
         let mut rate = limits.per_second.map(|per_second| (per_second, Limit::PerSecond(per_second)));
-        if let Some(budget) = &limits.budget
-            && let Some(balance) = balance
-        {
-            let affordable = self.affordable(budget, balance);
-            let throttled = Limit::Throttled(budget.amount);
-            match budget.at_end {
-                AtEnd::Warn => {}
-                _ if balance.per_call.is_none() && balance.spent <= budget.amount => {
-                    restrict(affordable, Limit::FirstCalls(FIRST_CALLS), SOON);
-                }
-                AtEnd::Stop => restrict(affordable, Limit::Budget(budget.amount), balance.renewed_in),
-                AtEnd::Throttle if affordable == 0 => rate = Some((THROTTLED_PER_SECOND, throttled)),
-                AtEnd::Throttle => restrict(affordable, throttled, SOON),
+        match funds {
+            Funds::Unlimited => {}
+            Funds::Left(money) => restrict(self.affordable(money, node, request, now), Limit::Reserved, SOON),
+            Funds::UsedUp(Refusal { limit: limit @ Limit::Throttled(_), .. }) => {
+                rate = Some((THROTTLED_PER_SECOND, limit));
             }
+            Funds::UsedUp(Refusal { limit, retry_after }) => restrict(0, limit, retry_after),
         }
         if let Some((per_second, limit)) = rate {
             let allowed = self.rate.left(per_second, waiting > 0, now);
             restrict(allowed, limit, self.rate.wait(now));
         }
-        let spare = left.saturating_sub(waiting) / AHEAD_IF_LEFT;
-        let calls = waiting.min(left) + ahead.min(spare);
+        let served = waiting.min(left);
+        let ahead = u64::from(request.ahead).min(left.saturating_sub(waiting) / AHEAD_IF_LEFT);
+        let refusal = if served < waiting { refusal } else { None };
+        let costs = request.costs.waiting.iter().take(usize::try_from(served).unwrap_or(usize::MAX));
+        let reserved = costs.copied().sum::<Decimal>().plus(request.costs.ahead.times(ahead));
+        let calls = served + ahead;
         self.rate.take(calls);
-        if let Some(share) = self.nodes.get_mut(&node) {
-            share.taken += calls;
-        }
-        let refusal = if calls < waiting { refusal } else { None };
-        Grant { subject: request.subject.clone(), calls: u32::try_from(calls).unwrap_or(u32::MAX), refusal }
-    }
 
-    /// Whether calls must wait because the subject's budget is new to this leader.
-    ///
-    /// Calls from before the budget were not granted. If their usage arrived after the first grant, it would pass for the
-    /// usage of granted calls, and the budget would be exceeded by as many calls.
-    pub fn waits_for_earlier_usage(
-        &mut self,
-        subject: &Subject,
-        limits: &Limits,
-        balance: Option<&Balance>,
-        now: Millis,
-    ) -> bool {
-        let limits_calls = limits.budget.is_some_and(|budget| budget.at_end != AtEnd::Warn);
-        if !limits_calls || !matches!(subject, Subject::Caller(_)) {
-            self.budget_since = None;
-            return false;
-        }
-        // Usage arrived while no node asked for calls, so the budget was removed and set again.
-        if self.is_idle(now) && self.recorded != balance.map(|balance| balance.recorded) {
-            self.budget_since = None;
-            self.recorded = None;
-        }
-        let since = *self.budget_since.get_or_insert(now);
-        now.0.saturating_sub(since.0) < NEW_BUDGET_DELAY.0
+        let share = self.nodes.entry(node).or_default();
+        share.taken += calls;
+        share.reserved = share.reserved.plus(reserved);
+        share.waits_since = match refusal {
+            Some(Refusal { limit: Limit::Reserved, .. }) if served == 0 => share.waits_since.or(Some(now)),
+            Some(Refusal { limit: Limit::Reserved, .. }) => Some(now),
+            _ => None,
+        };
+        let calls = u32::try_from(calls).unwrap_or(u32::MAX);
+        Grant { subject: request.subject.clone(), calls, refusal, reserved }
     }
 
     /// The threshold for a warning, in percent of the budget, if it was reached since this method was last called.
@@ -233,61 +231,49 @@ impl Quota {
 
     /// Whether no node has asked recently, so that this state can be dropped.
     pub fn is_idle(&self, now: Millis) -> bool {
-        self.nodes.values().all(|share| now.0.saturating_sub(share.at.0) >= UNRECORDED_MAX.0)
+        self.nodes.values().all(|share| share.age(now) >= SILENT)
     }
 
     /// Records a node's report about its calls.
     pub fn note(&mut self, node: NodeId, request: &Request, now: Millis) {
-        self.nodes.retain(|_, share| now.0.saturating_sub(share.at.0) < SILENT.0);
-        let taken = u64::from(request.in_flight) + u64::from(request.unused);
-        // At a node's first request it is unknown which of its calls are recorded.
-        let before = self.nodes.get(&node).map_or(request.ended, |share| share.ended);
-        let new = request.ended.saturating_sub(before);
-        if new > 0 {
-            self.unrecorded = self.unrecorded.saturating_add_unsigned(new);
-            self.changed_at = now;
-        }
-        self.nodes.insert(node, Share { at: now, taken, ended: request.ended });
-    }
-
-    /// Subtracts calls whose usage was recorded since the last request.
-    fn settle(&mut self, balance: &Balance, now: Millis) {
-        let Some(before) = self.recorded.replace(balance.recorded) else {
-            // The first balance includes the calls whose end was reported before.
-            self.unrecorded = 0;
-            return;
-        };
-        if balance.recorded != before {
-            // The count falls to zero when a month begins.
-            let new = balance.recorded.saturating_sub(before);
-            // Only calls in flight can be recorded before their end is reported. More usage comes from calls that were
-            // not granted, or whose node is down, and no report will follow.
-            let least = 0_i64.saturating_sub_unsigned(self.taken());
-            self.unrecorded = self.unrecorded.saturating_sub_unsigned(new).max(least);
-            self.changed_at = now;
-        } else if now.0.saturating_sub(self.changed_at.0) >= UNRECORDED_MAX.0 {
-            self.unrecorded = 0;
+        self.nodes.retain(|_, share| share.age(now) < SILENT);
+        let share = self.nodes.entry(node).or_default();
+        share.at = now;
+        share.taken = u64::from(request.in_flight) + u64::from(request.unused);
+        share.reserved = request.costs.reserved;
+        if request.waiting == 0 {
+            share.waits_since = None;
         }
     }
 
-    /// The number of further calls that the budget allows.
-    fn affordable(&self, budget: &Budget, balance: &Balance) -> u64 {
-        if balance.spent > budget.amount {
-            return 0;
+    /// How many of a request's calls may reserve their cost while `money` is left.
+    fn affordable(&self, money: Decimal, node: NodeId, request: &Request, now: Millis) -> u64 {
+        let has_turn = self.has_turn(node, now);
+        let mut reserved: Decimal = self.nodes.values().map(|share| share.reserved).sum();
+        for (granted, cost) in (0..).zip(&request.costs.waiting) {
+            let has_room = reserved < money || reserved.is_zero();
+            let may_reserve = has_turn && has_room;
+            if !may_reserve && !cost.is_zero() {
+                return granted;
+            }
+            reserved = reserved.plus(*cost);
         }
-        let left = budget.amount.minus(balance.spent).trillionths();
-        let calls = match balance.per_call {
-            None => u128::from(FIRST_CALLS),
-            Some(price) if price.is_zero() => return u64::MAX,
-            Some(price) => left / price.trillionths(),
-        };
-        let unrecorded = u64::try_from(self.unrecorded).unwrap_or_default();
-        u64::try_from(calls).unwrap_or(u64::MAX).saturating_sub(unrecorded + self.taken())
+        let ahead = money.minus(reserved).trillionths().checked_div(request.costs.ahead.trillionths());
+        let ahead = ahead.and_then(|calls| u64::try_from(calls).ok()).unwrap_or(u64::MAX);
+        ahead.saturating_add(request.waiting.into())
     }
 
-    /// The calls of all nodes that are in flight, or are granted and may still begin.
-    fn taken(&self) -> u64 {
-        self.nodes.values().map(|share| share.taken).sum()
+    /// Whether no other node has waited longer. Otherwise a node would keep all that its own calls release.
+    fn has_turn(&self, node: NodeId, now: Millis) -> bool {
+        let own = self.nodes.get(&node).and_then(|share| share.waits_since).unwrap_or(now);
+        let asking = self.nodes.values().filter(|share| share.age(now) < TURN_MAX);
+        asking.filter_map(|share| share.waits_since).all(|since| since >= own)
+    }
+}
+
+impl Share {
+    fn age(&self, now: Millis) -> Millis {
+        Millis(now.0.saturating_sub(self.at.0))
     }
 }
 

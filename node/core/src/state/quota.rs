@@ -1,20 +1,21 @@
-//! Which limits apply to a call, and how much of a budget is used.
+//! Which limits apply to a call, what it may cost, and what is left of a budget or of credit.
 
 use std::sync::Arc;
 
 use super::charges::Shares;
 use super::{AccountScope, ClusterState};
-use crate::accounts::{Action, AtEnd, Budget};
-use crate::functions::{Function, Payer};
+use crate::accounts::{Action, AtEnd};
+use crate::functions::{Function, Payer, Spec};
 use crate::ids::{AccountName, FunctionName};
 use crate::ledger::{Quantities, UNITS_SINCE};
-use crate::plans::{Decimal, Model, Prices};
-use crate::quota::{Balance, Limits, Subject};
+use crate::plans::{Amount, Decimal, Model, Prices};
+use crate::quota::estimate::{Call, TokenLimits, is_next_free};
+use crate::quota::{Balance, Funds, Limit, Limits, RESERVATIONS_SINCE, Refusal, Subject};
 use crate::statement::Terms;
-use crate::units::{Month, Timestamp};
+use crate::units::{Millis, Timestamp};
 
-/// The price of the next call is averaged over this many calls, because the price of a few may round to zero.
-const SAMPLE: u64 = 100;
+/// The retry delay without credit. Jobs wait as long after a top-up.
+const TOP_UP_DELAY: Millis = Millis::from_secs(10);
 
 impl ClusterState {
     /// The subjects whose limits apply to a call. Most calls have none.
@@ -27,72 +28,77 @@ impl ClusterState {
         };
         add(Subject::Caller(caller.clone()));
         if let Some(known) = self.functions.get(function.as_str()) {
-            if !known.current().spec.rate.is_unlimited() {
+            let spec = &known.current().spec;
+            if !spec.rate.is_unlimited() {
                 add(Subject::Function(function.clone()));
             }
-            if known.owner != *caller && self.budget_for_instances(known).is_some() {
+            if known.owner != *caller && spec.payer == Payer::Owner && self.limits_instances(&known.owner) {
                 add(Subject::Owner(known.owner.clone()));
             }
         }
         subjects
     }
 
-    /// The budget of a function's owner, if the owner pays for the time of its instances.
-    fn budget_for_instances(&self, function: &Function) -> Option<Budget> {
-        let budget = self.budget_for_time(&function.owner)?;
-        (function.current().spec.payer == Payer::Owner).then_some(budget)
+    /// Whether an account has a budget or credit, and a plan that charges for the time of instances.
+    fn limits_instances(&self, account: &AccountName) -> bool {
+        if self.money_limits(account) == Limits::default() {
+            return false;
+        }
+        let prices = self.prices_of(account, self.clock);
+        prices.model == Model::InstanceTime || !prices.sleep_gib_second.is_zero()
     }
 
-    /// The budget of an account, if its plan charges for the time of instances.
-    fn budget_for_time(&self, account: &AccountName) -> Option<Budget> {
-        let budget = self.accounts.get(account.as_str())?.limits.budget?;
-        let prices = self.plans.of(account, self.clock).1.prices.at(self.clock);
-        (prices.model == Model::InstanceTime || !prices.sleep_gib_second.is_zero()).then_some(budget)
-    }
-
-    /// Whether instances for which an account pays must stop because its budget is used up.
+    /// Whether instances for which an account pays must stop because its budget or credit is used up.
     pub fn is_out_of_budget(&self, account: &AccountName, now: Timestamp) -> bool {
-        self.budget_for_time(account).is_some_and(|budget| self.is_stopped_by(budget, account, now))
+        self.limits_instances(account) && self.is_stopped(account, now)
     }
 
-    /// Whether an account's [tasks](crate::instances::Instance::is_task) must stop because its budget is used up. Unlike other
-    /// instances, tasks are also charged by a per-invocation plan.
+    /// The same for an account's [tasks](crate::instances::Instance::is_task). Unlike other instances, tasks are also charged by a
+    /// per-invocation plan.
     pub fn is_out_of_budget_for_tasks(&self, account: &AccountName, now: Timestamp) -> bool {
-        let own = self.accounts.get(account.as_str()).and_then(|known| known.limits.budget);
-        let charged =
-            if self.version >= UNITS_SINCE && self.charges_busy_time(account, now) { own } else { None };
-        let budget = charged.or_else(|| self.budget_for_time(account));
-        budget.is_some_and(|budget| self.is_stopped_by(budget, account, now))
+        let prices = self.prices_of(account, now);
+        let is_charged =
+            self.version >= UNITS_SINCE && prices.model == Model::PerInvocation && charges_time(prices);
+        (is_charged || self.limits_instances(account)) && self.is_stopped(account, now)
     }
 
-    fn is_stopped_by(&self, budget: Budget, account: &AccountName, now: Timestamp) -> bool {
-        let balance = || self.balance(&Subject::Owner(account.clone()), now);
-        budget.at_end == AtEnd::Stop && balance().is_some_and(|balance| balance.spent > budget.amount)
+    fn is_stopped(&self, account: &AccountName, now: Timestamp) -> bool {
+        let funds = self.funds(&Subject::Owner(account.clone()), now);
+        matches!(funds, Funds::UsedUp(Refusal { limit: Limit::Budget(_) | Limit::Credit, .. }))
     }
 
     /// The limits of a subject.
     pub fn call_limits(&self, subject: &Subject) -> Limits {
-        let of = |account: &AccountName| self.accounts.get(account.as_str()).map(|account| account.limits);
         match subject {
-            Subject::Caller(account) => of(account).map_or_else(Limits::default, |limits| Limits {
-                per_second: limits.requests_per_second,
-                in_flight: limits.in_flight,
-                budget: limits.budget,
-            }),
-            Subject::Owner(account) => {
-                Limits { budget: of(account).and_then(|limits| limits.budget), ..Limits::default() }
+            Subject::Caller(name) => {
+                self.accounts.get(name.as_str()).map_or_else(Limits::default, |account| Limits {
+                    per_second: account.limits.requests_per_second,
+                    in_flight: account.limits.in_flight,
+                    budget: account.limits.budget,
+                    is_prepaid: self.is_prepaid(name),
+                })
             }
+            Subject::Owner(name) => self.money_limits(name),
             Subject::Function(name) => {
                 let rate = self.functions.get(name.as_str()).map(|function| function.current().spec.rate);
                 let rate = rate.unwrap_or_default();
-                Limits { per_second: rate.requests_per_second, in_flight: rate.in_flight, budget: None }
+                Limits {
+                    per_second: rate.requests_per_second,
+                    in_flight: rate.in_flight,
+                    ..Limits::default()
+                }
             }
         }
     }
 
+    fn money_limits(&self, account: &AccountName) -> Limits {
+        let budget = self.accounts.get(account.as_str()).and_then(|known| known.limits.budget);
+        Limits { budget, is_prepaid: self.is_prepaid(account), ..Limits::default() }
+    }
+
     /// Whether calls cost an account nothing under its present plan, and neither do instances. Then a budget stops nothing.
     pub fn has_free_calls(&self, account: &AccountName, now: Timestamp) -> bool {
-        let prices = self.plans.of(account, now).1.prices.at(now);
+        let prices = self.prices_of(account, now);
         let time_is_charged = charges_time(prices);
         let pays_for = |(name, function): (&FunctionName, &Arc<Function>)| match function.current().spec.payer
         {
@@ -108,63 +114,91 @@ impl ClusterState {
         !pays_for_calls && !pays_for_time && !pays_for_sleep
     }
 
-    /// Whether a call costs an account more if it takes longer.
-    fn charges_busy_time(&self, account: &AccountName, now: Timestamp) -> bool {
-        let prices = self.plans.of(account, now).1.prices.at(now);
-        prices.model == Model::PerInvocation && charges_time(prices)
+    /// What a call must reserve: the most that it is expected to cost. Zero if neither a budget nor credit can hold it back.
+    pub fn reservation(
+        &self,
+        caller: &AccountName,
+        function: &FunctionName,
+        spec: &Spec,
+        tokens: TokenLimits,
+        now: Timestamp,
+    ) -> Decimal {
+        let limits = self.money_limits(caller);
+        let is_held_back = limits.is_prepaid || limits.budget.is_some_and(|it| it.at_end != AtEnd::Warn);
+        if !is_held_back || self.version < RESERVATIONS_SINCE {
+            return Decimal::ZERO;
+        }
+        let Some(owner) = self.owner_of(function) else { return Decimal::ZERO };
+        let now = now.max(self.clock);
+        let used = self.recorded(caller, None, now);
+        let used_here = self.recorded(caller, Some(function), now);
+        let call = Call { function, owner: &owner, spec, tokens, used: &used, used_here: &used_here };
+        call.cost(self.prices_of(caller, now))
     }
 
-    /// The memory and time that a call of an account took in the month before, on average.
-    fn busy_per_call(&self, account: &AccountName, month: Month) -> Option<u64> {
-        let mut sums = Quantities::default();
-        let before = Month(month.0.saturating_sub(1));
-        self.ledger.billable.of(account, before).for_each(|(_, quantities)| sums.add(quantities));
-        sums.busy_mb_ms.checked_div(sums.invocations)
-    }
-
-    /// How much an account has used in this month until `now`. `None` for a function, which has no budget.
-    pub fn balance(&self, subject: &Subject, now: Timestamp) -> Option<Balance> {
-        let (account, pays_for_calls) = match subject {
-            Subject::Caller(account) => (account, true),
-            Subject::Owner(account) => (account, false),
-            Subject::Function(_) => return None,
+    /// What is left of a subject's budget and credit. Credit that is used up comes first, because no new month renews it.
+    pub fn funds(&self, subject: &Subject, now: Timestamp) -> Funds {
+        let (Subject::Caller(account) | Subject::Owner(account)) = subject else { return Funds::Unlimited };
+        let now = now.max(self.clock);
+        let credit = self.credit_left(account, now);
+        if credit == Some(Decimal::ZERO) {
+            return Funds::UsedUp(Refusal { limit: Limit::Credit, retry_after: TOP_UP_DELAY });
+        }
+        let budget = self.money_limits(account).budget.filter(|budget| budget.at_end != AtEnd::Warn);
+        let Some(budget) = budget else { return credit.map_or(Funds::Unlimited, Funds::Left) };
+        let Balance { spent, renewed_in } = self.balance(subject, now).unwrap_or_default();
+        let left = budget.amount.minus(spent);
+        // A budget of zero allows what is free.
+        let is_free = || {
+            matches!(subject, Subject::Owner(_))
+                || is_next_free(self.prices_of(account, now), &self.recorded(account, None, now))
         };
+        if !left.is_zero() || spent.is_zero() && is_free() {
+            return Funds::Left(credit.map_or(left, |credit| credit.min(left)));
+        }
+        let limit = match budget.at_end {
+            AtEnd::Throttle => Limit::Throttled(budget.amount),
+            AtEnd::Stop | AtEnd::Warn => Limit::Budget(budget.amount),
+        };
+        Funds::UsedUp(Refusal { limit, retry_after: renewed_in })
+    }
+
+    /// How much an account has used in this month until `now`, less what corrections have refunded. `None` for a function,
+    /// which has no budget.
+    pub fn balance(&self, subject: &Subject, now: Timestamp) -> Option<Balance> {
+        let (Subject::Caller(account) | Subject::Owner(account)) = subject else { return None };
         let now = now.max(self.clock);
         let month = now.month();
+        let is_own = |at| self.is_in_scope(account, AccountScope::Present, at);
         let mut rows = self.billable_rows(account, month, Shares::Estimated, now);
-        rows.retain(|(period, ..), _| self.is_in_scope(account, AccountScope::Present, *period));
-        let mut sums = Quantities::default();
-        rows.values().for_each(|quantities| sums.add(quantities));
+        rows.retain(|(period, ..), _| is_own(*period));
         // The plan's monthly minimum does not count as spent, because it is due in any case.
         let prices = |period| {
             let (name, plan) = self.plans.of(account, period);
             (name, plan.prices.at(period))
         };
-        let terms = Terms { prices: &prices };
-        let (_, spent) = terms.charge(&rows);
-        let busy_per_call =
-            sums.busy_mb_ms.checked_div(sums.invocations).or_else(|| self.busy_per_call(account, month));
-        let sold_per_call = terms.sold(&rows).trillionths().checked_div(sums.invocations.into());
-        let is_unknown = (busy_per_call.is_none() && self.charges_busy_time(account, now))
-            || (sold_per_call.is_none() && prices(now).1.charges_for_functions());
-        let per_call = if !pays_for_calls {
-            Some(Decimal::ZERO)
-        } else if is_unknown {
-            None
-        } else {
-            let busy_mb_ms = busy_per_call.unwrap_or_default() * SAMPLE;
-            let more = Quantities { invocations: SAMPLE, busy_mb_ms, ..Quantities::default() };
-            let period = self.plans.price_period(account, now);
-            // The sample is added to the period's last row, so that it is priced in the tier that the next call reaches.
-            let first = (period, None, Default::default());
-            let last = rows.range(first.clone()..).next_back().map(|(key, _)| key.clone());
-            rows.entry(last.unwrap_or(first)).or_default().add(&more);
-            let (_, with_more) = terms.charge(&rows);
-            let price = with_more.minus(spent).trillionths() / u128::from(SAMPLE);
-            Some(Decimal::from_trillionths(price + sold_per_call.unwrap_or_default()))
-        };
-        let renewed_in = month.next().start().since(now);
-        Some(Balance { spent, per_call, recorded: sums.invocations, renewed_in })
+        let (_, charged) = Terms { prices: &prices }.charge(&rows);
+        let corrections = self.ledger.corrections.of(account, month).filter(|made| is_own(made.at));
+        let corrected: Amount = corrections.map(|made| made.amount).sum();
+        // A manual charge, such as a fee, is no usage that a budget could have prevented.
+        let refunded = Decimal::from_trillionths(corrected.trillionths().min(0).unsigned_abs());
+        Some(Balance { spent: charged.minus(refunded), renewed_in: month.next().start().since(now) })
+    }
+
+    /// What the ledger has of an account in the month of `now`, for one function or for all.
+    fn recorded(&self, account: &AccountName, function: Option<&FunctionName>, now: Timestamp) -> Quantities {
+        let mut sum = Quantities::default();
+        for ((_, _, period, used, _), quantities) in self.ledger.billable.of(account, now.month()) {
+            let is_chosen = function.is_none() || function == used.as_ref();
+            if is_chosen && self.is_in_scope(account, AccountScope::Present, *period) {
+                sum.add(quantities);
+            }
+        }
+        sum
+    }
+
+    fn prices_of(&self, account: &AccountName, at: Timestamp) -> &Prices {
+        self.plans.of(account, at).1.prices.at(at)
     }
 }
 

@@ -86,8 +86,7 @@ impl ClusterState {
         let balance = self.balance(&Subject::Caller(account.clone()), now)?;
         let spent = balance.spent.trillionths();
         let limit = amount.trillionths();
-        // A budget refuses the call that would exceed it, so it may never be spent to the last cent.
-        let is_used_up = spent >= limit || spent + balance.per_call.unwrap_or_default().trillionths() > limit;
+        let is_used_up = spent >= limit;
         let is_low = is_used_up || spent >= limit / 100 * BUDGET_WARNING_PERCENT;
         (spent > 0 && is_low).then_some(LowBudget { amount, is_used_up })
     }

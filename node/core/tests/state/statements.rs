@@ -10,6 +10,7 @@ use muster_core::ledger::{self, Usage, UsageRow};
 use muster_core::nodes;
 use muster_core::plans::{self, Amount, Currency, Decimal, MemorySize, Model, Prices, TieredPrice};
 use muster_core::quota::Subject;
+use muster_core::quota::estimate::TokenLimits;
 use muster_core::state::AccountScope;
 use muster_core::statement::{Item, Line, Statement};
 use muster_core::units::{Month, Timestamp};
@@ -254,7 +255,7 @@ fn a_new_account_with_an_old_name_pays_nothing_for_the_old_one() {
 /// Alice's plan charges more for large instances. Someone else runs one.
 #[test]
 fn instances_of_others_do_not_change_what_a_call_costs() {
-    let mut world = example();
+    let mut world = example().upgraded();
     let price = |text: &str| text.parse::<Decimal>().unwrap();
     let prices = Prices {
         model: Model::PerInvocation,
@@ -273,9 +274,17 @@ fn instances_of_others_do_not_change_what_a_call_costs() {
     world.apply(LAUNCH + 4000, Command::Plans(put));
     let assign = plans::Command::Assign { account: account("alice"), plan, from: None };
     world.apply(LAUNCH + 4000, Command::Plans(assign));
+    let budget = Some(accounts::Budget { amount: price("1"), at_end: accounts::AtEnd::Stop });
+    let limits = accounts::Limits { budget, ..accounts::Limits::default() };
+    world.apply(
+        LAUNCH + 4000,
+        Command::Accounts(accounts::Command::SetLimits { name: account("alice"), limits }),
+    );
     let per_call = |world: &World| {
-        let caller = Subject::Caller(account("alice"));
-        world.state.balance(&caller, Timestamp(LAUNCH + 9000)).unwrap().per_call.unwrap()
+        let function = "f".parse().unwrap();
+        let spec = Spec::new(Program::Command(vec!["f".into()]).into());
+        let tokens = TokenLimits { prompt_bytes: 0, generated: None, choices: 1 };
+        world.state.reservation(&account("alice"), &function, &spec, tokens, Timestamp(LAUNCH + 9000))
     };
     let before = per_call(&world);
     assert!(before > Decimal::ZERO);

@@ -10,7 +10,8 @@ use muster_core::ledger::{
     self, ROWS_PER_BATCH_MAX, UNIT_COUNT_MAX, UNITS_MAX, UNITS_SINCE, Usage, UsageRow,
 };
 use muster_core::plans::{self, Currency, FunctionPrices, PRICED_FUNCTIONS_MAX, Prices, TieredPrice};
-use muster_core::quota::Subject;
+use muster_core::quota::estimate::TokenLimits;
+use muster_core::quota::{Funds, Subject};
 use muster_core::state::AccountScope;
 use muster_core::units::{Hour, Timestamp};
 use muster_core::{Command, version};
@@ -162,17 +163,104 @@ fn the_next_owner_of_a_name_cannot_charge_its_prices() {
     assert_eq!(lines(&world, "alice"), ["f: 1 invocation = 1", "f: 1 invocation = 2", "f: 10 tokens = 30"]);
 }
 
+fn set_budget(world: &mut World, amount: &str, at_end: AtEnd) {
+    let budget = Some(Budget { amount: amount.parse().unwrap(), at_end });
+    let limits = Limits { budget, ..Limits::default() };
+    run(world, Command::Accounts(accounts::Command::SetLimits { name: account("alice"), limits }));
+}
+
+/// What Alice reserves for a request of 44 bytes to `f`, if it declares these units.
+fn reservation(world: &World, units: &[&str], generated: Option<u64>, choices: u64) -> String {
+    let mut spec = Spec::new(Program::Command(vec!["f".into()]).into());
+    spec.traffic.units = units.iter().map(|unit| unit.parse().unwrap()).collect();
+    let tokens = TokenLimits { prompt_bytes: 44, generated, choices };
+    let function = "f".parse().unwrap();
+    world.state.reservation(&account("alice"), &function, &spec, tokens, world.state.clock).to_string()
+}
+
 #[test]
-fn a_budget_expects_the_units_of_the_next_invocation() {
+fn a_request_reserves_what_it_may_cost() {
+    let mut world = without_usage().upgraded();
+    let price =
+        |unit: &str, each: u64| (unit.parse().unwrap(), (each * 1_000_000).to_string().parse().unwrap());
+    let units = [price("prompt_tokens", 1), price("completion_tokens", 10), price("unpriced", 1)];
+    let owner = world.state.as_owner(&account("owner"));
+    let of_f =
+        FunctionPrices { owner, million_invocations: "2000000".parse().ok(), million_units: units.into() };
+    let functions = [("f".parse().unwrap(), of_f)].into();
+    let gib_second = TieredPrice::flat("8".parse().unwrap());
+    let prices = Prices { gib_second, functions, ..generator::prices(FREE + 1) };
+    set_plan(&mut world, "alice", prices);
+    assert_eq!(reservation(&world, &[], None, 1), "0", "without a budget");
+    set_budget(&mut world, "1", AtEnd::Warn);
+    assert_eq!(reservation(&world, &[], None, 1), "0", "a warning holds nothing back");
+    set_budget(&mut world, "1", AtEnd::Stop);
+    // The invocation costs 2, and its 30 seconds of 128 MB cost 30.
+    for (units, generated, choices, expected) in [
+        (&[][..], None, 1, "32"),
+        (&["pages"], None, 1, "32"),
+        (&["prompt_tokens"], None, 1, "332"),
+        (&["completion_tokens"], Some(100), 1, "1032"),
+        (&["prompt_tokens", "completion_tokens"], Some(100), 2, "2632"),
+        (&["completion_tokens"], None, 1, "81952"),
+        (&["completion_tokens"], Some(u64::MAX), u64::MAX, "10000000000032"),
+        (&["unpriced"], None, 1, "1032"),
+    ] {
+        assert_eq!(reservation(&world, units, generated, choices), expected, "{units:?} {generated:?}");
+    }
+    let instance = place(&mut world, "f");
+    (0..9).for_each(|_| invoke(&mut world, "f", instance, 10));
+    assert_eq!(
+        reservation(&world, &["unpriced"], None, 1),
+        "152",
+        "twice the usual count, and a tenth of 1,000"
+    );
+}
+
+#[test]
+fn only_recorded_spending_uses_up_a_budget_and_a_refund_frees_it() {
     let mut world = without_usage().upgraded();
     sell(&mut world, 3);
-    let balance =
-        |world: &World| world.state.balance(&Subject::Caller(account("alice")), world.state.clock).unwrap();
-    assert_eq!(balance(&world).per_call, None);
+    let alice = Subject::Caller(account("alice"));
+    let left = |world: &World| match world.state.funds(&alice, world.state.clock) {
+        Funds::Left(left) => Some(left.to_string()),
+        Funds::UsedUp(_) => None,
+        Funds::Unlimited => panic!("Alice has a budget"),
+    };
+    set_budget(&mut world, "0", AtEnd::Stop);
+    assert_eq!(left(&world), None, "nothing is free");
+    set_budget(&mut world, "33", AtEnd::Stop);
     let instance = place(&mut world, "f");
     invoke(&mut world, "f", instance, 10);
-    assert_eq!(balance(&world).spent.to_string(), "32");
-    assert!(balance(&world).per_call >= "32".parse().ok());
+    assert_eq!(left(&world).unwrap(), "1", "although the last request cost 32");
+    invoke(&mut world, "f", instance, 0);
+    assert_eq!(left(&world), None);
+    for (change, amount, expected) in [(1, "-10", Some("9")), (2, "4", Some("5")), (3, "100", None)] {
+        let correct = ledger::Command::Correct {
+            account: account("alice"),
+            change: ChangeId(change),
+            amount: amount.parse().unwrap(),
+            reason: "goodwill".to_owned(),
+        };
+        run(&mut world, Command::Ledger(correct));
+        assert_eq!(left(&world).as_deref(), expected, "{amount}");
+    }
+    set_budget(&mut world, "35", AtEnd::Stop);
+    assert_eq!(left(&world).unwrap(), "1", "a fee is no usage");
+}
+
+#[test]
+fn a_budget_of_zero_allows_the_free_invocations() {
+    let mut world = without_usage().upgraded();
+    let million_invocations = TieredPrice { free: 2, ..TieredPrice::flat("1000000".parse().unwrap()) };
+    set_plan(&mut world, "alice", Prices { million_invocations, ..generator::prices(FREE) });
+    set_budget(&mut world, "0", AtEnd::Stop);
+    let instance = place(&mut world, "f");
+    for is_allowed in [true, true, false] {
+        let funds = world.state.funds(&Subject::Caller(account("alice")), world.state.clock);
+        assert_eq!(matches!(funds, Funds::Left(_)), is_allowed, "{funds:?}");
+        invoke(&mut world, "f", instance, 0);
+    }
 }
 
 #[test]

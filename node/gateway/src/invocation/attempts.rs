@@ -88,7 +88,7 @@ impl Invocation<'_> {
             // A job has retries of its own, which wait until the earlier work has stopped.
             let is_repeatable = self.spec.idempotent && self.job().is_none();
             let may_retry = is_repeatable && self.request.payload.is_replayable() && runs + 1 < RUNS_MAX;
-            held.set_charged(true);
+            held.set_sent(true);
             let error = match self.attempt(route, flight, queued_at, may_retry, body).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
@@ -103,7 +103,7 @@ impl Invocation<'_> {
                     may_retry || mutant!("retry-after-start")
                 }
             };
-            held.set_charged(runs > 0);
+            held.set_sent(false);
             // Another job has the instance to itself.
             if error.kind == ErrorKind::NoCapacity && is_safe && std::mem::take(&mut may_move) {
                 chosen = Box::pin(self.choose(Scope::Elsewhere, &mut 1)).await;
@@ -129,7 +129,7 @@ impl Invocation<'_> {
             recording.sent();
         }
         let job = self.job();
-        let attempt = Attempt {
+        let mut attempt = Attempt {
             invocation: self.id,
             billing: self.billing(may_retry),
             queued_at,
@@ -155,6 +155,7 @@ impl Invocation<'_> {
         };
         let to = match route {
             Route::Slot(Slot::Local(slot)) => {
+                attempt.billing.reserve(&*self.gateway.control);
                 let result = forward(self.gateway, slot, attempt, message).await;
                 flight.end(&result);
                 return result;

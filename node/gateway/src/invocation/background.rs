@@ -40,6 +40,8 @@ const YIELD_MAX: Duration = Duration::from_secs(10);
 const QUEUED_MAX: Duration = Duration::from_secs(60);
 /// How long a job that was assigned ahead waits for a spare slot. Then another host may do better.
 const AHEAD_WAIT_MAX: Duration = Duration::from_millis(500);
+/// How long a job keeps its slot while it waits for a limit. Other accounts may need the slot.
+const SLOT_KEPT_MAX: Duration = Duration::from_millis(50);
 const YIELD_PAUSE: Duration = Duration::from_millis(20);
 
 /// A request that may run later, once [`Gateway::verify`] has seen its body.
@@ -285,10 +287,7 @@ async fn invoke_in_background(
     if let Some(error) = crash_loop(&state, &callee, gateway.control.now()) {
         return Err(error);
     }
-    let mut held = RequestPermits::default();
-    if let Some(reserving) = gateway.control.reserve(&account, &callee.function) {
-        held.limited = Some(reserving.await.map_err(|why| not_reserved(why, is_anonymous))?);
-    }
+
     let caller = Caller { account, recipient, origin: Origin::Background { is_anonymous, waiter } };
     let request =
         FunctionRequest { headers, payload: Payload::Whole(body), ..FunctionRequest::new(method, target) };
@@ -298,6 +297,19 @@ async fn invoke_in_background(
     if let Some(job) = invocation.job() {
         invocation.deadline =
             timer.arrived + invocation.spec.startup_timeout.to_duration() + job.limit.min(QUEUED_MAX);
+    }
+    let mut held = RequestPermits::default();
+    if gateway.control.is_limited(&invocation.caller.account, &invocation.callee.function) {
+        invocation.cost = invocation.may_cost(None);
+        let mut asking = Box::pin(invocation.ask_leader(&mut held));
+        let admitted = match timeout(SLOT_KEPT_MAX, &mut asking).await {
+            Ok(admitted) => admitted,
+            Err(_elapsed) => {
+                slot = None;
+                asking.await
+            }
+        };
+        admitted.map_err(|why| not_reserved(why, is_anonymous))?;
     }
     let served = invocation.serve_in(slot, &mut held, &mut timer.wait).await;
     served.map(|response| (response, held)).map_err(|error| {

@@ -142,10 +142,12 @@ async fn invoke(
     if let Some(signature) = &signature {
         Box::pin(stages::receive_signed_body(&mut invocation, signature, head, address, unread)).await?;
     }
-    held.limited = stages::reserve_quota(&invocation).await?;
+    if gateway.control.is_limited(&invocation.caller.account, &invocation.callee.function) {
+        Box::pin(invocation.admit_within_limits(unread, &mut held)).await?;
+    }
     let stamp = stages::prepare_headers(&mut invocation, head, remote.ip());
     stages::start_trace(&mut invocation, timer);
-    if signature.is_none() {
+    if invocation.request.payload.is_unread() {
         stages::receive_body(&mut invocation, unread).await?;
     }
     let mut response = stages::run(&mut invocation, &mut held, timer).await?;

@@ -11,16 +11,18 @@ pub(crate) mod background_request;
 mod entry;
 mod payload;
 mod permits;
+mod quota;
 mod routing;
 mod stages;
+mod token_limits;
 mod waiting;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use http::{HeaderMap, Method, Uri};
 use muster_core::functions::{Callee, Spec};
 use muster_core::ids::{AccountName, AliasName};
+use muster_core::plans::Decimal;
 use muster_core::references::Owner;
 use muster_http1::HeaderLines;
 use muster_net::ClientConnection;
@@ -50,6 +52,8 @@ struct Invocation<'a> {
     pool: Local<Pool>,
     /// For a job, the end of its wait for a slot.
     deadline: Instant,
+    /// What it reserves of the caller's budget or credit.
+    cost: Decimal,
     request: FunctionRequest,
     /// Set if the invocation is traced.
     recording: Option<Arc<TraceRecorder>>,
@@ -113,6 +117,7 @@ impl<'a> Invocation<'a> {
             spec,
             pool,
             deadline,
+            cost: Decimal::ZERO,
             request,
             recording: None,
         }
@@ -127,6 +132,8 @@ impl<'a> Invocation<'a> {
             may_retry,
             is_result_kept: self.caller.is_background(),
             is_forwarded: false,
+            cost: self.cost,
+            reservation: None,
         }
     }
 
@@ -197,7 +204,7 @@ impl FunctionRequest {
             accepts_trailers: false,
             accepts_hints: false,
             upgrade: None,
-            payload: Payload::Whole(Bytes::new()),
+            payload: Payload::Unread,
         }
     }
 }

@@ -14,6 +14,8 @@ use crate::proxy::request_body::{BodyError, RequestBody, StreamedBody};
 
 /// The request's body. Each attempt sends it.
 pub(super) enum Payload {
+    /// No stage has begun to read it.
+    Unread,
     Whole(Bytes),
     Streamed(Arc<StreamedBody>),
 }
@@ -30,9 +32,14 @@ impl Payload {
     /// The body for an attempt. `None` if an earlier attempt has read a part of it.
     pub(super) fn body(&self) -> Option<RequestBody> {
         match self {
+            Payload::Unread => None,
             Payload::Whole(bytes) => Some(RequestBody::Whole(bytes.clone())),
             Payload::Streamed(body) => body.reader(),
         }
+    }
+
+    pub(super) fn is_unread(&self) -> bool {
+        matches!(self, Payload::Unread)
     }
 
     pub(super) fn is_replayable(&self) -> bool {

@@ -25,10 +25,10 @@ pub(super) struct RequestPermits {
 }
 
 impl RequestPermits {
-    /// Sets whether the request may have reached an instance. Otherwise it costs nothing, even if its client leaves.
-    pub(super) fn set_charged(&mut self, is_charged: bool) {
+    /// See [`LimitedCall::set_sent`].
+    pub(super) fn set_sent(&mut self, is_sent: bool) {
         if let Some(limited) = &mut self.limited {
-            limited.set_charged(is_charged);
+            limited.set_sent(is_sent);
         }
     }
 

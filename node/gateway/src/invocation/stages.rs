@@ -12,14 +12,14 @@ use muster_http1::HeaderLines;
 use muster_net::ClientConnection;
 
 use super::payload::{Payload, UnreadBody};
-use super::permits::{RequestPermits, not_reserved, too_many_connections};
+use super::permits::{RequestPermits, too_many_connections};
 use super::{Caller, FunctionRequest, Invocation, Origin};
 use crate::admission::admit::{AdmittedRequest, called, called_name, permitted_function};
 use crate::admission::credential::Credential;
 use crate::admission::fresh::admit_fresh;
 use crate::admission::lease::Needs;
 use crate::admission::webhook::{BODY_MAX_BYTES, SignatureCheck};
-use crate::deps::{CallLimitError, LimitedCall};
+
 use crate::error::{ErrorKind, InvocationError};
 use crate::gateway::Gateway;
 use crate::headers::forwarded::{Arrival, add_prefix_to_location};
@@ -97,7 +97,7 @@ pub(super) fn limit_caller(
     Ok(RequestPermits { permit, limited: None, visit })
 }
 
-/// Reads the body of a webhook into memory and verifies its signature. This comes before [`reserve_quota`], so that
+/// Reads the body of a webhook into memory and verifies its signature. This comes before the limits, so that
 /// forged requests do not use up the owner's quota.
 pub(super) async fn receive_signed_body(
     invocation: &mut Invocation<'_>,
@@ -114,25 +114,6 @@ pub(super) async fn receive_signed_body(
     signature.verify(&*gateway.control, &head.headers, &body).await?;
     invocation.request.payload = Payload::Whole(body);
     Ok(())
-}
-
-/// Counts the invocation against the cluster-wide limits of the account and the function, if they have any.
-pub(super) async fn reserve_quota(
-    invocation: &Invocation<'_>,
-) -> Result<Option<Box<dyn LimitedCall>>, InvocationError> {
-    let Invocation { gateway, caller, callee, .. } = invocation;
-    let needs = Needs::Instance(callee.function.as_str());
-    let Some(reserving) = gateway.control.reserve(&caller.account, &callee.function) else { return Ok(None) };
-    if gateway.serves_alone(needs) {
-        return Ok(None);
-    }
-    match reserving.await {
-        // Only the leader counts invocations, so limits apply again when the quorum is back.
-        Err(CallLimitError::NoLeader) if !gateway.control.has_quorum() && gateway.outlives_quorum(needs) => {
-            Ok(None)
-        }
-        reserved => reserved.map(Some).map_err(|why| not_reserved(why, caller.is_anonymous())),
-    }
 }
 
 /// Moves the headers into the request for the function. The response repeats the returned stamp.

@@ -9,10 +9,11 @@ use hyper::body::Frame;
 use muster_core::functions::UsageDurability;
 use muster_core::ids::{AccountName, FunctionName};
 use muster_core::ledger::{UnitCounts, Usage, UsageRow};
+use muster_core::plans::Decimal;
 use muster_net::shards::Local;
 use tokio::time::Instant;
 
-use crate::deps::{BoxFuture, Meter, MeterError};
+use crate::deps::{BoxFuture, ControlPlane, Meter, MeterError};
 use crate::error::ErrorKind;
 use crate::instance::ahead::{Report, Turn};
 use crate::instance::jobs::RunningJob;
@@ -52,9 +53,20 @@ pub(crate) struct Billing {
     pub(crate) is_result_kept: bool,
     /// Whether the request entered at another node. Otherwise this node commits the result, together with the usage.
     pub(crate) is_forwarded: bool,
+    /// What the attempt may cost, if the account has a budget or credit.
+    pub(crate) cost: Decimal,
+    /// Keeps `cost` reserved on the attempt's host.
+    pub(crate) reservation: Option<Arc<dyn Send + Sync>>,
 }
 
 impl Billing {
+    /// Takes over the reservation from the entry node, which does not learn when an attempt ends whose caller has left.
+    pub(crate) fn reserve(&mut self, control: &dyn ControlPlane) {
+        if !self.cost.is_zero() {
+            self.reservation = Some(control.reserve(&self.account, self.cost));
+        }
+    }
+
     /// The account that sent the request. `None` if the caller has no key.
     pub(crate) fn caller(&self) -> Option<&AccountName> {
         (!self.is_anonymous).then_some(&self.account)

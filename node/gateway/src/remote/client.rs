@@ -355,7 +355,7 @@ fn give_up_at(attempt: &Attempt<'_>) -> Instant {
 
 fn envelope<'a>(attempt: &Attempt<'a>, wait_key: Option<KeyId>, now: Instant) -> Envelope<'a> {
     let left = attempt.deadline.saturating_duration_since(now);
-    let Billing { account, is_anonymous, function, durability, may_retry, is_result_kept, is_forwarded: _ } =
+    let Billing { account, is_anonymous, function, durability, may_retry, is_result_kept, cost, .. } =
         attempt.billing.clone();
     Envelope {
         invocation: attempt.invocation.into(),
@@ -370,6 +370,7 @@ fn envelope<'a>(attempt: &Attempt<'a>, wait_key: Option<KeyId>, now: Instant) ->
         is_result_kept,
         job: attempt.job,
         wait_key,
+        cost: (!cost.is_zero()).then_some(cost),
     }
 }
 

@@ -136,6 +136,7 @@ async fn invoke(gateway: Arc<Gateway>, request: Request<Incoming>, caller: Calle
         response
     };
     let mut attempt = attempt(&envelope, spec.as_deref(), Some(Arc::clone(&caller.connection)));
+    attempt.billing.reserve(&*gateway.control);
     let mut taken = take_slot(&gateway, pool.as_ref(), token, accepts);
     let mut waited_us = 0;
     if taken.is_none()
@@ -241,6 +242,8 @@ fn attempt<'a>(
             may_retry,
             is_result_kept,
             is_forwarded: true,
+            cost: envelope.cost.unwrap_or_default(),
+            reservation: None,
         },
         queued_at: waited.map(|waited| now.checked_sub(waited).unwrap_or(now)),
         deadline: now + Duration::from_millis(envelope.left_ms),

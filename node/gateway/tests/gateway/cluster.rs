@@ -28,7 +28,7 @@ use muster_core::units::{Hour, Millis, Timestamp};
 use muster_core::{Applied, ClusterState, Command, Entry, ProposalId};
 use muster_gateway::{
     BoxFuture, CallLimitError, Config, ControlPlane, Gateway, LimitedCall, Meter, MeterError, ReadyInstance,
-    Reuse,
+    Reuse, WantedCall,
 };
 use muster_net::rpc::{Router, Server};
 use muster_net::{CONNECTIONS_MAX, Caller, Limits, ListenerTls, LogLimiter, serve};
@@ -51,24 +51,24 @@ pub(crate) struct TestControlPlane {
     pub(crate) lease: AtomicBool,
     /// Whether calls are reserved, like those of an account with a budget.
     pub(crate) limits_calls: AtomicBool,
-    /// For each reserved call that has ended, whether it was charged.
+    /// For each reserved call that has ended, whether a host had taken over its reservation.
     pub(crate) charged: Arc<Mutex<Vec<bool>>>,
 }
 
 struct ReservedCall {
-    is_charged: bool,
+    is_sent: bool,
     ended: Arc<Mutex<Vec<bool>>>,
 }
 
 impl LimitedCall for ReservedCall {
-    fn set_charged(&mut self, is_charged: bool) {
-        self.is_charged = is_charged;
+    fn set_sent(&mut self, is_sent: bool) {
+        self.is_sent = is_sent;
     }
 }
 
 impl Drop for ReservedCall {
     fn drop(&mut self) {
-        self.ended.lock().unwrap().push(self.is_charged);
+        self.ended.lock().unwrap().push(self.is_sent);
     }
 }
 
@@ -93,15 +93,13 @@ impl ControlPlane for TestControlPlane {
         self.lease.load(SeqCst)
     }
 
-    fn reserve(
-        &self,
-        _: &AccountName,
-        _: &FunctionName,
-    ) -> Option<BoxFuture<'static, Result<Box<dyn LimitedCall>, CallLimitError>>> {
-        self.limits_calls.load(SeqCst).then(|| {
-            let call = ReservedCall { is_charged: false, ended: Arc::clone(&self.charged) };
-            std::future::ready(Ok(Box::new(call) as _)).boxed()
-        })
+    fn is_limited(&self, _: &AccountName, _: &FunctionName) -> bool {
+        self.limits_calls.load(SeqCst)
+    }
+
+    fn admit<'a>(&'a self, _: WantedCall<'a>) -> BoxFuture<'a, Result<Box<dyn LimitedCall>, CallLimitError>> {
+        let call = ReservedCall { is_sent: false, ended: Arc::clone(&self.charged) };
+        std::future::ready(Ok(Box::new(call) as _)).boxed()
     }
 
     fn secret(&self, _: &AccountName, _: &SecretName) -> BoxFuture<'_, Result<Vec<u8>, String>> {
