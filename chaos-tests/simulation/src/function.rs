@@ -6,6 +6,7 @@
 //! | `serial_ms=20` | waits for 20 ms under a lock, as a single-threaded server does |
 //! | `cpu_ms=20` | computes on the instance's only core |
 //! | `status=500` | sets the status |
+//! | `tokens=20` | reports 20 `completion_tokens` |
 //! | `exit=1` | ends the instance with this code; `exit=oom` as if it had run out of memory |
 //! | `stream_ms=20` | sends the head after the other steps, and ends the body 20 ms later |
 //! | `call=g?work_ms=20` | invokes the rest of the query with the instance's key, and returns 502 if that fails |
@@ -71,6 +72,7 @@ async fn respond(
             "work_ms" => pass(span_ms()).await,
             "serial_ms" => pass(programs.book_lock(instance, span_ms())).await,
             "cpu_ms" => pass(programs.book_core(instance, span_ms())).await,
+            "tokens" => head = head.header("muster-usage", format!("completion_tokens={value}")),
             "status" => head = head.status(value),
             "stream_ms" => stream_ms = Some(span_ms()),
             "exit" => {

@@ -2,6 +2,7 @@
 
 mod balance;
 mod blobs;
+mod budgets;
 mod cpu;
 mod drains;
 mod engines;
