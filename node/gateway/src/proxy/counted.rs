@@ -19,15 +19,14 @@ use crate::proxy::attempt::Message;
 use crate::proxy::incoming::Incoming;
 use crate::proxy::request_body::RequestBody;
 use crate::units::Units;
-use crate::units::request::ask_for_usage;
+use crate::units::request::Asked;
 use crate::units::tally::{ReportedUnits, is_event_stream, media_type};
-use crate::units::unasked::UsageFilter;
+use crate::units::unasked::{Unasked, UsageFilter};
 
 pub(crate) struct CountedRequest {
     /// The headers that are sent in place of the message's own.
     pub(crate) headers: HeaderMap,
-    /// Whether only the gateway has asked for the event with the usage, so that the caller must not get it.
-    hides_usage: bool,
+    unasked: Unasked,
     /// The part of [`Units::room`] that the buffered body takes.
     room: Option<OwnedSemaphorePermit>,
 }
@@ -36,29 +35,28 @@ impl CountedRequest {
     /// Changes the message so that the response can be counted.
     pub(crate) async fn prepare(
         units: &Arc<Units>,
+        may_be_cancelled: bool,
         message: &mut Message<'_>,
         limits: &mut Limits,
     ) -> Result<(Box<CountedRequest>, Box<ReportedUnits>), InvocationError> {
-        let mut request = CountedRequest { headers: message.headers.clone(), hides_usage: false, room: None };
+        let mut request =
+            CountedRequest { headers: message.headers.clone(), unasked: Unasked::default(), room: None };
         request.headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         message.accepts_trailers = true;
-        let must_ask = units.must_ask(&message.method, message.target.path());
-        if must_ask {
-            let mut body =
+        let mut asked = Asked::default();
+        if let Some(route) = units.route(&message.method, message.target.path()) {
+            let body =
                 limits.apply(request.collect(units, &mut message.body)).await.map_err(interrupted)??;
-            let asked = ask_for_usage(&body).map_err(|error| {
+            asked = units.ask_for_usage(route, &body, may_be_cancelled).map_err(|error| {
                 InvocationError::not_started(
                     ErrorKind::Malformed,
                     format!("the body must be a JSON object: {error}"),
                 )
             })?;
-            if let Some(asked) = asked {
-                body = asked.body;
-                request.hides_usage = !asked.is_wanted_by_caller;
-            }
-            message.body = RequestBody::Whole(body);
+            request.unasked = asked.unasked;
+            message.body = RequestBody::Whole(asked.body.take().unwrap_or(body));
         }
-        Ok((Box::new(request), Box::new(ReportedUnits::new(Arc::clone(units), must_ask))))
+        Ok((Box::new(request), Box::new(ReportedUnits::new(Arc::clone(units), asked))))
     }
 
     async fn collect(&mut self, units: &Units, body: &mut RequestBody) -> Result<Bytes, InvocationError> {
@@ -92,7 +90,7 @@ impl CountedRequest {
         // A body with a length, or of plain JSON, is already generated, so a caller that leaves saves the function no work.
         let is_generated = headers.contains_key(CONTENT_LENGTH) || media_type(headers) == "application/json";
         let reads_until = (is_generated || !instance.cancels_on_disconnect).then_some(deadline);
-        let filter = (self.hides_usage && is_event_stream(headers)).then(UsageFilter::default);
+        let filter = if is_event_stream(headers) { self.unasked.filter() } else { None };
         if filter.is_some() {
             headers.remove(CONTENT_LENGTH);
         }

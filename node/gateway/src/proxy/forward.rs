@@ -83,7 +83,8 @@ pub(crate) async fn forward(
     let mut counted = None;
     let mut tally = None;
     if let Some(units) = &instance.units {
-        let prepared = Box::pin(CountedRequest::prepare(units, &mut message, &mut limits)).await;
+        let cancels = instance.cancels_on_disconnect;
+        let prepared = Box::pin(CountedRequest::prepare(units, cancels, &mut message, &mut limits)).await;
         (counted, tally) = Some(prepared.map_err(|error| error.at(location))?).unzip();
     }
     let mut message =

@@ -1,19 +1,27 @@
 //! Counts the units that a function reports, such as tokens.
 //!
 //! `request` makes sure that a caller cannot keep a report from being sent, `tally` collects the reports of one response, and
-//! `scanner` finds those in its body. `unasked` hides a report that only the gateway has asked for.
+//! `scanner` finds those in its body. `tokens` knows the formats of model servers. `unasked` hides a report that only the gateway
+//! has asked for.
 
 pub(crate) mod request;
 mod scanner;
 pub(crate) mod tally;
+mod tokens;
 pub(crate) mod unasked;
 
-use std::collections::BTreeSet;
+#[cfg(test)]
+mod servers_tests;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use muster_core::ids::{InstanceId, UnitName};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
+
+use self::request::Server;
 
 /// This many bad reports of an instance are logged. After that, one is logged each time their number has doubled.
 const COMPLAINTS_MAX: u64 = 16;
@@ -27,6 +35,10 @@ pub(crate) struct Units {
     instance: InstanceId,
     complaints: mpsc::Sender<(InstanceId, String)>,
     complained: AtomicU64,
+    /// Whether a `Server` header has said that the instance itself is llama.cpp.
+    is_llama_cpp: AtomicBool,
+    /// The server that has responded for each model. A proxy may have a different one for each.
+    servers: Mutex<BTreeMap<String, Server>>,
     /// One permit for each byte of the requests that the gateway buffers in order to change them. They may take a quarter of
     /// the instance's memory, because each request is copied.
     pub(crate) room: Arc<Semaphore>,
@@ -42,7 +54,16 @@ impl Units {
     ) -> Self {
         let quarter_bytes = usize::try_from(memory_mb << 18).unwrap_or(Semaphore::MAX_PERMITS);
         let room = Arc::new(Semaphore::new(quarter_bytes));
-        Units { names, is_stdio, instance, complaints, room, complained: AtomicU64::new(0) }
+        Units {
+            names,
+            is_stdio,
+            instance,
+            complaints,
+            room,
+            complained: AtomicU64::new(0),
+            is_llama_cpp: AtomicBool::new(false),
+            servers: Mutex::default(),
+        }
     }
 
     fn complain(&self, problem: &str) {

@@ -1,52 +1,142 @@
 //! Changes a request so that its response has a report that the gateway can read.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use http::Method;
 use percent_encoding::percent_decode_str;
+use serde::de::DeserializeOwned;
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::Units;
+use super::unasked::Unasked;
+
+/// The most models of an instance whose server is remembered, and the longest name of one.
+const MODELS_MAX: usize = 64;
+const MODEL_MAX_BYTES: usize = 256;
 
 /// A JSON object whose values keep their text, because the order of keys in a schema changes what a model generates.
 type Object = BTreeMap<String, Box<RawValue>>;
 
-/// A request for a stream, changed so that the stream ends with its usage.
-#[derive(Debug, PartialEq, Eq)]
+/// A route whose report depends on the request's body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Route {
+    /// OpenAI's completions, whose streams have no `usage` unless the request asks for it.
+    Completions,
+    /// The other routes of llama.cpp that generate text.
+    LlamaCpp,
+}
+
+/// A server that can report tokens during a stream. Others may refuse the options that ask for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Server {
+    LlamaCpp,
+    Vllm,
+}
+
+/// What was learned from a request, and what was changed in it.
+#[derive(Debug, Default)]
 pub(crate) struct Asked {
-    pub(crate) body: Bytes,
-    pub(crate) is_wanted_by_caller: bool,
+    /// `None` if the body is sent as it is.
+    pub(crate) body: Option<Bytes>,
+    pub(crate) unasked: Unasked,
+    pub(super) is_completion: bool,
+    /// `None` if the body was not read, or the name is too long.
+    pub(super) model: Option<String>,
+    pub(super) choices_per_prompt: u64,
 }
 
 impl Units {
-    /// Whether this is a route of OpenAI's protocol whose streams have no `usage` unless the request asks for it.
-    pub(crate) fn must_ask(&self, method: &Method, path: &str) -> bool {
+    pub(crate) fn route(&self, method: &Method, path: &str) -> Option<Route> {
+        if method != Method::POST || !self.names.iter().any(|name| name.as_str().ends_with("_tokens")) {
+            return None;
+        }
         let path = percent_decode_str(path).decode_utf8_lossy().to_lowercase();
-        method == Method::POST
-            && path.trim_end_matches('/').ends_with("/completions")
-            && self.names.iter().any(|name| name.as_str().ends_with("_tokens"))
+        match path.trim_end_matches('/').rsplit('/').next()? {
+            "completions" => Some(Route::Completions),
+            "completion" | "infill" => Some(Route::LlamaCpp),
+            _ => None,
+        }
+    }
+
+    /// Makes sure that the response has a report. A stream that `may_be_cancelled` gets one from its start, if its server is
+    /// known to offer that.
+    ///
+    /// # Errors
+    /// If the body for a model server is no JSON object. A more lenient server might still generate text for it.
+    pub(crate) fn ask_for_usage(
+        &self,
+        route: Route,
+        body: &[u8],
+        may_be_cancelled: bool,
+    ) -> serde_json::Result<Asked> {
+        let is_completion = route == Route::Completions;
+        let is_llama_cpp = self.is_llama_cpp.load(Relaxed);
+        let mut request: Object = match serde_json::from_slice(body) {
+            Err(error) if !body.is_empty() && (is_completion || is_llama_cpp) => return Err(error),
+            parsed => parsed.unwrap_or_default(),
+        };
+        let model: String = field(&request, "model");
+        let choices_key = if request.contains_key("n_cmpl") { "n_cmpl" } else { "n" };
+        let mut asked =
+            Asked { is_completion, choices_per_prompt: field(&request, choices_key), ..Asked::default() };
+        // Servers also take `1` and `"yes"` for true.
+        let is_stream = request
+            .iter()
+            .any(|(key, value)| is_key(key, "STREAM") && !matches!(value.get(), "false" | "null"));
+        let server = match is_stream && may_be_cancelled {
+            true if is_llama_cpp => Some(Server::LlamaCpp),
+            true => self.servers.lock().get(&model).copied(),
+            false => None,
+        };
+        asked.model = (model.len() <= MODEL_MAX_BYTES).then_some(model);
+
+        // llama.cpp returns only these fields, if the request names any.
+        let mut fields: Vec<String> = field(&request, "response_fields");
+        if !fields.is_empty() {
+            fields.extend(["tokens_evaluated", "tokens_predicted", "timings"].map(String::from));
+            request.insert("response_fields".to_owned(), to_raw_value(&fields)?);
+        }
+        if server == Some(Server::LlamaCpp) {
+            switch_on(&mut request, "timings_per_token")?;
+            asked.unasked.progress = switch_on(&mut request, "return_progress")?;
+        }
+        if is_stream && is_completion {
+            let mut options: Object = field(&request, "stream_options");
+            asked.unasked.usage = switch_on(&mut options, "include_usage")?;
+            if server == Some(Server::Vllm) {
+                switch_on(&mut options, "continuous_usage_stats")?;
+            }
+            request.retain(|key, _| !is_key(key, "STREAM_OPTIONS"));
+            request.insert("stream_options".to_owned(), to_raw_value(&options)?);
+        }
+        if is_stream || !fields.is_empty() {
+            asked.body = Some(serde_json::to_vec(&request)?.into());
+        }
+        Ok(asked)
+    }
+
+    pub(super) fn note_server(&self, model: String, server: Server) {
+        let mut servers = self.servers.lock();
+        if servers.len() < MODELS_MAX {
+            servers.insert(model, server);
+        }
     }
 }
 
-/// Sets `stream_options.include_usage` in a request for a stream. Returns `None` for any other request.
-///
-/// # Errors
-/// If the body is no JSON object. A more lenient server might still stream for it.
-pub(crate) fn ask_for_usage(body: &[u8]) -> serde_json::Result<Option<Asked>> {
-    let mut request: Object = if body.is_empty() { Object::new() } else { serde_json::from_slice(body)? };
-    // Servers also take `1` and `"yes"` for true.
-    if !request.iter().any(|(key, value)| is_key(key, "STREAM") && !matches!(value.get(), "false" | "null")) {
-        return Ok(None);
-    }
-    let given = request.get("stream_options").and_then(|options| serde_json::from_str(options.get()).ok());
-    let mut options: Object = given.unwrap_or_default();
-    let is_wanted_by_caller = options.get("include_usage").is_some_and(|value| value.get() == "true");
-    options.retain(|key, _| !is_key(key, "INCLUDE_USAGE"));
-    options.insert("include_usage".to_owned(), to_raw_value(&true)?);
-    request.retain(|key, _| !is_key(key, "STREAM_OPTIONS"));
-    request.insert("stream_options".to_owned(), to_raw_value(&options)?);
-    Ok(Some(Asked { body: serde_json::to_vec(&request)?.into(), is_wanted_by_caller }))
+/// The default if the field is missing or has another type.
+fn field<T: DeserializeOwned + Default>(object: &Object, key: &str) -> T {
+    object.get(key).and_then(|value| serde_json::from_str(value.get()).ok()).unwrap_or_default()
+}
+
+/// Sets an option to true, and returns whether the caller had not.
+fn switch_on(options: &mut Object, name: &str) -> serde_json::Result<bool> {
+    let was_on: bool = field(options, name);
+    let upper = name.to_uppercase();
+    options.retain(|key, _| !is_key(key, &upper));
+    options.insert(name.to_owned(), to_raw_value(&true)?);
+    Ok(!was_on)
 }
 
 /// Whether `key` is `upper` in any case. Servers that are written in Go ignore the case of JSON keys.
@@ -60,6 +150,8 @@ mod tests {
 
     #[test]
     fn no_spelling_gets_a_stream_without_usage() {
+        let units = super::super::for_test(&["prompt_tokens"]).0;
+        let ask = |body: &str| units.ask_for_usage(Route::Completions, body.as_bytes(), true);
         let on = r#""stream_options":{"include_usage":true}"#;
         for (body, sent, is_wanted_by_caller) in [
             (
@@ -88,29 +180,45 @@ mod tests {
                 true,
             ),
         ] {
-            let expected = Asked { body: sent.into(), is_wanted_by_caller };
-            assert_eq!(ask_for_usage(body.as_bytes()).unwrap(), Some(expected), "{body}");
+            let asked = ask(body).unwrap();
+            assert_eq!(asked.body.unwrap(), sent, "{body}");
+            assert_eq!(asked.unasked.usage, !is_wanted_by_caller, "{body}");
         }
         for whole in ["", "{}", r#"{"stream": false}"#, r#"{"stream":null}"#] {
-            assert_eq!(ask_for_usage(whole.as_bytes()).unwrap(), None, "{whole}");
+            assert_eq!(ask(whole).unwrap().body, None, "{whole}");
         }
         for refused in [r#"{"stream":true,"n":NaN}"#, "\u{feff}{\"stream\":true}", "[]"] {
-            assert!(ask_for_usage(refused.as_bytes()).is_err(), "{refused}");
+            assert!(ask(refused).is_err(), "{refused}");
+        }
+    }
+
+    #[test]
+    fn a_choice_of_fields_includes_the_report() {
+        let units = super::super::for_test(&["prompt_tokens"]).0;
+        let ask = |body: &str| units.ask_for_usage(Route::LlamaCpp, body.as_bytes(), false).unwrap().body;
+        assert_eq!(
+            ask(r#"{"response_fields":["content"]}"#).unwrap(),
+            r#"{"response_fields":["content","tokens_evaluated","tokens_predicted","timings"]}"#
+        );
+        for unchanged in [r#"{"response_fields":[]}"#, "{}", "text for a function that is no model server"] {
+            assert_eq!(ask(unchanged), None, "{unchanged}");
         }
     }
 
     #[test]
     fn only_completions_of_functions_with_tokens_are_changed() {
-        for (unit, method, path, must_ask) in [
-            ("prompt_tokens", Method::POST, "/v1/chat/completions", true),
-            ("prompt_tokens", Method::POST, "/v1/%43ompletions/", true),
-            ("prompt_tokens", Method::POST, "/v1/embeddings", false),
-            ("prompt_tokens", Method::GET, "/v1/chat/completions", false),
-            ("pages", Method::POST, "/completions", false),
+        for (unit, method, path, route) in [
+            ("prompt_tokens", Method::POST, "/v1/chat/completions", Some(Route::Completions)),
+            ("prompt_tokens", Method::POST, "/v1/%43ompletions/", Some(Route::Completions)),
+            ("prompt_tokens", Method::POST, "/completion", Some(Route::LlamaCpp)),
+            ("prompt_tokens", Method::POST, "/infill", Some(Route::LlamaCpp)),
+            ("prompt_tokens", Method::POST, "/v1/embeddings", None),
+            ("prompt_tokens", Method::GET, "/v1/chat/completions", None),
+            ("pages", Method::POST, "/completions", None),
         ] {
             assert_eq!(
-                super::super::for_test(&[unit]).0.must_ask(&method, path),
-                must_ask,
+                super::super::for_test(&[unit]).0.route(&method, path),
+                route,
                 "{unit} {method} {path}"
             );
         }

@@ -1,31 +1,60 @@
-//! Finds the `usage` objects in a body as it passes, in constant memory.
+//! Finds the reports in a body as it passes, in constant memory.
 //!
 //! A caller chooses how large a response is, so buffering it up to a limit would make large ones free. This only follows
-//! strings and brackets, and leaves the objects that it finds to a real parser.
+//! strings and brackets, and leaves the fields that it finds to a real parser.
 
-/// The longest `usage` object.
-const USAGE_MAX_BYTES: usize = 16 * 1024;
+/// The longest value of a field that is read.
+const FIELD_MAX_BYTES: usize = 16 * 1024;
+/// The fields at the top level that belong to a report. Those after the first two are llama.cpp's and Ollama's.
+const FIELDS: [&str; 8] = [
+    "usage",
+    "index",
+    "timings",
+    "prompt_progress",
+    "tokens_evaluated",
+    "tokens_predicted",
+    "prompt_eval_count",
+    "eval_count",
+];
+/// The depth of the fields of a choice: `{"choices": [{`.
+const CHOICE_DEPTH: u64 = 3;
 /// Only this much of a string is kept, which is enough to recognize each [`Key`].
 const WORD_MAX_BYTES: usize = 20;
 const DATA: &[u8] = b"data:";
 
-/// One JSON value at the top level: a whole body, a line of it, or the data of an event.
+/// One JSON value at the top level: a whole body, a line of it, the data of an event, or an element if that is an array.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Value {
     /// The text of its last `usage` object. Cut off if that is too long.
     pub(super) usage: Option<Vec<u8>>,
+    /// Its other [`FIELDS`], and the `index` of a choice.
+    pub(super) fields: serde_json::Map<String, serde_json::Value>,
+    /// How many choices it has.
+    pub(super) choices: u64,
     /// Whether it has generated text.
     pub(super) has_text: bool,
+    /// Whether it has a field that vLLM adds to OpenAI's format.
+    pub(super) is_from_vllm: bool,
+    pub(super) is_element: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Key {
-    Usage,
     /// The events of OpenAI's Responses API and of Anthropic's API have `usage` in such an object.
     Wrapper,
+    /// A wrapper if it is an object, and Ollama's text if it is a string.
+    Response,
     Text,
     #[default]
     Other,
+}
+
+/// A field whose value is being read.
+#[derive(Debug)]
+struct Field {
+    name: &'static str,
+    depth: u64,
+    text: Vec<u8>,
 }
 
 /// The position in a line of an event stream.
@@ -55,8 +84,9 @@ struct Json {
     /// The key whose value comes next.
     key: Key,
     is_in_wrapper: bool,
-    /// The depth of the `usage` object that is being read.
-    usage_at: Option<u64>,
+    /// Whether an array at the top level is open. `depth` does not include it.
+    is_in_array: bool,
+    field: Option<Field>,
     value: Value,
 }
 
@@ -101,10 +131,13 @@ impl Scanner {
 
 impl Json {
     fn next(&mut self, byte: u8) -> Option<Value> {
-        if let Some(usage) = self.usage_at.and(self.value.usage.as_mut())
-            && usage.len() < USAGE_MAX_BYTES
+        if !self.is_in_string && matches!(byte, b',' | b'}' | b']') {
+            self.end_field();
+        }
+        if let Some(field) = &mut self.field
+            && field.text.len() < FIELD_MAX_BYTES
         {
-            usage.push(byte);
+            field.text.push(byte);
         }
         if self.is_in_string {
             self.in_string(byte);
@@ -115,24 +148,55 @@ impl Json {
                 self.is_in_string = true;
                 self.word.clear();
             }
-            b':' => self.key = Key::of(&self.word),
+            b':' => self.begin_field(),
             b',' => self.key = Key::Other,
+            b'[' if self.depth == 0 && !self.is_in_array => self.is_in_array = true,
             b'{' | b'[' => self.open(byte),
             b'}' | b']' if self.depth > 0 => {
                 self.depth -= 1;
                 self.key = Key::Other;
-                self.usage_at.take_if(|depth| *depth == self.depth);
+                self.value.is_element = self.is_in_array;
                 return (self.depth == 0).then(|| std::mem::take(&mut self.value));
             }
+            b'}' | b']' => self.is_in_array = false,
             _ => {}
         }
         None
     }
 
+    fn begin_field(&mut self) {
+        self.key = Key::of(&self.word);
+        let place = (self.depth, &self.word[..]);
+        self.value.choices += u64::from(matches!(place, (CHOICE_DEPTH, b"finish_reason")));
+        self.value.is_from_vllm |= matches!(place, (CHOICE_DEPTH, b"stop_reason") | (1, b"prompt_token_ids"));
+        let name = match place {
+            (CHOICE_DEPTH, b"index") => Some("index"),
+            (2, b"usage") if self.is_in_wrapper => Some("usage"),
+            (1, word) => FIELDS.into_iter().find(|name| name.as_bytes() == word),
+            _ => None,
+        };
+        if self.field.is_none() {
+            self.field = name.map(|name| Field { name, depth: self.depth, text: Vec::new() });
+        }
+    }
+
+    fn end_field(&mut self) {
+        let Some(Field { name, text, .. }) = self.field.take_if(|field| field.depth == self.depth) else {
+            return;
+        };
+        if name == "usage" {
+            if text.trim_ascii().starts_with(b"{") {
+                self.value.usage = Some(text.trim_ascii().to_vec());
+            }
+        } else if let Ok(value) = serde_json::from_slice(&text) {
+            self.value.fields.insert(name.to_owned(), value);
+        }
+    }
+
     fn in_string(&mut self, byte: u8) {
         if byte == b'"' && !self.is_escaped {
             self.is_in_string = false;
-            self.value.has_text |= self.key == Key::Text && !self.word.is_empty();
+            self.value.has_text |= matches!(self.key, Key::Text | Key::Response) && !self.word.is_empty();
         } else if self.word.len() < WORD_MAX_BYTES {
             self.word.push(byte);
         }
@@ -141,13 +205,8 @@ impl Json {
 
     fn open(&mut self, bracket: u8) {
         let key = std::mem::take(&mut self.key);
-        let key = (bracket == b'{').then_some(key);
         if self.depth == 1 {
-            self.is_in_wrapper = key == Some(Key::Wrapper);
-        }
-        if key == Some(Key::Usage) && (self.depth == 1 || self.depth == 2 && self.is_in_wrapper) {
-            self.usage_at = Some(self.depth);
-            self.value.usage = Some(vec![bracket]);
+            self.is_in_wrapper = bracket == b'{' && matches!(key, Key::Wrapper | Key::Response);
         }
         self.depth += 1;
     }
@@ -156,8 +215,8 @@ impl Json {
 impl Key {
     fn of(word: &[u8]) -> Key {
         match word {
-            b"usage" => Key::Usage,
-            b"response" | b"message" => Key::Wrapper,
+            b"message" => Key::Wrapper,
+            b"response" => Key::Response,
             b"content" | b"text" | b"delta" | b"arguments" | b"partial_json" | b"reasoning"
             | b"reasoning_content" | b"thinking" => Key::Text,
             _ => Key::Other,
@@ -175,7 +234,7 @@ mod tests {
             let mut scanner = Scanner::new(is_event_stream);
             let mut all = Vec::new();
             for piece in body.as_bytes().chunks(size) {
-                scanner.feed(piece, |Value { usage, has_text }| {
+                scanner.feed(piece, |Value { usage, has_text, .. }| {
                     all.push((String::from_utf8(usage.unwrap_or_default()).unwrap(), has_text));
                 });
             }
@@ -194,7 +253,6 @@ mod tests {
             (r#"{"id":"\\","x":"\"usage\":{\"a\":9}}","usage":{"a":"}"}}"#, r#"{"a":"}"}"#),
             (r#"{"choices":[{"message":{"usage":{"a":9}}}]}"#, ""),
             (r#"{"message":{},"echo":{"usage":{"a":9}}}"#, ""),
-            (r#"[{"usage":{"a":9}}]"#, ""),
             (r#"{"usage":null,"other":{"a":9}}"#, ""),
             (r#"{"usage":[{"a":9}]}"#, ""),
         ] {
@@ -219,7 +277,7 @@ mod tests {
     fn the_size_of_a_body_does_not_hide_its_usage() {
         let body = format!(r#"{{"data":[{}0],"usage":{{"a":1}}}}"#, "0.123456,".repeat(20_000));
         assert_eq!(scan(false, &body), [(r#"{"a":1}"#.to_owned(), false)]);
-        let long = format!(r#"{{"usage":{{"a":"{}"}}}}"#, "x".repeat(2 * USAGE_MAX_BYTES));
-        assert_eq!(scan(false, &long)[0].0.len(), USAGE_MAX_BYTES);
+        let long = format!(r#"{{"usage":{{"a":"{}"}}}}"#, "x".repeat(2 * FIELD_MAX_BYTES));
+        assert_eq!(scan(false, &long)[0].0.len(), FIELD_MAX_BYTES);
     }
 }

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use http::HeaderMap;
-use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
+use http::header::{CONTENT_ENCODING, CONTENT_TYPE, SERVER};
 use http::response::Parts;
 use hyper::body::Frame;
 use muster_api::headers::USAGE;
@@ -13,12 +14,11 @@ use muster_core::ids::UnitName;
 use muster_core::ledger::{UNIT_COUNT_MAX, UnitCounts};
 
 use super::Units;
+use super::request::{Asked, Server};
 use super::scanner::{Scanner, Value};
+use super::tokens::{TokenReports, count_at};
 
-/// The names that servers of language models have for the tokens that they generate.
-const GENERATED: [&str; 2] = ["completion_tokens", "output_tokens"];
-
-type Counts = BTreeMap<UnitName, u64>;
+pub(super) type Counts = BTreeMap<UnitName, u64>;
 
 /// The units that a function has reported in one response so far.
 pub(crate) struct ReportedUnits {
@@ -27,25 +27,26 @@ pub(crate) struct ReportedUnits {
     scanner: Option<Scanner>,
     /// The counts in headers and trailers. These take precedence, because a body may repeat what the caller has sent.
     stated: Counts,
-    /// The counts in the body. Streams report running totals, so the last count of each name holds.
+    /// The counts that the body has under declared names. Streams report running totals, so the last count of each name holds.
     found: Counts,
+    tokens: TokenReports,
     is_header_bad: bool,
     is_body_bad: bool,
     /// The events with text that were passed on since generated tokens were last reported.
     unreported: u64,
-    /// The unit as which `unreported` events count. If a function declares both names of [`GENERATED`], the route decides.
-    generated: Option<UnitName>,
-    /// Whether the gateway has asked for a report, and the response has succeeded.
+    is_completion: bool,
+    /// The model that the request names, until the response shows which server it has.
+    model: Option<String>,
+    is_success: bool,
+    /// Whether a successful response without a report is logged.
     expects_report: bool,
     /// Whether the gateway has stopped waiting for the response, because of its caller or its deadline.
     pub(crate) is_cut: bool,
 }
 
 impl ReportedUnits {
-    pub(crate) fn new(units: Arc<Units>, is_completion: bool) -> Self {
-        let mut declared = GENERATED.iter().filter_map(|name| units.names.get(*name).cloned());
+    pub(crate) fn new(units: Arc<Units>, asked: Asked) -> Self {
         ReportedUnits {
-            generated: if is_completion { declared.next() } else { declared.next_back() },
             units,
             scanner: None,
             stated: Counts::new(),
@@ -53,19 +54,26 @@ impl ReportedUnits {
             is_header_bad: false,
             is_body_bad: false,
             unreported: 0,
-            expects_report: is_completion,
+            tokens: TokenReports::new(asked.choices_per_prompt),
+            is_completion: asked.is_completion,
+            model: asked.model,
+            is_success: false,
+            expects_report: asked.is_completion,
             is_cut: false,
         }
     }
 
     pub(crate) fn read_head(&mut self, head: &Parts) {
         self.read_fields(&head.headers);
-        self.expects_report &= head.status.is_success();
+        self.is_success = head.status.is_success();
+        if head.headers.get(SERVER).is_some_and(|server| server == "llama.cpp") {
+            self.units.is_llama_cpp.store(true, Relaxed);
+        }
         let is_compressed = head.headers.get(CONTENT_ENCODING).is_some_and(|coding| coding != "identity");
         let is_stream = is_event_stream(&head.headers);
         if is_stream || self.units.is_stdio || media_type(&head.headers).contains("json") {
             self.scanner = (!is_compressed).then(|| Scanner::new(is_stream));
-            self.expects_report |= is_compressed && head.status.is_success();
+            self.expects_report |= is_compressed;
         }
     }
 
@@ -81,25 +89,35 @@ impl ReportedUnits {
         }
     }
 
+    /// Whether the response has succeeded and was read to its end without a report of any declared unit.
+    pub(crate) fn is_uncounted(&self) -> bool {
+        self.is_success && !self.is_cut && self.counts().is_empty()
+    }
+
     /// The units that are charged for the response. `is_complete` says whether the function has sent all of it.
-    pub(crate) fn close(mut self, is_complete: bool) -> UnitCounts {
-        if self.is_header_bad {
-            return UnitCounts::default();
-        }
-        if self.is_body_bad {
-            self.found.clear();
-        } else if self.is_cut {
-            // Each unreported event is charged as one token, the least that it can have. Otherwise a caller would get its
-            // text for nothing by leaving before the report.
-            if let Some(name) = self.generated {
-                *self.found.entry(name).or_default() += self.unreported;
-            }
-        } else if is_complete && self.expects_report && self.found.is_empty() && self.stated.is_empty() {
+    pub(crate) fn close(self, is_complete: bool) -> UnitCounts {
+        let has_complained = self.is_header_bad || self.is_body_bad;
+        if is_complete && self.expects_report && !has_complained && self.is_uncounted() {
             self.units
                 .complain("the response has none of the `units`, or it is compressed; nothing was counted");
         }
-        self.found.append(&mut self.stated);
-        self.found.iter().map(|(name, count)| (name, *count)).collect()
+        self.counts().iter().map(|(name, count)| (name, *count)).collect()
+    }
+
+    fn counts(&self) -> Counts {
+        let mut counts = Counts::new();
+        if self.is_header_bad {
+            return counts;
+        }
+        if !self.is_body_bad {
+            counts.clone_from(&self.found);
+            // Each unreported event is charged as one token, the least that it can have. Otherwise a caller would get its
+            // text for nothing by leaving before the report.
+            let unreported = if self.is_cut { self.unreported } else { 0 };
+            self.tokens.charge(&self.units.names, &self.stated, &mut counts, unreported, self.is_completion);
+        }
+        counts.extend(self.stated.clone());
+        counts
     }
 
     fn read_fields(&mut self, fields: &HeaderMap) {
@@ -139,30 +157,47 @@ impl ReportedUnits {
         Ok(counts)
     }
 
-    fn read_value(&mut self, Value { usage, has_text }: Value) {
-        self.unreported += u64::from(has_text && !self.is_cut);
-        let Some(usage) = usage else { return };
-        if self.is_body_bad {
-            return;
-        }
-        match self.parse_object(&usage) {
-            Ok(mut counts) => {
-                if GENERATED.iter().any(|name| counts.contains_key(*name)) {
-                    self.unreported = 0;
-                }
-                self.found.append(&mut counts);
-            }
-            Err(problem) => {
-                self.is_body_bad = true;
-                self.units.complain(&format!("`usage`: {problem}; nothing in the body was counted"));
-            }
+    fn read_value(&mut self, value: Value) {
+        self.unreported += u64::from(value.has_text && !self.is_cut);
+        if !self.is_body_bad
+            && let Err(problem) = self.read_report(value)
+        {
+            self.is_body_bad = true;
+            self.units.complain(&format!("`usage`: {problem}; nothing in the body was counted"));
         }
     }
 
+    fn read_report(&mut self, value: Value) -> Result<(), String> {
+        let mut report = serde_json::Value::Object(value.fields);
+        let has_timings = count_at(&report, "timings.predicted_n").is_some();
+        if (has_timings || value.is_from_vllm)
+            && let Some(model) = self.model.take()
+        {
+            self.units.note_server(model, if has_timings { Server::LlamaCpp } else { Server::Vllm });
+        }
+        let is_llama_cpp = self.units.is_llama_cpp.load(Relaxed);
+        let has_own_format = has_timings || count_at(&report, "tokens_evaluated").is_some();
+        // Only llama.cpp reports in an array. That of another function may list earlier responses.
+        if value.is_element && !has_own_format && !is_llama_cpp {
+            return Ok(());
+        }
+        if let Some(usage) = value.usage {
+            report["usage"] = serde_json::from_slice(&usage)
+                .map_err(|_| "it is not a JSON object of at most 16 KiB".to_owned())?;
+            let counts = self.parse_object(&report["usage"])?;
+            self.found.extend(counts);
+        }
+        // Anthropic's format, which has no total, has no choices either.
+        let is_of_one_choice =
+            has_own_format || is_llama_cpp && count_at(&report, "usage.total_tokens").is_some();
+        if self.tokens.read(&report, value.choices, is_of_one_choice) {
+            self.unreported = 0;
+        }
+        Ok(())
+    }
+
     /// Reads the declared units from a `usage` object. Other keys are no error: servers add some, such as `total_tokens`.
-    fn parse_object(&self, text: &[u8]) -> Result<Counts, String> {
-        let object: serde_json::Value = serde_json::from_slice(text)
-            .map_err(|_| "it is not a JSON object of at most 16 KiB".to_owned())?;
+    fn parse_object(&self, object: &serde_json::Value) -> Result<Counts, String> {
         let reported = self.units.names.iter().filter(|name| !object[name.as_str()].is_null());
         reported
             .map(|name| Ok((name.clone(), checked(name.as_str(), object[name.as_str()].as_u64())?)))
@@ -203,7 +238,7 @@ mod tests {
     fn tally(headers: &[(&str, &str)], body: &str, is_cut: bool) -> (String, usize) {
         let (units, complaints) = super::super::for_test(&["completion_tokens", "pages"]);
         let head = headers.iter().fold(Response::builder(), |head, (name, value)| head.header(*name, *value));
-        let mut tally = ReportedUnits::new(units, false);
+        let mut tally = ReportedUnits::new(units, Asked::default());
         tally.read_head(&head.body(()).unwrap().into_parts().0);
         tally.read_frame(&Frame::data(Bytes::copy_from_slice(body.as_bytes())));
         tally.is_cut = is_cut;
@@ -255,7 +290,8 @@ mod tests {
     #[test]
     fn text_counts_as_one_unit_and_only_until_the_stream_is_cut() {
         for (is_completion, name) in [(true, "completion_tokens"), (false, "output_tokens")] {
-            let mut tally = ReportedUnits::new(super::super::for_test(&GENERATED).0, is_completion);
+            let units = super::super::for_test(&["completion_tokens", "output_tokens"]).0;
+            let mut tally = ReportedUnits::new(units, Asked { is_completion, ..Asked::default() });
             tally.read_head(&Response::builder().header(EVENTS.0, EVENTS.1).body(()).unwrap().into_parts().0);
             for is_cut in [false, false, true] {
                 tally.is_cut = is_cut;

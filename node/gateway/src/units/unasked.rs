@@ -1,15 +1,24 @@
-//! Removes the event with only `usage` from a stream whose caller has not asked for it. Such callers expect each event to have
-//! a choice, and fail at `choices[0]`.
+//! Removes the events that only the gateway has asked for from a stream. Callers expect each event to have a choice, and fail at
+//! `choices[0]`. OpenAI's client would also join the roles in llama.cpp's progress events.
 
 use bytes::{Bytes, BytesMut};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-/// A longer line cannot be an event with only `usage`, so it is passed on before its end.
+/// A longer line cannot be one of those events, so it is passed on before its end.
 const LINE_MAX_BYTES: usize = 32 * 1024;
 
-#[derive(Default)]
+/// The events that the caller must not get.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Unasked {
+    /// Those with only `usage`.
+    pub(super) usage: bool,
+    /// Those with llama.cpp's `prompt_progress`.
+    pub(super) progress: bool,
+}
+
 pub(crate) struct UsageFilter {
+    unasked: Unasked,
     /// The line that has not ended yet.
     held: BytesMut,
     /// Whether a part of that line has been passed on.
@@ -23,7 +32,7 @@ impl UsageFilter {
         for part in bytes.split_inclusive(|byte| matches!(byte, b'\n' | b'\r')) {
             self.held.extend_from_slice(part);
             let has_ended = matches!(part.last(), Some(b'\n' | b'\r'));
-            if has_ended && !self.is_passing && is_only_usage(&self.held) {
+            if has_ended && !self.is_passing && self.unasked.includes(&self.held) {
                 self.held.clear();
             } else if has_ended || self.is_passing || self.held.len() > LINE_MAX_BYTES {
                 passed.unsplit(self.held.split());
@@ -39,14 +48,28 @@ impl UsageFilter {
     }
 }
 
-fn is_only_usage(line: &[u8]) -> bool {
-    #[derive(Deserialize)]
-    struct Chunk {
-        choices: Option<Vec<IgnoredAny>>,
-        usage: Option<IgnoredAny>,
+impl Unasked {
+    /// `None` if the caller gets every event.
+    pub(crate) fn filter(self) -> Option<UsageFilter> {
+        (self.usage || self.progress).then(|| UsageFilter {
+            unasked: self,
+            held: BytesMut::new(),
+            is_passing: false,
+        })
     }
-    let chunk = line.strip_prefix(b"data:").and_then(|data| serde_json::from_slice::<Chunk>(data).ok());
-    chunk.is_some_and(|chunk| chunk.usage.is_some() && chunk.choices.is_none_or(|choices| choices.is_empty()))
+
+    fn includes(self, line: &[u8]) -> bool {
+        #[derive(Deserialize)]
+        struct Chunk {
+            choices: Option<Vec<IgnoredAny>>,
+            usage: Option<IgnoredAny>,
+            prompt_progress: Option<IgnoredAny>,
+        }
+        let chunk = line.strip_prefix(b"data:").and_then(|data| serde_json::from_slice::<Chunk>(data).ok());
+        let Some(chunk) = chunk else { return false };
+        let is_only_usage = chunk.usage.is_some() && chunk.choices.is_none_or(|choices| choices.is_empty());
+        self.usage && is_only_usage || self.progress && chunk.prompt_progress.is_some()
+    }
 }
 
 #[cfg(test)]
@@ -61,7 +84,7 @@ mod tests {
         let stream =
             format!("{long}{kept}data: {{\"choices\": [], \"usage\": {{\"a\": 2}}}}\n\ndata: [DONE]");
         for size in [1, 7, 1000, stream.len()] {
-            let mut filter = UsageFilter::default();
+            let mut filter = Unasked { usage: true, progress: false }.filter().unwrap();
             let mut passed: Vec<_> =
                 stream.as_bytes().chunks(size).flat_map(|piece| filter.pass(piece)).collect();
             passed.extend(filter.rest());

@@ -39,9 +39,13 @@ impl Model {
     }
 
     async fn accept(&self) -> (TcpStream, String) {
+        self.accept_until(&ASKED[1..]).await
+    }
+
+    async fn accept_until(&self, end: &str) -> (TcpStream, String) {
         let mut stream = done(self.listener.accept()).await.unwrap().0;
         let mut request = Vec::new();
-        while !request.ends_with(&ASKED.as_bytes()[1..]) {
+        while !request.ends_with(end.as_bytes()) {
             assert_ne!(done(stream.read_buf(&mut request)).await.unwrap(), 0);
         }
         (stream, String::from_utf8(request).unwrap())
@@ -208,4 +212,32 @@ async fn a_function_that_breaks_off_costs_only_what_it_has_reported() {
         serde_json::json!({"message": problem["detail"], "code": "function_aborted"})
     );
     assert_eq!(model.counted().await, "");
+}
+
+#[tokio::test]
+async fn a_known_llama_cpp_tells_the_prompt_of_a_caller_that_leaves_before_the_first_token() {
+    const PROGRESS: &str = "data: {\"choices\":[{\"index\":0}],\"prompt_progress\":{\"total\":37}}\n\n";
+    let model = Model::start(true).await;
+    let head = EVENTS.replace("\r\n\r\n", "\r\nserver: llama.cpp\r\n\r\n");
+    let response = spawn(request(&model.url(0), ASKED));
+    let (mut server, sent) = model.accept().await;
+    assert!(sent.ends_with(ASKED), "an unknown server may refuse other options: {sent}");
+    server.write_all([head.as_str(), USAGE].concat().as_bytes()).await.unwrap();
+    drop(server);
+    read(response.await.unwrap()).await;
+    assert_eq!(model.counted().await, ALL);
+
+    let caller = model.caller(1).await;
+    let (mut server, _) = model.accept_until(r#""timings_per_token":true}"#).await;
+    drop(caller);
+    assert_eq!(done(server.read(&mut [0])).await.unwrap(), 0);
+    server.write_all([head.as_str(), PROGRESS].concat().as_bytes()).await.unwrap();
+    drop(server);
+    assert_eq!(model.counted().await, "prompt_tokens=37");
+
+    let response = spawn(request(&model.url(0), ASKED));
+    let (mut server, _) = model.accept_until(r#""timings_per_token":true}"#).await;
+    server.write_all([head.as_str(), PROGRESS, TOKEN].concat().as_bytes()).await.unwrap();
+    drop(server);
+    assert_eq!(read(response.await.unwrap()).await.1, ["\n", TOKEN].concat());
 }

@@ -1,0 +1,226 @@
+//! Turns the token counts of model servers into the declared units, whatever the server calls them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_core::ids::UnitName;
+use muster_core::ledger::UNIT_COUNT_MAX;
+use serde_json::Value;
+
+use super::tally::Counts;
+
+/// The most choices that are kept apart. Servers work through them in order, so the lowest has ended by then.
+const CHOICES_MAX: usize = 1024;
+
+const PROMPT: usize = 0;
+/// A part of [`PROMPT`].
+const CACHED: usize = 1;
+/// Anthropic's format has these two counts in addition to [`PROMPT`].
+const CACHE_READ: usize = 2;
+const CACHE_WRITE: usize = 3;
+const GENERATED: usize = 4;
+/// A part of [`GENERATED`].
+const REASONING: usize = 5;
+const TOTAL: usize = 6;
+
+/// Where a report may have each of the counts above. The first place that has a count holds.
+const PLACES: [&[&str]; 7] = [
+    &[
+        "usage.prompt_tokens",
+        "usage.input_tokens",
+        "tokens_evaluated",
+        "prompt_eval_count",
+        "prompt_progress.total",
+    ],
+    &[
+        "usage.prompt_tokens_details.cached_tokens",
+        "usage.input_tokens_details.cached_tokens",
+        "prompt_progress.cache",
+        "timings.cache_n",
+    ],
+    &["usage.cache_read_input_tokens"],
+    &["usage.cache_creation_input_tokens"],
+    &[
+        "usage.completion_tokens",
+        "usage.output_tokens",
+        "tokens_predicted",
+        "eval_count",
+        "timings.predicted_n",
+    ],
+    &[
+        "usage.completion_tokens_details.reasoning_tokens",
+        "usage.output_tokens_details.reasoning_tokens",
+        "usage.output_tokens_details.thinking_tokens",
+    ],
+    &["usage.total_tokens"],
+];
+
+type Tokens = [Option<u64>; 7];
+
+/// The token counts in one response so far.
+#[derive(Default)]
+pub(super) struct TokenReports {
+    /// How many choices the request has asked for with each prompt.
+    choices_per_prompt: u64,
+    /// The running totals of the whole response.
+    whole: Tokens,
+    /// The running totals of each choice, by its index.
+    by_choice: BTreeMap<u64, Tokens>,
+    /// The choices for which `by_choice` has no room.
+    evicted: Tokens,
+    /// The last reports of choices that do not say their index. `by_choice` may have the same choices.
+    ended: Tokens,
+}
+
+/// The prompt or the generated tokens.
+struct Quantity {
+    /// The units that it can be charged as.
+    names: [&'static str; 2],
+    count: Option<u64>,
+    /// Tokens that belong to it, and that the server has left out of `count`.
+    omitted: u64,
+    /// The unit that gives a part of it a price of its own.
+    part_name: &'static str,
+    part: Option<u64>,
+}
+
+impl TokenReports {
+    pub(super) fn new(choices_per_prompt: u64) -> Self {
+        TokenReports { choices_per_prompt, ..TokenReports::default() }
+    }
+
+    /// Notes a report that covers `choices` choices, and returns whether it counts generated tokens.
+    /// `is_of_one_choice`: the server is llama.cpp, which never adds up its choices.
+    pub(super) fn read(&mut self, report: &Value, choices: u64, is_of_one_choice: bool) -> bool {
+        let mut tokens = tokens_of(report);
+        if tokens == Tokens::default() {
+            return false;
+        }
+        // Without a stream, llama.cpp returns all choices with the report of the first, so that must stand for the others.
+        if choices > 1
+            && count_at(report, "timings.predicted_n").is_some_and(|first| tokens[GENERATED] == Some(first))
+        {
+            for (field, count) in tokens.iter_mut().enumerate() {
+                let times =
+                    if field < GENERATED { self.choices_per_prompt.clamp(1, choices) } else { choices };
+                *count = count.map(|first| first.saturating_mul(times).min(UNIT_COUNT_MAX));
+            }
+        }
+        let index = count_at(report, "index");
+        if is_of_one_choice || index.is_some() && self.choices_per_prompt > 1 {
+            tokens[TOTAL] = None;
+            // vLLM repeats the prompt for each choice, and counts it once. llama.cpp counts it for each.
+            if !is_of_one_choice {
+                self.whole[..GENERATED].copy_from_slice(&tokens[..GENERATED]);
+                tokens[..GENERATED].fill(None);
+            }
+            if let Some(index) = index {
+                self.by_choice.insert(index, tokens);
+            } else {
+                self.ended = sum(self.ended, tokens);
+            }
+        } else {
+            self.by_choice.clear();
+            self.whole = std::array::from_fn(|field| tokens[field].or(self.whole[field]));
+        }
+        if self.by_choice.len() > CHOICES_MAX
+            && let Some((_, lowest)) = self.by_choice.pop_first()
+        {
+            self.evicted = sum(self.evicted, lowest);
+        }
+        tokens[GENERATED].is_some()
+    }
+
+    /// Completes `found`, which has the counts that the body reports under declared names. The header's `stated` counts are
+    /// not charged again under another name. `unreported` generated tokens are added. If both names of a quantity are declared
+    /// and the body has neither, `is_completion` chooses that of OpenAI's completions.
+    pub(super) fn charge(
+        &self,
+        declared: &BTreeSet<UnitName>,
+        stated: &Counts,
+        found: &mut Counts,
+        unreported: u64,
+        is_completion: bool,
+    ) {
+        let running = self.by_choice.values().copied().fold(self.evicted, sum);
+        let has_choices = running != Tokens::default() || self.ended != Tokens::default();
+        let tokens: Tokens =
+            std::array::from_fn(|field| self.whole[field].max(running[field]).max(self.ended[field]));
+        let unless_declared =
+            |field: usize, name: &str| if declared.contains(name) { None } else { tokens[field] };
+        let read = unless_declared(CACHE_READ, "cache_read_input_tokens");
+        let written = unless_declared(CACHE_WRITE, "cache_creation_input_tokens");
+        // The reports of rerankers have only a total.
+        let is_all_prompt = tokens[GENERATED].is_none() && !declared.contains("total_tokens");
+        let prompt = Quantity {
+            names: ["prompt_tokens", "input_tokens"],
+            count: if is_all_prompt { tokens[PROMPT].or(tokens[TOTAL]) } else { tokens[PROMPT] },
+            omitted: add(read, written).unwrap_or(0),
+            part_name: "cached_tokens",
+            part: read.or(tokens[CACHED]),
+        };
+        let generated = Quantity {
+            names: ["completion_tokens", "output_tokens"],
+            count: tokens[GENERATED],
+            omitted: unreported,
+            part_name: "reasoning_tokens",
+            part: tokens[REASONING],
+        };
+        let mut total = tokens[TOTAL].or(add(prompt.count, generated.count));
+        for Quantity { mut names, count, omitted, part_name, part } in [prompt, generated] {
+            let omitted = (omitted > 0).then_some(omitted);
+            total = add(total, omitted);
+            if names.iter().any(|name| stated.contains_key(*name)) {
+                continue;
+            }
+            if !is_completion {
+                names.reverse();
+            }
+            names.sort_by_key(|name| !found.contains_key(*name));
+            let unit = names.iter().find_map(|name| declared.get(*name));
+            let exact = if has_choices { None } else { unit.and_then(|unit| found.get(unit).copied()) };
+            let Some(whole) = add(exact.or(count), omitted) else { continue };
+            let mut priced_apart = 0;
+            if let Some((name, part)) = declared.get(part_name).zip(part) {
+                let reported = *found.entry(name.clone()).or_insert(part.min(whole));
+                priced_apart = stated.get(name).map_or(reported, |count| *count).min(part).min(whole);
+            }
+            if let Some(unit) = unit {
+                found.insert(unit.clone(), whole - priced_apart);
+            } else {
+                total = total.map(|total| total.saturating_sub(priced_apart));
+            }
+        }
+        found.extend(declared.get("total_tokens").cloned().zip(total));
+    }
+}
+
+fn tokens_of(report: &Value) -> Tokens {
+    let mut tokens = PLACES.map(|places| places.iter().find_map(|place| count_at(report, place)));
+    if tokens[PROMPT].is_none() {
+        tokens[PROMPT] =
+            count_at(report, "timings.prompt_n").and_then(|read| add(Some(read), tokens[CACHED]));
+    }
+    // A proxy that translates Anthropic's format keeps its fields, and includes them in `prompt_tokens`.
+    if count_at(report, "usage.prompt_tokens").is_some() {
+        tokens[CACHE_READ..=CACHE_WRITE].fill(None);
+    }
+    // While llama.cpp reads a prompt, it may still have the count of its previous request.
+    if report.get("prompt_progress").is_some() {
+        tokens[GENERATED] = None;
+    }
+    tokens
+}
+
+/// The count at a path with dots.
+pub(super) fn count_at(report: &Value, path: &str) -> Option<u64> {
+    let value = path.split('.').try_fold(report, |value, key| value.get(key))?;
+    value.as_u64().filter(|count| *count <= UNIT_COUNT_MAX)
+}
+
+fn sum(left: Tokens, right: Tokens) -> Tokens {
+    std::array::from_fn(|field| add(left[field], right[field]))
+}
+
+fn add(left: Option<u64>, right: Option<u64>) -> Option<u64> {
+    left.into_iter().chain(right).reduce(|left, right| (left + right).min(UNIT_COUNT_MAX))
+}
