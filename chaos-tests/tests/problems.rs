@@ -9,6 +9,7 @@ mod rows;
 mod scene;
 mod service;
 mod steps;
+mod units;
 
 use std::fs;
 

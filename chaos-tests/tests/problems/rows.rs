@@ -140,6 +140,16 @@ pub(super) const FUNCTIONS_AND_ACCOUNTS: &[Row] = &[
         ..OF_OWNER
     },
     Row {
+        code: "units_unreported",
+        setup: &[Deploy("command = ['cat']\nprotocol = 'stdio'\nunits = ['words']", "--wait")],
+        cause: &[Run("ann invoke app --path /free -d text")],
+        cure: &[Deploy(
+            "command = ['cat']\nprotocol = 'stdio'\nunits = ['words']\nallowed_paths = ['/paid']",
+            "--wait",
+        )],
+        ..OF_OWNER
+    },
+    Row {
         code: "key_expiring",
         settings: Settings::faulty_clocks,
         setup: &[

@@ -6,11 +6,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use http::{HeaderMap, Method, Response};
-use muster_api::ErrorCode;
+use muster_api::{ClusterProblem, ErrorCode};
 use muster_core::functions::{Callee, InvalidSpec, Spec};
 use muster_core::observation::{QueueLoad, VersionCalls};
 use muster_net::PeerClient;
 use muster_net::shards::{Locals, PerWorker};
+use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use tokio::sync::Notify;
@@ -29,6 +30,7 @@ use crate::metrics::request_log::summary::Summary;
 use crate::metrics::tally::Ended;
 use crate::metrics::traces::Tracer;
 use crate::metrics::{MetricWriter, Metrics, functions};
+use crate::proxy::sold::Losses;
 use crate::queue::instances::Instances;
 use crate::refusals::Refusals;
 use crate::remote::client::RemoteGateways;
@@ -43,6 +45,7 @@ pub struct Gateway {
     pub(crate) config: Config,
     pub(crate) control: Arc<dyn ControlPlane>,
     pub(crate) instances: Instances,
+    pub(crate) losses: Arc<Losses>,
     pub(crate) remote: RemoteGateways,
     pub(crate) metrics: Arc<Metrics>,
     /// For requests to keep.
@@ -68,8 +71,15 @@ impl Gateway {
         peers: PeerClient,
     ) -> Arc<Gateway> {
         let metrics = Arc::new(Metrics::new(&control));
+        let instances = Instances::new(&config, meter, Arc::clone(&metrics), peers.simulated());
+        let losses = Losses {
+            control: Arc::clone(&control),
+            log: instances.complain.clone(),
+            counts: Mutex::default(),
+        };
         Arc::new(Gateway {
-            instances: Instances::new(&config, meter, Arc::clone(&metrics), peers.simulated()),
+            instances,
+            losses: Arc::new(losses),
             remote: RemoteGateways::new(&config, Arc::clone(&control), peers),
             local_metrics: Locals::new(&metrics),
             kept: KeptDecisions::default(),
@@ -105,6 +115,12 @@ impl Gateway {
     /// The instances on this node.
     pub fn instances(&self) -> &Instances {
         &self.instances
+    }
+
+    /// A problem for each function whose instances on this node have served requests without reporting units.
+    pub fn unreported_units(&self) -> Vec<ClusterProblem> {
+        let mut counts = self.losses.counts.lock();
+        counts.problems(&self.control.state(), self.config.node, self.control.now())
     }
 
     /// The queues that are not empty.

@@ -76,6 +76,7 @@ pub use metrics::recent::{CountedFunction, Recent, RecentCounts};
 pub use metrics::request_log::{RequestLog, RequestRecord};
 pub use metrics::tally::{Durations, Ended, Frequencies, RequestStats};
 pub use metrics::traces::{Trace, Tracer};
+pub use metrics::unreported::UNITS_UNREPORTED;
 pub use metrics::{MetricWriter, Metrics};
 pub use queue::instances::{Instances, ReadyInstance};
 pub use refusals::{Refusals, Refused};

@@ -9,6 +9,7 @@ mod check;
 use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime};
 
@@ -18,7 +19,9 @@ use muster_core::calls::CallId;
 use muster_core::headroom::Level;
 use muster_core::ledger::next_closing;
 use muster_core::units::Timestamp;
+use muster_gateway::UNITS_UNREPORTED;
 use muster_identity::oidc::Identities;
+use muster_net::tasks::every;
 use muster_tls::PeerTls;
 use muster_util::disk::Disk;
 use tokio::task::spawn_blocking;
@@ -72,6 +75,10 @@ pub(crate) fn spawn(config: &Config, peers: PeerTls, services: &Services) {
     let consensus = services.consensus.clone();
     Check::of_node("usage_unrecorded", 5, 60)
         .probe(services, move || unrecorded_usage(meter.clone(), consensus.clone()));
+    let gateway = Arc::clone(&services.gateway);
+    let health = services.health().clone();
+    let publish = async move || health.set(UNITS_UNREPORTED, gateway.unreported_units());
+    services.tasks.spawn(UNITS_UNREPORTED, every(Duration::from_secs(1), publish));
     Check::of_cluster("month_unclosed", 10, 3600)
         .sample(services, |services| unclosed_month(&services.consensus));
     let mut queue = JobQueue::default();

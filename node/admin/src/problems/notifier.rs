@@ -14,6 +14,7 @@ use muster_core::ids::{AccountName, NodeId};
 use muster_core::nodes::{Condition, Node};
 use muster_core::notifications::{Channel, Command, Kind, PROBLEMS_SINCE, TOPICS_MAX, Topic};
 use muster_core::units::{Millis, Timestamp};
+use muster_gateway::UNITS_UNREPORTED;
 
 use super::audience::{function_of, recipients};
 use super::{accounts, functions};
@@ -33,10 +34,11 @@ const OUTAGE_FOUND_WITHIN: Millis = Millis::from_secs(300);
 const RETURNS_MAX: u32 = 3;
 const FORGOTTEN_AFTER: Millis = Millis::from_secs(3600);
 /// These are listed only once they have lasted.
-const SENT_AT_ONCE: [&str; 6] = [
+const SENT_AT_ONCE: [&str; 7] = [
     "deployment_failed",
     "crash_loop",
     "requests_failing",
+    UNITS_UNREPORTED,
     "volume_full",
     "drain_forgotten",
     "membership_stuck",
@@ -220,7 +222,9 @@ fn topic_of(problem: &ClusterProblem) -> Topic {
     let function = function_of(problem);
     let account = if function.is_none() { problem.account.as_deref() } else { None };
     let details: Vec<&str> = account.into_iter().chain(problem.about.as_deref()).collect();
-    Topic::of_problem(&problem.code, problem.node, function, &details.join(", "))
+    // Each host of the function lists its own counts, but one message is enough.
+    let node = if problem.code == UNITS_UNREPORTED { None } else { problem.node };
+    Topic::of_problem(&problem.code, node, function, &details.join(", "))
 }
 
 fn describe(topic: &Topic, verb: &str) -> String {

@@ -7,6 +7,7 @@ pub(crate) mod recent;
 pub(crate) mod request_log;
 pub(crate) mod tally;
 pub(crate) mod traces;
+pub(crate) mod unreported;
 
 use std::fmt;
 use std::sync::Arc;

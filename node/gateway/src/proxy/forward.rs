@@ -38,6 +38,7 @@ use crate::proxy::job::{RECORDING_TIME, begin_job};
 use crate::proxy::metering::{AttemptMeter, Outcome};
 use crate::proxy::request_body::{RequestBody, StreamedBody};
 use crate::proxy::response_body::ResponseBody;
+use crate::proxy::sold::SoldRequest;
 use crate::proxy::tunnel::Upgrade;
 use crate::proxy::turn;
 use crate::queue::instances::Instances;
@@ -112,6 +113,9 @@ pub(crate) async fn forward(
         &message.body,
     ));
     (meter.job, meter.run, meter.turn, meter.may_return, meter.tally) = (job, run, turn, may_wait, tally);
+    if meter.tally.is_some() {
+        meter.sold = SoldRequest::new(&gateway.losses, &message.method, message.target.path());
+    }
     let reuse = instance.connections.reuse;
     let is_last = !reuse.allows_request(caller.is_none(), message.body.whole().map(|body| &body[..]));
     let request = InstanceRequest {

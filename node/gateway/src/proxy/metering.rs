@@ -19,6 +19,7 @@ use crate::instance::ahead::{Report, Turn};
 use crate::instance::jobs::RunningJob;
 use crate::instance::runs::RunGuard;
 use crate::proxy::request_body::{RequestBody, StreamedBody};
+use crate::proxy::sold::SoldRequest;
 use crate::queue::pool::SlotGuard;
 use crate::units::tally::ReportedUnits;
 
@@ -100,6 +101,8 @@ pub(crate) struct AttemptMeter {
     pub(crate) turn: Option<Turn>,
     /// Set if the function has units.
     pub(crate) tally: Option<Box<ReportedUnits>>,
+    /// Set while the response should report some of them.
+    pub(crate) sold: Option<Box<SoldRequest>>,
     /// Whether the adapter may return the request, and whether it has.
     pub(crate) may_return: bool,
     is_returned: bool,
@@ -132,6 +135,7 @@ impl AttemptMeter {
             run: None,
             turn: None,
             tally: None,
+            sold: None,
             may_return: false,
             is_returned: false,
         }
@@ -157,7 +161,12 @@ impl AttemptMeter {
 
     /// Notes the units, and what the adapter says about a request that may have waited in the instance.
     pub(crate) fn read_head(&mut self, response: &Parts) {
-        self.tally.iter_mut().for_each(|tally| tally.read_head(response));
+        if let Some(tally) = &mut self.tally {
+            tally.read_head(response);
+            if let Some(slot) = &self.slot {
+                self.sold.take_if(|sold| !sold.read_head(response, &self.billing, &slot.instance));
+            }
+        }
         let report = self.may_return.then(|| Report::of(response.status, &response.headers)).flatten();
         self.is_returned = report == Some(Report::Returned);
         self.turn.iter_mut().for_each(|turn| (turn.report, turn.is_behind) = (report, false));
@@ -212,7 +221,14 @@ impl AttemptMeter {
             return None;
         }
         slot.mark_served();
-        let units = self.tally.take().map(|tally| tally.close(outcome == Outcome::Answered));
+        if let Some(tally) = &self.tally
+            && let Some(sold) = &self.sold
+            && outcome == Outcome::Answered
+            && tally.is_uncounted()
+        {
+            sold.note_unreported(&self.billing, &slot.instance);
+        }
+        let units = self.tally.take().map(|tally| tally.close());
         let row = self.row(&slot, outcome, busy, units.unwrap_or_default());
         let recording = match self.billing.is_result_kept && self.billing.is_forwarded {
             true => self.meter.record_before_result(row, self.billing.durability),

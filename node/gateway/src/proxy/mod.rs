@@ -1,6 +1,6 @@
 //! One attempt on an instance of this node. `forward` sends the request, `instance_call` holds the slot until the
 //! function has finished, `metering` records the usage, and `response_body` streams the response to the client.
-//! `tunnel` carries WebSocket and other protocols. `counted` has what a function with units needs in addition.
+//! `tunnel` carries WebSocket and other protocols. `counted` and `sold` have what a function with units needs in addition.
 
 pub(crate) mod attempt;
 pub(crate) mod coalesce;
@@ -13,6 +13,7 @@ pub(crate) mod job;
 pub(crate) mod metering;
 pub(crate) mod request_body;
 pub(crate) mod response_body;
+pub(crate) mod sold;
 pub(crate) mod timer;
 pub(crate) mod tunnel;
 mod turn;

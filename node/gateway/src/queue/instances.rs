@@ -71,7 +71,7 @@ pub struct Instances {
     pub(crate) jobs: Arc<Jobs>,
     pub runs: Runs,
     reloads: Arc<Notify>,
-    complain: mpsc::Sender<(InstanceId, String)>,
+    pub(crate) complain: mpsc::Sender<(InstanceId, String)>,
     complaints: tokio::sync::Mutex<mpsc::Receiver<(InstanceId, String)>>,
     pools: RwLock<HashMap<Callee, Arc<Pool>>>,
     /// The pools that each worker has used since the last [`remove_unused_pools`](Self::remove_unused_pools).

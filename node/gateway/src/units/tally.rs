@@ -38,8 +38,6 @@ pub(crate) struct ReportedUnits {
     /// The model that the request names, until the response shows which server it has.
     model: Option<String>,
     is_success: bool,
-    /// Whether a successful response without a report is logged.
-    expects_report: bool,
     /// Whether the gateway has stopped waiting for the response, because of its caller or its deadline.
     pub(crate) is_cut: bool,
 }
@@ -58,7 +56,6 @@ impl ReportedUnits {
             is_completion: asked.is_completion,
             model: asked.model,
             is_success: false,
-            expects_report: asked.is_completion,
             is_cut: false,
         }
     }
@@ -73,7 +70,6 @@ impl ReportedUnits {
         let is_stream = is_event_stream(&head.headers);
         if is_stream || self.units.is_stdio || media_type(&head.headers).contains("json") {
             self.scanner = (!is_compressed).then(|| Scanner::new(is_stream));
-            self.expects_report |= is_compressed;
         }
     }
 
@@ -94,13 +90,8 @@ impl ReportedUnits {
         self.is_success && !self.is_cut && self.counts().is_empty()
     }
 
-    /// The units that are charged for the response. `is_complete` says whether the function has sent all of it.
-    pub(crate) fn close(self, is_complete: bool) -> UnitCounts {
-        let has_complained = self.is_header_bad || self.is_body_bad;
-        if is_complete && self.expects_report && !has_complained && self.is_uncounted() {
-            self.units
-                .complain("the response has none of the `units`, or it is compressed; nothing was counted");
-        }
+    /// The units that are charged for the response.
+    pub(crate) fn close(self) -> UnitCounts {
         self.counts().iter().map(|(name, count)| (name, *count)).collect()
     }
 
@@ -242,7 +233,7 @@ mod tests {
         tally.read_head(&head.body(()).unwrap().into_parts().0);
         tally.read_frame(&Frame::data(Bytes::copy_from_slice(body.as_bytes())));
         tally.is_cut = is_cut;
-        let counts = tally.close(!is_cut);
+        let counts = tally.close();
         (
             counts.iter().map(|(name, count)| format!("{name}={count}")).collect::<Vec<_>>().join(" "),
             complaints.len(),
@@ -277,7 +268,7 @@ mod tests {
             (&[JSON, (USAGE, "pages=5")], good, "completion_tokens=7 pages=5", 0),
             (&[JSON, (USAGE, "pages=five")], good, "", 1),
             (&[("content-type", "text/html")], good, "", 0),
-            (&[JSON, ("content-encoding", "gzip")], good, "", 1),
+            (&[JSON, ("content-encoding", "gzip")], good, "", 0),
             (&[JSON], r#"{"usage":{"pages":3,"completion_tokens":null}}"#, "pages=3", 0),
             (&[JSON], r#"{"usage":{"pages":3,"completion_tokens":"7"}}"#, "", 1),
             (&[JSON, (USAGE, "pages=5")], r#"{"usage":{"pages":-1}}"#, "pages=5", 1),
@@ -298,7 +289,7 @@ mod tests {
                 tally.read_frame(&Frame::data(TEXT.into()));
             }
             assert_eq!(
-                tally.close(false).iter().map(|(name, count)| (name.as_str(), count)).collect::<Vec<_>>(),
+                tally.close().iter().map(|(name, count)| (name.as_str(), count)).collect::<Vec<_>>(),
                 [(name, 2)]
             );
         }

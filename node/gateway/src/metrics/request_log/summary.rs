@@ -21,6 +21,11 @@ const PATH_MAX_BYTES: usize = 128;
 const HEALTH_CHECKS: [&[u8]; 7] =
     [b"health", b"healthz", b"healthcheck", b"livez", b"readyz", b"ping", b"up"];
 
+pub(crate) fn is_health_check(path: &[u8]) -> bool {
+    let last = path.rsplit(|byte| *byte == b'/').find(|segment| !segment.is_empty());
+    last.is_some_and(|segment| HEALTH_CHECKS.contains(&segment))
+}
+
 /// Has copies of the strings, because a shared `Uri` would keep the connection from reusing its read buffer.
 pub(crate) struct Summary {
     invocation: Prefix<ID_BYTES>,
@@ -87,9 +92,7 @@ impl Summary {
             },
             account => CallerId::of(account),
         };
-        let last = self.path.kept().rsplit(|byte| *byte == b'/').find(|segment| !segment.is_empty());
-        let is_check = last.is_some_and(|segment| HEALTH_CHECKS.contains(&segment));
-        Some(if is_check { CallerId::HealthCheck } else { caller })
+        Some(if is_health_check(self.path.kept()) { CallerId::HealthCheck } else { caller })
     }
 
     pub(super) fn to_record(&self, ended: &Ended, now: Timestamp) -> RequestRecord {
