@@ -13,6 +13,7 @@ mod blobs;
 mod calls;
 mod clock;
 mod copies;
+mod credit;
 mod defaults;
 mod deploy;
 mod drill;

@@ -10,18 +10,22 @@ use crate::{Client, Error, Invocation, Request};
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
+pub(crate) fn random_key() -> String {
+    let mut key = [0; 16];
+    getrandom::fill(&mut key).expect("the system's random generator works");
+    key.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 impl Client {
     /// Invokes a function asynchronously. When this returns, the request is durable, and the
     /// invocation is retried until it succeeds or becomes a dead letter. Returns the id of the invocation.
     ///
     /// The request gets an idempotency key if it has none, so that it is accepted once even if it is sent again.
     pub async fn invoke_async(&self, function: &str, mut request: Request) -> Result<String, Error> {
-        request.headers.entry(IDEMPOTENCY_KEY).or_insert_with(|| {
-            let mut key = [0; 16];
-            getrandom::fill(&mut key).expect("the system's random generator works");
-            let key: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
-            HeaderValue::try_from(key).expect("digits are valid in a header")
-        });
+        request
+            .headers
+            .entry(IDEMPOTENCY_KEY)
+            .or_insert_with(|| HeaderValue::try_from(random_key()).expect("digits are valid in a header"));
         let path = route(&["async-function", function], &[])?;
         let answer = self.invoke_at(InvocationPath::Function(path), request.idempotent()).await?;
         match (answer.status, answer.invocation_id) {

@@ -26,6 +26,7 @@ mod body;
 mod calls;
 mod client;
 mod cluster;
+mod credit;
 mod detailed;
 mod dry_run;
 mod error;

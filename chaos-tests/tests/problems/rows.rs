@@ -285,6 +285,22 @@ pub(super) const FUNCTIONS_AND_ACCOUNTS: &[Row] = &[
         audience: Audience::OnlyOwner,
         ..OF_ADMINS
     },
+    Row {
+        code: "credit_low",
+        setup: BUDGET,
+        cause: &[Run("muster limit ann --budget none; muster credit add ann 1.1; ann invoke app")],
+        cure: &[Run("muster credit add ann 100")],
+        audience: Audience::OnlyOwner,
+        ..OF_ADMINS
+    },
+    Row {
+        code: "credit_used_up",
+        setup: BUDGET,
+        cause: &[Run("muster limit ann --budget none; muster credit add ann 1; ann invoke app")],
+        cure: &[Run("muster credit add ann 100")],
+        audience: Audience::OnlyOwner,
+        ..OF_ADMINS
+    },
 ];
 
 const TLS: &str = "http.tls = { certificate_file = 'cert.pem', key_file = 'key.pem' }";

@@ -16,6 +16,7 @@ mod blocking_body;
 mod caller;
 mod calls;
 mod cluster;
+mod credit;
 mod decisions;
 mod deployment;
 mod domains;
@@ -106,6 +107,7 @@ const ADMIN: &[Resource] = &[
     backup::routes,
     calls::routes,
     cluster::routes,
+    credit::routes,
     decisions::routes,
     domains::routes,
     dry_run::routes,
@@ -167,6 +169,7 @@ static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
     document.merge(admin);
     invocations::describe(&mut document.paths);
     openapi::merge_flattened(&mut document);
+    openapi::add_credit_to_statement(&mut document);
     openapi::name_variants(&mut document);
     document.to_json().expect("the document is plain data")
 });

@@ -165,6 +165,17 @@ pub(super) fn merge_flattened(document: &mut OpenApi) {
     }
 }
 
+/// The schema `Statement` describes a [`muster_api::FullStatement`]. Generated clients depend on its name.
+pub(super) fn add_credit_to_statement(document: &mut OpenApi) {
+    let Some(components) = &mut document.components else { return };
+    if let Some(RefOr::T(Schema::Object(mut listed))) = components.schemas.get("AccountStatement").cloned()
+        && let Some(RefOr::T(Schema::Object(statement))) = components.schemas.get_mut("Statement")
+    {
+        listed.properties.retain(|name, _| name == "credit");
+        statement.properties.extend(listed.properties);
+    }
+}
+
 /// Names the fields of each struct variant, such as `ChangePutPlan`. openapi-python-client drops variants with nameless objects.
 pub(super) fn name_variants(document: &mut OpenApi) {
     let Some(components) = &mut document.components else { return };

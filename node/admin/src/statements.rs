@@ -146,7 +146,7 @@ fn csv_response(text: String) -> Response {
     ([(CONTENT_TYPE, "text/csv; charset=utf-8")], text).into_response()
 }
 
-fn to_api(statement: &Statement) -> api::Statement {
+fn to_api(statement: &Statement) -> api::FullStatement {
     let line = |line: &Line| api::StatementLine {
         item: line.item.name().to_owned(),
         function: line.function.as_ref().map(ToString::to_string),
@@ -160,7 +160,7 @@ fn to_api(statement: &Statement) -> api::Statement {
         from: line.span.as_ref().map(|span| time(span.start)),
         to: line.span.as_ref().map(|span| time(span.end)),
     };
-    api::Statement {
+    let base = api::Statement {
         account: statement.account.to_string(),
         period: month(statement.month),
         plan: statement.plan.to_string(),
@@ -169,5 +169,13 @@ fn to_api(statement: &Statement) -> api::Statement {
         total: statement.total.to_string(),
         total_rounded: Some(statement.currency.rounded(statement.total)),
         closed: statement.closed,
-    }
+    };
+    let credit = statement.covered.map(|covered| {
+        let mut credit = api::StatementCredit::default();
+        credit.covered = covered.to_string();
+        credit.due = statement.due().to_string();
+        credit.due_rounded = statement.currency.rounded(statement.due());
+        credit
+    });
+    api::FullStatement::new(base, credit)
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::Statement;
+use crate::{Statement, StatementCredit};
 
 /// A statement with the account that it belongs to. It succeeds `Statement`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,11 +16,14 @@ pub struct AccountStatement {
     /// Present and `true` if the account is deleted by now.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deleted: bool,
+    /// Absent unless the account was prepaid.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credit: Option<StatementCredit>,
 }
 
 impl AccountStatement {
     pub fn new(statement: Statement, holder: usize, deleted: bool) -> Self {
-        AccountStatement { statement, holder, deleted }
+        AccountStatement { statement, holder, deleted, credit: None }
     }
 }
 
@@ -53,6 +56,9 @@ pub struct CurrencyTotal {
     pub statements: u64,
     /// The sum of their exact totals.
     pub total: String,
-    /// The sum of their rounded totals, which is what the invoices add up to.
+    /// The sum of their rounded totals.
     pub total_rounded: String,
+    /// What the invoices add up to, if credit covers a part of the totals.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub due_rounded: Option<String>,
 }

@@ -166,7 +166,7 @@ impl Topic {
             "deployment_failed" => Kind::DeploymentFailed,
             "crash_loop" => Kind::CrashLoop,
             _ if code.starts_with("volume_") && function.is_some() => Kind::Volume,
-            _ if code.starts_with("budget_") => Kind::Budget,
+            _ if code.starts_with("budget_") || code.starts_with("credit_") => Kind::Budget,
             _ => Kind::Problem,
         };
         let node = node.map(|id| id.to_string()).unwrap_or_default();

@@ -22,6 +22,7 @@ mod charges;
 mod claims;
 mod connectors;
 mod corrections;
+mod credit;
 mod currency;
 mod delegation;
 mod dispatch;
@@ -96,6 +97,7 @@ use crate::services::Services;
 use crate::units::Timestamp;
 use crate::version::{self, Version};
 pub use abandoned::SilentHost;
+pub use credit::CreditBalance;
 pub use margin::{COST_LABEL, Margin, Row as MarginRow};
 pub use month_end::HolderStatement;
 pub(crate) use one_offs::ReleaseObstacle;
@@ -224,6 +226,8 @@ pub enum Reply {
     Issued {
         ticket: crate::tickets::TicketId,
     },
+    /// The change had been made before.
+    Unchanged,
 }
 
 pub(crate) type Revision = OrdMap<NodeId, (Incarnation, u64)>;

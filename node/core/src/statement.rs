@@ -38,6 +38,25 @@ pub struct Statement {
     pub total: Amount,
     /// Whether the statement is final.
     pub closed: bool,
+    /// The part of the total that prepaid credit pays. `None` unless the account was prepaid.
+    pub covered: Option<Amount>,
+}
+
+impl Statement {
+    /// What is left to invoice.
+    pub fn due(&self) -> Amount {
+        self.total - self.covered.unwrap_or_default()
+    }
+
+    /// An overdraft can be due in a month without lines.
+    pub fn has_content(&self) -> bool {
+        !self.lines.is_empty() || !self.due().is_zero()
+    }
+
+    /// A last row for files, with which their amounts add up to what is due.
+    pub fn credit_line(&self) -> Option<Line> {
+        Some(Line::manual(Item::Credit, self.month, Amount::ZERO - self.covered?))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,6 +100,8 @@ pub enum Item {
     Minimum,
     /// A manual charge or credit.
     Correction,
+    /// See [`Statement::credit_line`].
+    Credit,
 }
 
 impl Item {
@@ -96,6 +117,7 @@ impl Item {
             Item::Volumes => "volumes",
             Item::Minimum => "minimum",
             Item::Correction => "correction",
+            Item::Credit => "credit",
         }
     }
 
@@ -105,7 +127,7 @@ impl Item {
             Item::Invocations | Item::Units => MILLION,
             Item::BusyTime | Item::InstanceTime | Item::Sleep | Item::BurstStartup => GIB_SECOND,
             Item::Packages | Item::Volumes => GIB_MONTH,
-            Item::Minimum | Item::Correction => 1,
+            Item::Minimum | Item::Correction | Item::Credit => 1,
         }
     }
 }
@@ -113,14 +135,21 @@ impl Item {
 impl Line {
     pub(crate) fn correction(month: Month, correction: &Correction) -> Line {
         Line {
-            item: Item::Correction,
+            reason: Some(correction.reason.clone()),
+            ..Line::manual(Item::Correction, month, correction.amount)
+        }
+    }
+
+    fn manual(item: Item, month: Month, amount: Amount) -> Line {
+        Line {
+            item,
             unit: None,
             function: None,
             month,
             units: 1,
             plan_price: Decimal::ZERO,
-            amount: correction.amount,
-            reason: Some(correction.reason.clone()),
+            amount,
+            reason: None,
             plan: None,
             span: None,
         }
@@ -139,14 +168,16 @@ impl Line {
             Item::BusyTime | Item::InstanceTime | Item::Sleep | Item::BurstStartup => "GiB-second",
             Item::Packages | Item::Volumes => "GiB-month",
             Item::Minimum => "month",
-            Item::Correction => "correction",
+            Item::Correction | Item::Credit => self.item.name(),
         }
     }
 
     /// The exact quantity as a decimal number.
     pub fn quantity(&self) -> String {
         match self.item {
-            Item::Invocations | Item::Units | Item::Minimum | Item::Correction => self.units.to_string(),
+            Item::Invocations | Item::Units | Item::Minimum | Item::Correction | Item::Credit => {
+                self.units.to_string()
+            }
             // A GiB-second has 2¹³ × 5³ units, so a unit has 13 decimals: 5¹⁰ / 10¹³.
             Item::BusyTime | Item::InstanceTime | Item::Sleep | Item::BurstStartup => {
                 digits(self.units * 5_u128.pow(10), 13)
@@ -159,7 +190,7 @@ impl Line {
     pub fn price(&self) -> String {
         match self.item {
             Item::Invocations | Item::Units => digits(self.plan_price.trillionths(), 18),
-            Item::Correction => self.amount.to_string(),
+            Item::Correction | Item::Credit => self.amount.to_string(),
             _ => self.plan_price.to_string(),
         }
     }

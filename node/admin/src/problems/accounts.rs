@@ -1,4 +1,4 @@
-//! Budgets that run out, and notifications that do not arrive.
+//! Budgets and credit that run out, and notifications that do not arrive.
 
 use muster_api::ClusterProblem;
 use muster_core::ClusterState;
@@ -11,6 +11,8 @@ use muster_core::units::Timestamp;
 use crate::app::App;
 
 pub(super) const NOTIFICATIONS_FAILING: &str = "notifications_failing";
+/// Warnings about credit in the list of the role `billing`.
+const CUSTOMERS_MAX: usize = 100;
 
 pub(super) fn problems(app: &App) -> Vec<ClusterProblem> {
     let state = app.consensus.cluster_state();
@@ -18,10 +20,18 @@ pub(super) fn problems(app: &App) -> Vec<ClusterProblem> {
     of_staff.filter_map(|(account, channel)| undelivered(account, channel)).collect()
 }
 
-/// The problems that only the account itself sees. The cluster works as intended if a customer runs out of money.
+/// The problems that only this account sees, which for the role `billing` include low credit of others. The cluster works
+/// as intended if a customer runs out of money.
 pub(super) fn private(state: &ClusterState, account: &AccountName, now: Timestamp) -> Vec<ClusterProblem> {
     let mut problems = Vec::new();
     problems.extend(state.low_budget(account, now).map(|low| budget(account, low)));
+    if state.accounts.get(account.as_str()).is_some_and(|known| known.role == Role::Billing) {
+        problems.extend(
+            state.accounts.iter().filter_map(|(name, _)| credit(state, name, now)).take(CUSTOMERS_MAX),
+        );
+    } else {
+        problems.extend(credit(state, account, now));
+    }
     if is_customer(state, account) {
         problems.extend(state.notifications.get(account).and_then(|channel| undelivered(account, channel)));
     }
@@ -38,6 +48,16 @@ fn undelivered(account: &AccountName, channel: &Channel) -> Option<ClusterProble
         "the notifications of `{account}` do not reach their URL: `muster notify --as {account}` says why"
     );
     Some(ClusterProblem::warning(NOTIFICATIONS_FAILING, None, message).of_account(account))
+}
+
+fn credit(state: &ClusterState, account: &AccountName, now: Timestamp) -> Option<ClusterProblem> {
+    let balance = state.credit_balance(account, now).filter(|balance| balance.is_low)?;
+    let (code, what) = match balance.is_used_up {
+        true => ("credit_used_up", "used up its credit"),
+        false => ("credit_low", "less than a fifth of its credit left"),
+    };
+    let message = format!("`{account}` has {what}. See `muster credit {account}`");
+    Some(ClusterProblem::warning(code, None, message).of_account(account))
 }
 
 fn budget(account: &AccountName, LowBudget { amount, is_used_up }: LowBudget) -> ClusterProblem {

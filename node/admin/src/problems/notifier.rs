@@ -186,7 +186,9 @@ fn address(state: &ClusterState, problems: Vec<ClusterProblem>, now: Timestamp) 
     }
     for account in listening() {
         for problem in accounts::private(state, account, now) {
-            addressed.push(Addressed { to: recipients(state, &problem, &[]), problem });
+            let is_reachable = problem.code != accounts::NOTIFICATIONS_FAILING;
+            let to = if is_reachable { vec![account.clone()] } else { Vec::new() };
+            addressed.push(Addressed { problem, to });
         }
     }
     addressed
@@ -202,14 +204,16 @@ fn is_unobserved(state: &ClusterState, topic: &Topic, now: Timestamp) -> bool {
 
 /// The end of a problem is no good news if another has taken its place, as when a low budget is used up.
 fn supersedes(other: &Topic, ended: &Topic) -> bool {
+    let needs_same_detail =
+        ended.kind == Kind::Volume || ended.code().is_some_and(|code| code.starts_with("credit_"));
     let has_same_subject =
-        other.function == ended.function && (ended.kind != Kind::Volume || other.detail() == ended.detail());
+        other.function == ended.function && (!needs_same_detail || other.detail() == ended.detail());
     ended.kind != Kind::Problem && other.kind == ended.kind && has_same_subject
 }
 
 fn patience(state: &ClusterState, problem: &ClusterProblem) -> Millis {
     let node = problem.node.and_then(|id| state.nodes.get(NodeId(id)));
-    if SENT_AT_ONCE.contains(&problem.code.as_str()) || problem.code.starts_with("budget_") {
+    if SENT_AT_ONCE.contains(&problem.code.as_str()) || topic_of(problem).kind == Kind::Budget {
         Millis::ZERO
     } else if node.is_some_and(|node| node.drain_wanted) && !problem.failing && problem.account.is_none() {
         MAINTENANCE_MAX

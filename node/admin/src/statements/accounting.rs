@@ -8,12 +8,12 @@ use super::export::{as_text, plan, write_row};
 const HEADER: &str = "period,account,holder,deleted,closed,plan,currency,item,function,used_in,from,to,\
                       quantity,unit,price,amount,total_rounded,reason\n";
 
-/// One row per line. Only the first row of a statement has `total_rounded`, so that this column can be summed too.
+/// One row per line. Only the first row of a statement has `total_rounded`, which is what is due, so that this column can be summed too.
 pub(super) fn csv(statements: &[HolderStatement]) -> String {
     let mut text = HEADER.to_owned();
     for HolderStatement { holder, deleted, statement } in statements {
-        let mut total = Some(statement.currency.rounded(statement.total));
-        for line in &statement.lines {
+        let mut total = Some(statement.currency.rounded(statement.due()));
+        for line in statement.lines.iter().chain(&statement.credit_line()) {
             let (from, to) =
                 line.span.as_ref().map(|span| (time(span.start), time(span.end))).unwrap_or_default();
             let row = [
@@ -63,6 +63,14 @@ mod tests {
         assert_eq!(rows[0], "invocations,resize,2026-12,,,3,invocation,0.00002,0.00006,2.50,");
         assert_eq!(rows[3], "instance_time,'-1,2026-11,,,0.0000009765625,GiB-second,0,0,,");
         assert_eq!(rows[6], r#"correction,,2026-12,,,1,correction,-2.5,-2.5,,"Störung, ""db""""#);
+    }
+
+    #[test]
+    fn what_credit_covers_is_not_invoiced() {
+        let mut statement = statement();
+        statement.covered = "2".parse().ok();
+        let text = csv(&[HolderStatement { holder: 1, deleted: false, statement }]);
+        assert!(text.contains(",0.00006,0.50,\n") && text.ends_with(",1,credit,-2,-2,,\n"), "{text}");
     }
 
     #[test]

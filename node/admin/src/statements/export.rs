@@ -6,7 +6,7 @@ use muster_util::time::month;
 /// One row per line.
 pub(super) fn csv(statement: &Statement) -> String {
     let mut text = "account,period,plan,currency,item,function,quantity,unit,price,amount\n".to_owned();
-    for line in &statement.lines {
+    for line in statement.lines.iter().chain(&statement.credit_line()) {
         write_row(
             &mut text,
             &[
@@ -110,6 +110,7 @@ pub(super) mod tests {
             total: lines.iter().map(|line| line.amount).sum(),
             lines,
             closed: true,
+            covered: None,
         }
     }
 
@@ -126,6 +127,15 @@ alice,2026-12,team,EUR,minimum,,1,month,4.849922,4.849922
 alice,2026-12,team,EUR,correction,,1,correction,-2.5,-2.5
 ";
         assert_eq!(csv(&statement()), expected);
+    }
+
+    #[test]
+    fn credit_is_a_last_row() {
+        let prepaid = Statement { covered: "2".parse().ok(), ..statement() };
+        assert_eq!(csv(&prepaid), csv(&statement()) + "alice,2026-12,team,EUR,credit,,1,credit,-2,-2\n");
+        let focus = focus([&prepaid], Version::V1_0);
+        let last = focus.lines().last().unwrap();
+        assert!(last.starts_with(",-2.0,alice,") && last.contains(",Credit,,credit,One-Time,"), "{last}");
     }
 
     #[test]

@@ -31,7 +31,7 @@ pub(super) fn focus<'a>(statements: impl IntoIterator<Item = &'a Statement>, ver
     write_row(&mut text, &names);
     for statement in statements {
         let nothing = statement.lines.is_empty().then(|| no_charge(statement));
-        for line in statement.lines.iter().chain(&nothing) {
+        for line in statement.lines.iter().chain(&nothing).chain(&statement.credit_line()) {
             let row = Row { statement, line, version };
             write_row(
                 &mut text,
@@ -167,7 +167,11 @@ fn quantity(row: &Row<'_>) -> String {
 
 /// A correction has no unit price.
 fn unit_price(row: &Row<'_>) -> String {
-    if row.line.item == Item::Correction { String::new() } else { decimal(row.line.price()) }
+    if matches!(row.line.item, Item::Correction | Item::Credit) {
+        String::new()
+    } else {
+        decimal(row.line.price())
+    }
 }
 
 /// It must stand for one price, and a plan may have several for an item.
@@ -181,6 +185,7 @@ fn category(row: &Row<'_>) -> String {
         // The validator of 1.2 takes each purchase for a prepayment, which has no effective cost.
         Item::Minimum if row.version != Version::V1_2 => "Purchase",
         Item::Minimum | Item::Correction => "Adjustment",
+        Item::Credit => "Credit",
         _ => "Usage",
     };
     category.to_owned()
@@ -189,7 +194,7 @@ fn category(row: &Row<'_>) -> String {
 fn frequency(row: &Row<'_>) -> String {
     let frequency = match row.line.item {
         Item::Minimum => "Recurring",
-        Item::Correction => "One-Time",
+        Item::Correction | Item::Credit => "One-Time",
         _ => "Usage-Based",
     };
     frequency.to_owned()
@@ -202,7 +207,7 @@ fn unit(row: &Row<'_>) -> String {
         Item::BusyTime | Item::InstanceTime | Item::Sleep | Item::BurstStartup => "GiB-Seconds",
         Item::Packages | Item::Volumes => "GiB-Months",
         Item::Minimum => "Months",
-        Item::Correction => "Units",
+        Item::Correction | Item::Credit => "Units",
     };
     unit.to_owned()
 }

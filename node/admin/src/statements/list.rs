@@ -109,7 +109,7 @@ impl Selection {
             .flat_map(move |name| state.holder_statements(&name, month, now))
             .filter(move |one| (one.statement.account.as_str(), one.holder) > after)
             .filter(move |one| reads_all || !one.deleted)
-            .filter(move |one| self.with_empty || !one.statement.lines.is_empty())
+            .filter(move |one| self.with_empty || one.statement.has_content())
     }
 }
 
@@ -141,8 +141,12 @@ fn respond(
     let focus = |version| focus::focus(page.items.iter().map(|one| &one.statement), version);
     let text = match format {
         Format::Json => {
-            let page =
-                page.map(|one| api::AccountStatement::new(to_api(&one.statement), one.holder, one.deleted));
+            let page = page.map(|one| {
+                let full = to_api(&one.statement);
+                let mut listed = api::AccountStatement::new(full.statement, one.holder, one.deleted);
+                listed.credit = full.credit;
+                listed
+            });
             return Ok(page.into_response());
         }
         Format::Csv => accounting::csv(&page.items),

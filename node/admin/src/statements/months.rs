@@ -7,7 +7,7 @@ use axum::extract::State;
 use muster_api as api;
 use muster_core::accounts::Right;
 use muster_core::ledger::{self, GRACE, closing_step};
-use muster_core::plans::{Amount, Currency};
+use muster_core::plans::Amount;
 use muster_core::statement::Statement;
 use muster_core::units::Month;
 use muster_core::{Command, Rejection};
@@ -100,16 +100,24 @@ async fn summary(app: &App, caller: Caller, period: Month) -> api::MonthSummary 
 }
 
 fn totals(statements: impl Iterator<Item = Statement>) -> Vec<api::CurrencyTotal> {
-    let mut by_code: BTreeMap<String, (Currency, Vec<Amount>)> = BTreeMap::new();
-    for Statement { currency, total, .. } in statements {
-        by_code.entry(currency.to_string()).or_insert((currency, Vec::new())).1.push(total);
+    let mut by_code: BTreeMap<String, Vec<Statement>> = BTreeMap::new();
+    for statement in statements {
+        by_code
+            .entry(statement.currency.to_string())
+            .or_default()
+            .push(Statement { lines: Vec::new(), ..statement });
     }
-    let add = |(code, (currency, amounts)): (String, (Currency, Vec<Amount>))| {
+    let add = |(code, all): (String, Vec<Statement>)| {
+        let currency = all[0].currency;
+        let rounded = |amount: fn(&Statement) -> Amount| {
+            currency.rounded(all.iter().map(|one| currency.round(amount(one))).sum())
+        };
         let mut sum = api::CurrencyTotal::default();
         sum.currency = code;
-        sum.statements = amounts.len() as u64;
-        sum.total_rounded = currency.rounded(amounts.iter().map(|amount| currency.round(*amount)).sum());
-        sum.total = amounts.into_iter().sum::<Amount>().to_string();
+        sum.statements = all.len() as u64;
+        sum.total = all.iter().map(|one| one.total).sum::<Amount>().to_string();
+        sum.total_rounded = rounded(|one| one.total);
+        sum.due_rounded = all.iter().any(|one| one.covered.is_some()).then(|| rounded(Statement::due));
         sum
     };
     by_code.into_iter().map(add).collect()
@@ -117,6 +125,8 @@ fn totals(statements: impl Iterator<Item = Statement>) -> Vec<api::CurrencyTotal
 
 #[cfg(test)]
 mod tests {
+    use muster_core::plans::Currency;
+
     use super::super::export::tests::statement;
     use super::*;
 

@@ -84,6 +84,16 @@ pub enum Command {
         amount: Amount,
         reason: String,
     },
+    /// Adds prepaid credit, or takes it back. Each reference counts once.
+    TopUp {
+        account: AccountName,
+        reference: String,
+        amount: Amount,
+    },
+    /// Returns an account to paying by invoice.
+    EndCredit {
+        account: AccountName,
+    },
 }
 
 /// One account's usage of one function in one period.

@@ -58,6 +58,8 @@ impl Decimal {
 pub struct Amount(i128);
 
 impl Amount {
+    pub const ZERO: Amount = Amount(0);
+
     pub(super) const fn from_trillionths(units: i128) -> Self {
         Amount(units)
     }
@@ -75,6 +77,22 @@ impl Amount {
 impl From<Decimal> for Amount {
     fn from(decimal: Decimal) -> Self {
         Amount(i128::try_from(decimal.0).expect("amounts are far smaller"))
+    }
+}
+
+impl std::ops::Add for Amount {
+    type Output = Amount;
+
+    fn add(self, other: Amount) -> Amount {
+        Amount(self.0 + other.0)
+    }
+}
+
+impl std::ops::Sub for Amount {
+    type Output = Amount;
+
+    fn sub(self, other: Amount) -> Amount {
+        Amount(self.0 - other.0)
     }
 }
 

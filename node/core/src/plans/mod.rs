@@ -3,6 +3,7 @@
 //! **Invariant.** A change has an effect only on usage that is recorded after it. Plans that an account has had, and
 //! all their earlier prices, are kept for ever, so every statement can be computed again.
 
+mod credit;
 mod currency;
 mod decimal;
 mod function_prices;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+pub use credit::{CREDIT_SINCE, Credit, TopUp};
 pub use currency::Currency;
 pub use decimal::{Amount, Decimal, InvalidDecimal, digits};
 pub(crate) use function_prices::Sale;
@@ -32,6 +34,7 @@ use tenures::Proration;
 use crate::billing;
 use crate::ids::{AccountName, PlanName};
 use crate::layout::Since;
+use crate::maps::Map;
 use crate::rejection::{Rejection, ResourceKind};
 use crate::units::{Month, Timestamp};
 
@@ -84,6 +87,9 @@ pub struct Plans {
     assigned: OrdMap<AccountName, Arc<Timeline<PlanName>>>,
     #[serde(with = "Since::<3>")]
     proration: Proration,
+    /// By name and start of the tenure. Kept when an account is deleted.
+    #[serde(with = "Since::<19>")]
+    pub(crate) credits: Map<(AccountName, Timestamp), Arc<Credit>>,
 }
 
 impl Default for Plans {
@@ -120,6 +126,7 @@ impl Default for Plans {
             by_name: by_name.into_iter().collect(),
             assigned: OrdMap::new(),
             proration: Proration::default(),
+            credits: Map::default(),
         }
     }
 }
@@ -151,11 +158,12 @@ impl Plans {
         (name, plan)
     }
 
-    /// The start of the longest time until `at` in which the account's prices and the month are the same.
+    /// The start of the longest time until `at` in which the account's prices, its way of paying and the month are the same.
     pub fn price_period(&self, account: &AccountName, at: Timestamp) -> Timestamp {
         let assigned = self.assigned.get(account).and_then(|assigned| assigned.last_change(at));
         let priced = self.of(account, at).1.prices.last_change(at);
-        assigned.into_iter().chain(priced).fold(at.month().start(), Timestamp::max)
+        let prepaid = self.credit_changes(account, at).filter(|change| *change <= at);
+        assigned.into_iter().chain(priced).chain(prepaid).fold(at.month().start(), Timestamp::max)
     }
 
     /// The first time after `at` at which another price period of the account begins.
@@ -163,7 +171,8 @@ impl Plans {
         let assigned = self.assigned.get(account).and_then(|assigned| assigned.next_change(at));
         let priced = self.of(account, at).1.prices.next_change(at);
         let month = at.month().next().start();
-        assigned.into_iter().chain(priced).fold(month, Timestamp::min)
+        let prepaid = self.credit_changes(account, at).filter(|change| *change > at);
+        assigned.into_iter().chain(priced).chain(prepaid).fold(month, Timestamp::min)
     }
 
     /// Splits `millis`, which an account is charged for the time from `from` to `to`, by price period.

@@ -80,6 +80,9 @@ impl ClusterState {
                 self.services.forget_account(name);
                 self.calls.webhook_secrets.remove(name);
                 self.charge_packages();
+                if let Some(from) = from {
+                    self.end_credit(&(name.clone(), from));
+                }
                 return Ok(Reply::Revoked);
             }
             Command::SetRole { name, role } => {

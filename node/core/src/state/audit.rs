@@ -67,7 +67,7 @@ fn with_remark(change: Change, remark: Option<String>) -> Change {
 fn complete(change: Change, reply: &Reply) -> Option<Change> {
     let Change { action, object, detail } = &change;
     match reply {
-        Reply::Put { outcome: PutOutcome::Unchanged, .. } => None,
+        Reply::Put { outcome: PutOutcome::Unchanged, .. } | Reply::Unchanged => None,
         Reply::Put { version, .. } => {
             Some(Change::new(action, object, format_args!("version {version}, {detail}")))
         }

@@ -352,6 +352,7 @@ impl ClusterState {
             let accounts: Vec<AccountName> = self.ledger.billable.stored().keys().cloned().collect();
             accounts.iter().for_each(|account| self.charge_stored(account, open.start()));
             self.ledger.billable.close(open);
+            self.settle_credits();
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! An amount keeps its currency. Corrections, budgets and totals take theirs from the account's plan, and Muster knows no
+//! An amount keeps its currency. Corrections, budgets, credit and totals take theirs from the account's plan, and Muster knows no
 //! exchange rates, so it refuses what would give them another.
 
 use super::{AccountScope, ClusterState};
@@ -33,6 +33,16 @@ impl ClusterState {
         }
         let [old, new] = [&self.plans, changed].map(|plans| self.currencies_ahead(plans, account));
         let added = if old[0] == new[0] { new.iter().find(|new| !old.contains(new)) } else { new.first() };
+        if let Some(new) = added
+            && let Some(balance) = self.credit_balance(account, self.clock)
+            && (self.is_prepaid(account) || !balance.amount.is_zero())
+        {
+            return Err(Rejection::Conflict(format!(
+                "the account `{account}` has credit of {} {}, which cannot become {new}: return it to invoices, and take \
+                 back what is left",
+                balance.amount, old[0]
+            )));
+        }
         match self.budget_of(account).zip(added) {
             Some((budget, new)) => Err(Rejection::Conflict(format!(
                 "the account `{account}` has a budget of {budget} {}, which cannot become {new}: remove it with `muster \
@@ -49,9 +59,19 @@ impl ClusterState {
         if self.version < RESCHEDULING_SINCE || !is_new || self.accounts.get(account.as_str()).is_none() {
             return Ok(());
         }
+        self.check_one_currency("budget", "set the budget", account)
+    }
+
+    /// Refuses the amount in `field` if the account's currency is scheduled to change.
+    pub(super) fn check_one_currency(
+        &self,
+        field: &str,
+        action: &str,
+        account: &AccountName,
+    ) -> Result<(), Rejection> {
         match self.currencies_ahead(&self.plans, account)[..] {
             [old, new, ..] => Err(Rejection::Conflict(format!(
-                "`budget`: the account `{account}` is scheduled to change from {old} to {new}: set the budget after \
+                "`{field}`: the account `{account}` is scheduled to change from {old} to {new}: {action} after \
                  that, or run `muster plans cancel --account {account}`"
             ))),
             _ => Ok(()),

@@ -92,7 +92,7 @@ impl ClusterState {
         }
     }
 
-    fn serves_customer(&self, by: &AccountName, account: &AccountName) -> bool {
+    pub(super) fn serves_customer(&self, by: &AccountName, account: &AccountName) -> bool {
         self.accounts.has(by, Right::ManageBilling)
             && self
                 .accounts

@@ -25,6 +25,11 @@ impl ClusterState {
             Command::CorrectMonth { account, scope, month, change, amount, reason } => {
                 self.correct_month(account, *scope, *month, *change, *amount, reason)?;
             }
+            Command::TopUp { account, reference, amount } => return self.top_up(account, reference, *amount),
+            Command::EndCredit { account } => {
+                let holder = self.existing_holder(account)?;
+                return Ok(self.end_credit(&holder));
+            }
         }
         Ok(Reply::Done)
     }

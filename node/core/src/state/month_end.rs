@@ -59,11 +59,7 @@ impl ClusterState {
         let statement = |(holder, _)| {
             let statement = self.statement(account, month, None, AccountScope::Holder(holder), now)?;
             let deleted = present != Some(holder);
-            (!deleted || !statement.lines.is_empty()).then_some(HolderStatement {
-                holder,
-                deleted,
-                statement,
-            })
+            (!deleted || statement.has_content()).then_some(HolderStatement { holder, deleted, statement })
         };
         (1..).zip(holders).filter(|(_, tenure)| may_owe(tenure)).filter_map(statement).collect()
     }

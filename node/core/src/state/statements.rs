@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::ClusterState;
 use super::charges::Shares;
 use crate::ids::{AccountName, PlanName};
-use crate::plans::Tenure;
+use crate::plans::{Amount, Tenure};
 use crate::statement::{Line, Minimum, Rows, Statement, Terms};
 use crate::teams::TEAMS_SINCE;
 use crate::units::{Millis, Month, Timestamp};
@@ -85,6 +85,7 @@ impl ClusterState {
         };
         let is_prorated = plan.is_none() && self.plans.is_prorated(month);
         let mut lines = Vec::new();
+        let mut covered: Option<Amount> = None;
         let mut shown_at = next;
         for tenure in if is_prorated { self.tenures(account, scope) } else { vec![Tenure::ENDLESS] } {
             let mut own = rows.clone();
@@ -107,6 +108,11 @@ impl ClusterState {
                 shown_at = next.min(Timestamp(tenure.until.0.saturating_sub(1)));
             }
             lines.extend(Terms { prices: &prices }.charge_at_least(&own, month, &minimums));
+            if plan.is_none()
+                && let Some(part) = self.covered(account, tenure, &own, month, now)
+            {
+                covered = Some(part + covered.unwrap_or_default());
+            }
         }
         let (plan, terms) = plan_at(shown_at);
         Some(Statement {
@@ -116,6 +122,7 @@ impl ClusterState {
             currency: terms.currency,
             total: lines.iter().map(|line| line.amount).sum(),
             lines,
+            covered,
             closed: month < self.ledger.billable.open(),
         })
     }

@@ -4,6 +4,7 @@
 mod billing;
 mod calls;
 mod connectors;
+mod credit;
 mod edits;
 mod export;
 mod formats;
