@@ -348,7 +348,7 @@ mod tests {
             ("pages", "=Pages", "`functions.alpha.million_units`"),
             ("alpha", "alpha:live", "`functions`"),
             ("\"million_units\"", "\"owner\": \"nobody\", \"million_units\"", "`functions.alpha.owner`"),
-            ("\"EUR\"", "\"eur\"", "`currency`"),
+            ("\"EUR\"", "\"euro\"", "`currency`"),
             ("2026-12-01T00:00:00Z", "soon", "`from`"),
             ("1024", "1000", "`memory_sizes`: `above_mb` must be a power of two"),
             ("\"minimum\": \"0\"", "\"minimum\": \"\"", "`minimum`"),

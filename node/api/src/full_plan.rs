@@ -15,7 +15,7 @@ use crate::{Free, MemorySize, Model, Plan, Prices, Tiers};
 #[non_exhaustive]
 pub struct FullPlan {
     pub model: Model,
-    /// Three capital letters, such as `EUR`.
+    /// Three letters in any case, such as `EUR`.
     pub currency: String,
     /// When these prices take effect. If absent, now. Prices never change for the past.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[serde(deny_unknown_fields)]
 pub struct Plan {
     pub model: Model,
-    /// Three capital letters, such as `EUR`.
+    /// Three letters in any case, such as `EUR`.
     pub currency: String,
     /// When these prices take effect. If absent, now. Prices never change for the past.
     #[serde(default, skip_serializing_if = "Option::is_none")]

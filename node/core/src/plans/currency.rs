@@ -11,10 +11,11 @@ pub struct Currency([u8; 3]);
 impl Currency {
     pub(super) const EURO: Currency = Currency(*b"EUR");
 
-    /// `None` unless the text has three capital letters.
+    /// `None` unless the text has three letters, in any case.
     pub fn new(text: &str) -> Option<Self> {
         let code: [u8; 3] = text.as_bytes().try_into().ok()?;
-        code.iter().all(u8::is_ascii_uppercase).then_some(Currency(code))
+        let capitals = code.map(|letter| letter.to_ascii_uppercase());
+        capitals.iter().all(u8::is_ascii_uppercase).then_some(Currency(capitals))
     }
 
     /// The decimals of its smallest unit, by ISO 4217. Two for a code that the standard does not have.
@@ -64,6 +65,16 @@ impl std::fmt::Debug for Currency {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_code_has_three_letters_in_any_case() {
+        for text in ["EUR", "eur", "Eur"] {
+            assert_eq!(Currency::new(text), Some(Currency::EURO), "{text}");
+        }
+        for text in ["", "eu", "euro", "eu1", "€"] {
+            assert_eq!(Currency::new(text), None, "{text}");
+        }
+    }
 
     #[test]
     fn totals_are_rounded_to_the_smallest_unit() {
