@@ -80,6 +80,14 @@ impl Output {
         }
         self.show(&values, || table().to_string())
     }
+
+    /// Prints a further table, unless it is empty. Programs have its data from what was printed before.
+    pub(super) fn append(&self, table: &Table) -> Result<(), Failure> {
+        if !self.is_for_people() || table.table.row_count() == 0 {
+            return Ok(());
+        }
+        self.print(&format!("\n{table}\n"))
+    }
 }
 
 /// What the terminal can show.

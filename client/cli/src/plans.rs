@@ -81,7 +81,8 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     match arguments.command.unwrap_or(Command::List(arguments.paging)) {
         Command::List(paging) => {
             let plans = paging.read(client, List::full_plans()).await.doing("list plans")?;
-            output.list(&plans, "plans", || table(&plans))
+            output.list(&plans, "plans", || table(&plans))?;
+            output.append(&function_prices(&plans))
         }
         Command::Show { name } => {
             let plan = client.full_plan(&name).await.doing(format_args!("show plan `{name}`"))?;
@@ -101,7 +102,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
                     note(&format!("warning: a price of `{function}` has no effect now: {why}"));
                 }
             }
-            output.show(&plan, || table(std::slice::from_ref(&plan)).to_string())
+            output.show(&plan, || as_file(&plan))
         }
         Command::Assign { account, plan, from } => {
             let assigned = client.assign_plan(&account, &plan, from).await;
@@ -114,7 +115,10 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             let mut changes =
                 client.plan_changes(account.as_deref()).await.doing("list scheduled changes")?;
             changes.sort_by(|one, other| one.from.cmp(&other.from));
-            output.list(&changes, "scheduled changes", || scheduled::table(&changes))
+            output.list(&changes, "scheduled changes", || scheduled::table(&changes))?;
+            let new_prices: Vec<_> = changes.into_iter().filter_map(scheduled::new_prices).collect();
+            output.append(&table(&new_prices))?;
+            output.append(&function_prices(&new_prices))
         }
         Command::Move { choice, to } => choice.move_to(context, to).await,
         Command::Cancel(choice) => choice.cancel(context).await,
@@ -154,7 +158,6 @@ fn table(plans: &[FullNamedPlan]) -> Table {
         "?>BURST GIB-SECOND",
         "?>PACKAGE GIB-MONTH",
         "?>MINIMUM",
-        "?FUNCTIONS",
         "PRIVATE",
         "SINCE",
         "NEXT CHANGE",
@@ -174,16 +177,30 @@ fn table(plans: &[FullNamedPlan]) -> Table {
             plan.prices.burst_startup_gib_second.clone(),
             plan.prices.package_gib_month.clone(),
             plan.minimum.clone(),
-            plan.functions.keys().map(String::as_str).collect::<Vec<_>>().join(", "),
             if plan.private == Some(true) { "yes".to_owned() } else { String::new() },
             moment_or_none(plan.from.as_ref()),
             moment_or_none(later(named).next().and_then(|next| next.from.as_ref())),
         ]);
     }
     table.omit_if_empty("SLEEP GIB-SECOND");
-    table.omit_if_empty("FUNCTIONS");
     table.omit_if_empty("PRIVATE");
     table.omit_if_empty("NEXT CHANGE");
+    table
+}
+
+fn function_prices(plans: &[FullNamedPlan]) -> Table {
+    let mut table = Table::new(&["PLAN", "FUNCTION", "UNIT", ">PER MILLION", "SINCE"]);
+    for FullNamedPlan { name, plan, .. } in plans {
+        let since = moment_or_none(plan.from.as_ref());
+        for (function, prices) in &plan.functions {
+            let invocations = prices.million_invocations.iter().map(|price| ("invocations", price));
+            let units = prices.million_units.iter().map(|(unit, price)| (unit.as_str(), price));
+            for (unit, price) in invocations.chain(units) {
+                let price = format!("{price} {}", plan.currency);
+                table.row([name.clone(), function.clone(), unit.to_owned(), price, since.clone()]);
+            }
+        }
+    }
     table
 }
 
@@ -222,6 +239,8 @@ pub(super) fn parse(text: &str) -> Result<(String, FullPlan), String> {
     })?;
     check_start("from", plan.from.as_deref())?;
     plan.from.take_if(|from| from == "now");
+    // Nodes of earlier releases accept only capitals.
+    plan.currency.make_ascii_uppercase();
     Ok((name, plan))
 }
 

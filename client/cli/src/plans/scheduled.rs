@@ -1,6 +1,6 @@
 //! `muster plans scheduled`, `move` and `cancel`.
 
-use muster_client::api::{PlanChange, Reschedule};
+use muster_client::api::{FullNamedPlan, FullPlan, PlanChange, Reschedule};
 
 use crate::context::Context;
 use crate::failure::{ErrorContext, Failure};
@@ -56,6 +56,13 @@ impl Choice {
 
 pub(super) fn parse_time_or_now(text: &str) -> Result<String, String> {
     if text == "now" { Ok(text.to_owned()) } else { parse_time(text) }
+}
+
+/// The plan as it will be. `None` for a change of an account's plan.
+pub(super) fn new_prices(change: PlanChange) -> Option<FullNamedPlan> {
+    let mut plan = FullPlan::from(change.terms?);
+    plan.functions = change.functions;
+    Some(FullNamedPlan::new(change.plan, plan, Vec::new()))
 }
 
 /// The times are exact, because they choose a change.

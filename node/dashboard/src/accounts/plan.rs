@@ -31,7 +31,7 @@ pub(super) async fn section(
         html! {
             th scope="row" { (time(&change.from)) }
             td { (change.plan) }
-            td { @if let Some(terms) = &change.terms { (prices(terms)) (function_prices(&change.functions, &terms.currency)) } @else { "The account gets this plan" } }
+            td { @if let Some(terms) = &change.terms { "New prices" (prices(terms)) (function_prices(&change.functions, &terms.currency)) } @else { "The account gets this plan" } }
             td {
                 @if may_change && change.account.is_some() {
                     (button_with_question(visitor, &format!("{path}/cancel"), &[("from", &change.from)], "Cancel", &question))
@@ -45,6 +45,10 @@ pub(super) async fn section(
     let columns = ["From", "Plan", "Change", "Actions"];
     Ok(html! {
         h2 { "Plan" }
+        @if let Some(FullNamedPlan { plan, .. }) = plans.iter().find(|plan| plan.name == account.plan) {
+            (prices(&plan.clone().into_base()))
+            (function_prices(&plan.functions, &plan.currency))
+        }
         (table("Scheduled changes", &columns, changes.iter().map(row).collect(), "No change of its plan or prices is scheduled."))
         @if may_change {
             @if !movable.is_empty() {
@@ -73,7 +77,6 @@ fn prices(Plan { prices, minimum, currency, .. }: &Plan) -> Markup {
         (minimum.as_str(), "per month at least"),
     ];
     html! {
-        "New prices"
         @for (price, unit) in all { @if price != "0" { div.quiet { (price) " " (currency) " " (unit) } } }
     }
 }

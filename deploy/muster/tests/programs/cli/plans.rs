@@ -81,3 +81,30 @@ fn what_is_scheduled_is_seen_moved_and_cancelled() {
     live.ok("correct dave -7 --reason goodwill --deleted");
     assert_eq!(live.json("statement dave --deleted")["total"], "-7");
 }
+
+#[test]
+fn prices_of_units_are_shown_wherever_a_plan_is() {
+    let live = Live::start();
+    let plan = |from: &str, price: &str| {
+        format!(
+            "name = 'team'\nmodel = 'per_invocation'\ncurrency = 'usd'\nfrom = '{from}'\n\
+             functions.alpha.million_units = {{ pages = '{price}' }}"
+        )
+    };
+    assert!(!live.ok("plans").contains("PER MILLION"));
+    live.write("c/team.toml", &plan("now", "0.61"));
+    live.write("later.toml", &plan("2091-01-01", "0.72"));
+    for (line, price) in [
+        ("plans set c/team.toml", "0.61"),
+        ("plans", "0.61 USD"),
+        ("plans show team", "0.61"),
+        ("plans set later.toml", "0.72"),
+        ("plans scheduled", "0.72 USD"),
+    ] {
+        let shown = live.ok(line);
+        assert!(shown.lines().any(|row| row.contains("pages") && row.contains(price)), "{line}: {shown}");
+    }
+    assert_eq!(live.json("plans scheduled")[0]["terms"]["currency"], "USD");
+    live.ok("apply c");
+    assert!(live.ok("apply c").contains("no changes"));
+}
