@@ -117,6 +117,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
             "muster correct dave 20 --reason 'support'",
         ],
     ),
+    ("credit", &["muster credit dave", "muster credit add dave 50 --reference payment-17"]),
     ("audit", &["muster audit", "muster audit verify"]),
     ("completion", &["source <(muster completion bash)", "muster completion fish | source"]),
 ];

@@ -46,6 +46,9 @@ impl Failure {
             None if problem.code == ErrorCode::InvalidBody && problem.detail.contains("unknown field") => {
                 "the nodes are older than this `muster`: upgrade them, or remove that setting".to_owned()
             }
+            None if problem.code == ErrorCode::NoPath => {
+                "the nodes seem to be older than this `muster`: upgrade them".to_owned()
+            }
             None => match similar::of_missing(client, &problem).await {
                 Some(meant) => format!("did you mean `{meant}`?"),
                 None => return failed.error,

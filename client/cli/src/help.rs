@@ -29,7 +29,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Manage access",
         &["accounts", "members", "keys", "sessions", "grant", "revoke", "limit", "owner", "audit"],
     ),
-    ("Bill", &["usage", "plans", "statement", "correct", "margin"]),
+    ("Bill", &["usage", "plans", "statement", "correct", "credit", "margin"]),
     ("Operate the cluster", &["cluster", "nodes", "restore"]),
 ];
 const NOUNS: &str = "Nouns take list, show and delete, in the singular or plural: muster function list

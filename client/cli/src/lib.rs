@@ -20,6 +20,7 @@ mod confirm;
 mod connect;
 mod context;
 mod correct;
+mod credit;
 mod decisions;
 mod delete;
 mod deploy;
@@ -151,6 +152,7 @@ enum Command {
     Statement(statement::Arguments),
     Margin(margin::Arguments),
     Correct(correct::Arguments),
+    Credit(credit::Arguments),
     Status(status::Arguments),
     Cluster(cluster::Arguments),
     Decisions(decisions::Arguments),
@@ -293,6 +295,7 @@ async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Statement(arguments) => statement::run(context, arguments).await,
         Command::Margin(arguments) => margin::run(context, arguments).await,
         Command::Correct(arguments) => correct::run(context, arguments).await,
+        Command::Credit(arguments) => credit::run(context, arguments).await,
         Command::Cluster(arguments) => cluster::run(context, arguments).await,
         Command::Decisions(arguments) => decisions::run(context, arguments).await,
         Command::Audit(arguments) => audit::run(context, arguments).await,

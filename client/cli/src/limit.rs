@@ -9,7 +9,7 @@ use serde_json::json;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::{Table, note};
-use super::{accounts, completion};
+use super::{accounts, completion, credit};
 
 /// Show or set an account's limits
 #[derive(clap::Args, Default)]
@@ -157,7 +157,12 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     if let Some(warning) = &limits.warning {
         note(&format!("warning: {warning}"));
     }
-    output.show(&limits, || table(&limits).to_string())
+    output.show(&limits, || table(&limits).to_string())?;
+    // Nodes of earlier releases have no credit, and some roles may read only the limits.
+    match client.credit(account).await {
+        Ok(found) if found.prepaid => output.append(&credit::balance(&found)),
+        _ => Ok(()),
+    }
 }
 
 impl Arguments {

@@ -1,7 +1,9 @@
 //! `muster statement`: what an account pays for a month.
 
 use muster_client::List;
-use muster_client::api::{AccountStatement, CurrencyTotal, MonthSummary, Statement};
+use muster_client::api::{
+    AccountStatement, CurrencyTotal, FullStatement, MonthSummary, Statement, StatementCredit,
+};
 
 use super::confirm::Confirmation;
 use super::context::Context;
@@ -94,7 +96,7 @@ async fn list(context: &Context, arguments: ListArguments) -> Result<(), Failure
         }
         all => all.doing("list statements")?,
     };
-    output.list(&all, "statements", || table(all.iter().map(|one| (&one.statement, remark(one)))))?;
+    output.list(&all, "statements", || table(&all))?;
     if output.is_for_people() && account.is_none() {
         note(&summary(&client.month(month).await.doing("add up the statements")?));
     }
@@ -109,18 +111,28 @@ async fn list_existing(context: &Context, month: Option<&str>) -> Result<(), Fai
         all.push(statement.doing(format_args!("read the statement of account `{}`", account.name))?);
     }
     note("deleted accounts are missing, because the node runs an earlier release");
-    context.output.list(&all, "statements", || table(all.iter().map(|statement| (statement, String::new()))))
+    let rows: Vec<_> = all.iter().map(|one| AccountStatement::new(one.clone(), 1, false)).collect();
+    context.output.list(&all, "statements", || table(&rows))
 }
 
-fn table<'a>(rows: impl Iterator<Item = (&'a Statement, String)>) -> Table {
-    let mut table = Table::new(&["ACCOUNT", "MONTH", "PLAN", ">TOTAL", "CURRENCY", "NOTE"]);
-    for (Statement { account, period, plan, currency, total, total_rounded, .. }, remark) in rows {
-        table.row(
-            [account, period, plan, total_rounded.as_ref().unwrap_or(total), currency, &remark]
-                .map(String::clone),
-        );
+fn table(all: &[AccountStatement]) -> Table {
+    let mut table =
+        Table::new(&["ACCOUNT", "MONTH", "PLAN", ">TOTAL", "?>CREDIT", ">DUE", "CURRENCY", "NOTE"]);
+    let has_credit = all.iter().any(|one| one.credit.is_some());
+    let none = String::new();
+    for one in all {
+        let Statement { account, period, plan, currency, total, total_rounded, .. } = &one.statement;
+        let total = total_rounded.as_ref().unwrap_or(total);
+        let (covered, due) = match &one.credit {
+            Some(credit) => (&credit.covered, &credit.due_rounded),
+            None if has_credit => (&none, total),
+            None => (&none, &none),
+        };
+        table.row([account, period, plan, total, covered, due, currency, &remark(one)].map(String::clone));
     }
-    table.omit_if_empty("NOTE");
+    for header in ["CREDIT", "DUE", "NOTE"] {
+        table.omit_if_empty(header);
+    }
     table
 }
 
@@ -130,7 +142,10 @@ fn remark(one: &AccountStatement) -> String {
 }
 
 fn summary(month: &MonthSummary) -> String {
-    let total = |sum: &CurrencyTotal| format!("{} {}", sum.total_rounded, sum.currency);
+    let total = |sum: &CurrencyTotal| {
+        let due = sum.due_rounded.as_ref().map(|due| format!(" ({due} due)")).unwrap_or_default();
+        format!("{} {}{due}", sum.total_rounded, sum.currency)
+    };
     let totals = month.totals.iter().map(total).collect::<Vec<_>>().join(", ");
     let totals = if totals.is_empty() { "nothing" } else { &totals };
     format!("{} is {}; charged: {totals}", month.period, if month.closed { "closed" } else { "open" })
@@ -168,11 +183,8 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         };
         return output.print(&text.doing(&read)?);
     }
-    let own = match deleted {
-        true => client.deleted_statement(&account, month.as_deref()).await,
-        false => client.statement(&account, month.as_deref(), None).await,
-    };
-    let own = own.doing(&read)?;
+    let full = client.full_statement(&account, month.as_deref(), deleted).await.doing(&read)?;
+    let own = &full.statement;
     if own.lines.is_empty() && output.is_for_people() {
         note(
             "nothing was charged. If a plan charges for the time of instances, their function's owner pays, unless the \
@@ -180,16 +192,16 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         );
     }
     if !compare {
-        return output.show(&own, || text(&own));
+        return output.show(&full, || text(&full));
     }
     let mut all = Vec::new();
     for plan in client.full_plans().await.doing("list plans")? {
         all.push(client.statement(&account, Some(&own.period), Some(&plan.name)).await.doing(&read)?);
     }
-    output.show(&all, || comparison(&own, &all))
+    output.show(&all, || comparison(own, &all))
 }
 
-fn text(statement: &Statement) -> String {
+fn text(FullStatement { statement, credit, .. }: &FullStatement) -> String {
     let Statement { account, period, plan, currency, lines, total, total_rounded, closed } = statement;
     let rounded =
         total_rounded.as_ref().map(|rounded| format!("\nRounded: {rounded} {currency}")).unwrap_or_default();
@@ -211,9 +223,13 @@ fn text(statement: &Statement) -> String {
             line.amount.clone(),
         ]);
     }
-    format!(
+    let mut text = format!(
         "Account {account}, {period}, plan {plan} ({state})\n\n{table}\n\nTotal: {total} {currency}{rounded}"
-    )
+    );
+    if let Some(StatementCredit { covered, due_rounded, .. }) = credit {
+        text += &format!("\nCovered by credit: {covered} {currency}\nDue: {due_rounded} {currency}");
+    }
+    text
 }
 
 fn comparison(own: &Statement, all: &[Statement]) -> String {

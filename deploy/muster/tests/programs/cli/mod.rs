@@ -4,6 +4,7 @@ mod apply;
 mod apply_safety;
 mod backup;
 mod backup_s3;
+mod credit;
 #[path = "../../../../../client/tests/fake/mod.rs"]
 mod fake;
 mod first_hour;
