@@ -119,4 +119,6 @@ async fn protect(mut response: Response<Body>) -> Response<Body> {
 }
 
 #[cfg(test)]
+mod credit_tests;
+#[cfg(test)]
 mod tests;

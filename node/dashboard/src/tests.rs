@@ -172,6 +172,7 @@ async fn every_change_needs_the_token() {
         ["", "/delete", "/keys", "/keys/1/revoke", "/sessions/1/revoke", "/grants", "/grants/delete"];
     let account =
         account.into_iter().chain(["/budget", "/plan", "/keys/1/rotate", "/members", "/members/b/remove"]);
+    let account = account.chain(["/credit"]);
     let others =
         ["new", "accounts", "secrets", "secrets/a/delete", "nodes/1", "sign-out", "act-as", "notifications"]
             .map(String::from);

@@ -1,6 +1,7 @@
 //! The accounts, and the page of one.
 
 mod budget;
+pub(crate) mod credit;
 mod grants;
 pub(crate) mod keys;
 mod members;
@@ -43,6 +44,7 @@ pub(crate) fn routes() -> Router<Dashboard> {
         .route("/ui/accounts/{name}/grants", post(grants::put))
         .route("/ui/accounts/{name}/grants/delete", post(grants::delete))
         .route("/ui/accounts/{name}/budget", post(budget::set))
+        .route("/ui/accounts/{name}/credit", post(credit::add))
         .route("/ui/accounts/{name}/plan", post(plan::assign))
         .route("/ui/accounts/{name}/plan/move", post(plan::move_change))
         .route("/ui/accounts/{name}/plan/cancel", post(plan::cancel_change))
@@ -96,6 +98,7 @@ async fn show(visitor: Visitor, Path(account): Path<String>) -> Result<Markup, F
     let plans: Vec<FullNamedPlan> = visitor.get_all("/v1/plans").await?;
     let plan = plan::section(&visitor, &account, &plans, role).await?;
     let budget = budget::section(&visitor, &account, &plans, role).await?;
+    let credit = credit::section(&visitor, name).await?;
     let content = html! {
         h1 { (name) }
         p.quiet {
@@ -110,6 +113,7 @@ async fn show(visitor: Visitor, Path(account): Path<String>) -> Result<Markup, F
         @if is_own { (notifications::section(&visitor).await?) }
         (plan)
         (budget)
+        (credit)
         @if role == Role::Admin {
             h2 { "Role" }
             (form(&visitor, &path, html! { (role_field(account.role)) div.actions { button { "Change role" } } }))

@@ -1,10 +1,10 @@
 //! The first page of an account that only invokes functions: its problems, its usage, its statement and its keys.
 
 use maud::{Markup, html};
-use muster_api::{Account, FullAccountLimits, FullUsage, Statement};
+use muster_api::{Account, Credit, FullAccountLimits, FullStatement, FullUsage};
 
 use super::Summary;
-use crate::accounts::keys;
+use crate::accounts::{credit, keys};
 use crate::failure::Failure;
 use crate::format::{amount, duration, number, percent};
 use crate::layout::{card, live, page, table};
@@ -19,7 +19,9 @@ pub(super) async fn show(
 ) -> Result<Markup, Failure> {
     let name = &visitor.caller.account;
     let account: Account = visitor.get(&format!("/v1/accounts/{name}")).await?;
-    let statement: Statement = visitor.get(&format!("/v1/statements/{name}")).await?;
+    let FullStatement { statement, credit: covered, .. } =
+        visitor.get(&format!("/v1/statements/{name}")).await?;
+    let prepaid: Credit = visitor.get(&credit::api_path(name)?).await?;
     let limits: FullAccountLimits = visitor.get(&format!("/v1/accounts/{name}/limits")).await?;
     let usage: Vec<FullUsage> =
         visitor.get_all(&format!("/v1/usage?by=total&account={name}&from={}-01", statement.period)).await?;
@@ -43,6 +45,7 @@ pub(super) async fn show(
         h1 { "Overview" }
         (problems)
         (live("month", html! {
+            (credit::balance(&prepaid))
             dl.cards {
                 (card("Invocations this month", number(usage.iter().map(|row| row.invocations).sum())))
                 (card("Charges until now", sheet::total(&statement)))
@@ -52,7 +55,7 @@ pub(super) async fn show(
             h2 { "Usage this month" }
             (table("Usage this month", &columns, used.chain(unused).collect(), "There are no functions that you may use."))
             div.heading { h2 { "Statement" } a href={ "/ui/statements/" (name) } { "Open the statement" } }
-            (sheet::lines(&statement))
+            (sheet::lines(&statement, covered.as_ref()))
         }))
         (keys::section(visitor, &account))
     };

@@ -100,7 +100,7 @@ fn totals(summary: &MonthSummary) -> Markup {
         }
         dl.cards.totals {
             @for sum in &summary.totals {
-                (card(&counted(sum.statements, "statement"), html! { (grouped(&sum.total_rounded)) " " (sum.currency) }))
+                (card(&counted(sum.statements, "statement"), html! { (grouped(&sum.total_rounded)) " " (sum.currency) (due(sum.due_rounded.as_deref())) }))
             }
         }
     }
@@ -116,8 +116,13 @@ fn row(one: &AccountStatement) -> Markup {
         }
         td { (statement.plan) }
         td.number { @if corrections > 0 { (corrections) } }
-        td.number title=(statement.total) { (sheet::total(statement)) }
+        td.number title=(statement.total) { (sheet::total(statement)) (due(one.credit.as_ref().map(|credit| credit.due_rounded.as_str()))) }
     }
+}
+
+/// What remains of a total after credit.
+fn due(rounded: Option<&str>) -> Markup {
+    html! { @if let Some(rounded) = rounded { div { small { (grouped(rounded)) " due" } } } }
 }
 
 fn close_form(visitor: &Visitor, month: &str) -> Markup {

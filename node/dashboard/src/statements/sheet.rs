@@ -4,7 +4,7 @@ use axum::extract::{Path, Query};
 use axum::response::Response;
 use http::Method;
 use maud::{Markup, html};
-use muster_api::{AccountStatement, Statement, StatementLine};
+use muster_api::{AccountStatement, Statement, StatementCredit, StatementLine};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -57,7 +57,7 @@ pub(super) async fn show(
             dt { "Plan" } dd { (plan) }
             dt { "Status" } dd { @if *closed { "Final" } @else { strong.warn { "Provisional" } ": the month is still open" } }
         }
-        (lines(&one.statement))
+        (lines(&one.statement, one.credit.as_ref()))
         p.note { "This statement is not an invoice, and no tax has been added." }
         @if may_correct { div.screen { (correction_form(&visitor, one)) } }
     };
@@ -65,8 +65,8 @@ pub(super) async fn show(
     Ok(page(&visitor, PATH, &format!("Statement {period} {account}"), content).await)
 }
 
-/// The lines and their total.
-pub(crate) fn lines(statement: &Statement) -> Markup {
+/// The lines, their total, and what is due after credit.
+pub(crate) fn lines(statement: &Statement, credit: Option<&StatementCredit>) -> Markup {
     let Statement { currency, lines, total: exact, .. } = statement;
     let row = |line: &StatementLine| {
         let is_metered = !matches!(line.item.as_str(), "minimum" | "correction");
@@ -85,6 +85,10 @@ pub(crate) fn lines(statement: &Statement) -> Markup {
         dl.facts.sum {
             dt { "Sum of the lines" } dd { (exact_amount(exact)) " " (currency) }
             dt { "Total, rounded" } dd #total { strong { (total(statement)) } }
+            @if let Some(credit) = credit {
+                dt { "Covered by credit" } dd { (exact_amount(&credit.covered)) " " (currency) }
+                dt { "Due, rounded" } dd { strong { (grouped(&credit.due_rounded)) " " (currency) } }
+            }
         }
     }
 }
