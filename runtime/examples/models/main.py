@@ -4,11 +4,13 @@ import json
 import time
 import uuid
 from collections.abc import Iterator
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import torch
-from fastapi import Body, FastAPI
+from fastapi import Body, FastAPI, Request
+from fastapi.exceptions import RequestValidationError
 from fastapi.responses import JSONResponse, Response, StreamingResponse
+from pydantic import BaseModel, Field
 from sentence_transformers import SentenceTransformer
 from tokenizers.decoders import DecodeStream
 from transformers import AutoModelForCausalLM, AutoTokenizer
@@ -17,6 +19,26 @@ embedder = SentenceTransformer("weights/all-MiniLM-L6-v2", device="cpu")
 tokenizer = AutoTokenizer.from_pretrained("weights/SmolLM2-135M-Instruct")
 model = AutoModelForCausalLM.from_pretrained("weights/SmolLM2-135M-Instruct", dtype=torch.float32)
 app = FastAPI()
+
+
+class Chat(BaseModel):
+    messages: list[dict[str, str]] = Field(min_length=1)
+    max_completion_tokens: int | None = Field(None, ge=1, le=2048)
+    max_tokens: int | None = Field(None, ge=1, le=2048)
+    stream: bool | None = None
+    stream_options: dict[str, bool] | None = None
+    # Refused and not ignored, because they change what the caller expects to pay for.
+    n: Literal[1] | None = None
+    stop: None = None
+
+
+def refusal(message: str) -> Response:
+    return JSONResponse({"error": {"message": message, "type": "invalid_request_error"}}, status_code=400)
+
+
+@app.exception_handler(RequestValidationError)
+def invalid(_: Request, error: RequestValidationError) -> Response:
+    return refusal("; ".join(f"{problem['loc'][-1]}: {problem['msg']}" for problem in error.errors()))
 
 
 def embeddings(texts: Annotated[str | list[str], Body(alias="input", embed=True)]) -> dict[str, Any]:
@@ -38,13 +60,11 @@ def generate(prompt: list[int], max_tokens: int) -> Iterator[str]:
         yield text.step(tokenizer.backend_tokenizer, new[0]) or ""
 
 
-def chat(
-    messages: list[dict[str, str]],
-    max_tokens: Annotated[int, Body(ge=1, le=2048)] = 256,
-    stream: Annotated[bool, Body()] = False,
-    stream_options: dict[str, bool] | None = None,
-) -> Response:
-    prompt = tokenizer.encode(tokenizer.apply_chat_template(messages, add_generation_prompt=True, tokenize=False))
+def chat(asked: Chat) -> Response:
+    prompt = tokenizer.encode(tokenizer.apply_chat_template(asked.messages, add_generation_prompt=True, tokenize=False))
+    max_tokens = asked.max_completion_tokens or asked.max_tokens or 256
+    if len(prompt) + max_tokens > model.config.max_position_embeddings:
+        return refusal(f"the prompt and the completion may have {model.config.max_position_embeddings} tokens together")
     head = {"id": uuid.uuid4().hex, "created": int(time.time()), "model": "smollm"}
 
     def usage(count: int) -> dict[str, int]:
@@ -62,15 +82,24 @@ def chat(
             count += 1
             yield event(choices=[{"index": 0, "delta": {"role": "assistant", "content": text}}])
         yield event(choices=[{**end(count), "delta": {}}])
-        if stream_options and stream_options.get("include_usage"):
+        if asked.stream_options and asked.stream_options.get("include_usage"):
             yield event(choices=[], usage=usage(count))
         yield "data: [DONE]\n\n"
 
-    if stream:
-        return StreamingResponse(events(), media_type="text/event-stream")
-    texts = list(generate(prompt, max_tokens))
-    choice = {**end(len(texts)), "message": {"role": "assistant", "content": "".join(texts)}}
-    return JSONResponse({**head, "object": "chat.completion", "choices": [choice], "usage": usage(len(texts))})
+    def whole() -> Iterator[str]:
+        texts = []
+        for text in generate(prompt, max_tokens):
+            texts.append(text)
+            # Lets the server stop here if the connection is closed.
+            yield ""
+        choice = {**end(len(texts)), "message": {"role": "assistant", "content": "".join(texts)}}
+        yield json.dumps({**head, "object": "chat.completion", "choices": [choice], "usage": usage(len(texts))})
+
+    # The headers are sent before the model runs, so a cancelled request pays for its prompt.
+    headers = {"Muster-Usage": f"prompt_tokens={len(prompt)}"}
+    if asked.stream:
+        return StreamingResponse(events(), headers=headers, media_type="text/event-stream")
+    return StreamingResponse(whole(), headers=headers, media_type="application/json")
 
 
 app.post("/v1/embeddings")(embeddings)
