@@ -13,6 +13,7 @@ os.environ.update(AWS_EC2_METADATA_DISABLED="true", PIP_NO_INDEX="1", CARGO_NET_
 def pytest_configure(config):
     config.addinivalue_line("markers", "slow: takes minutes, so only the nightly run has it")
     config.addinivalue_line("markers", "models: deploys real models, with gigabytes of dependencies")
+    config.addinivalue_line("markers", "llama: deploys llama.cpp with a real model")
 
 
 @pytest.fixture(scope="session")

@@ -32,6 +32,17 @@ if [[ $* == *slow* || $* == *models* ]] && [ ! -e "$venv/models/complete" ]; the
     "$venv/bin/pip" install --quiet --disable-pip-version-check --find-links "$venv/models/wheels" huggingface_hub
     (cd "$venv/models" && "$venv/bin/python" "$example/download.py" && touch complete)
 fi
+export MUSTER_LLAMA=${MUSTER_LLAMA:-$venv/llama-9222} MUSTER_GGUF=${MUSTER_GGUF:-$venv/smollm2.gguf}
+if [[ $* == *slow* || $* == *llama* ]]; then
+    if [ ! -x "$MUSTER_LLAMA/bin/llama-server" ] && command -v micromamba >/dev/null; then
+        micromamba create --yes --quiet --prefix "$MUSTER_LLAMA" --channel conda-forge 'llama.cpp=9222=cpu*'
+    fi
+    if [ ! -e "$MUSTER_GGUF" ]; then
+        "$venv/bin/pip" install --quiet --disable-pip-version-check gguf==0.19.0 huggingface_hub==2.9.0 safetensors==0.8.0
+        "$venv/bin/python" write_gguf.py "$MUSTER_GGUF.part"
+        mv "$MUSTER_GGUF.part" "$MUSTER_GGUF"
+    fi
+fi
 (cd rust && cargo fetch --quiet --locked)
 [ -n "${MUSTER_BIN_DIR:-}" ] || (cd ../.. && cargo build --workspace)
 check pytest env PYTHONDONTWRITEBYTECODE=1 "$venv/bin/pytest" -p no:cacheprovider -p kit.skips -q -rfEs -m 'not slow' "$@"
