@@ -47,12 +47,9 @@ impl CountedRequest {
         if let Some(route) = units.route(&message.method, message.target.path()) {
             let body =
                 limits.apply(request.collect(units, &mut message.body)).await.map_err(interrupted)??;
-            asked = units.ask_for_usage(route, &body, may_be_cancelled).map_err(|error| {
-                InvocationError::not_started(
-                    ErrorKind::Malformed,
-                    format!("the body must be a JSON object: {error}"),
-                )
-            })?;
+            asked = units
+                .ask_for_usage(route, &body, may_be_cancelled)
+                .map_err(|error| InvocationError::not_started(ErrorKind::Malformed, error.to_string()))?;
             request.unasked = asked.unasked;
             message.body = RequestBody::Whole(asked.body.take().unwrap_or(body));
         }

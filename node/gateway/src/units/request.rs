@@ -24,6 +24,8 @@ type Object = BTreeMap<String, Box<RawValue>>;
 pub(crate) enum Route {
     /// OpenAI's completions, whose streams have no `usage` unless the request asks for it.
     Completions,
+    /// The older kind of these, which takes several prompts.
+    TextCompletions,
     /// The other routes of llama.cpp that generate text.
     LlamaCpp,
 }
@@ -33,6 +35,17 @@ pub(crate) enum Route {
 pub(super) enum Server {
     LlamaCpp,
     Vllm,
+}
+
+/// Why a request is refused.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Uncountable {
+    #[error("the body must be a JSON object: {0}")]
+    NoObject(#[from] serde_json::Error),
+    #[error(
+        "this server counts only the first of several prompts: send one in each request, or set `stream`"
+    )]
+    SeveralPrompts,
 }
 
 /// What was learned from a request, and what was changed in it.
@@ -53,7 +66,9 @@ impl Units {
             return None;
         }
         let path = percent_decode_str(path).decode_utf8_lossy().to_lowercase();
-        match path.trim_end_matches('/').rsplit('/').next()? {
+        let path = path.trim_end_matches('/');
+        match path.rsplit('/').next()? {
+            _ if path.ends_with("/v1/completions") => Some(Route::TextCompletions),
             "completions" => Some(Route::Completions),
             "completion" | "infill" => Some(Route::LlamaCpp),
             _ => None,
@@ -64,17 +79,18 @@ impl Units {
     /// known to offer that.
     ///
     /// # Errors
-    /// If the body for a model server is no JSON object. A more lenient server might still generate text for it.
+    /// If the body for a model server is no JSON object. A more lenient server might still generate text for it. Also
+    /// if the server would report only a part of its work.
     pub(crate) fn ask_for_usage(
         &self,
         route: Route,
         body: &[u8],
         may_be_cancelled: bool,
-    ) -> serde_json::Result<Asked> {
-        let is_completion = route == Route::Completions;
+    ) -> Result<Asked, Uncountable> {
+        let is_completion = route != Route::LlamaCpp;
         let is_llama_cpp = self.is_llama_cpp.load(Relaxed);
         let mut request: Object = match serde_json::from_slice(body) {
-            Err(error) if !body.is_empty() && (is_completion || is_llama_cpp) => return Err(error),
+            Err(error) if !body.is_empty() && (is_completion || is_llama_cpp) => return Err(error.into()),
             parsed => parsed.unwrap_or_default(),
         };
         let model: String = field(&request, "model");
@@ -85,6 +101,9 @@ impl Units {
         let is_stream = request
             .iter()
             .any(|(key, value)| is_key(key, "STREAM") && !matches!(value.get(), "false" | "null"));
+        if is_llama_cpp && route == Route::TextCompletions && !is_stream && has_several_prompts(&request) {
+            return Err(Uncountable::SeveralPrompts);
+        }
         let server = match is_stream && may_be_cancelled {
             true if is_llama_cpp => Some(Server::LlamaCpp),
             true => self.servers.lock().get(&model).copied(),
@@ -123,6 +142,12 @@ impl Units {
             servers.insert(model, server);
         }
     }
+}
+
+/// An array with a number is one prompt, made of tokens and strings.
+fn has_several_prompts(request: &Object) -> bool {
+    let prompts: Vec<serde_json::Value> = field(request, "prompt");
+    prompts.len() > 1 && !prompts.iter().any(serde_json::Value::is_u64)
 }
 
 /// The default if the field is missing or has another type.
@@ -193,6 +218,25 @@ mod tests {
     }
 
     #[test]
+    fn prompts_that_llama_cpp_would_not_count_are_refused() {
+        let units = super::super::for_test(&["prompt_tokens"]).0;
+        let is_refused = |path: &str, body: &str| {
+            let route = units.route(&Method::POST, path).unwrap();
+            units.ask_for_usage(route, body.as_bytes(), false).is_err()
+        };
+        let several = r#"{"prompt": ["a", [1, 2]]}"#;
+        assert!(!is_refused("/v1/completions", several), "other servers count all of them");
+        units.is_llama_cpp.store(true, Relaxed);
+        assert!(is_refused("/v1/completions", several));
+        assert!(!is_refused("/completions", several));
+        for counted in
+            [r#"{"prompt": ["a", "b"], "stream": true}"#, r#"{"prompt": [1, "a"]}"#, r#"{"prompt": ["a"]}"#]
+        {
+            assert!(!is_refused("/v1/completions", counted), "{counted}");
+        }
+    }
+
+    #[test]
     fn a_choice_of_fields_includes_the_report() {
         let units = super::super::for_test(&["prompt_tokens"]).0;
         let ask = |body: &str| units.ask_for_usage(Route::LlamaCpp, body.as_bytes(), false).unwrap().body;
@@ -209,7 +253,7 @@ mod tests {
     fn only_completions_of_functions_with_tokens_are_changed() {
         for (unit, method, path, route) in [
             ("prompt_tokens", Method::POST, "/v1/chat/completions", Some(Route::Completions)),
-            ("prompt_tokens", Method::POST, "/v1/%43ompletions/", Some(Route::Completions)),
+            ("prompt_tokens", Method::POST, "/v1/%43ompletions/", Some(Route::TextCompletions)),
             ("prompt_tokens", Method::POST, "/completion", Some(Route::LlamaCpp)),
             ("prompt_tokens", Method::POST, "/infill", Some(Route::LlamaCpp)),
             ("prompt_tokens", Method::POST, "/v1/embeddings", None),
