@@ -36,7 +36,6 @@ async fn billing_tops_up_its_customer_who_sees_the_balance_and_what_it_covers() 
         (&finance, "acme", "2", "payment-1", 409),
         (&finance, "acme", "0", "payment-2", 400),
         (&finance, "acme", "1", " ", 400),
-        (&finance, "root", "1", "payment-2", 403),
         (&acme, "acme", "1", "payment-2", 403),
         (&admin, "nobody", "1", "payment-2", 404),
     ] {

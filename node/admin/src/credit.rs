@@ -46,7 +46,7 @@ async fn get_credit(
 
 /// Adds credit, and makes the account prepaid.
 ///
-/// For admins, and the role `billing` for its customers. A reference counts once, so the request is safe to repeat.
+/// For admins and the role `billing`. A reference counts once, so the request is safe to repeat.
 #[utoipa::path(
     post,
     path = "/v1/accounts/{name}/credit",
@@ -104,7 +104,7 @@ async fn end_credit(
 }
 
 async fn change(app: &App, caller: &Caller, command: Command) -> Result<Reply, ApiError> {
-    let refusal = || "only admins may change credit, and the role `billing` for its customers".to_owned();
+    let refusal = || "only admins and the role `billing` may change credit".to_owned();
     caller.change_if_allowed(app, Any::Ledger(command), refusal).await
 }
 

@@ -52,10 +52,6 @@ impl ClusterState {
         Some(CreditBalance { amount, is_low: is_low || is_used_up, is_used_up })
     }
 
-    pub fn may_top_up(&self, by: &AccountName, account: &AccountName) -> bool {
-        self.accounts.is_admin(by) || self.serves_customer(by, account)
-    }
-
     pub(super) fn top_up(&mut self, account: &AccountName, reference: &str, amount: Amount) -> CommandResult {
         let holder = self.existing_holder(account)?;
         let first = || Credit { unsettled_from: self.clock.month(), ..Credit::default() };

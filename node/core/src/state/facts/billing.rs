@@ -5,7 +5,7 @@ use super::Subjects::{Account, Nothing, Plan};
 use super::{FIRST, Facts, audited, unaudited};
 use crate::accounts::Right;
 use crate::audit::Change;
-use crate::ids::AccountName;
+
 use crate::ledger::{self, CLOSING_ON_REQUEST_SINCE, export};
 use crate::plans::{self, CREDIT_SINCE, RESCHEDULING_SINCE, Schedule};
 use crate::state::AccountScope;
@@ -74,19 +74,13 @@ pub(super) fn ledger(command: &ledger::Command, is_requested: bool) -> Facts<'_>
                 Change::new("statement.correct", account, format_args!("{amount}{when}{whose}: {reason}"))
             })
         }
-        C::TopUp { account, reference, amount } => {
-            audited(CREDIT_SINCE, creditors(account), Nothing, move |_| {
-                Change::new("credit.add", account, format_args!("{amount}: {reference}"))
-            })
-        }
-        C::EndCredit { account } => audited(CREDIT_SINCE, creditors(account), Nothing, move |_| {
-            Change::new("credit.end", account, "")
+        C::TopUp { account, reference, amount } => audited(CREDIT_SINCE, BILLING, Nothing, move |_| {
+            Change::new("credit.add", account, format_args!("{amount}: {reference}"))
         }),
+        C::EndCredit { account } => {
+            audited(CREDIT_SINCE, BILLING, Nothing, move |_| Change::new("credit.end", account, ""))
+        }
     }
-}
-
-fn creditors(account: &AccountName) -> Permission<'_> {
-    super::when(|state, caller| state.may_top_up(&caller.account, account))
 }
 
 /// The host of a URL. The rest may contain a password or a token.
