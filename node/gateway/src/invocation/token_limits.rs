@@ -3,6 +3,8 @@
 use muster_core::quota::estimate::TokenLimits;
 use serde_json::{Map, Value};
 
+use crate::units::request::requested_count;
+
 /// The tokens that are expected of a request that was not read, whose limit may be a model's whole context.
 const CONTEXT_TOKENS: u64 = 131_072;
 /// The keys that limit the generated tokens on some server. Ollama has its key in `options`.
@@ -37,13 +39,12 @@ pub(super) fn of_request(path: &str, body: &[u8]) -> TokenLimits {
     let route = ROUTES.iter().find(|(end, _)| path.trim_end_matches('/').ends_with(end));
     let heeded = route.map_or(&LIMITS[..], |(_, keys)| keys);
     // Servers differ in which key wins, so the highest counts. Zero, -1 and other values may mean no limit.
-    let limits =
-        LIMITS.into_iter().filter_map(value_of).map(|limit| limit.as_u64().filter(|limit| *limit > 0));
+    let limits = LIMITS.into_iter().filter_map(value_of).map(requested_count);
     let limits: Option<Vec<u64>> = limits.collect();
     let is_limited = heeded.iter().any(|key| value_of(key).is_some());
     let generated = if is_limited { limits.and_then(|limits| limits.into_iter().max()) } else { None };
 
-    let choices = CHOICES.into_iter().filter_map(|key| value_of(key)?.as_u64()).max().unwrap_or(1).max(1);
+    let choices = CHOICES.into_iter().filter_map(value_of).filter_map(requested_count).max().unwrap_or(1);
     // An array of numbers is one prompt.
     let prompts = request.get("prompt").and_then(Value::as_array).into_iter().flatten();
     let prompts = prompts.filter(|prompt| !prompt.is_number()).count().max(1) as u64;
@@ -79,7 +80,9 @@ mod tests {
             ("/v1/chat/completions", r#"{"max_tokens": 1, "n_predict": 500}"#, Some(500), 1),
             ("/v1/chat/completions", r#"{"max_tokens": 1, "n_predict": -1}"#, None, 1),
             ("/v1/chat/completions", r#"{"max_output_tokens": 1}"#, None, 1),
-            ("/v1/chat/completions", r#"{"max_tokens": "1", "n": 0}"#, None, 1),
+            ("/v1/chat/completions", r#"{"max_tokens": 0, "n": 0}"#, None, 1),
+            ("/v1/chat/completions", r#"{"max_tokens": 1e6, "n": 4.0}"#, Some(1_000_000), 4),
+            ("/v1/chat/completions", r#"{"max_tokens": "20000", "n": "4"}"#, Some(20_000), 4),
             ("/v1/responses", r#"{"max_output_tokens": 20}"#, Some(20), 1),
             ("/v1/messages", r#"{"max_tokens": 20}"#, Some(20), 1),
             ("/v1/completions", r#"{"max_tokens": 5, "prompt": ["a", [1, 2], "c"], "n": 2}"#, Some(5), 6),

@@ -95,8 +95,8 @@ impl Units {
         };
         let model: String = field(&request, "model");
         let choices_key = if request.contains_key("n_cmpl") { "n_cmpl" } else { "n" };
-        let mut asked =
-            Asked { is_completion, choices_per_prompt: field(&request, choices_key), ..Asked::default() };
+        let choices_per_prompt = requested_count(&field(&request, choices_key)).unwrap_or_default();
+        let mut asked = Asked { is_completion, choices_per_prompt, ..Asked::default() };
         // Servers also take `1` and `"yes"` for true.
         let is_stream = request
             .iter()
@@ -142,6 +142,13 @@ impl Units {
             servers.insert(model, server);
         }
     }
+}
+
+/// A count in a request, as lenient servers read it: `4`, `4.0`, `4e0` and `"4"` are the same. `None` unless it is positive.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the cast saturates")]
+pub(crate) fn requested_count(value: &serde_json::Value) -> Option<u64> {
+    let number = value.as_f64().or_else(|| value.as_str()?.trim().parse().ok())?;
+    (number >= 1.0).then_some(number as u64)
 }
 
 /// An array with a number is one prompt, made of tokens and strings.
@@ -233,6 +240,15 @@ mod tests {
             [r#"{"prompt": ["a", "b"], "stream": true}"#, r#"{"prompt": [1, "a"]}"#, r#"{"prompt": ["a"]}"#]
         {
             assert!(!is_refused("/v1/completions", counted), "{counted}");
+        }
+    }
+
+    #[test]
+    fn every_spelling_of_the_number_of_choices_counts() {
+        let units = super::super::for_test(&["prompt_tokens"]).0;
+        for body in [r#"{"n": 4}"#, r#"{"n": 4.0}"#, r#"{"n": 1, "n_cmpl": 4.5}"#] {
+            let asked = units.ask_for_usage(Route::Completions, body.as_bytes(), false).unwrap();
+            assert_eq!(asked.choices_per_prompt, 4, "{body}");
         }
     }
 
