@@ -38,6 +38,7 @@ async fn the_owner_sees_the_paths_that_customers_get_for_nothing() {
     let unreported = "for query in a b report c; do api /function/app/sometimes?$query; done
                       api /function/app/malformed -d text
                       muster result $(muster invoke app --path /job --async) --wait";
+    run_as(&scene, ANN, "api /function/app/").await.unwrap();
     for line in [healthy, unreported] {
         run_as(&scene, NINA, line).await.unwrap();
     }
@@ -46,12 +47,13 @@ async fn the_owner_sees_the_paths_that_customers_get_for_nothing() {
         let problems = scene.client(node, NINA).unwrap().cluster_status().await.unwrap().problems;
         assert!(problems.iter().all(|problem| problem.code != "units_unreported"), "{problems:?}");
     }
-    let shown = [Until("ann status | grep '3 for ./sometimes'"), Until("ann logs app | grep '1 for ./job'")];
+    let shown =
+        [Until("ann status | grep '3 for ./sometimes'"), Until("ann logs app 2>&1 | grep '1 for ./job'")];
     scene.perform(&shown).await.unwrap();
 
     scene.perform(&[Deploy(LIMITED, "--wait")]).await.unwrap();
     scene.await_no_problem(ANN).await.unwrap();
-    run_as(&scene, ANN, "api /function/app/own").await.unwrap();
+    run_as(&scene, ANN, "api /function/app/own -d text").await.unwrap();
     run_as(&scene, NINA, "api /function/app/tokenize -d text; api /function/app/sometimes").await.unwrap();
     is_listed(&scene, "1 for `/sometimes`").await.unwrap();
 }

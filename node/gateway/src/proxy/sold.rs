@@ -74,7 +74,8 @@ impl SoldRequest {
         let is_manager = billing.caller().is_some_and(|caller| state.allows(caller, Action::Manage, name));
         let allowed = current.spec.traffic.allowed_paths.as_ref();
         let is_open = allowed.is_none_or(|paths| paths.covers(&self.path));
-        let is_trial = is_open && now < current.created_at + TRIAL;
+        // `muster up` itself sends a GET.
+        let is_trial = is_open && !self.is_get && now < current.created_at + TRIAL;
         let is_gift = allowed.is_some() && ends_in(&self.path, FREE_IF_ALLOWED);
         if is_gift || (is_manager && !is_trial) {
             return;
