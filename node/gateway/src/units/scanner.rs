@@ -6,7 +6,7 @@
 /// The longest value of a field that is read.
 const FIELD_MAX_BYTES: usize = 16 * 1024;
 /// The fields at the top level that belong to a report. Those after the first two are llama.cpp's and Ollama's.
-const FIELDS: [&str; 8] = [
+const FIELDS: [&str; 9] = [
     "usage",
     "index",
     "timings",
@@ -14,12 +14,13 @@ const FIELDS: [&str; 8] = [
     "tokens_evaluated",
     "tokens_predicted",
     "prompt_eval_count",
+    "prompt_eval_cached_count",
     "eval_count",
 ];
 /// The depth of the fields of a choice: `{"choices": [{`.
 const CHOICE_DEPTH: u64 = 3;
 /// Only this much of a string is kept, which is enough to recognize each [`Key`].
-const WORD_MAX_BYTES: usize = 20;
+const WORD_MAX_BYTES: usize = 28;
 const DATA: &[u8] = b"data:";
 
 /// One JSON value at the top level: a whole body, a line of it, the data of an event, or an element if that is an array.

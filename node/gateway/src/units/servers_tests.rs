@@ -110,6 +110,7 @@ fn every_format_reaches_the_declared_units() {
         (events(&[MESSAGE_START, MESSAGE]), 36),
         (events(&[&vllm_token(0, 1), &vllm_token(0, 5)]), 0),
         (format!("{OLLAMA_TOKEN}\n{OLLAMA_END}\n"), 0),
+        (OLLAMA_END.replace(r#""done":true"#, r#""prompt_eval_cached_count":36"#), 36),
     ] {
         for header in [None, Some(LLAMA_CPP)] {
             let check =
@@ -126,9 +127,13 @@ fn every_format_reaches_the_declared_units() {
 fn no_token_is_charged_twice() {
     let anthropic = r#"{"usage":{"input_tokens":1,"cache_creation_input_tokens":10,"cache_read_input_tokens":100,"output_tokens":9,"output_tokens_details":{"thinking_tokens":7}}}"#;
     let translated = r#"{"usage":{"prompt_tokens":111,"cache_read_input_tokens":100,"prompt_tokens_details":{"cached_tokens":100},"completion_tokens":9,"completion_tokens_details":{"reasoning_tokens":7}}}"#;
+    let apart = r#"{"usage":{"prompt_tokens":10,"completion_tokens":20,"total_tokens":330,"completion_tokens_details":{"reasoning_tokens":300}}}"#;
     for (units, stated, body, expected) in [
         (TWO, "", anthropic, &[111, 9][..]),
         (TWO, "", translated, &[111, 9]),
+        (TWO, "", apart, &[10, 320]),
+        (FOUR, "", apart, &[10, 20, 0, 300]),
+        (&["total_tokens"], "", apart, &[330]),
         (FOUR, "", anthropic, &[11, 2, 100, 7]),
         (FOUR, "", translated, &[11, 2, 100, 7]),
         (&["input_tokens", "cache_read_input_tokens", "cached_tokens"], "", anthropic, &[11, 100, 0]),

@@ -36,6 +36,7 @@ const PLACES: [&[&str]; 7] = [
         "usage.input_tokens_details.cached_tokens",
         "prompt_progress.cache",
         "timings.cache_n",
+        "prompt_eval_cached_count",
     ],
     &["usage.cache_read_input_tokens"],
     &["usage.cache_creation_input_tokens"],
@@ -158,14 +159,19 @@ impl TokenReports {
             part_name: "cached_tokens",
             part: read.or(tokens[CACHED]),
         };
+        // Some servers leave reasoning out of the generated tokens, which only their total shows.
+        let counted = add(tokens[PROMPT], tokens[GENERATED]);
+        let is_reasoning_apart = tokens[TOTAL].is_some() && tokens[TOTAL] == add(counted, tokens[REASONING]);
+        let reasoning_apart = if is_reasoning_apart { tokens[REASONING].unwrap_or(0) } else { 0 };
         let generated = Quantity {
             names: ["completion_tokens", "output_tokens"],
             count: tokens[GENERATED],
-            omitted: unreported,
+            omitted: unreported + reasoning_apart,
             part_name: "reasoning_tokens",
             part: tokens[REASONING],
         };
-        let mut total = tokens[TOTAL].or(add(prompt.count, generated.count));
+        let mut total =
+            tokens[TOTAL].map(|total| total - reasoning_apart).or(add(prompt.count, generated.count));
         for Quantity { mut names, count, omitted, part_name, part } in [prompt, generated] {
             let omitted = (omitted > 0).then_some(omitted);
             total = add(total, omitted);
