@@ -13,7 +13,7 @@ const CALLS_BESIDE: u128 = 1000;
 const TEMPLATE_TOKENS: u64 = 256;
 /// The tokens that are expected of one choice whose request sets no limit.
 const GENERATED_TOKENS: u64 = 8192;
-/// The count of another unit that is expected of an account's first call in a month. Later calls show better what to expect.
+/// The count of another unit that is expected of an account's first call. Later calls show better what to expect.
 const FIRST_COUNT: u64 = 1000;
 
 /// What a request says about the tokens that it needs.
@@ -35,7 +35,7 @@ pub(crate) struct Call<'a> {
     pub(crate) tokens: TokenLimits,
     /// The account's usage of all functions.
     pub(crate) used: &'a Quantities,
-    /// The account's usage of this function.
+    /// The account's usage of this function, in the month before too.
     pub(crate) used_here: &'a Quantities,
 }
 

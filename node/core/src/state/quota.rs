@@ -12,7 +12,7 @@ use crate::plans::{Amount, Decimal, Model, Prices};
 use crate::quota::estimate::{Call, TokenLimits, is_next_free};
 use crate::quota::{Balance, Funds, Limit, Limits, RESERVATIONS_SINCE, Refusal, Subject};
 use crate::statement::Terms;
-use crate::units::{Millis, Timestamp};
+use crate::units::{Millis, Month, Timestamp};
 
 /// The retry delay without credit. Jobs wait as long after a top-up.
 const TOP_UP_DELAY: Millis = Millis::from_secs(10);
@@ -130,8 +130,9 @@ impl ClusterState {
         }
         let Some(owner) = self.owner_of(function) else { return Decimal::ZERO };
         let now = now.max(self.clock);
-        let used = self.recorded(caller, None, now);
-        let used_here = self.recorded(caller, Some(function), now);
+        let used = self.recorded(caller, None, now.month());
+        let mut used_here = self.recorded(caller, Some(function), now.month());
+        used_here.add(&self.recorded(caller, Some(function), Month(now.month().0.saturating_sub(1))));
         let call = Call { function, owner: &owner, spec, tokens, used: &used, used_here: &used_here };
         call.cost(self.prices_of(caller, now))
     }
@@ -151,7 +152,7 @@ impl ClusterState {
         // A budget of zero allows what is free.
         let is_free = || {
             matches!(subject, Subject::Owner(_))
-                || is_next_free(self.prices_of(account, now), &self.recorded(account, None, now))
+                || is_next_free(self.prices_of(account, now), &self.recorded(account, None, now.month()))
         };
         if !left.is_zero() || spent.is_zero() && is_free() {
             return Funds::Left(credit.map_or(left, |credit| credit.min(left)));
@@ -185,10 +186,10 @@ impl ClusterState {
         Some(Balance { spent: charged.minus(refunded), renewed_in: month.next().start().since(now) })
     }
 
-    /// What the ledger has of an account in the month of `now`, for one function or for all.
-    fn recorded(&self, account: &AccountName, function: Option<&FunctionName>, now: Timestamp) -> Quantities {
+    /// What the ledger has of an account in a month, for one function or for all.
+    fn recorded(&self, account: &AccountName, function: Option<&FunctionName>, month: Month) -> Quantities {
         let mut sum = Quantities::default();
-        for ((_, _, period, used, _), quantities) in self.ledger.billable.of(account, now.month()) {
+        for ((_, _, period, used, _), quantities) in self.ledger.billable.of(account, month) {
             let is_chosen = function.is_none() || function == used.as_ref();
             if is_chosen && self.is_in_scope(account, AccountScope::Present, *period) {
                 sum.add(quantities);

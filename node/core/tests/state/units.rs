@@ -215,6 +215,8 @@ fn a_request_reserves_what_it_may_cost() {
         "152",
         "twice the usual count, and a tenth of 1,000"
     );
+    world.apply(world.state.clock.month().next().start().0 + 1, Command::SetPaused { paused: false });
+    assert_eq!(reservation(&world, &["unpriced"], None, 1), "152", "a new month forgets nothing");
 }
 
 #[test]
