@@ -89,10 +89,10 @@ error_codes! {
         "A limit is reached. Callers without a key get this code for all limits of the owner.",
     429 RateLimited "rate_limited" "A limit of requests per second is reached.",
     429 ConcurrencyLimited "concurrency_limited"
-        "A limit of concurrent requests of the account, or of callers without a key, is reached.",
+        "A limit of concurrent requests of the account, or of callers without a key, is reached, or running requests have reserved the rest of a budget.",
     429 FunctionConcurrencyLimited "function_concurrency_limited"
         "The function's `in_flight` limit is reached.",
-    429 BudgetExhausted "budget_exhausted" "The monthly budget is used up.",
+    429 BudgetExhausted "budget_exhausted" "The monthly budget or the prepaid credit is used up.",
     429 BudgetThrottled "budget_throttled"
         "The monthly budget is used up, and one request per second is served.",
     429 TooManyChanges "too_many_changes" "The account's `changes_per_minute` limit is reached.",
