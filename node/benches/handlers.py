@@ -2,8 +2,9 @@
 """Measures requests to the Python and Node templates, and cold starts of these and of the examples with FastAPI and pandas.
 
 Requests: one instance on the node that gets them, compared with the same handler file behind uvicorn (with httptools and uvloop)
-or node:http, and nginx. Cold starts: until the complete response, compared with running the same files with the same interpreter.
-A template then only loads its file and exits, and an example serves a request. The first deployments download dependencies.
+or node:http, and a plain nginx. Cold starts: until the complete response, compared with running the same files with the same
+interpreter. A template then only loads its file and exits, and an example serves a request. The first deployments download
+dependencies.
 """
 
 import argparse
@@ -16,14 +17,14 @@ import time
 from pathlib import Path
 from statistics import median
 
-from support import load, proxies, report
+from support import load, packages, proxies, report
 from support.muster import ROOT, Muster, binary
 from support.scope import Scope, wait_for
 from support.web import answers
 
 TEMPLATES = ["python", "node"]
 EXAMPLES = ["fastapi", "pandas"]
-ROUND_SECONDS = 3
+ROUND_SECONDS = 2
 ASGI = """
 from handler import handle
 async def app(scope, receive, send):
@@ -74,17 +75,17 @@ class Project:
         return f"http://{self.muster.http[self.muster.instances(self.name)[0]['node']]}/function/{self.name}"
 
     def behind_nginx(self, scope: Scope) -> str:
-        port, server = scope.port(), self.folder.parent / "uvicorn"
+        """The same handler in an ordinary server. nginx adds no headers, because parsing them would slow that server down."""
+        port = scope.port()
         arguments = ["-e", NODE_HTTP]
+        env = {}
         if self.name == "python":
-            if not server.exists():
-                pip = [self.interpreter, "-m", "pip", "install", "--quiet", "--target", str(server)]
-                subprocess.run([*pip, "uvicorn", "httptools", "uvloop"], check=True)
-            (server / "asgi.py").write_text(ASGI)
-            arguments = ["-m", "uvicorn", "asgi:app", "--no-access-log", "--lifespan=off", "--port"]
-        scope.start(self.name, [self.interpreter, *arguments, port], cwd=self.folder, env={"PYTHONPATH": server})
+            (scope.dir / "asgi.py").write_text(ASGI)
+            env["PYTHONPATH"] = f"{scope.dir}:{packages.install()}"
+            arguments = ["-m", "uvicorn", "asgi:app", "--no-access-log", "--lifespan=off", "--loop=uvloop", "--http=httptools", "--port"]
+        scope.start(self.name, [self.interpreter, *arguments, port], cwd=self.folder, env=env)
         wait_for("the server responds", lambda: answers(f"127.0.0.1:{port}", "/"))
-        address, _ = proxies.start_nginx(scope, port, os.cpu_count(), account="root")
+        address, _ = proxies.start_nginx(scope, port, os.cpu_count(), adds_headers=False)
         return f"http://{address}/"
 
     def wait_until_cold(self) -> None:
@@ -136,15 +137,15 @@ def responds(port: int) -> bool:
 def requests(project: Project, rounds: int) -> dict[str, dict[str, list[float]]]:
     results = {}
     with Scope() as scope:
-        nginx, key = project.behind_nginx(scope), project.muster.key
+        nginx = project.behind_nginx(scope)
         # The templates have `concurrency = 1`, which lets 31 of 32 connections wait.
         for concurrency, figures in [(1, {"p50_us": 1, "per_second": 32}), (32, {"concurrent_per_second": 32})]:
-            urls = [project.pin(concurrency), nginx]
-            for url in urls if project.name == "node" else []:
+            targets = [(project.pin(concurrency), project.muster.key), (nginx, None)]
+            for url, key in targets if project.name == "node" else []:
                 load.wrk(url, key, 32, 2)  # Node compiles what runs often
             for figure, connections in figures.items():
                 field = figure.removeprefix("concurrent_")
-                pairs = [[load.wrk(url, key, connections, ROUND_SECONDS)[field] for url in urls] for _ in range(rounds)]
+                pairs = [[load.wrk(url, key, connections, ROUND_SECONDS)[field] for url, key in targets] for _ in range(rounds)]
                 ours, theirs = map(list, zip(*pairs, strict=True))
                 ratios = [one / other for one, other in pairs]
                 results[f"{project.name}_{figure}"] = {"muster": ours, "nginx": theirs, "ratio": ratios}

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Measures how fast the Python template finishes jobs that do nothing, on three nodes. The systems alternate.
+"""Measures how soon the Python template starts jobs that do nothing, and how fast it runs them in order. The systems alternate.
 
-finished: jobs per second while a backlog drains, beside Dramatiq and Celery, which it installs with pip.
-start:    the time from sending a job to its start at up to 50 jobs a second, beside the same.
-ordered:  jobs per second with one ordering key, beside the writes of one client, averaged over the nodes that it may use.
-backlog:  jobs per second with a large backlog, beside a tenth of it. Each round has a new cluster.
+start:   the time from sending a job to its start at up to 50 jobs a second, beside Dramatiq and Celery.
+ordered: jobs per second while a backlog with one ordering key drains, beside the writes of one client, averaged over the nodes.
+
+`everyday.py` measures the throughput of jobs.
 """
 
 import argparse
@@ -20,7 +20,7 @@ from support.muster import Muster, binary
 from support.scope import Scope
 from writes import create_accounts
 
-PARTS = ["finished", "start", "ordered", "backlog"]
+PARTS = ["start", "ordered"]
 WARM_UP_JOBS = 300
 # The figure of each system in each round.
 Rounds = dict[str, list[float]]
@@ -35,17 +35,15 @@ def alternate(count: int, systems: Mapping[str, Callable[[], float]]) -> Rounds:
     return rounds
 
 
-def beside_libraries(parts: list[str], rounds: int, jobs: int) -> dict[str, Rounds]:
-    def measure(part: str, queue: Queue) -> float:
-        return queue.drain(jobs) if part == "finished" else median(queue.trickle(100, 0.02))
+def start(rounds: int) -> Rounds:
+    def measure(queue: Queue) -> float:
+        return median(queue.trickle(100, 0.02))
 
     with Scope() as scope:
         queues: dict[str, Queue] = {"muster": MusterQueue(scope), **{name: RedisQueue(scope, name) for name in LIBRARIES}}
         for queue in queues.values():
             queue.drain(WARM_UP_JOBS)
-        return {
-            part: alternate(rounds, {name: partial(measure, part, queue) for name, queue in queues.items()}) for part in parts
-        }
+        return alternate(rounds, {name: partial(measure, queue) for name, queue in queues.items()})
 
 
 def writes_of_one_client(cluster: Muster) -> float:
@@ -63,32 +61,20 @@ def ordered(rounds: int, jobs: int) -> Rounds:
         return alternate(rounds, {"muster": lambda: queue.drain(jobs), "writes": lambda: writes_of_one_client(queue.cluster)})
 
 
-def backlog(rounds: int, jobs: int) -> Rounds:
-    def drain(count: int) -> float:
-        with Scope() as scope:
-            queue = MusterQueue(scope)
-            queue.drain(WARM_UP_JOBS)
-            return queue.drain(count)
-
-    return alternate(rounds, {"muster": partial(drain, jobs), "tenth": partial(drain, jobs // 10)})
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--jobs", type=int, default=3_000, help="the backlog of `finished` and `ordered`")
-    parser.add_argument("--backlog", type=int, default=100_000, help="the large backlog")
+    parser.add_argument("--jobs", type=int, default=1_000, help="the backlog of `ordered`")
     arguments = parser.parse_args()
-    if arguments.rounds < 1 or min(arguments.jobs, arguments.backlog) < 10:
+    if arguments.rounds < 1 or arguments.jobs < 10:
         parser.error("there must be at least one round and 10 jobs")
     run = report.Run("jobs", arguments)
-    compared = [part for part in arguments.only if part in ("finished", "start")]
-    results = beside_libraries(compared, arguments.rounds, arguments.jobs) if compared else {}
+    results = {}
+    if "start" in arguments.only:
+        results["start"] = start(arguments.rounds)
     if "ordered" in arguments.only:
         results["ordered"] = ordered(arguments.rounds, arguments.jobs)
-    if "backlog" in arguments.only:
-        results["backlog"] = backlog(arguments.rounds, arguments.backlog)
     rows = []
     for part, rounds in results.items():
         for name, figures in rounds.items():

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the published benchmarks, and writes benchmarks.md and the measured part of cluster-size.md.
+"""Runs the published benchmarks, and writes benchmarks.md and the measured parts of the README and of cluster-size.md.
 
 It measures the binaries of a release. Unless MUSTER_BIN_DIR names their directory, it builds them with
 `deploy/build.sh ARCH -p faulty -p muster-bench -p alpha`. The comparisons need Debian's packages nginx-light,
@@ -21,7 +21,7 @@ import time
 from pathlib import Path
 
 from cold_start import IMAGE
-from pages import benchmarks, cluster_size
+from pages import benchmarks, cluster_size, readme
 from pages.questions import BENCHMARKS, COSTS, WEIGHTS, Benchmark
 from pages.rows import Json
 from support import docker, proxies, report
@@ -62,17 +62,23 @@ def measure(benchmark: Benchmark, smoke: bool) -> Json | None:
     return json.loads(script.stdout.splitlines()[-1]) if script.returncode == 0 else None
 
 
+def write_pages(output: Path, figures: dict[str, benchmarks.Figures]) -> None:
+    benchmarks.write(output, figures)
+    page = readme.with_figures((ROOT / "README.md").read_text(), figures)
+    ((ROOT if output.resolve() == DOCS else output) / "README.md").write_text(page)
+
+
 def renew(selected: list[Benchmark], output: Path, smoke: bool) -> bool:
     """Returns whether every benchmark has run and passed."""
     figures, failed, skipped = benchmarks.read(output), [], []
-    benchmarks.write(output, figures)
+    write_pages(output, figures)
     for benchmark in selected:
         if missing := [describe(need) for need in benchmark.needs if not is_available(need)]:
             skipped.append(f"{benchmark.command} needs {', '.join(missing)}")
         elif record := measure(benchmark, smoke):
             new = benchmarks.Figures.of(benchmark, record, build=binary("muster").parent.name)
             figures = {command: old for command, old in figures.items() if old.is_comparable(new)} | {benchmark.command: new}
-            benchmarks.write(output, figures)
+            write_pages(output, figures)
             if benchmark == COSTS:
                 page = (DOCS / "cluster-size.md").read_text()
                 (output / "cluster-size.md").write_text(cluster_size.with_costs(page, record))

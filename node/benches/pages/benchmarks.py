@@ -29,9 +29,9 @@ COMMANDS = """\
     python3 node/benches/run.py                         # builds the binaries of a release, and runs every benchmark
     python3 node/benches/run.py --only writes failover  # runs the commands that contain one of these texts
     python3 node/benches/run.py --only                  # only writes this page"""
-REPEATING = """`run.py` writes this page after each command, and drops the figures of any other machine or kind of build. With `--output`,
-    it writes to another directory. `run.py --help` lists what the comparisons need. The scripts take built binaries from
-    `MUSTER_BIN_DIR`, and some install libraries with pip."""
+REPEATING = """`run.py` writes this page and the README's table after each command, and drops the figures of any other machine or kind
+    of build. With `--output`, it writes to another directory. `run.py --help` lists what the comparisons need. The scripts take built
+    binaries from `MUSTER_BIN_DIR`, and some install libraries with pip, into `target` or `BENCH_CACHE`."""
 OTHERS = """`compare.py OTHER/muster-node` compares two builds in alternating rounds, and `replay.py` measures
     [scaling](scaling-policies.md) with real arrivals. `calls.py`, `fairness.py`, `growth.py`, `launches.py`, `memory.py` and
     `cargo bench -p muster-bench --bench billing` or `placements` measure more than this page shows."""
@@ -98,7 +98,7 @@ def section(question: Question, measured: Mapping[Benchmark, Figures]) -> Iterat
     yield f"## {question.title}"
     if rows := [row for benchmark in question.benchmarks if benchmark in measured for row in measured[benchmark].rows]:
         yield figures_table(rows)
-    yield paragraph(question.method)
+    yield from map(paragraph, question.method.split("\n\n"))
     yield "\n".join(f"    {each.command}{'' if each in measured else '  # not measured'}" for each in question.benchmarks)
 
 

@@ -1,10 +1,7 @@
 """The measured costs on the page about cluster size, and what follows from them."""
 
 from .benchmarks import Json
-from .markdown import number, paragraph, size, table
-
-BEGIN = "<!-- begin: written by node/benches/run.py -->"
-END = "<!-- end -->"
+from .markdown import between_marks, number, paragraph, size, table
 
 # The limits of the replicated state, and the ledger of 1,000 functions that are used in every hour for 35 days.
 LARGE_STATE = {"function": 100_000, "account": 100_000, "ledger row": 1_000 * 24 * 35}
@@ -14,10 +11,7 @@ ENTRIES_PER_HOST_SECOND = 10
 
 
 def with_costs(page: str, record: Json) -> str:
-    """Replaces the text between the marks."""
-    before, rest = page.split(BEGIN)
-    _, after = rest.split(END)
-    return f"{before}{BEGIN}\n\n{costs(record)}\n\n{END}{after}"
+    return between_marks(page, costs(record))
 
 
 def costs(record: Json) -> str:

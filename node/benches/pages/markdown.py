@@ -5,6 +5,15 @@ import textwrap
 from collections.abc import Iterable, Sequence
 
 WIDTH = 120
+BEGIN = "<!-- begin: written by node/benches/run.py -->"
+END = "<!-- end -->"
+
+
+def between_marks(page: str, text: str) -> str:
+    """Replaces the generated part of a page."""
+    before, rest = page.split(BEGIN)
+    _, after = rest.split(END)
+    return f"{before}{BEGIN}\n\n{text}\n\n{END}{after}"
 
 
 def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:

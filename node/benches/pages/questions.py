@@ -31,12 +31,33 @@ WEIGHTS = "runtime/examples/models/weights"
 SLEEP = ("sandbox", "node", "java", "swapon", "alpha")
 BROKERS = {"mqtt": ("mosquitto",), "nats": ("nats-server",), "redis": ("redis-server",), "amqp": ("rabbitmq-server",), "kafka": ()}
 COSTS = Benchmark("costs.py --seconds 15", "--functions 5000 --accounts 5000 --rows 20000 --seconds 1", ("ss",), rows.idle_memory)
+EVERYDAY = Benchmark("everyday.py", f"{QUICK} --jobs 100", ("sandbox", "nginx", "wrk", "redis-server", "etcd"), rows.everyday)
+BROWSERS = Benchmark("browsers.py --seconds 3", QUICK, ("nginx", "traefik", "caddy", "wrk", "h2load"), rows.browsers)
+COLD_SANDBOX = Benchmark("cold_start.py --engine sandbox --trials 15", "--trials 1", ("sandbox",), rows.cold_start)
+FAILOVER = Benchmark(
+    "failover.py --trials 9 --planned-trials 3 --etcd-trials 3", "--trials 1 --planned-trials 1 --etcd-trials 1", ("etcd",), rows.failover
+)
 
 QUESTIONS = (
     Question(
+        "How fast is everyday work?",
+        """The nodes have their default settings, and functions run in sandboxes. The Python template is unchanged, so it may scale
+        out. uvicorn serves the same handler in one process, with uvloop and httptools. The GETs go to one instance of a stock nginx
+        with `concurrency = 1000`. Requests enter at the node of the first instance. In both comparisons, nginx is a plain proxy that
+        keeps its connections open, logs nothing and adds no headers.
+
+        A round of jobs has 3,000 of 200 bytes for the same handler, and lasts from the first send until the last result is kept.
+        Eight threads share one Python client, or one call of `map(jobs=True)` sends the jobs and also fetches their results. Dramatiq
+        1.18 has eight sending threads in both rows and its default workers, which are busy until a round begins.
+        It keeps jobs and results in one Redis server with
+        `appendfsync always`, so that they survive a power failure, as in Muster. By default Redis does not sync each write, and is
+        faster. Every result is checked. The [writes](#how-fast-are-writes) go to the leader.""",
+        [EVERYDAY],
+    ),
+    Question(
         "How fast is a warm request?",
         """The function is a stock nginx with 32 connections, and the nodes have their default settings. The download comes from a
-        Rust function. The comparison is the better of nginx and HAProxy as a plain proxy that adds the same headers in front of the
+        Rust function. The comparison is the better of nginx and HAProxy as a proxy that adds the same headers in front of the
         same instance, with a worker for each core, persistent connections to the instance and no access log.
         Muster also authenticates, authorizes, limits concurrency and records usage.""",
         [
@@ -54,7 +75,7 @@ QUESTIONS = (
         same headers as Muster, and the other two their own. HTTP/2 has 32 connections with one request at a time and 1.3 kB of
         headers. The upload includes its TLS handshake, and passes a relay that delays it without limiting its rate. The script has
         20 kB and a precompressed copy; Caddy serves it as a file, and Muster's CPU time includes the site's instances.""",
-        [Benchmark("browsers.py --seconds 3", QUICK, ("nginx", "traefik", "caddy", "wrk", "h2load"), rows.browsers)],
+        [BROWSERS],
     ),
     Question(
         "How fast is a warm request in a sandbox?",
@@ -76,8 +97,8 @@ QUESTIONS = (
     ),
     Question(
         "How fast are Python and Node handlers?",
-        """One instance of a template of `muster new` runs in a sandbox. Rounds last 3 s. Rates have 32 connections, first with the
-        template's `concurrency` of 1. The comparison is the same handler file in an ordinary server behind nginx: one process
+        """One instance of a template of `muster new` runs in a sandbox. Rounds last 2 s. Rates have 32 connections, first with the
+        template's `concurrency` of 1. The comparison is the same handler file in an ordinary server behind a plain nginx: one process
         outside of a sandbox, without an access log. uvicorn has uvloop and httptools.""",
         [Benchmark("handlers.py --rounds 5 --trials 0 --only python node", "--only node --rounds 1", HANDLERS, rows.handlers)],
     ),
@@ -102,7 +123,7 @@ QUESTIONS = (
         every millisecond. Docker alone is used through its API and, as in Muster, joins a prepared network namespace.""",
         [
             Benchmark("cold_start.py --engine process --trials 15", "--trials 1", (), rows.cold_start),
-            Benchmark("cold_start.py --engine sandbox --trials 15", "--trials 1", ("sandbox",), rows.cold_start),
+            COLD_SANDBOX,
             Benchmark("cold_start.py --engine docker --trials 7", "--trials 1", ("docker",), rows.cold_start),
             Benchmark("launch_rate.py", "--functions 24 --rounds 1", ("sandbox",), rows.launch_rate),
         ],
@@ -149,21 +170,14 @@ QUESTIONS = (
     ),
     Question(
         "How fast do jobs run?",
-        """The jobs have 200 bytes and do nothing. They run with the Python template's settings, a longer timeout and the `process`
-        engine. Running workers drain a backlog of 3,000, or of 1,000 with an ordering key. Dramatiq 1.18 and Celery 5.5 have their
-        default concurrency, acknowledge after the job and keep no results, each on one Redis server with `appendfsync always`. That
-        makes a job survive a power failure, as in Muster. By default Redis does not sync each write, and is faster. The
-        time to the start is measured at up to 50 jobs a second, where Dramatiq's workers poll. The writes are the mean over the three
-        nodes.""",
+        """Their throughput is [above](#how-fast-is-everyday-work). Here the jobs have 200 bytes and do nothing. They run with the
+        Python template's settings, a longer timeout and the `process` engine. Dramatiq 1.18 and Celery 5.5 have their default
+        concurrency, acknowledge after the job and keep no results, each on one Redis server with `appendfsync always`. The time to the
+        start is measured at up to 50 jobs a second, where Dramatiq's workers poll. The jobs with an ordering key are a backlog of
+        1,000, whose sending is not timed. The writes are the mean over the three nodes.""",
         [
-            Benchmark("jobs.py --only finished start --rounds 5", "--rounds 1 --jobs 100", ("redis-server",), rows.jobs),
-            Benchmark(
-                "jobs.py --only ordered backlog --rounds 3 --jobs 1000",
-                "--rounds 1 --jobs 100 --backlog 500",
-                (),
-                rows.jobs,
-                is_charted=False,
-            ),
+            Benchmark("jobs.py --only start --rounds 5", "--rounds 1", ("redis-server",), rows.jobs),
+            Benchmark("jobs.py --only ordered --rounds 3", "--rounds 1 --jobs 100", (), rows.jobs, is_charted=False),
         ],
     ),
     Question(
@@ -180,10 +194,10 @@ QUESTIONS = (
         "How fast are writes?",
         """Each client sets an account's limits in a closed loop, over its own HTTP/1.1 connection and with a key. etcd has three members
         with default settings, without authentication or TLS. Its clients put values of about the same size over gRPC, and share one or
-        four connections per member, as one or four programs with etcd's own client would. A single client writes to the leader. More
+        four connections per member, as one or four programs with etcd's own client would. The
         clients write to the leader or to all nodes, and each system's fastest layout counts. Revocations are slower, because they wait
         for every node.""",
-        [Benchmark("writes.py --rounds 5 --seconds 3 --clients 1,256", QUICK, ("etcd",), rows.writes)],
+        [Benchmark("writes.py --rounds 5 --seconds 3 --clients 256", QUICK, ("etcd",), rows.writes)],
     ),
     Question(
         "How long does it take to recover from a failure?",
@@ -192,12 +206,7 @@ QUESTIONS = (
         etcd gets these writes through its JSON gateway. A replacement lasts from killing a node until the function has all its instances again.
         After a reboot, one host loads instances that each need 3 s of CPU time. Their sum, divided by the cores, is the least possible.""",
         [
-            Benchmark(
-                "failover.py --trials 9 --planned-trials 3 --etcd-trials 3",
-                "--trials 1 --planned-trials 1 --etcd-trials 1",
-                ("etcd",),
-                rows.failover,
-            ),
+            FAILOVER,
             Benchmark("replacement.py --trials 3", "--trials 1", (), rows.replacement),
             Benchmark("mass_start.py", "--functions 3 --cpu-seconds 0.2", ("sandbox",), rows.mass_start, is_charted=False),
         ],

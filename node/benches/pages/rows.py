@@ -48,6 +48,12 @@ def beside_proxy(title: str, rounds: Rounds, measure: str, unit: str) -> Row:
     return beside(title, unit, series(rounds, LOCAL, measure), proxy, series(rounds, proxy, measure))
 
 
+def everyday(results: Json) -> Iterator[Row]:
+    for result in results.values():
+        ours = [figures["per_second"] for figures in result["ours"]]
+        yield beside(result["title"], "/s", ours, result["peer"], result["theirs"])
+
+
 def warm_path(engine: str) -> Rows:
     def rows(results: Json) -> Iterator[Row]:
         for name, rounds in results.items():
@@ -96,19 +102,15 @@ def forwarding(results: Json) -> Iterator[Row]:
 def writes(results: Json) -> Iterator[Row]:
     for clients, result in results.items():
         ours, etcd = ([each["per_second"] for each in result["rounds"][name]] for name in ("muster", "etcd"))
-        title = "Writes, 1 client" if clients == "1" else f"Writes, {clients} clients"
-        yield beside(title, "/s", ours, f"etcd {result['etcd_version']}", etcd)
-        if clients != "1":
-            yield Row("… fastest through", result["rounds"]["muster"][0]["layout"], "etcd", result["rounds"]["etcd"][0]["layout"])
+        yield beside(f"Writes, {clients} clients", "/s", ours, f"etcd {result['etcd_version']}", etcd)
+        yield Row("… fastest through", result["rounds"]["muster"][0]["layout"], "etcd", result["rounds"]["etcd"][0]["layout"])
 
 
 def jobs(results: Json) -> Iterator[Row]:
-    names = {"dramatiq": "Dramatiq", "celery": "Celery", "writes": "writes of 1 client", "tenth": "a backlog of 10,000"}
+    names = {"dramatiq": "Dramatiq", "celery": "Celery", "writes": "writes of 1 client"}
     titles = {
-        "finished": ("Finished jobs, Python template", "/s"),
         "start": ("From sending a job to its start, p50", " ms"),
         "ordered": ("Finished jobs with one ordering key", "/s"),
-        "backlog": ("Finished jobs of a backlog of 100,000", "/s"),
     }
     for part, rounds in results.items():
         for name, theirs in rounds.items():
@@ -138,7 +140,7 @@ def handlers(results: Json) -> Iterator[Row]:
     for language, server in (("Python", "uvicorn"), ("Node", "`node:http`")):
         for title, figure, unit in (
             ("p50, 1 connection", "p50_us", " µs"),
-            ("32 connections", "per_second", "/s"),
+            ("one instance", "per_second", "/s"),
             ("`concurrency = 32`", "concurrent_per_second", "/s"),
         ):
             if found := results["requests"].get(f"{language.lower()}_{figure}"):

@@ -1,1 +1,1 @@
-"""The job queues that `jobs.py` compares."""
+"""The job queues that `jobs.py` and `everyday.py` compare."""

@@ -1,47 +1,50 @@
 """Muster, Dramatiq and Celery behind one interface, each with the job of `handler.py`."""
 
 import abc
-import asyncio
 import fcntl
 import os
 import re
-import runpy
 import shutil
 import subprocess
-import sys
 import time
 from pathlib import Path
 
 from support.muster import Muster, binary
-from support.scope import Scope, is_free, wait_for
+from support.scope import Scope, wait_for
+
+from . import worker
 
 HANDLER = Path(__file__).with_name("handler.py")
 # A line of the handler's log.
 LINE_BYTES = 42
 BODY_BYTES = 200
-CONNECTIONS = 96
-DRAIN_SECS = 1800
-PACKAGES = ["dramatiq[redis]==1.18.0", "celery[redis]==5.5.3", "hiredis"]
-# For each library, its application and the arguments of its worker. Both acknowledge a job after it has run.
+DRAIN_SECS = 600
+# The application of each library. Both acknowledge a job after it has run.
 LIBRARIES = {
-    "dramatiq": (
-        """
-import dramatiq, handler
+    "dramatiq": """
+import dramatiq
 from dramatiq.brokers.redis import RedisBroker
 dramatiq.set_broker(RedisBroker(url="{url}"))
-send = dramatiq.actor(handler.handle).send
+send = dramatiq.actor(handle).send
 """,
-        ["tasks"],
-    ),
-    "celery": (
-        """
-import celery, handler
+    "celery": """
+import celery
 app = celery.Celery(broker="{url}")
-send = app.task(handler.handle, acks_late=True).delay
+send = app.task(handle, acks_late=True).delay
 """,
-        ["--app", "tasks", "worker"],
-    ),
 }
+
+
+def wait_until_idle(cluster: Muster) -> None:
+    """Waits until the leader has committed the success of every job."""
+    leader = cluster.api(cluster.leader())
+
+    def is_idle() -> bool:
+        metrics = leader.call("GET", "/metrics")[2]
+        return len(re.findall(rb"(?m)^muster_calls_(?:waiting|running|dead) 0$", metrics)) == 3
+
+    wait_for("all jobs have succeeded", is_idle, every=0.005)
+    leader.close()
 
 
 def body() -> str:
@@ -57,10 +60,6 @@ class Queue(abc.ABC):
     def send(self) -> None:
         """Returns once the job is durable."""
 
-    def fill(self, count: int) -> None:
-        for _ in range(count):
-            self.send()
-
     def wait(self, count: int) -> None:
         wait_for(f"{count} jobs have run", lambda: self.log.stat().st_size >= count * LINE_BYTES, DRAIN_SECS, 0.01)
 
@@ -68,7 +67,8 @@ class Queue(abc.ABC):
         """Builds a backlog while the workers are blocked, and returns how many of its jobs they then finish per second."""
         with self.log.open("w") as gate:
             fcntl.flock(gate, fcntl.LOCK_EX)
-            self.fill(count)
+            for _ in range(count):
+                self.send()
             began = time.monotonic()
         self.wait(count)
         seconds = time.monotonic() - began
@@ -98,7 +98,7 @@ class MusterQueue(Queue):
     def __init__(self, scope: Scope, is_ordered: bool = False) -> None:
         super().__init__(scope.dir / "muster.jobs")
         self.cluster = Muster(scope).start()
-        self.headers = f"Authorization: Bearer {self.cluster.key}\r\n" + ("Ordering-Key: k\r\n" if is_ordered else "")
+        self.headers = {"Ordering-Key": "k"} if is_ordered else {}
         self.nodes = [self.cluster.api(node) for node in self.cluster.ids]
         env = {**os.environ, "MUSTER_URL": f"http://{self.cluster.http[1]}", "MUSTER_KEY": str(self.cluster.key)}
         subprocess.check_output([binary("muster"), "new", "job", "--lang", "python"], cwd=scope.dir)
@@ -110,27 +110,9 @@ class MusterQueue(Queue):
 
     def send(self) -> None:
         self.nodes.append(self.nodes.pop(0))
-        self.nodes[0].json("POST", "/async-function/job", body())
-
-    def fill(self, count: int) -> None:
-        jobs = iter(range(count))
-        head = f"POST /async-function/job HTTP/1.1\r\nHost: localhost\r\n{self.headers}Content-Length: {BODY_BYTES}\r\n\r\n"
-
-        async def client(address: str) -> None:
-            reader, writer = await asyncio.open_connection(*address.split(":"))
-            for _ in jobs:
-                writer.write((head + body()).encode())
-                response = await reader.readuntil(b"\r\n\r\n")
-                length = re.search(rb"(?i)content-length: (\d+)", response)
-                response += await reader.readexactly(int(length[1]) if length else 0)
-                if not response.startswith(b"HTTP/1.1 202"):
-                    raise RuntimeError(f"a job was refused: {response!r}")
-            writer.close()
-
-        async def clients() -> None:
-            await asyncio.gather(*map(client, [*self.cluster.http.values()] * (CONNECTIONS // len(self.nodes))))
-
-        asyncio.run(clients())
+        status, _, response = self.nodes[0].call("POST", "/async-function/job", body(), self.headers)
+        if status != 202:
+            raise RuntimeError(f"a job was refused with {status}: {response!r}")
 
     def wait(self, count: int) -> None:
         """Also waits until the results are committed."""
@@ -138,33 +120,13 @@ class MusterQueue(Queue):
         # They may have been idle for longer than the nodes allow.
         for node in self.nodes:
             node.close()
-
-        def is_empty() -> bool:
-            metrics = self.nodes[0].call("GET", "/metrics")[2]
-            return len(re.findall(rb"(?m)^muster_calls_(?:waiting|running|dead) 0$", metrics)) == 3
-
-        wait_for("all jobs have succeeded", is_empty, every=0.005)
+        wait_until_idle(self.cluster)
 
 
 class RedisQueue(Queue):
-    """A library's worker with its default concurrency, on one Redis server that syncs each write."""
-
     def __init__(self, scope: Scope, library: str) -> None:
         super().__init__(scope.dir / f"{library}.jobs")
-        packages, directory, port = scope.dir / "packages", scope.dir / library, scope.port()
-        if not packages.exists():
-            subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", "--target", packages, *PACKAGES], check=True)
-            shutil.copy(HANDLER, packages)
-            sys.path.insert(0, str(packages))
-        directory.mkdir()
-        durable = ["--dir", directory, "--save", "", "--appendonly", "yes", "--appendfsync", "always"]
-        scope.start(f"{library}-redis", ["redis-server", "--bind", "127.0.0.1", "--port", port, *durable])
-        wait_for("Redis listens", lambda: not is_free(port))
-        application, arguments = LIBRARIES[library]
-        (directory / "tasks.py").write_text(application.format(url=f"redis://127.0.0.1:{port}"))
-        env = {**os.environ, "PYTHONPATH": packages, "JOB_LOG": self.log}
-        scope.start(library, [sys.executable, "-m", library, *arguments], cwd=directory, env=env)
-        self.enqueue = runpy.run_path(str(directory / "tasks.py"))["send"]
+        self.enqueue = worker.start(scope, library, LIBRARIES[library], HANDLER, JOB_LOG=str(self.log))["send"]
 
     def send(self) -> None:
         self.enqueue(body())

@@ -11,9 +11,9 @@ from . import report
 UNITS = {"us": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0}
 
 
-def closed_loop(program, system, cluster, clients, seconds, key_file=None, size=None, only_leader=False, channels=None):
+def closed_loop(program, system, cluster, clients, seconds, key_file=None, size=None, only_leader=False, channels=None, warm_up_secs=1):
     """Runs `load`, whose clients each send the next write after the response to the last one."""
-    command = [program, "--system", system, "--connections", clients, "--seconds", seconds]
+    command = [program, "--system", system, "--connections", clients, "--seconds", seconds, "--warmup-seconds", warm_up_secs]
     command += ["--targets", cluster.http[cluster.leader()] if only_leader else ",".join(cluster.http.values())]
     if channels:
         command += ["--channels", channels]

@@ -86,7 +86,7 @@ class WarmFunction:
     def all_routes(self, scope: Scope) -> dict[str, Route]:
         """Starts the proxies."""
         routes = self.through_muster()
-        host, port = wait_for("the node has logged the address", self._address).split(":")
+        host, port = self.address().split(":")
         for name, start in ((NGINX, start_nginx), (HAPROXY, start_haproxy)):
             address, pids = start(scope, port, WORKERS, host=host, account=self.name if self.key else None)
             routes[name] = Route(address, pids, self.path, self.key)
@@ -94,9 +94,12 @@ class WarmFunction:
 
     def with_two_hops(self, scope: Scope) -> dict[str, Route]:
         """Starts two nginx, one behind the other."""
-        instance = wait_for("the node has logged the address", self._address)
-        address, pids = start_nginx_pair(scope, instance, WORKERS, self.name)
+        address, pids = start_nginx_pair(scope, self.address(), WORKERS, self.name)
         return comparable(self.through_muster() | {NGINX: Route(address, pids, self.path, self.key)})
+
+    def address(self) -> str:
+        """Where the instance listens, which the API does not tell."""
+        return str(wait_for("the node has logged the address", self._logged_address))
 
     def _create_caller(self) -> str:
         admin, account = self.muster.api(1), f"/v1/accounts/{self.name}"
@@ -104,8 +107,7 @@ class WarmFunction:
         admin.json("PUT", f"{account}/grants/{self.name}", {"actions": ["invoke"]})
         return str(admin.json("POST", f"{account}/keys")["key"])
 
-    def _address(self) -> str | None:
-        """Where the instance listens, which the API does not tell."""
+    def _logged_address(self) -> str | None:
         log = (self.muster.dir / f"node{self.host}.log").read_text()
         found = re.search(rf"serving.*{self.instance}.*addr\W+([\d.]+:\d+)", log)
         return found[1] if found else None

@@ -13,9 +13,9 @@ class Http:
         self.address, self.key, self.timeout = address, key, timeout
         self.connection = None
 
-    def call(self, method, path, body=None):
+    def call(self, method, path, body=None, headers=()):
         payload = None if body is None else (body if isinstance(body, bytes) else json.dumps(body).encode())
-        headers = {"Content-Type": "application/json"} if payload else {}
+        headers = dict(headers) | ({"Content-Type": "application/json"} if payload else {})
         if self.key:
             headers["Authorization"] = f"Bearer {self.key}"
         if self.connection is None:
