@@ -8,6 +8,7 @@ extern crate muster_testing;
 mod access;
 mod agreement;
 mod backups;
+mod batches;
 mod billing;
 mod blobs;
 mod calls;

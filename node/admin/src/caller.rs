@@ -230,7 +230,8 @@ impl FromRequestParts<App> for Caller {
             }
             decided => decided,
         }?;
-        if !parts.method.is_safe() {
+        // A viewer changes nothing, but may invoke the functions of its team.
+        if !parts.method.is_safe() && parts.uri.path() != crate::batches::SUBMIT_PATH {
             caller.must_be_developer()?;
         }
         if let Some(account) = &acting {

@@ -11,9 +11,8 @@ use muster_api as api;
 use muster_core::accounts::Right;
 use muster_core::calls::{Call, CallId, Command, WebhookSecret};
 use muster_core::ids::{AccountName, FunctionName};
-use muster_core::rejection::{Rejection, ResourceKind};
 use muster_core::{ClusterState, Command as Any};
-use muster_jobs::{parse_wait, reveal, state_of, status};
+use muster_jobs::{no_invocation, parse_wait, reveal, state_of, status};
 use muster_problem::ApiError;
 use muster_util::random;
 use serde::Deserialize;
@@ -205,7 +204,7 @@ async fn redrive_invocation(
         return Err(ApiError::Conflict(format!("the invocation {id} cannot run: {why}")));
     }
     caller.change(&app, Any::Calls(Command::Redrive { call: id })).await?;
-    let call = app.consensus.with_state(|state| state.calls.get(id)).ok_or_else(|| missing(id))?;
+    let call = app.consensus.with_state(|state| state.calls.get(id)).ok_or_else(|| no_invocation(id))?;
     Ok((StatusCode::ACCEPTED, Json(status(&app.consensus.cluster_state(), id, &call))))
 }
 
@@ -283,9 +282,5 @@ pub(super) async fn find(
     let call = app.consensus.with_state(|state: &ClusterState| {
         state.calls.get(id).filter(|call| state.may_see_call(&caller.account, call))
     });
-    call.map(|call| (id, call)).ok_or_else(|| missing(id))
-}
-
-fn missing(id: CallId) -> ApiError {
-    Rejection::NotFound { kind: ResourceKind::Invocation, name: id.to_string() }.into()
+    call.map(|call| (id, call)).ok_or_else(|| no_invocation(id))
 }

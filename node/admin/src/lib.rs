@@ -12,6 +12,7 @@ mod app_hosts;
 mod applied;
 mod audit;
 mod backup;
+mod batches;
 mod blocking_body;
 mod caller;
 mod calls;
@@ -105,6 +106,7 @@ const ADMIN: &[Resource] = &[
     aliases::routes,
     audit::routes,
     backup::routes,
+    batches::routes,
     calls::routes,
     cluster::routes,
     credit::routes,

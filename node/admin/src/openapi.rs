@@ -75,7 +75,7 @@ pub(super) fn complete_admin(paths: &mut Paths) {
         for change in [put, post, delete, patch].into_iter().flatten() {
             complete_keyed(path, change, &[400, 401, 403, 429, 503], false);
             add_applied_header(change);
-            if path == "/v1/dry-run" || path.contains("/exec") {
+            if path == "/v1/dry-run" || path == super::batches::RESULTS_PATH || path.contains("/exec") {
                 continue;
             }
             let note = "Returns once the change is committed and applied on this node.";
@@ -247,6 +247,7 @@ fn meaning(status: u16, is_invocation: bool) -> &'static str {
         (409, _) => "The request conflicts with the current state, or a limit is reached.",
         (413, _) => "The request's body is too large.",
         (415, _) => "The format of the request's body is not supported.",
+        (422, _) => "An earlier request had the same idempotency key, but another path or body.",
         (429, false) => "There are too many changes, uploads or log readers at the moment.",
         (429, true) => "The queue is full, or a request limit or a budget is reached. The detail names it.",
         (502, _) => "The function broke the connection, sent an invalid response, or keeps failing to start.",

@@ -13,6 +13,7 @@ pub mod view;
 
 mod accounts;
 mod audit;
+mod batches;
 mod cluster;
 mod cluster_status;
 mod corrections;
@@ -57,6 +58,7 @@ mod volumes;
 
 pub use accounts::*;
 pub use audit::*;
+pub use batches::*;
 pub use cluster::*;
 pub use cluster_status::*;
 pub use corrections::*;

@@ -20,13 +20,13 @@ use muster_problem::ApiError;
 
 use crate::{BODY_MAX, CallResponse, Calls, Draft, IdempotentAnswer, delay, slack};
 
-const PREFIX: &str = "/async-function/";
+pub(crate) const PREFIX: &str = "/async-function/";
 const SYNC_PREFIX: &str = "/function/";
 const CALLBACK_URL: HeaderName = HeaderName::from_static("x-callback-url");
 const CALL_ID: HeaderName = HeaderName::from_static("x-call-id");
-const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+pub(crate) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// Calls with the same value run one after the other.
-const ORDERING_KEY: HeaderName = HeaderName::from_static("ordering-key");
+pub(crate) const ORDERING_KEY: HeaderName = HeaderName::from_static("ordering-key");
 /// Marks an answer that was given before.
 const REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
 /// The length that the draft of the IETF's HTTPAPI group recommends as a limit.
@@ -227,7 +227,11 @@ fn as_invocation(head: &mut Parts) -> Result<(), ApiError> {
 }
 
 /// The value of `Idempotency-Key` or `Ordering-Key`.
-fn single_key(headers: &HeaderMap, name: &HeaderName, shown: &str) -> Result<Option<Bytes>, ApiError> {
+pub(crate) fn single_key(
+    headers: &HeaderMap,
+    name: &HeaderName,
+    shown: &str,
+) -> Result<Option<Bytes>, ApiError> {
     let mut keys = headers.get_all(name).iter();
     let Some(key) = keys.next() else { return Ok(None) };
     let invalid = |problem: &str| Err(ApiError::BadRequest(format!("`{shown}`: {problem}")));

@@ -2,6 +2,7 @@
 //!
 //! * `entry` serves `/async-function/…` and idempotent invocations; `publish` delivers the CloudEvents that `events` reads.
 //!   `instance_events` takes those that an instance sends with its key, and `intake` limits those of connectors.
+//! * `batch` passes many requests to `entry` at once, and `batch_results` returns many results.
 //! * `accept` makes a request durable on a majority and returns the id of its call. `delay` reads when it may begin.
 //! * `dispatcher` runs on the leader: it proposes which node runs a waiting call, and gives the calls of lost nodes to others.
 //! * `worker` runs the calls that the state gives to this node. `ending` decides what happens after an attempt.
@@ -18,6 +19,8 @@
 mod accept;
 mod attempts;
 mod awaited;
+mod batch;
+mod batch_results;
 mod bundles;
 mod commands;
 mod config;
@@ -53,7 +56,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Uri};
-use hyper::body::Body as HttpBody;
 use muster_agent::commands::Commands;
 use muster_api::ErrorCode;
 use muster_consensus::Consensus;
@@ -73,6 +75,7 @@ use tokio::time::timeout;
 
 pub use accept::Draft;
 pub(crate) use awaited::IdempotentAnswer;
+pub use batch_results::Settled;
 pub use config::Callbacks;
 pub use contents::Contents;
 pub use cron::CronSchedule;
@@ -80,7 +83,7 @@ pub use entry::{answer_call, is_call, redirect_cancel, response, web_url};
 pub use error::ContentError;
 pub use instance_events::answer_instance_events;
 pub use message::{AnswerHead, RequestHead};
-pub use reading::{INVOCATIONS_PATH, parse_wait, state_of, status};
+pub use reading::{INVOCATIONS_PATH, LOOK_AGAIN_AFTER, no_invocation, parse_wait, state_of, status};
 pub use usage_events::secret_headers;
 pub use webhook::reveal;
 
@@ -141,6 +144,10 @@ pub fn missing_answer_reason(call: &Call) -> String {
     }
 }
 
+fn answer_content(call: &Call) -> Option<&Content> {
+    call.last.as_ref()?.answer.as_ref()
+}
+
 /// An answer, and its body if that is too large to be kept.
 type AnswerWithStream = (CallResponse, Option<Body>);
 
@@ -161,6 +168,8 @@ pub struct Calls {
     egress: Egress,
     /// Requests that clients send.
     incoming: Memory,
+    /// Batches that clients send. They are held while their items wait for `incoming`, so they must not use that up.
+    batches: Memory,
     /// Requests of running calls.
     running: Memory,
     /// Answers of functions, until they are stored.
@@ -195,6 +204,7 @@ impl Calls {
             gateway,
             egress: Egress::new(*settings),
             incoming: Memory::new(LONG_WAIT),
+            batches: Memory::new(LONG_WAIT),
             running: Memory::new(SHORT_WAIT),
             answers: Memory::new(SHORT_WAIT),
             outgoing: Memory::new(LONG_WAIT),
@@ -240,18 +250,25 @@ impl Calls {
     }
 
     /// Reads the body of a request. `sender`: the account whose memory it takes. `None` if the gateway has reserved some.
-    pub(crate) async fn receive<B>(
+    pub(crate) async fn receive(
         &self,
         sender: Option<&AccountName>,
-        mut body: B,
+        body: axum::body::Body,
         max_bytes: usize,
-    ) -> Result<Bytes, ApiError>
-    where
-        B: HttpBody<Data = Bytes> + Unpin,
-    {
+    ) -> Result<Bytes, ApiError> {
+        self.receive_into(&self.incoming, sender, body, max_bytes).await
+    }
+
+    async fn receive_into(
+        &self,
+        memory: &Memory,
+        sender: Option<&AccountName>,
+        mut body: axum::body::Body,
+        max_bytes: usize,
+    ) -> Result<Bytes, ApiError> {
         let identity = || sender.map(|account| self.consensus.with_state(|state| state.as_owner(account)));
         let admitted = identity();
-        match timeout(RECEIVE_LIMIT, self.incoming.read(sender, &mut body, max_bytes)).await {
+        match timeout(RECEIVE_LIMIT, memory.read(sender, &mut body, max_bytes)).await {
             // The account was deleted meanwhile. A later one with its name would own the invocation.
             _ if identity() != admitted => Err(muster_core::Rejection::KeyRevoked.into()),
             Ok(Ok((body, false))) => Ok(body),
@@ -295,7 +312,7 @@ impl Calls {
         call: &Call,
         reader: &AccountName,
     ) -> Result<Option<CallResponse>, ContentError> {
-        let Some(content) = call.last.as_ref().and_then(|last| last.answer.as_ref()) else { return Ok(None) };
+        let Some(content) = answer_content(call) else { return Ok(None) };
         let (head, body) = decode(&self.read(content, reader, &self.outgoing).await?)?;
         Ok(Some(CallResponse { head, body }))
     }

@@ -39,7 +39,7 @@ pub struct AnswerHead {
 
 /// Names and values. Each byte of a value is one character, because values need not be UTF-8.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Headers(Vec<(String, String)>);
+pub struct Headers(pub(crate) Vec<(String, String)>);
 
 impl From<&HeaderMap> for Headers {
     fn from(map: &HeaderMap) -> Self {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::body::Body;
 use axum::response::IntoResponse;
+use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderValue, Response, StatusCode};
 use muster_api::{self as api, ErrorCode};
@@ -17,14 +18,14 @@ use muster_problem::ApiError;
 use muster_util::time::{parse_duration, time};
 use tokio::time::{sleep, timeout};
 
-use crate::{Calls, missing_answer_reason, response};
+use crate::{CallResponse, Calls, missing_answer_reason, response};
 
 /// Where the state of calls is.
 pub const INVOCATIONS_PATH: &str = "/v1/invocations/";
 /// The longest `?wait`. Each waiting request holds a connection.
 const WAIT_MAX: Duration = Duration::from_secs(300);
 /// The least time between two looks of one request, so that many of them do not multiply the work of each commit.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(10);
+pub const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(10);
 
 /// The value of `?wait`.
 pub fn parse_wait(text: Option<&str>) -> Result<Duration, ApiError> {
@@ -60,25 +61,8 @@ impl Calls {
         if !call.phase.is_ended() {
             return Ok(not_ended(Json(status(&self.consensus.cluster_state(), id, call)).into_response()));
         }
-        match self.answer(call, reader).await? {
-            Some(answer) => match answer.too_large() {
-                Some(why) => Err(ApiError::new(
-                    ErrorCode::NoResult,
-                    format!("the invocation {id} has no response: {why}"),
-                )),
-                None => {
-                    let mut response = response(answer).map(Body::new);
-                    // The response to a callback is stored without headers, and must not pass for an error of Muster.
-                    let id = id.to_string().try_into().expect("an id is printable ASCII");
-                    response.headers_mut().entry(muster_api::headers::INVOCATION_ID).or_insert(id);
-                    Ok(response)
-                }
-            },
-            None => Err(ApiError::new(
-                ErrorCode::NoResult,
-                format!("the invocation {id} has no response: {}", missing_answer_reason(call)),
-            )),
-        }
+        let answer = self.answer(call, reader).await?;
+        Ok(stored_response(id, call, answer)?.map(Body::from))
     }
 
     /// Serves a GET below [`INVOCATIONS_PATH`] with the key of an instance.
@@ -100,8 +84,7 @@ impl Calls {
             let state = self.consensus.cluster_state();
             let instance = state.calling_instance(&key)?;
             let call = state.calls.get(id).filter(|call| state.has_started(instance, call));
-            let missing = || Rejection::NotFound { kind: ResourceKind::Invocation, name: id.to_string() };
-            Ok::<_, ApiError>(call.ok_or_else(missing)?)
+            call.ok_or_else(|| no_invocation(id))
         };
         let mut call = find().await?;
         if of_result.is_none() {
@@ -113,6 +96,32 @@ impl Calls {
         }
         self.result(id, &call, &call.account).await
     }
+}
+
+/// The error for a call that does not exist, or that the caller may not see.
+pub fn no_invocation(id: CallId) -> ApiError {
+    Rejection::NotFound { kind: ResourceKind::Invocation, name: id.to_string() }.into()
+}
+
+/// The result of a call that has ended with this answer.
+pub(crate) fn stored_response(
+    id: CallId,
+    call: &Call,
+    answer: Option<CallResponse>,
+) -> Result<Response<Bytes>, ApiError> {
+    let no_result = |why: String| {
+        ApiError::new(ErrorCode::NoResult, format!("the invocation {id} has no response: {why}"))
+    };
+    let answer = answer.ok_or_else(|| no_result(missing_answer_reason(call)))?;
+    if let Some(why) = answer.too_large() {
+        return Err(no_result(why));
+    }
+    let body = answer.body.clone();
+    let mut response = response(answer).map(|_| body);
+    // The response to a callback is stored without headers, and must not pass for an error of Muster.
+    let id = id.to_string().try_into().expect("an id is printable ASCII");
+    response.headers_mut().entry(muster_api::headers::INVOCATION_ID).or_insert(id);
+    Ok(response)
 }
 
 pub fn state_of(call: &Call) -> api::CallState {

@@ -236,15 +236,23 @@ fn shown(uri: &Uri) -> String {
     uri.path().chars().take(SHOWN_PATH_MAX).collect()
 }
 
+impl From<ApiError> for ProblemDetails {
+    fn from(error: ApiError) -> Self {
+        let (_, title) = error.status();
+        let mut problem = ProblemDetails::new(error.code(), title, error.to_string());
+        problem.subject = error.into_subject();
+        problem
+    }
+}
+
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let retry_after_s = match &self {
             ApiError::Rejected(Rejection::Rate { retry_after, .. }) => retry_after.0.div_ceil(1000).max(1),
             _ => 1,
         };
-        let (status, title) = self.status();
-        let mut problem = ProblemDetails::new(self.code(), title, self.to_string());
-        problem.subject = self.into_subject();
+        let status = self.code().status();
+        let problem = ProblemDetails::from(self);
         let mut response = problem.to_response().map(Body::from);
         let headers = response.headers_mut();
         if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use axum::extract::ConnectInfo;
 use axum::response::IntoResponse;
 use http::{Method, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
@@ -137,6 +138,7 @@ impl PublicService {
         }
         let address = self.gateway.client_address(request.headers(), caller.address.ip());
         request.extensions_mut().insert(ClientAddress(address));
+        request.extensions_mut().insert(ConnectInfo(caller.address));
         let Ok(response) = self.admin.clone().oneshot(with_lingering_close(request)).await;
         response.map(Body::stream)
     }

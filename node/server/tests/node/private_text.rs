@@ -268,6 +268,14 @@ async fn read_routes(site: &Site, invocations: &[String]) {
         let (_, text) = site.send(reader, site.request(reader, "POST", "/v1/dry-run").json(&changes)).await;
         assert!(reader != "shop" || text.contains("mark-env"), "{text}");
     }
+    let results = json!({"ids": invocations});
+    let batch = json!({"function": "f", "items": [{}, {"body_base64": "?"}]});
+    for (path, body) in [("/v1/invocations/results", results), ("/v1/invocations", batch)] {
+        for reader in site.readers() {
+            let (status, text) = site.send(reader, site.request(reader, "POST", path).json(&body)).await;
+            assert!(reader != "sender" || status == 200, "{path}: {text}");
+        }
+    }
 }
 
 /// A path of the API description with the names that were planted.

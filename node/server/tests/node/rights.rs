@@ -108,6 +108,8 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("POST", "/events", "{}", ALL),
     ("OPTIONS", "/events", "", ANYONE),
     ("GET", "/v1/invocations", "", ALL),
+    ("POST", "/v1/invocations", r#"{"function":"f","items":[{}]}"#, "admin"),
+    ("POST", "/v1/invocations/results", r#"{"ids":["00000000000000000000000000000001"]}"#, ALL),
     ("GET", INVOCATION, "", ALL),
     ("GET", "/v1/invocations/0000000000000001/request", "", ALL),
     ("GET", "/v1/invocations/0000000000000001/result", "", ALL),
