@@ -30,6 +30,7 @@ use crate::metrics::request_log::summary::Summary;
 use crate::metrics::tally::Ended;
 use crate::metrics::traces::Tracer;
 use crate::metrics::{MetricWriter, Metrics, functions};
+use crate::proxy::read_ahead::ReadAhead;
 use crate::proxy::sold::Losses;
 use crate::queue::instances::Instances;
 use crate::refusals::Refusals;
@@ -54,6 +55,7 @@ pub struct Gateway {
     pub(crate) ids: InvocationIds,
     pub(crate) anonymous: Arc<AnonymousLimits>,
     pub(crate) alias_calls: AliasCalls,
+    pub(crate) read_ahead: ReadAhead,
     pub(crate) queue_grew: Arc<Notify>,
     refusals: Refusals,
     pub(crate) key_uses: KeyUses,
@@ -86,6 +88,7 @@ impl Gateway {
             ids: InvocationIds::default(),
             anonymous: AnonymousLimits::new(&config),
             alias_calls: AliasCalls::default(),
+            read_ahead: ReadAhead::new(),
             queue_grew: Arc::default(),
             refusals: Refusals::default(),
             key_uses: KeyUses::default(),

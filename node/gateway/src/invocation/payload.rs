@@ -38,6 +38,13 @@ impl Payload {
         }
     }
 
+    pub(super) fn streamed(&self) -> Option<&StreamedBody> {
+        match self {
+            Payload::Streamed(body) => Some(body),
+            Payload::Unread | Payload::Whole(_) => None,
+        }
+    }
+
     pub(super) fn is_unread(&self) -> bool {
         matches!(self, Payload::Unread)
     }
@@ -54,6 +61,10 @@ impl UnreadBody {
             UnreadBody::Body(body) => body.size_hint().exact(),
             UnreadBody::Whole(_) | UnreadBody::Streamed(_) | UnreadBody::Nothing => Some(0),
         }
+    }
+
+    pub(super) fn is_at_most(&self, max_bytes: u64) -> bool {
+        self.length().is_some_and(|bytes| bytes <= max_bytes)
     }
 
     /// Reads the body into memory, before the invocation's deadline.

@@ -6,10 +6,9 @@ use muster_core::plans::Decimal;
 use muster_core::quota::estimate::is_tokens;
 use tokio::time::Instant;
 
-use super::Invocation;
 use super::payload::{Payload, UnreadBody};
 use super::permits::{RequestPermits, not_reserved};
-use super::token_limits;
+use super::{Invocation, stages, token_limits};
 use crate::admission::lease::Needs;
 use crate::deps::{CallLimitError, WantedCall};
 use crate::error::InvocationError;
@@ -32,15 +31,16 @@ impl Invocation<'_> {
         if gateway.serves_alone(needs) {
             return Ok(());
         }
-        if self.sells_tokens()
-            && self.request.payload.is_unread()
-            && unread.length().is_some_and(|bytes| bytes <= READ_MAX_BYTES)
-        {
+        if self.sells_tokens() && self.request.payload.is_unread() && unread.is_at_most(READ_MAX_BYTES) {
             let max_bytes = gateway.config.body_limit(&self.spec);
             self.request.payload = Payload::Whole(unread.receive_whole(self, max_bytes).await?);
         }
         self.cost = self.may_cost(unread.length());
-        match self.ask_leader(held).await {
+        if self.request.payload.is_unread() && !unread.is_at_most(gateway.config.replay_max_bytes) {
+            // This reads nothing yet, but lets a long wait read ahead.
+            stages::receive_body(self, unread).await?;
+        }
+        match self.while_caller_stays(self.ask_leader(held)).await? {
             // Only the leader counts invocations, so limits apply again when the quorum is back.
             Err(CallLimitError::NoLeader)
                 if !gateway.control.has_quorum() && gateway.outlives_quorum(needs) =>

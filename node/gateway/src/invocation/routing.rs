@@ -105,13 +105,13 @@ impl Invocation<'_> {
         guesses: &mut u32,
     ) -> Result<(Route, Flight<'_>), InvocationError> {
         let slot = if let Some(session) = self.session() {
-            Box::pin(self.wait_for_session(session, queued_at)).await?
+            Box::pin(self.while_caller_stays(self.wait_for_session(session, queued_at))).await??
         } else {
             let scope = if self.job().is_some() { Scope::Nearby } else { Scope::Anywhere };
             if let Some(chosen) = self.choose(scope, guesses).await {
                 return Ok(chosen);
             }
-            Box::pin(self.wait_for_slot(queued_at)).await?
+            Box::pin(self.while_caller_stays(self.wait_for_slot(queued_at))).await??
         };
         let flight = self.pool.track(&slot);
         Ok((Route::Slot(slot), flight))

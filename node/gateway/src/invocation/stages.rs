@@ -141,7 +141,7 @@ pub(super) async fn receive_body(
 ) -> Result<(), InvocationError> {
     let config = &invocation.gateway.config;
     let max_bytes = config.body_limit(&invocation.spec);
-    invocation.request.payload = if unread.length().is_some_and(|bytes| bytes <= config.replay_max_bytes) {
+    invocation.request.payload = if unread.is_at_most(config.replay_max_bytes) {
         Payload::Whole(unread.receive_whole(invocation, max_bytes).await?)
     } else {
         let streamed = unread.stream(invocation, max_bytes);

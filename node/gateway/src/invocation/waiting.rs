@@ -23,6 +23,21 @@ use crate::remote::polling::start_polling;
 const REVIEW_EVERY: Millis = Millis::from_secs(1);
 
 impl Invocation<'_> {
+    /// Awaits `wait`, and makes sure that the node notices if the caller leaves meanwhile.
+    pub(super) async fn while_caller_stays<T>(
+        &self,
+        wait: impl Future<Output = T>,
+    ) -> Result<T, InvocationError> {
+        let wait = pin!(wait);
+        // An HTTP/2 client cancels its stream, which a body does not delay.
+        let Some(client) = self.caller.connection().filter(|client| client.is_http1()) else {
+            return Ok(wait.await);
+        };
+        let watched = pin!(client.watch_during(wait));
+        let waited = self.gateway.read_ahead.during(self.request.payload.streamed(), watched).await;
+        waited.map_err(|error| InvocationError::not_started(error.kind(), error.to_string()))
+    }
+
     /// Waits for a slot of any instance. A request that is queued again after a failed attempt keeps its age.
     pub(super) async fn wait_for_slot(&self, queued_at: &mut Option<Instant>) -> Grant {
         // Invocations in the background have a bounded queue of their own.

@@ -11,6 +11,7 @@ pub(crate) mod incoming;
 pub(crate) mod instance_call;
 pub(crate) mod job;
 pub(crate) mod metering;
+pub(crate) mod read_ahead;
 pub(crate) mod request_body;
 pub(crate) mod response_body;
 pub(crate) mod sold;

@@ -1,6 +1,6 @@
 //! The body of a request that is sent to a function: in memory, or streamed with limits.
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -12,10 +12,15 @@ use http_body_util::BodyExt;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use muster_net::{Body, ClientConnection};
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
 
 use crate::error::ErrorKind;
 use crate::headers::strip_from_trailers;
+use crate::proxy::read_ahead::BufferedBody;
+
+/// A shorter wait is not worth a copy of the body. Also the pause between two tries to get room for it.
+const READ_AHEAD_AFTER: Duration = Duration::from_millis(250);
 
 /// Why a body is incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -120,7 +125,7 @@ impl From<RequestBody> for Body {
 /// the next can still send the body.
 pub(crate) struct StreamedBody {
     /// `None` once an attempt reads from it. Put back if it exceeds a limit, so that the rest can be discarded.
-    unread: Mutex<Option<Incoming>>,
+    unread: Mutex<Option<BufferedBody>>,
     max_bytes: u64,
     /// How long the client may pause.
     idle_limit: Option<Duration>,
@@ -141,7 +146,7 @@ impl StreamedBody {
         connection: Option<Arc<ClientConnection>>,
     ) -> Arc<Self> {
         Arc::new(StreamedBody {
-            unread: Mutex::new(Some(body)),
+            unread: Mutex::new(Some(BufferedBody::new(body))),
             max_bytes,
             idle_limit,
             bytes: AtomicU64::new(0),
@@ -176,12 +181,33 @@ impl StreamedBody {
         self.answered.store(true, Relaxed);
     }
 
-    /// Takes the part that no attempt has read.
+    /// Takes the part that the client has yet to send, unless an attempt reads it.
     pub(crate) fn take_unread(&self) -> Option<Incoming> {
-        self.unread.lock().take()
+        self.unread.lock().take()?.into_rest()
     }
 
-    fn fail(&self, error: BodyError, rest: Option<Incoming>) -> BodyError {
+    /// Reads into memory what fits into `room`, until an attempt takes the body. The client may pause meanwhile, because
+    /// it holds no slot.
+    pub(super) async fn read_ahead(&self, room: &Arc<Semaphore>) -> Result<(), BodyError> {
+        let mut is_ready = false;
+        while !is_ready {
+            sleep(READ_AHEAD_AFTER).await;
+            is_ready = self.unread.lock().as_mut().is_none_or(|body| body.reserve(room, self.max_bytes));
+        }
+        poll_fn(|cx| {
+            let mut unread = self.unread.lock();
+            let Some(body) = unread.as_mut() else { return Poll::Ready(Ok(())) };
+            let filled = body.poll_fill(cx, self.max_bytes);
+            if filled == Poll::Ready(Err(BodyError::BrokeOff)) {
+                // A body reports its error only once, so an attempt would take the part for the whole.
+                *unread = None;
+            }
+            filled
+        })
+        .await
+    }
+
+    fn fail(&self, error: BodyError, rest: Option<BufferedBody>) -> BodyError {
         *self.error.lock() = Some(error);
         *self.unread.lock() = rest;
         error
@@ -191,7 +217,7 @@ impl StreamedBody {
 /// Reads a [`StreamedBody`] for one attempt.
 pub(crate) struct BodyReader {
     source: Arc<StreamedBody>,
-    reading: Option<Incoming>,
+    reading: Option<BufferedBody>,
     idle: Option<Pin<Box<Sleep>>>,
     size: SizeHint,
 }
@@ -223,7 +249,7 @@ impl HttpBody for BodyReader {
             if this.source.is_ended() {
                 return Poll::Ready(None);
             }
-            this.reading = this.source.take_unread();
+            this.reading = this.source.unread.lock().take();
         }
         let Some(body) = this.reading.as_mut() else {
             return Poll::Ready(Some(Err(this.source.fail(BodyError::BrokeOff, None))));

@@ -1,5 +1,6 @@
 //! Serves the gateways of other nodes: promises them slots, and runs their invocations.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -179,7 +180,12 @@ async fn invoke(gateway: Arc<Gateway>, request: Request<Incoming>, caller: Calle
         upgrade,
         hints_to: Some(&caller.connection),
     };
-    let result = forward(&gateway, slot, attempt, message).await;
+    // The request may still have to wait for its turn in the instance.
+    let result = gateway
+        .read_ahead
+        .during(streamed.as_deref(), pin!(forward(&gateway, slot, attempt, message)))
+        .await
+        .unwrap_or_else(|error| Err(InvocationError::unknown(error.kind(), error.to_string())));
     let ahead = flight.as_ref().map_or(0, |flight| flight.ahead);
     if let Some(flight) = flight {
         flight.end(&result);

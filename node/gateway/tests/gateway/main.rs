@@ -17,6 +17,7 @@ mod early_hints;
 mod failures;
 mod host_queue;
 mod kept_decisions;
+mod leaving;
 mod limits;
 mod pausing;
 mod protocols;

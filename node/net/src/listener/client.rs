@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
 
 use http::HeaderMap;
 use muster_core::ids::AccountName;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::task::yield_now;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::connection_table::{ActiveRequest, ConnectionRecord};
@@ -16,6 +18,9 @@ use super::http2_windows::Reservation;
 use super::placement::{MoveRequest, Placement};
 use super::write_turn::WriteTurn;
 use crate::workers::Home;
+
+/// How often the connection of a waiting request is checked. A socket with unread data does not wake its task when it closes.
+const WATCH_EVERY: Duration = Duration::from_millis(250);
 
 /// The connection of a request. Over HTTP/2 each request has its own, because a connection
 /// carries many at once.
@@ -140,6 +145,29 @@ impl ClientConnection {
     /// thread's other connections have had their turn. To be called in the handler's own task.
     pub fn holds_write(&self) -> bool {
         self.turn.holds_write()
+    }
+
+    pub fn is_http1(&self) -> bool {
+        self.leaves_worker.is_none()
+    }
+
+    /// Awaits what an HTTP/1 request needs before it can start. If the client leaves during a long wait, the handler is
+    /// dropped before this returns. To be awaited in the handler's own task, which checks the socket whenever it runs.
+    pub async fn watch_during<T>(&self, mut wait: impl Future<Output = T> + Unpin) -> T {
+        let mut is_long = false;
+        let done = loop {
+            if let Ok(done) = timeout(WATCH_EVERY, &mut wait).await {
+                break done;
+            }
+            is_long = true;
+            self.exchange.set_queued(true);
+        };
+        if is_long {
+            // A reset may have arrived since the last check.
+            yield_now().await;
+            self.exchange.set_queued(false);
+        }
+        done
     }
 
     /// Sends `103 Early Hints` ahead of the response. To be called in the handler's own task.

@@ -19,7 +19,7 @@ use super::client::ClientConnection;
 use super::exchange::Stage;
 
 const PROBE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
-/// When the first probe is sent. Most responses are ready earlier.
+/// When the first probe is sent, unless the request is queued. Most responses are ready earlier.
 const PROBE_AFTER: Duration = Duration::from_secs(1);
 /// How long a reset takes to arrive, at least.
 const CHECK_AFTER: Duration = Duration::from_millis(250);
@@ -69,7 +69,8 @@ impl ClientWatch {
             }
             // A client that closes its end during a quiet response has probably left.
             self.has_written = false;
-            self.next_check = Some(Box::pin(sleep(PROBE_AFTER)));
+            let delay = if self.client.exchange.is_queued() { Duration::ZERO } else { PROBE_AFTER };
+            self.next_check = Some(Box::pin(sleep(delay)));
         }
         let closed = readiness(socket(io), context).is_write_closed();
         if closed {

@@ -26,6 +26,8 @@ pub(super) struct Exchange {
     is_http10: AtomicBool,
     /// Whether hyper may have a part of a response that it has not written.
     is_within_response: AtomicBool,
+    /// Whether the request has waited for long, and has not started.
+    is_queued: AtomicBool,
     was_cut_off: AtomicBool,
     has_trailers: AtomicBool,
     /// The end of a chunked response, if it has trailers: their lines and an empty one.
@@ -51,6 +53,14 @@ impl Exchange {
 
     pub(super) fn is_within_response(&self) -> bool {
         self.is_within_response.load(Relaxed)
+    }
+
+    pub(super) fn set_queued(&self, is_queued: bool) {
+        self.is_queued.store(is_queued, Relaxed);
+    }
+
+    pub(super) fn is_queued(&self) -> bool {
+        self.is_queued.load(Relaxed) && self.stage() == Stage::Waiting
     }
 
     /// Whether an informational response can be written ahead of whatever hyper writes next.
