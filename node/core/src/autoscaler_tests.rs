@@ -130,6 +130,28 @@ fn a_queue_that_is_gone_within_a_long_startup_launches_at_most_two() {
 }
 
 #[test]
+fn a_queue_that_stands_for_the_tolerated_wait_gets_all_its_instances() {
+    // Seven requests wait behind one.
+    for (startup_ms, oldest_ms, duration_ms, want) in [
+        (3_000, 500, Some(500), 7),
+        (3_000, 500, None, 7),
+        (10_000, 4_000, Some(4_000), 7),
+        (10_000, 1_000, Some(1_000), 1),
+        // This queue is old, but it moves.
+        (10_000, 4_000, Some(100), 1),
+    ] {
+        let demand = Demand {
+            waiting: 7,
+            oldest_wait: Millis(oldest_ms),
+            duration: duration_ms.map(Millis),
+            startup: Millis(startup_ms),
+            ..Demand::default()
+        };
+        assert_eq!(queue::launches(&demand, steady(0, 1, 1).1), want, "{demand:?}");
+    }
+}
+
+#[test]
 fn only_a_queue_that_grows_or_returns_counts_as_growing() {
     // The waiting requests in each second.
     for (case, queue, is_cold, growing_s) in [

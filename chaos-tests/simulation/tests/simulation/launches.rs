@@ -40,6 +40,22 @@ fn a_long_request_among_short_ones_does_not_hold_up_the_next() {
 }
 
 #[test]
+fn long_requests_after_many_short_ones_start_together() {
+    scenario(1, |cluster| {
+        cluster.set_startup(3_000);
+        cluster.deploy("f", json!({ "timeout_ms": 60_000, "scaling": { "min": 1 } }));
+        for _ in 0..50 {
+            cluster.invoke(1, request("f"));
+        }
+        cluster.pass(1_000);
+        let responses = cluster.burst(&[1; 8], request("f?work_ms=8000"));
+        assert_eq!(statuses(&responses), [(200, 8)].into());
+        let longest_ms = responses.iter().map(|response| response.wait_ms.unwrap()).max().unwrap();
+        assert_within(longest_ms, 3_000..=6_000);
+    });
+}
+
+#[test]
 #[ignore = "left to .ci/full: computes for a long time"]
 fn long_requests_and_a_sequential_client_launch_no_spare() {
     scenario(3, |cluster| {

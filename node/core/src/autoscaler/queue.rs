@@ -4,7 +4,7 @@
 //! a tolerated wait `t`, they need `s = n × d / (d + t)` slots: one each if they are long, and few if they are short.
 //!
 //! A launch helps only after a start-up, so `t` grows with that time. It shrinks while the queue keeps growing or returning,
-//! because later requests will then use the new instances.
+//! because later requests will then use the new instances. It also shrinks while the queue stands behind long requests.
 
 use super::{Demand, Supply};
 use crate::load::SHORT;
@@ -57,12 +57,14 @@ pub(super) fn launches(demand: &Demand, supply: Supply) -> u32 {
 }
 
 fn tolerated(demand: &Demand) -> Millis {
-    let tolerated_ms = match demand.is_cold {
+    if demand.is_cold {
         // Requests have waited for a start-up anyway.
-        true => demand.startup.0 / 2,
-        false => (demand.startup.0.saturating_sub(CHEAP_STARTUP.0) / 2).saturating_sub(demand.growing_for.0),
-    };
-    Millis(tolerated_ms).max(SHORT)
+        return Millis(demand.startup.0 / 2).max(SHORT);
+    }
+    let tolerated_ms = demand.startup.0.saturating_sub(CHEAP_STARTUP.0) / 2;
+    // While no request ends, the duration is only a lower bound that grows with the wait. Launches would follow it one by one.
+    let stood_for = demand.duration.unwrap_or(demand.oldest_wait).min(demand.oldest_wait);
+    Millis(tolerated_ms.saturating_sub(demand.growing_for.0 + stood_for.0)).max(SHORT)
 }
 
 fn missing(demand: &Demand, supply: Supply, duration: Option<Millis>, tolerated: Millis) -> u32 {
