@@ -39,6 +39,7 @@ pub(crate) struct Compression {
     encoding: Option<Encoding>,
     /// Whether the client's copy is one that was compressed here.
     has_copy: bool,
+    is_head: bool,
 }
 
 impl Compression {
@@ -56,13 +57,12 @@ impl Compression {
         };
         let zstd = weight("zstd").unwrap_or(0.0);
         let gzip = weight("gzip").or_else(|| weight("*")).unwrap_or(0.0);
-        let best = if zstd > 0.0 && zstd >= gzip {
+        let encoding = if zstd > 0.0 && zstd >= gzip {
             Some(Encoding::Zstd)
         } else {
             (gzip > 0.0).then_some(Encoding::Gzip)
         };
-        let encoding = if head.method != Method::HEAD { best } else { None };
-        Compression { encoding, has_copy }
+        Compression { encoding, has_copy, is_head: head.method == Method::HEAD }
     }
 
     pub(crate) fn apply(self, response: Response<Body>) -> Response<Body> {
@@ -72,14 +72,25 @@ impl Compression {
             mark(headers);
         }
         let length = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
-        let length = length.or(body.size_hint().exact());
-        if !is_compressible(head.status, headers) || length.is_some_and(|length| length < LENGTH_MIN) {
+        let length = if self.is_head { length } else { length.or(body.size_hint().exact()) };
+        // A cache applies their headers to its copy of the whole response, so they need the same `Vary`.
+        let is_partial = matches!(head.status, StatusCode::PARTIAL_CONTENT | StatusCode::NOT_MODIFIED);
+        let kind = media_type(headers);
+        let varies = if is_partial {
+            is_text(&kind) || kind.is_empty() || kind == "multipart/byteranges"
+        } else {
+            is_text(&kind)
+                && is_whole(head.status, headers)
+                && length.is_none_or(|length| length >= LENGTH_MIN)
+        };
+        if !varies || !may_be_changed(headers) {
             return Response::from_parts(head, body);
         }
         if !items(headers, VARY).any(|name| name == "*" || name.eq_ignore_ascii_case("accept-encoding")) {
             headers.append(VARY, HeaderValue::from_static("accept-encoding"));
         }
-        let Some(encoding) = self.encoding else { return Response::from_parts(head, body) };
+        let encoding = if is_partial || self.is_head { None } else { self.encoding };
+        let Some(encoding) = encoding else { return Response::from_parts(head, body) };
         headers.insert(CONTENT_ENCODING, HeaderValue::from_static(encoding.name()));
         headers.remove(CONTENT_LENGTH);
         headers.remove(ACCEPT_RANGES);
@@ -110,19 +121,25 @@ fn unmark(request: &mut HeaderMap, name: HeaderName) -> bool {
     is_marked
 }
 
-fn is_compressible(status: StatusCode, headers: &HeaderMap) -> bool {
+fn media_type(headers: &HeaderMap) -> String {
     let kind =
         items(headers, CONTENT_TYPE).next().and_then(|kind| kind.split(';').next()).unwrap_or_default();
-    let kind = kind.trim().to_ascii_lowercase();
+    kind.trim().to_ascii_lowercase()
+}
+
+fn is_text(kind: &str) -> bool {
     // An encoder for each open stream of events would take much memory, and save little on each event.
-    let is_text = kind.starts_with("text/") && kind != "text/event-stream"
-        || TYPES.contains(&kind.as_str())
-        || (kind.ends_with("+json") || kind.ends_with("+xml")) && !kind.starts_with("application/grpc");
-    is_text
-        && !status.is_informational()
-        && !matches!(status, StatusCode::NO_CONTENT | StatusCode::PARTIAL_CONTENT | StatusCode::NOT_MODIFIED)
-        && !headers.contains_key(CONTENT_ENCODING)
-        && !headers.contains_key(CONTENT_RANGE)
+    kind.starts_with("text/") && kind != "text/event-stream"
+        || TYPES.contains(&kind)
+        || (kind.ends_with("+json") || kind.ends_with("+xml")) && !kind.starts_with("application/grpc")
+}
+
+fn is_whole(status: StatusCode, headers: &HeaderMap) -> bool {
+    !status.is_informational() && status != StatusCode::NO_CONTENT && !headers.contains_key(CONTENT_RANGE)
+}
+
+fn may_be_changed(headers: &HeaderMap) -> bool {
+    !headers.contains_key(CONTENT_ENCODING)
         && !FIXED_BY.iter().any(|name| headers.contains_key(*name))
         && !items(headers, CACHE_CONTROL).any(|directive| directive.eq_ignore_ascii_case("no-transform"))
 }
@@ -183,6 +200,27 @@ mod tests {
     }
 
     #[test]
+    fn a_response_without_the_whole_body_varies_like_the_whole() {
+        for (method, status, name, value, varies) in [
+            ("GET", 304, "etag", "\"a\"", true),
+            ("GET", 304, "content-type", "image/png", false),
+            ("GET", 304, "cache-control", "no-transform", false),
+            ("GET", 206, "content-type", "text/css", true),
+            ("GET", 206, "content-type", "multipart/byteranges; boundary=a", true),
+            ("GET", 206, "content-type", "video/mp4", false),
+            ("HEAD", 200, "content-type", "text/css", true),
+            ("HEAD", 200, "content-type", "image/png", false),
+        ] {
+            let request = Request::builder().method(method).header(ACCEPT_ENCODING, "gzip").body(()).unwrap();
+            let response =
+                Response::builder().status(status).header(name, value).body(Body::empty()).unwrap();
+            let sent = Compression::for_request(&mut request.into_parts().0).apply(response);
+            let found = [CONTENT_ENCODING, VARY].map(|name| sent.headers().contains_key(name));
+            assert_eq!(found, [false, varies], "{method} {status} {value}");
+        }
+    }
+
+    #[test]
     fn only_whole_text_that_may_be_changed_is_compressed() {
         for (status, name, value, is_compressed) in [
             (200, "content-type", "Text/HTML; charset=utf-8", true),
@@ -194,8 +232,6 @@ mod tests {
             (200, "content-encoding", "br", false),
             (200, "cache-control", "public, no-transform", false),
             (200, "content-digest", "sha-256=:a:", false),
-            (206, "etag", "\"a\"", false),
-            (304, "etag", "\"a\"", false),
         ] {
             let response = Response::builder().status(status).header(CONTENT_TYPE, "text/css");
             let mut response = response.body(Body::from(vec![0; 2000])).unwrap();

@@ -53,6 +53,19 @@ async fn text_is_compressed_only_if_both_sides_want_it() {
 }
 
 #[tokio::test]
+async fn a_304_keeps_the_vary_of_the_compressed_copy() {
+    let cluster = Cluster::start(1).await;
+    let (address, _, _server) =
+        raw_server("HTTP/1.1 304 Not Modified\r\nconnection: close\r\netag: \"a\"\r\n\r\n").await;
+    for (name, compress, vary) in [("on", true, "accept-encoding"), ("off", false, "")] {
+        cluster.deploy(name, |spec| spec.traffic.compress = compress);
+        cluster.run(0, name, address);
+        let (head, _) = read(call(accepting(&cluster, 0, name, "gzip")).await).await;
+        assert_eq!((head.status, head.get("vary")), (304, vary));
+    }
+}
+
+#[tokio::test]
 async fn each_part_arrives_before_the_next_is_sent_and_a_cut_shows() {
     let cluster = Cluster::start(2).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
