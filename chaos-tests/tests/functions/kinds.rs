@@ -38,6 +38,7 @@ async fn a_static_site_serves_its_pages_and_nothing_private() {
         ("/a.css", 200, "text/css"),
         (&format!("/a.css -H 'If-None-Match: {tag}'"), 304, tag),
         ("/a.css -r 1-2", 206, "\n12"),
+        ("/a.css -r -99999", 206, "\n0123"),
         ("/a.css -r 9-", 416, "*/4"),
         ("/a.css -d x", 405, "GET"),
         ("/a.css -I", 200, "content-length: 4"),

@@ -4,12 +4,13 @@ mod files;
 mod names;
 #[cfg(test)]
 mod tests;
+mod wanted;
 
 use std::path::Path;
 use std::sync::Arc;
 
 use http::header::{
-    ACCEPT, ACCEPT_ENCODING, ALLOW, CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH, IF_RANGE,
+    ACCEPT_ENCODING, ALLOW, CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH, IF_RANGE,
     LAST_MODIFIED, LOCATION, RANGE, VARY,
 };
 use http::request::Parts;
@@ -64,10 +65,9 @@ impl Site {
             return Ok(empty(StatusCode::METHOD_NOT_ALLOWED, ALLOW, HeaderValue::from_static("GET, HEAD")));
         }
         let path = percent_decode_str(head.uri.path()).decode_utf8_lossy();
-        let find = |path: String| Some(Found { bytes: self.files.length(Path::new(&path))?, path });
         let is_directory = path.ends_with('/');
-        let exact = find(if is_directory { format!("{path}index.html") } else { path.to_string() });
-        if exact.is_none() && !is_directory && find(format!("{path}/index.html")).is_some() {
+        let exact = self.find(if is_directory { format!("{path}index.html") } else { path.to_string() });
+        if exact.is_none() && !is_directory && self.find(format!("{path}/index.html")).is_some() {
             // Relative, so that it holds below a prefix, and cannot name another host.
             let name = utf8_percent_encode(path.rsplit('/').next().unwrap_or_default(), ENCODED);
             let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
@@ -77,29 +77,39 @@ impl Site {
                 format!("./{name}/{query}").try_into()?,
             ));
         }
-        let wants_page = || {
-            !path.contains('.')
-                || head.headers.get(ACCEPT).is_some_and(|kinds| contains(kinds.as_bytes(), b"text/html"))
-        };
-        let file = exact.or_else(|| find(format!("{path}.html")));
-        if let Some(file) =
-            file.or_else(|| (self.is_spa && wants_page()).then(|| find("/index.html".into()))?)
-        {
+        if let Some(file) = exact.or_else(|| self.find(format!("{path}.html"))) {
             return self.send(&head, &file).await;
         }
-        let Some(page) = find("/404.html".into()) else {
+        let gets_index = self.is_spa && wanted::is_page(&head.headers, &path);
+        let index = if gets_index { self.find("/index.html".into()) } else { None };
+        let mut response = match index {
+            Some(index) => self.send(&head, &index).await?,
+            None => self.not_found(&head.method).await?,
+        };
+        if self.is_spa {
+            response.headers_mut().append(VARY, HeaderValue::from_static("accept"));
+        }
+        Ok(response)
+    }
+
+    fn find(&self, path: String) -> Option<Found> {
+        Some(Found { bytes: self.files.length(Path::new(&path))?, path })
+    }
+
+    async fn not_found(&self, method: &Method) -> Result<Response, Failure> {
+        let Some(page) = self.find("/404.html".into()) else {
             return Ok(Failure::new(StatusCode::NOT_FOUND, "there is no such file").into_response());
         };
         let mut response =
-            self.send(&Request::builder().method(head.method).body(())?.into_parts().0, &page).await?;
+            self.send(&Request::builder().method(method).body(())?.into_parts().0, &page).await?;
         *response.status_mut() = StatusCode::NOT_FOUND;
         Ok(response)
     }
 
     async fn send(&self, head: &Parts, file: &Found) -> Result<Response, Failure> {
-        let mut response = self.open(head, file, head.headers.contains_key(RANGE)).await?;
+        let mut response = self.open(head, file, wanted::range(&head.headers, file.bytes)).await?;
         if head.headers.get(IF_RANGE).is_some_and(|tag| response.headers().get(ETAG) != Some(tag)) {
-            response = self.open(head, file, false).await?;
+            response = self.open(head, file, None).await?;
         }
         let (mut parts, content) = response.into_parts();
         // A rollback makes files older.
@@ -127,11 +137,15 @@ impl Site {
         &self,
         head: &Parts,
         file: &Found,
-        with_range: bool,
+        range: Option<String>,
     ) -> Result<http::Response<ServeFileSystemResponseBody>, Failure> {
         let mut request =
             Request::builder().method(&head.method).uri(utf8_percent_encode(&file.path, ENCODED).to_string());
-        for name in [IF_MATCH, IF_NONE_MATCH, if with_range { RANGE } else { ACCEPT_ENCODING }] {
+        let encodings = range.is_none().then_some(ACCEPT_ENCODING);
+        if let Some(range) = range {
+            request = request.header(RANGE, range);
+        }
+        for name in [IF_MATCH, IF_NONE_MATCH].into_iter().chain(encodings) {
             request = head
                 .headers
                 .get_all(&name)

@@ -91,6 +91,11 @@ async fn each_request_gets_its_file() {
         (SCRIPT, &[range, ("if-range", "\"earlier\"")], &["200\n", "\nplain"]),
         (SCRIPT, &[("range", "bytes=0-1,3-4")], &["200\n"]),
         (SCRIPT, &[("range", "bytes=9-")], &["416\n", "no-cache"]),
+        (SCRIPT, &[("range", "bytes=-99999")], &["206\n", "bytes 0-4/5\n", "\nplain"]),
+        (SCRIPT, &[("range", "Bytes=01-99999999999999999999")], &["206\n", "bytes 1-4/5\n", "\nlain"]),
+        (SCRIPT, &[("range", "bytes=-0")], &["416\n"]),
+        (SCRIPT, &[("range", "items=0-1")], &["200\n", "\nplain"]),
+        ("/empty.txt", &[("range", "bytes=0-")], &["200\n", "content-length: 0\n"]),
     ] {
         let response = get(&site, path, headers).await;
         assert!(parts.iter().all(|part| response.contains(part)), "{path} {headers:?}: {response:.400}");
@@ -108,6 +113,25 @@ async fn nothing_private_is_served_and_an_app_gets_its_index_for_pages_only() {
     }
     assert!(get(&app, "/cart/1", &[]).await.ends_with("\nhome"));
     assert!(get(&app, "/assets/index-0a1b2c3d.js", &[]).await.starts_with("404\n"));
+}
+
+#[tokio::test]
+async fn an_app_does_not_send_its_index_to_a_client_that_asks_for_another_type() {
+    let dir = folder();
+    let app = site(&dir, &["--spa"]);
+    for (accept, status) in [
+        ("text/html,application/xhtml+xml,*/*;q=0.8", "200\n"),
+        ("application/json, TEXT/HTML; q=0.5", "200\n"),
+        ("*/*", "200\n"),
+        ("application/json", "404\n"),
+        ("application/json, text/plain, */*", "404\n"),
+        ("image/avif,image/*,*/*;q=0.8", "404\n"),
+        ("text/html;q=0.0, */*", "404\n"),
+    ] {
+        let response = get(&app, "/api/users", &[("accept", accept)]).await;
+        assert!(response.starts_with(status) && response.contains("vary: accept\n"), "{accept}: {response}");
+    }
+    assert!(get(&app, "/", &[("accept", "application/json")]).await.ends_with("\nhome"));
 }
 
 #[test]

@@ -42,7 +42,9 @@ class Handler(BaseHTTPRequestHandler):
         raw, mark, query = self.path.partition("?")
         path = unquote(raw)
         index = self.find(f"{path}/index.html")
-        is_page = self.is_spa and ("text/html" in self.headers.get("Accept", "") or "." not in path)
+        accepted = {kind.partition(";")[0].strip() for kind in self.headers.get("Accept", "").lower().split(",")}
+        takes_any = accepted <= {"", "*/*", "text/*"}
+        is_page = self.is_spa and ("text/html" in accepted or (takes_any and "." not in path))
         if index and not path.endswith("/"):
             # Relative, so that it holds below a prefix, and cannot name another host.
             self.begin(301, 0, {"Location": f"./{quote(path.rpartition('/')[2])}/{mark}{query}"})
