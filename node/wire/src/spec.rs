@@ -59,10 +59,14 @@ pub struct FunctionSpec {
     #[cfg_attr(feature = "openapi", schema(default = defaults::concurrency))]
     pub concurrency: u32,
     /// The time limit of an invocation, including the queue and a cold start, in milliseconds: 1 to 86,400,000, so an
-    /// invocation may run for up to 24 hours. It also ends WebSocket connections and event streams.
+    /// invocation may run for up to 24 hours. Without `stream_idle_ms`, it also ends downloads, event streams and WebSockets.
     #[serde(default = "defaults::timeout_ms")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::timeout_ms))]
     pub timeout_ms: u64,
+    /// Once a response has begun, this limits its pauses in place of `timeout_ms`, in milliseconds: 1 to 86,400,000. The response
+    /// then ends at the latest 24 hours after `timeout_ms`. `muster new` and `muster up` write it for new projects.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stream_idle_ms: Option<u64>,
     /// How long an instance may take from launch to ready, in milliseconds: 1 to 3,600,000 (one hour).
     /// Time in which it waits for its turn, a core or its code does not count.
     #[serde(default = "defaults::startup_timeout_ms")]
@@ -240,7 +244,7 @@ printed! {
         calls, retry, on_success, on_failure, schedules, events, rate, webhook, background, routes, container,
         labels, serve_without_quorum, services, egress, placement, disk_mb, body_max_bytes, startup_probe,
         reuse_connections, affinity, anonymous_in_flight, anonymous_requests_per_second, sends_events_to,
-        secret_env, release_timeout_ms, allowed_paths,
+        secret_env, release_timeout_ms, allowed_paths, stream_idle_ms,
         close_old_versions, worker_of, connector, cancel_on_disconnect, compress, units, volumes, workers, stop_grace_ms, commit;
     hidden: command, env, annotations, release
 }

@@ -200,6 +200,7 @@ fn traffic_from_api(spec: &wire::FunctionSpec) -> Result<Traffic, InvalidSpec> {
     Ok(Traffic {
         cancel_on_disconnect: spec.cancel_on_disconnect,
         compress: spec.compress,
+        stream_idle: spec.stream_idle_ms.map(Millis),
         allowed_paths: spec.allowed_paths.clone().map(functions::PathPrefixes),
         units: units.map_err(|error| InvalidSpec { field: "units".into(), problem: error.to_string() })?,
         reuse_connections: spec.reuse_connections.map(|reuse| match reuse {
@@ -364,6 +365,7 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         units,
         compress,
         allowed_paths,
+        stream_idle,
     } = *traffic;
     let functions::App { secret_env, release, release_timeout, purpose, workers, stop_grace, commit } = *app;
     let workers = workers.into_iter().map(|(key, worker)| {
@@ -408,6 +410,7 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         cpu_millis,
         concurrency,
         timeout_ms: timeout.0,
+        stream_idle_ms: stream_idle.map(|idle| idle.0),
         startup_timeout_ms: startup_timeout.0,
         scaling: scaling_to_api(scaling),
         queue: wire::Queue { max_waiting, max_wait_ms: max_wait.map(|wait| wait.0) },

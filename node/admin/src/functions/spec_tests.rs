@@ -38,6 +38,7 @@ fn a_converted_spec_converts_back() {
         r#"{"image":"a","volumes":[{"name":"a","path":"b","size_mb":5,"failover":"snapshot","shared":false}]}"#,
         r#"{"image":"a:b","allowed_paths":["/v1/","/health"]}"#,
         r#"{"image":"a:b","allowed_paths":[]}"#,
+        r#"{"image":"a:b","stream_idle_ms":60000}"#,
         r#"{"image":"a:b","webhook":{"scheme":"github","secret":"hook"}}"#,
         r#"{"command":["sh","a.sh"],"protocol":"stdio"}"#,
         r#"{"command":["a"],"protocol":"lines"}"#,

@@ -549,7 +549,7 @@ pub(super) mod tests {
     #[test]
     fn an_error_names_the_first_invalid_field() {
         type Edit = fn(&mut Spec);
-        let rows: [(&str, Edit); 21] = [
+        let rows: [(&str, Edit); 22] = [
             ("image", |s| s.source = Program::Image(String::new()).into()),
             ("image", |s| s.source = Program::Image("a b".into()).into()),
             ("image", |s| s.source = Program::Image("../containers/x/export?x=".into()).into()),
@@ -563,6 +563,7 @@ pub(super) mod tests {
             ("memory_mb", |s| s.memory_mb = 3),
             ("concurrency", |s| s.concurrency = 0),
             ("timeout_ms", |s| s.timeout = Millis(0)),
+            ("stream_idle_ms", |s| s.traffic.stream_idle = Some(Millis(0))),
             ("scaling.max", |s| s.scaling.max = 0),
             ("scaling.min", |s| s.scaling.min = 11),
             ("scaling.window_ms", |s| s.scaling.window = Millis(1)),

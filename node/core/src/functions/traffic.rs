@@ -5,11 +5,15 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::cors::is_token;
-use super::{InvalidSpec, PathPrefixes, check, within};
+use super::{InvalidSpec, PathPrefixes, TIMEOUT_MAX, check, within};
 use crate::ids::UnitName;
 use crate::layout::Since;
 use crate::ledger::UNITS_MAX;
+use crate::units::Millis;
+use crate::version::Version;
 
+/// From this version on, a spec may set [`Traffic::stream_idle`].
+pub const STREAM_IDLE_SINCE: Version = Version(19);
 /// The highest value of both limits on anonymous requests.
 pub const ANONYMOUS_MAX: u64 = 1_000_000;
 /// The length of the name in an [`Affinity`].
@@ -50,6 +54,9 @@ pub struct Traffic {
     /// What callers who do not manage the function may request. `None`: every path.
     #[serde(with = "Since::<19>")]
     pub allowed_paths: Option<PathPrefixes>,
+    /// The longest pause of a response that has begun. `None`: the function's timeout covers the whole response.
+    #[serde(with = "Since::<19>")]
+    pub stream_idle: Option<Millis>,
 }
 
 /// Whether a connection to an instance is used again after a body or an anonymous request.
@@ -73,6 +80,7 @@ impl Traffic {
     pub(super) fn validate(&self) -> Result<(), InvalidSpec> {
         self.affinity.iter().try_for_each(Affinity::validate)?;
         self.allowed_paths.iter().try_for_each(|paths| paths.validate("allowed_paths"))?;
+        within("stream_idle_ms", self.stream_idle.map_or(1, |idle| idle.0), 1, TIMEOUT_MAX.0)?;
         within("units", self.units.len() as u64, 0, UNITS_MAX as u64)?;
         within("anonymous_in_flight", self.anonymous_in_flight.unwrap_or(1).into(), 1, ANONYMOUS_MAX)?;
         let rate = self.anonymous_requests_per_second.unwrap_or(1);
