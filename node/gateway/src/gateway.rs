@@ -45,6 +45,7 @@ const IDS_AT_ONCE: usize = 256;
 pub struct Gateway {
     pub(crate) config: Config,
     pub(crate) control: Arc<dyn ControlPlane>,
+    pub(crate) local_control: Locals<dyn ControlPlane>,
     pub(crate) instances: Instances,
     pub(crate) losses: Arc<Losses>,
     pub(crate) remote: RemoteGateways,
@@ -83,6 +84,7 @@ impl Gateway {
             instances,
             losses: Arc::new(losses),
             remote: RemoteGateways::new(&config, Arc::clone(&control), peers),
+            local_control: Locals::new(&control),
             local_metrics: Locals::new(&metrics),
             kept: KeptDecisions::default(),
             ids: InvocationIds::default(),

@@ -90,10 +90,15 @@ impl Limits {
     pub(crate) fn function_finished(&mut self) {
         self.ignore_removal();
         if !self.recording_time.is_zero() {
-            self.deadline += std::mem::take(&mut self.recording_time);
-            if let Some(alarms) = &mut self.alarms {
-                alarms.deadline.as_mut().reset(self.deadline);
-            }
+            let time = std::mem::take(&mut self.recording_time);
+            self.set_deadline(self.deadline + time);
+        }
+    }
+
+    pub(crate) fn set_deadline(&mut self, deadline: Instant) {
+        self.deadline = deadline;
+        if let Some(alarms) = &mut self.alarms {
+            alarms.deadline.as_mut().reset(deadline);
         }
     }
 

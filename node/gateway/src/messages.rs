@@ -106,6 +106,9 @@ pub(crate) struct Envelope<'a> {
     /// What the host must reserve of the account's budget or credit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cost: Option<Decimal>,
+    /// The longest pause of the response, which replaces `left_ms` once that has begun.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) stream_idle_us: Option<u64>,
 }
 
 /// Identifies a slot that a node has promised to another. Random, so that tokens cannot be guessed.

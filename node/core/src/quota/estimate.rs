@@ -6,6 +6,7 @@ use crate::ledger::{Quantities, Size, UNIT_COUNT_MAX};
 use crate::plans::{Decimal, Model, Prices, TieredPrice};
 use crate::references::Owner;
 use crate::statement::{GIB_SECOND, MILLION, amount};
+use crate::units::Millis;
 
 /// A call is priced in the dearest tier that this many like it reach, because others may run beside it.
 const CALLS_BESIDE: u128 = 1000;
@@ -53,14 +54,13 @@ impl Call<'_> {
         let price =
             price.unwrap_or_else(|| dearest(&prices.million_invocations, invocations, CALLS_BESIDE, 1, None));
         let mut cost = amount(1, price, MILLION);
-        if prices.model == Model::PerInvocation {
-            let memory_mb = u64::from(self.spec.memory_mb);
-            let mb_ms = u128::from(memory_mb * self.spec.time_limit().0);
-            let used = u128::from(self.used.busy_mb_ms + self.used.task_mb_ms);
-            let of_size = prices.of_memory(Size::of(memory_mb).above_mb());
-            let price = dearest(&prices.gib_second, used, mb_ms * CALLS_BESIDE, GIB_SECOND, of_size);
-            cost = cost.plus(amount(mb_ms, price, GIB_SECOND));
-        }
+        cost = cost.plus(busy_cost(
+            prices,
+            self.used,
+            self.spec.memory_mb,
+            self.spec.time_limit(),
+            CALLS_BESIDE,
+        ));
         for (unit, price) in own.iter().flat_map(|own| &own.million_units) {
             if self.spec.traffic.units.contains(unit) {
                 cost = cost.plus(amount(self.count(unit).min(UNIT_COUNT_MAX).into(), *price, MILLION));
@@ -92,6 +92,25 @@ impl Call<'_> {
         };
         each.saturating_mul(self.tokens.choices)
     }
+}
+
+/// The price of one call's busy time, in the dearest tier that `calls` like it reach.
+pub(crate) fn busy_cost(
+    prices: &Prices,
+    used: &Quantities,
+    memory_mb: u32,
+    busy: Millis,
+    calls: u128,
+) -> Decimal {
+    if prices.model != Model::PerInvocation {
+        return Decimal::ZERO;
+    }
+    let memory_mb = u64::from(memory_mb);
+    let mb_ms = u128::from(memory_mb * busy.0);
+    let used = u128::from(used.busy_mb_ms + used.task_mb_ms);
+    let of_size = prices.of_memory(Size::of(memory_mb).above_mb());
+    let price = dearest(&prices.gib_second, used, mb_ms * calls, GIB_SECOND, of_size);
+    amount(mb_ms, price, GIB_SECOND)
 }
 
 /// Whether the next call is free, whichever function it invokes, as long as it is short.

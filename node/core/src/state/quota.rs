@@ -9,7 +9,7 @@ use crate::functions::{Function, Payer, Spec};
 use crate::ids::{AccountName, FunctionName};
 use crate::ledger::{Quantities, UNITS_SINCE};
 use crate::plans::{Amount, Decimal, Model, Prices};
-use crate::quota::estimate::{Call, TokenLimits, is_next_free};
+use crate::quota::estimate::{Call, TokenLimits, busy_cost, is_next_free};
 use crate::quota::{Balance, Funds, Limit, Limits, RESERVATIONS_SINCE, Refusal, Subject};
 use crate::statement::Terms;
 use crate::units::{Millis, Month, Timestamp};
@@ -135,6 +135,27 @@ impl ClusterState {
         used_here.add(&self.recorded(caller, Some(function), Month(now.month().0.saturating_sub(1))));
         let call = Call { function, owner: &owner, spec, tokens, used: &used, used_here: &used_here };
         call.cost(self.prices_of(caller, now))
+    }
+
+    /// Whether budgets and credit let a response go on that is `overtime` past its time limit. No reservation covers that time,
+    /// and it is recorded only at the end, so what is left must cover it.
+    pub fn affords_overtime(
+        &self,
+        caller: &AccountName,
+        function: &FunctionName,
+        memory_mb: u32,
+        overtime: Millis,
+        now: Timestamp,
+    ) -> bool {
+        let now = now.max(self.clock);
+        self.limited_subjects(caller, function).iter().all(|subject| match self.funds(subject, now) {
+            Funds::UsedUp(refusal) => matches!(refusal.limit, Limit::Throttled(_)),
+            Funds::Left(left) if matches!(subject, Subject::Caller(_)) => {
+                let used = self.recorded(caller, None, now.month());
+                busy_cost(self.prices_of(caller, now), &used, memory_mb, overtime, 1) <= left
+            }
+            Funds::Left(_) | Funds::Unlimited => true,
+        })
     }
 
     /// What is left of a subject's budget and credit. Credit that is used up comes first, because no new month renews it.

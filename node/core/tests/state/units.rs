@@ -13,7 +13,7 @@ use muster_core::plans::{self, Currency, FunctionPrices, PRICED_FUNCTIONS_MAX, P
 use muster_core::quota::estimate::TokenLimits;
 use muster_core::quota::{Funds, Subject};
 use muster_core::state::AccountScope;
-use muster_core::units::{Hour, Timestamp};
+use muster_core::units::{Hour, Millis, Timestamp};
 use muster_core::{Command, version};
 
 use crate::generator::{self, FREE};
@@ -195,6 +195,15 @@ fn a_request_reserves_what_it_may_cost() {
     set_budget(&mut world, "1", AtEnd::Warn);
     assert_eq!(reservation(&world, &[], None, 1), "0", "a warning holds nothing back");
     set_budget(&mut world, "1", AtEnd::Stop);
+    for (overtime_ms, expected) in [(500, true), (2000, false)] {
+        let state = &world.state;
+        let function = "f".parse().unwrap();
+        let overtime = Millis(overtime_ms);
+        assert_eq!(
+            state.affords_overtime(&account("alice"), &function, 128, overtime, state.clock),
+            expected
+        );
+    }
     // The invocation costs 2, and its 30 seconds of 128 MB cost 30.
     for (units, generated, choices, expected) in [
         (&[][..], None, 1, "32"),

@@ -134,6 +134,7 @@ impl Invocation<'_> {
             billing: self.billing(may_retry),
             queued_at,
             deadline: job.map_or(self.deadline, |job| Instant::now() + job.limit),
+            streaming: self.streaming(),
             client: self.caller.connection().cloned(),
             version: self.callee.version,
             job,

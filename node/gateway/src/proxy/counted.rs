@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{ACCEPT_ENCODING, CONTENT_LENGTH};
@@ -83,6 +84,7 @@ impl CountedRequest {
         incoming: Incoming,
         instance: Arc<Instance>,
         deadline: Instant,
+        idle: Option<Duration>,
     ) -> Incoming {
         // A body with a length, or of plain JSON, is already generated, so a caller that leaves saves the function no work.
         let is_generated = headers.contains_key(CONTENT_LENGTH) || media_type(headers) == "application/json";
@@ -92,7 +94,15 @@ impl CountedRequest {
             headers.remove(CONTENT_LENGTH);
         }
         let incoming = Some(incoming);
-        Incoming::Counted(Box::new(CountedResponse { incoming, instance, reads_until, filter, next: None }))
+        let reads_for = idle.unwrap_or_default();
+        Incoming::Counted(Box::new(CountedResponse {
+            incoming,
+            instance,
+            reads_until,
+            reads_for,
+            filter,
+            next: None,
+        }))
     }
 }
 
@@ -116,6 +126,8 @@ pub(crate) struct CountedResponse {
     /// Until when the response is read after its caller has left. `None` if the function must notice that the caller leaves, or
     /// if nothing is left to read.
     reads_until: Option<Instant>,
+    /// It is read for at least this long then, because a stream may have outlasted its deadline.
+    reads_for: Duration,
     filter: Option<UsageFilter>,
     /// The trailers, the error or the end that is returned after the bytes that the filter has held back.
     next: Option<NextFrame>,
@@ -178,6 +190,7 @@ impl Drop for CountedResponse {
         if incoming.has_finished() {
             return;
         }
+        let until = until.max(Instant::now() + self.reads_for);
         let instance = Arc::clone(&self.instance);
         runtime.spawn(async move {
             let reading =

@@ -34,7 +34,7 @@ use crate::proxy::counted::CountedRequest;
 use crate::proxy::h2c_response::H2cResponse;
 use crate::proxy::incoming::Incoming;
 use crate::proxy::instance_call::{InstanceCall, InstanceResponse};
-use crate::proxy::job::{RECORDING_TIME, begin_job};
+use crate::proxy::job::{RECORDING_TIME, begin_job, require_lease};
 use crate::proxy::metering::{AttemptMeter, Outcome};
 use crate::proxy::request_body::{RequestBody, StreamedBody};
 use crate::proxy::response_body::ResponseBody;
@@ -73,7 +73,12 @@ pub(crate) async fn forward(
     if let Some(timed) = attempt.job {
         job = Some(Box::pin(begin_job(gateway, &instance, timed)).await?);
         attempt.deadline = Instant::now() + timed.limit;
+        if let Some(streaming) = &mut attempt.streaming {
+            require_lease(gateway, streaming);
+        }
     }
+    let idle = attempt.streaming.as_ref().map(|streaming| streaming.idle);
+    let progress = attempt.take_progress();
     instance.note_deadline(attempt.deadline);
     let mut limits = Limits::new(attempt.deadline, Arc::clone(&instance.removal));
     if job.is_some() {
@@ -201,13 +206,13 @@ pub(crate) async fn forward(
             return Err(InvocationError::started(ErrorKind::Broken, detail).at(location));
         };
         Upgrade::write(protocol, &mut head.headers);
-        upgrade.connect_instance(upgraded, limits);
+        upgrade.connect_instance(upgraded, limits, progress);
         return Ok(Response::from_parts(head, ResponseBody::empty()));
     }
     if let Some(counted) = counted {
-        incoming = counted.response(&mut head.headers, incoming, instance, attempt.deadline);
+        incoming = counted.response(&mut head.headers, incoming, instance, attempt.deadline, idle);
     }
-    Ok(Response::from_parts(head, ResponseBody::new(incoming, limits, attempt.client)))
+    Ok(Response::from_parts(head, ResponseBody::new(incoming, limits, progress, attempt.client)))
 }
 
 /// Resumes the instance if it is paused. Returns whether that woke it.

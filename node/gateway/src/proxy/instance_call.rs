@@ -76,7 +76,7 @@ impl InstanceCall {
         let (until, max_bytes) = match (meter.has_response, meter.job.is_some() || awaits_report) {
             (true, false) => (Instant::now() + UNWANTED_MAX, UNWANTED_MAX_BYTES),
             (false, false) => (self.deadline + instance.overrun_max, UNWANTED_MAX_BYTES),
-            (_, true) => (self.deadline + instance.overrun_max, u64::MAX),
+            (_, true) => (self.deadline.max(Instant::now()) + instance.overrun_max, u64::MAX),
         };
         runtime.spawn(async move {
             let finishing = async {

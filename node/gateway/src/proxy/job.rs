@@ -12,9 +12,27 @@ use crate::gateway::Gateway;
 use crate::instance::Instance;
 use crate::instance::jobs::{Job, RunningJob, TimedJob};
 use crate::limits::Limits;
+use crate::proxy::progress::Streaming;
 
 /// How long after its deadline the usage of a finished job may still be recorded: longer than an election takes.
 pub(crate) const RECORDING_TIME: Duration = Duration::from_secs(10);
+
+/// How long a job's overtime survives without the host's permission lease: longer than an election takes.
+const LEASE_GAP_MAX: Duration = Duration::from_secs(5);
+
+/// Allows a job overtime only while its host is in touch with the cluster. The leader assumes that an attempt on a host that is down
+/// stops soon after its time limit, and then starts the next.
+pub(crate) fn require_lease(gateway: &Gateway, streaming: &mut Streaming) {
+    let control = gateway.local_control.local().clone();
+    let mut permission = streaming.permission.take();
+    let mut leased_at = Duration::ZERO;
+    streaming.permission = Some(Box::new(move |overtime: Duration| {
+        if control.may_admit() {
+            leased_at = overtime;
+        }
+        overtime - leased_at < LEASE_GAP_MAX && permission.as_mut().is_none_or(|allows| allows(overtime))
+    }));
+}
 
 /// The job must hold a slot of the instance.
 pub(crate) async fn begin_job(

@@ -1,5 +1,6 @@
 //! One attempt on an instance of this node. `forward` sends the request, `instance_call` holds the slot until the
 //! function has finished, `metering` records the usage, and `response_body` streams the response to the client.
+//! `progress` limits the pauses of a response.
 //! `tunnel` carries WebSocket and other protocols. `counted` and `sold` have what a function with units needs in addition.
 
 pub(crate) mod attempt;
@@ -11,6 +12,7 @@ pub(crate) mod incoming;
 pub(crate) mod instance_call;
 pub(crate) mod job;
 pub(crate) mod metering;
+pub(crate) mod progress;
 pub(crate) mod read_ahead;
 pub(crate) mod request_body;
 pub(crate) mod response_body;

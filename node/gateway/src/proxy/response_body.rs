@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,11 +16,15 @@ use crate::headers::strip_from_function;
 use crate::limits::{Interruption, Limits};
 use crate::proxy::coalesce::CoalescedBody;
 use crate::proxy::incoming::Incoming;
+use crate::proxy::job::RECORDING_TIME;
+use crate::proxy::progress::Progress;
 use crate::proxy::timer::InvocationTimer;
 
 /// The deadline's timer is polled only while the client reads. So the client's connection is aborted by another timer,
 /// this long after the deadline.
 const ABORT_AFTER: Duration = Duration::from_millis(50);
+/// The largest part while progress counts. A slow reader would seem to pause during a larger one.
+const PART_MAX_BYTES: usize = 64 * 1024;
 
 impl From<Interruption> for ResponseError {
     fn from(interruption: Interruption) -> Self {
@@ -39,6 +43,10 @@ struct Delivery {
     /// `None` after the end of the body or an error, and for a response without a body.
     incoming: Option<CoalescedBody>,
     limits: Option<Limits>,
+    /// Moves the deadline of `limits`.
+    progress: Option<Box<Progress>>,
+    /// What is left of a frame that is passed on in parts.
+    rest: Bytes,
     /// Whether a frame has been passed on.
     has_begun: bool,
     /// On the entry node.
@@ -51,9 +59,20 @@ struct Delivery {
 
 impl ResponseBody {
     /// The response fails when a limit is reached.
-    pub(crate) fn new(incoming: Incoming, limits: Limits, client: Option<Arc<ClientConnection>>) -> Self {
+    pub(crate) fn new(
+        incoming: Incoming,
+        limits: Limits,
+        progress: Option<Box<Progress>>,
+        client: Option<Arc<ClientConnection>>,
+    ) -> Self {
         let incoming = (!incoming.is_end_stream()).then(|| CoalescedBody::new(incoming));
-        ResponseBody(Box::new(Delivery { incoming, limits: Some(limits), client, ..Delivery::default() }))
+        ResponseBody(Box::new(Delivery {
+            incoming,
+            limits: Some(limits),
+            progress,
+            client,
+            ..Delivery::default()
+        }))
     }
 
     pub(crate) fn empty() -> Self {
@@ -76,6 +95,46 @@ impl Delivery {
                 client.abort();
             })));
         }
+    }
+
+    /// Prepares a frame that is not the last, and limits the time in which the client must ask for the next.
+    fn pass(&mut self, mut frame: Frame<Bytes>, now: Instant) -> Frame<Bytes> {
+        let Some(data) = frame.data_mut() else { return frame };
+        match &mut self.progress {
+            Some(progress) => {
+                if data.len() > PART_MAX_BYTES {
+                    self.rest = data.split_off(PART_MAX_BYTES);
+                }
+                progress.pass(data.len(), now, self.client.as_ref());
+            }
+            None => self.start_abort_timer(),
+        }
+        frame
+    }
+
+    /// Waits for the function's next frame, until a limit is reached.
+    fn poll_limits(
+        &mut self,
+        has_finished: bool,
+        now: Instant,
+        context: &mut Context<'_>,
+    ) -> Poll<Interruption> {
+        let Some(limits) = &mut self.limits else { return Poll::Pending };
+        // The slot is free then, so the instance may be removed while the usage is recorded.
+        if has_finished {
+            limits.function_finished();
+            if self.progress.take().is_some() {
+                limits.set_deadline(limits.deadline().max(now + RECORDING_TIME));
+            }
+        }
+        let Some(progress) = &mut self.progress else { return limits.poll(context) };
+        let Some(next_look) = progress.wait(now) else { return Poll::Ready(Interruption::Deadline) };
+        limits.set_deadline(next_look);
+        if ready!(limits.poll(context)) == Interruption::Removed {
+            return Poll::Ready(Interruption::Removed);
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
     }
 
     /// Returns the error at the next poll. When a body fails, hyper discards what it has not sent yet, perhaps even the
@@ -112,12 +171,21 @@ impl HttpBody for ResponseBody {
         let Some(incoming) = &mut this.incoming else {
             return Poll::Ready(None);
         };
-        let Some(limits) = &mut this.limits else {
+        let Some(limits) = &this.limits else {
             return Poll::Ready(None);
         };
         // Also if the function never pauses. The first frame may have arrived with the head, just after the deadline.
-        if this.has_begun && limits.deadline() <= Instant::now() {
+        let now = Instant::now();
+        let may_go_on = match &mut this.progress {
+            Some(progress) => progress.may_go_on(now),
+            None => !this.has_begun || now < limits.deadline(),
+        };
+        if !may_go_on {
             return this.fail(ResponseError::Deadline, context);
+        }
+        if !this.rest.is_empty() {
+            let rest = Frame::data(std::mem::take(&mut this.rest));
+            return Poll::Ready(Some(Ok(this.pass(rest, now))));
         }
         match incoming.poll_frame(context) {
             Poll::Ready(Some(Ok(mut frame))) => {
@@ -127,8 +195,9 @@ impl HttpBody for ResponseBody {
                 }
                 if incoming.is_end_stream() {
                     this.incoming = None;
-                } else if !frame.is_trailers() {
-                    this.start_abort_timer();
+                    this.progress = None;
+                } else {
+                    frame = this.pass(frame, now);
                 }
                 Poll::Ready(Some(Ok(frame)))
             }
@@ -138,14 +207,9 @@ impl HttpBody for ResponseBody {
                 Poll::Ready(None)
             }
             Poll::Pending => {
-                // The slot is free then, so the instance may be removed while the usage is recorded.
-                if incoming.has_finished() {
-                    limits.function_finished();
-                }
-                match limits.poll(context) {
-                    Poll::Ready(interruption) => this.fail(interruption.into(), context),
-                    Poll::Pending => Poll::Pending,
-                }
+                let has_finished = incoming.has_finished();
+                let interruption = ready!(this.poll_limits(has_finished, now, context));
+                this.fail(interruption.into(), context)
             }
         }
     }

@@ -1,5 +1,5 @@
 //! Connections that speak another protocol after an answer 101, such as WebSocket. They have the same limits as any
-//! other request: a tunnel ends at the function's deadline.
+//! other request: a tunnel ends at the function's deadline, or after `stream_idle_ms` without data in either direction.
 
 use std::io;
 use std::sync::Arc;
@@ -12,15 +12,18 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use muster_http1::Upgraded;
 use muster_net::http1::{Lease, Socket};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy_bidirectional};
+use tokio::time::Instant;
 use tokio_util::io::{InspectReader, InspectWriter};
 
 use crate::admission::anonymous::Permit;
 use crate::admission::visits::VisitCheck;
 use crate::instance::socket::InstanceSocket;
-use crate::limits::Limits;
+use crate::limits::{Interruption, Limits};
 use crate::proxy::instance_call::InstanceCall;
 use crate::proxy::metering::Outcome;
+use crate::proxy::progress::Progress;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
@@ -69,7 +72,8 @@ impl Upgrade {
     pub(crate) fn connect_instance(
         self,
         upgraded: Upgraded<InstanceSocket, InstanceCall>,
-        mut limits: Limits,
+        limits: Limits,
+        progress: Option<Box<Progress>>,
     ) -> tokio::task::JoinHandle<()> {
         tokio::spawn(async move {
             let Upgraded { io, read, finish: mut call } = upgraded;
@@ -81,7 +85,7 @@ impl Upgrade {
             count(&read, &received);
             let io = InspectReader::new(io, |bytes| count(bytes, &received));
             let io = InspectWriter::new(io, |bytes| count(bytes, &sent));
-            let ended = limits.apply(self.copy(&read, io)).await;
+            let ended = self.copy_within(&read, io, limits, progress).await;
             tracing::debug!(?ended, "a tunnel to an instance ended");
             if let Some(meter) = &mut call.meter {
                 meter.count_tunnel(sent.load(Relaxed), received.load(Relaxed));
@@ -91,11 +95,42 @@ impl Upgrade {
     }
 
     /// Connects the client with another node, which runs the instance.
-    pub(crate) fn connect_node(self, node: Upgraded<Socket, Lease>, mut limits: Limits) {
+    pub(crate) fn connect_node(
+        self,
+        node: Upgraded<Socket, Lease>,
+        limits: Limits,
+        progress: Option<Box<Progress>>,
+    ) {
         tokio::spawn(async move {
-            let ended = limits.apply(self.copy(&node.read, node.io)).await;
+            let ended = self.copy_within(&node.read, node.io, limits, progress).await;
             tracing::debug!(?ended, "a tunnel to another node ended");
         });
+    }
+
+    async fn copy_within(
+        self,
+        first: &[u8],
+        server: impl AsyncRead + AsyncWrite,
+        mut limits: Limits,
+        progress: Option<Box<Progress>>,
+    ) -> Result<io::Result<()>, Interruption> {
+        let Some(mut progress) = progress else { return limits.apply(self.copy(first, server)).await };
+        let active_at = Mutex::new(Instant::now());
+        let note_activity = |_: &[u8]| *active_at.lock() = Instant::now();
+        let server = InspectWriter::new(InspectReader::new(server, note_activity), note_activity);
+        let mut copying = std::pin::pin!(self.copy(first, server));
+        loop {
+            let now = Instant::now();
+            progress.pause_from(*active_at.lock());
+            if !progress.may_go_on(now) {
+                return Err(Interruption::Deadline);
+            }
+            limits.set_deadline(progress.wait(now).ok_or(Interruption::Deadline)?);
+            match limits.apply(&mut copying).await {
+                Err(Interruption::Deadline) => {}
+                ended => return ended,
+            }
+        }
     }
 
     async fn copy(self, first: &[u8], server: impl AsyncRead + AsyncWrite) -> io::Result<()> {

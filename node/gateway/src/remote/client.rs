@@ -244,7 +244,7 @@ impl RemoteGateways {
         forwarded: ForwardedAttempt<'_>,
         flight: &mut Flight<'_>,
     ) -> Result<Response<ResponseBody>, InvocationError> {
-        let ForwardedAttempt { node, limits, streamed, attempt, upgrade } = forwarded;
+        let ForwardedAttempt { node, limits, streamed, mut attempt, upgrade } = forwarded;
         let (mut head, mut incoming) = response.into_parts();
         let result = head.headers.remove(PEER_RESULT);
         flight.hint = flight.accepts.and_then(|_| Hint::parse(&head.headers.remove(PEER_LOAD)?));
@@ -254,12 +254,19 @@ impl RemoteGateways {
                 if let Some(body) = &streamed {
                     body.answer_began();
                 }
+                // The host ends a pause itself, and may need time to record the usage after the last part.
+                if let Some(streaming) = &mut attempt.streaming {
+                    streaming.idle += RECORDING_TIME;
+                }
+                // A job's time limit began only when the host started it.
+                attempt.deadline = limits.deadline();
+                let progress = attempt.take_progress();
                 if let Some((upgrade, node)) = upgrade.zip(incoming.upgrade()) {
-                    upgrade.connect_node(node, limits);
+                    upgrade.connect_node(node, limits, progress);
                     return Ok(Response::from_parts(head, ResponseBody::empty()));
                 }
                 let incoming = Incoming::Node(incoming);
-                Ok(Response::from_parts(head, ResponseBody::new(incoming, limits, attempt.client)))
+                Ok(Response::from_parts(head, ResponseBody::new(incoming, limits, progress, attempt.client)))
             }
             Some(b"failed") => {
                 let left = give_up_at(&attempt).saturating_duration_since(Instant::now()).max(EXTRA_TIME);
@@ -371,6 +378,7 @@ fn envelope<'a>(attempt: &Attempt<'a>, wait_key: Option<KeyId>, now: Instant) ->
         job: attempt.job,
         wait_key,
         cost: (!cost.is_zero()).then_some(cost),
+        stream_idle_us: attempt.streaming.as_ref().map(|streaming| as_us(streaming.idle)),
     }
 }
 

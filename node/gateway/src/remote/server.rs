@@ -27,6 +27,7 @@ use crate::messages::{
 use crate::proxy::attempt::{Attempt, Message};
 use crate::proxy::forward::forward;
 use crate::proxy::metering::Billing;
+use crate::proxy::progress::Streaming;
 use crate::proxy::request_body::{RequestBody, StreamedBody};
 use crate::proxy::tunnel::Upgrade;
 use crate::queue::hints::{PEER_ACCEPTS, PEER_LOAD, PEER_ROOM, Room, parse_tier};
@@ -253,6 +254,7 @@ fn attempt<'a>(
         },
         queued_at: waited.map(|waited| now.checked_sub(waited).unwrap_or(now)),
         deadline: now + Duration::from_millis(envelope.left_ms),
+        streaming: envelope.stream_idle_us.map(Duration::from_micros).map(Streaming::at_host),
         client,
         version: envelope.version,
         job: envelope.job,

@@ -27,6 +27,7 @@ mod refusals;
 mod request_log;
 mod reuse;
 mod scaling;
+mod streams;
 mod units;
 mod unread_data;
 mod usage;
