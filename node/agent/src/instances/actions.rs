@@ -16,7 +16,7 @@ use muster_core::{ClusterState, Command, mutant};
 use muster_engine::{CallCredentials, Engine, EngineError, Launch, LocalInstance, RunState};
 use muster_gateway::ReadyInstance;
 use muster_net::tasks::{Retry, jittered};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
@@ -29,6 +29,10 @@ use crate::volumes::VolumeError;
 /// How long the report that an instance has ended or sleeps waits for its usage to be in the ledger. Later usage is
 /// still counted, but no longer considered when the instance's cost is split among callers.
 pub(super) const SETTLE_LIMIT: Duration = Duration::from_secs(10);
+/// How much longer a drain waits for responses that outlast their deadlines. An endless one must not keep an old version, a node or
+/// the room for a new instance.
+const STREAMS_DRAIN_MAX: Duration = Duration::from_secs(3600);
+const STREAMS_REVIEW_EVERY: Duration = Duration::from_secs(1);
 /// The pause before a launch is retried after a temporary failure.
 const RETRY: Retry = Retry::every(Duration::from_millis(500));
 /// The pauses before a launch is retried after an internal error of the engine. After the last one the instance fails,
@@ -452,9 +456,26 @@ async fn finish_in_flight(context: &Context, id: InstanceId) {
     let host = context.gateway.instances();
     host.drain(id);
     let grace = Duration::from_millis(context.settings.drain_grace_ms);
-    if !mutant!("drain-does-not-wait") && !host.drained_in_time(id, grace).await {
-        tracing::warn!(instance = %id, "requests were still in flight after their deadlines");
+    if mutant!("drain-does-not-wait") || host.drained_in_time(id, grace).await {
+        return;
     }
+    let streams_end = Instant::now() + STREAMS_DRAIN_MAX;
+    while Instant::now() < streams_end && context.consensus.with_state(|state| may_finish_streams(state, id))
+    {
+        if timeout(STREAMS_REVIEW_EVERY, host.drained(id)).await.is_ok() {
+            return;
+        }
+    }
+    tracing::warn!(instance = %id, "requests were still in flight after their deadlines");
+}
+
+/// Whether a drain waits for responses that outlast their deadlines. Not with a local volume, because the function may be
+/// unavailable until this instance has stopped.
+fn may_finish_streams(state: &ClusterState, id: InstanceId) -> bool {
+    let Some(instance) = state.instances.get(id) else { return false };
+    let Some(function) = state.functions.get(instance.function.as_str()) else { return false };
+    let streams = |spec: Arc<Spec>| spec.traffic.stream_idle.is_some() && !spec.has_local_volumes();
+    spec_of(state, instance).is_some_and(streams) && !function.current().spec.has_local_volumes()
 }
 
 async fn report_stopped(context: &Context, id: InstanceId, generation: Generation) -> Outcome {
