@@ -55,6 +55,11 @@ impl Sender {
         self.0.send(Ok(piece.into())).await.is_ok()
     }
 
+    /// Resolves when the connection is closed.
+    pub async fn closed(&self) {
+        self.0.closed().await;
+    }
+
     /// Aborts the body: the connection is closed, so that the reader does not take the response for complete.
     pub async fn fail(self, error: impl Into<BoxError>) {
         // Fails only if the connection is closed already.

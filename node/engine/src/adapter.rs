@@ -27,11 +27,15 @@ pub(crate) fn settings(spec: &Spec) -> BTreeMap<String, String> {
     if spec.adapted().is_none() {
         return BTreeMap::new();
     }
-    BTreeMap::from([
+    let mut settings = BTreeMap::from([
         ("MUSTER_CONCURRENCY".to_owned(), spec.concurrency.to_string()),
         ("MUSTER_TIMEOUT_MS".to_owned(), spec.timeout.0.to_string()),
         ("MUSTER_MEMORY_MB".to_owned(), spec.memory_mb.to_string()),
-    ])
+    ]);
+    if let Some(idle) = spec.traffic.stream_idle {
+        settings.insert("MUSTER_STREAM_IDLE_MS".to_owned(), idle.0.to_string());
+    }
+    settings
 }
 
 /// The adapter, for a container that does not have it. It brings its own libraries, because an image may have others, or none.

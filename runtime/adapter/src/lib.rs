@@ -18,6 +18,7 @@
 //! | `PORT`, `MUSTER_BIND_ADDRESS` | 8080, 0.0.0.0 | where it listens |
 //! | `MUSTER_CONCURRENCY` | 1 | requests at the same time; the program gets this one, too |
 //! | `MUSTER_TIMEOUT_MS` | 30000 | how long the program may take for a request |
+//! | `MUSTER_STREAM_IDLE_MS` | | how long a response that has begun may pause after that time |
 //! | `MUSTER_EXEC_LEASE_MS` | | selects [`exec`], whatever the protocol is |
 
 mod exec;
@@ -58,6 +59,8 @@ struct Settings {
     command: Vec<String>,
     /// How long the program may take for a request.
     timeout: Duration,
+    /// How long a response that has begun may pause after `timeout`.
+    stream_idle: Option<Duration>,
     concurrency: usize,
     /// A permit for each request that the program may have at the same time.
     slots: Arc<Semaphore>,
@@ -132,9 +135,11 @@ impl Settings {
     fn new(command: Vec<String>) -> Result<Settings, StartupFailure> {
         let concurrency = muster_runtime::number("MUSTER_CONCURRENCY", 1)?;
         let concurrency = usize::try_from(concurrency).unwrap_or(usize::MAX);
+        let stream_idle = muster_runtime::duration_ms("MUSTER_STREAM_IDLE_MS", 0)?;
         let settings = Settings {
             command,
             timeout: muster_runtime::duration_ms("MUSTER_TIMEOUT_MS", 30_000)?,
+            stream_idle: (!stream_idle.is_zero()).then_some(stream_idle),
             concurrency,
             slots: Arc::new(Semaphore::new(concurrency.clamp(1, Semaphore::MAX_PERMITS))),
         };

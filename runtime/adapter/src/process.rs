@@ -18,8 +18,8 @@ use tokio::process::{ChildStderr, ChildStdin, ChildStdout};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Variables for the adapter alone. The token would let the program speak to the node in the adapter's name.
-const OWN_VARIABLES: [&str; 4] =
-    ["MUSTER_BIND_ADDRESS", "MUSTER_CONNECTION_TOKEN", "MUSTER_TIMEOUT_MS", "PORT"];
+const OWN_VARIABLES: [&str; 5] =
+    ["MUSTER_BIND_ADDRESS", "MUSTER_CONNECTION_TOKEN", "MUSTER_STREAM_IDLE_MS", "MUSTER_TIMEOUT_MS", "PORT"];
 
 /// A variable that marks a program and everything that it starts, so that processes which have left its group are found.
 const MARK: &str = "MUSTER_PROCESS";

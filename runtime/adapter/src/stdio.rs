@@ -23,6 +23,8 @@ use crate::{Settings, describe};
 /// An answer of up to this size is sent when the process has ended, so that a failure can still become a 500. A longer one
 /// is sent while it is written, and breaks off if the process fails.
 const BUFFERED_MAX_BYTES: usize = 1 << 20;
+/// With `stream_idle_ms`, output is held back for only this long. A program that prints an error and exits still gets a 500.
+const HELD_MAX: Duration = Duration::from_millis(250);
 const PIECE_BYTES: usize = 64 << 10;
 /// How much of the answer of a program that fails goes to the log.
 const LOGGED_MAX_BYTES: usize = 4 << 10;
@@ -34,8 +36,7 @@ const UNREAD_DEADLINE: Duration = Duration::from_secs(10);
 
 pub(crate) async fn answer(settings: &Settings, request: Request) -> Result<Response, Failure> {
     let permit = settings.slots.clone().acquire_owned().await?;
-    let timeout = settings.timeout;
-    let deadline = Instant::now() + settings.timeout;
+    let began = Instant::now();
     let (head, body) = request.into_parts();
     let (mut headers, writer) = SidePipe::new()?;
     let mut command = Command::new(&settings.command[0]);
@@ -47,14 +48,23 @@ pub(crate) async fn answer(settings: &Settings, request: Request) -> Result<Resp
         stdout: Some(stdout),
         upload,
         drained_at: None,
-        timeout,
-        deadline,
+        began,
+        deadline: began + settings.timeout,
         _permit: permit,
     };
 
     let mut buffered = BytesMut::new();
+    let mut held_until: Option<Instant> = None;
     let is_complete = loop {
-        match call.next_in_time().await {
+        let next = match held_until {
+            Some(until) if !call.has_ended() => match timeout_at(until, call.next_in_time()).await {
+                Ok(next) => next,
+                Err(_elapsed) if call.has_ended() => continue,
+                Err(_elapsed) => break false,
+            },
+            _ => call.next_in_time().await,
+        };
+        match next {
             Ok(None) => break true,
             Ok(Some(piece)) => buffered.extend_from_slice(&piece),
             Err(failure) => {
@@ -65,15 +75,22 @@ pub(crate) async fn answer(settings: &Settings, request: Request) -> Result<Resp
         if buffered.len() > BUFFERED_MAX_BYTES {
             break false;
         }
+        if settings.stream_idle.is_some() && held_until.is_none() {
+            held_until = Some(Instant::now() + HELD_MAX.min(settings.timeout / 2));
+        }
     };
+    let lines = headers.read();
     let buffered = buffered.freeze();
     let mut response = match is_complete {
         true => Response::new(buffered.clone().into()),
-        false => Response::new(stream(buffered.clone(), call)),
+        false => Response::new(stream(buffered.clone(), call, headers, settings.stream_idle)),
     };
-    set_head(&mut response, &headers.read())?;
+    set_head(&mut response, &lines)?;
     if !response.headers().contains_key(header::CONTENT_TYPE) && !buffered.is_empty() {
-        let is_text = std::str::from_utf8(&buffered).is_ok_and(|text| !text.contains('\0'));
+        // The start of a stream may end within a character.
+        let error = std::str::from_utf8(&buffered).err();
+        let is_utf8 = error.is_none_or(|error| !is_complete && error.error_len().is_none());
+        let is_text = is_utf8 && !buffered.contains(&0);
         let kind = if is_text { "text/plain; charset=utf-8" } else { "application/octet-stream" };
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
     }
@@ -101,14 +118,14 @@ enum ExecutionFailure {
 
 impl ExecutionFailure {
     /// The details are for the log alone.
-    fn into_failure(self, timeout: Duration) -> Failure {
+    fn into_failure(self, allowed: Duration) -> Failure {
         match self {
             ExecutionFailure::Exited(status) => {
                 eprintln!("the process {}", describe(status));
                 Failure::new(StatusCode::INTERNAL_SERVER_ERROR, "the function failed; its log says why")
             }
             ExecutionFailure::TooLate => {
-                eprintln!("the process was killed: it took longer than {} ms", timeout.as_millis());
+                eprintln!("the process was killed: it took longer than {} ms", allowed.as_millis());
                 Failure::new(StatusCode::GATEWAY_TIMEOUT, "the function took too long")
             }
             ExecutionFailure::Request(error) => {
@@ -129,7 +146,7 @@ struct RequestProcess {
     upload: Option<Upload>,
     /// Set when the process has ended.
     drained_at: Option<Instant>,
-    timeout: Duration,
+    began: Instant,
     deadline: Instant,
     _permit: OwnedSemaphorePermit,
 }
@@ -144,10 +161,14 @@ impl Drop for RequestProcess {
 }
 
 impl RequestProcess {
+    fn has_ended(&self) -> bool {
+        self.drained_at.is_some()
+    }
+
     /// As [`RequestProcess::next`]. The reason of a failure is in the log.
     async fn next_in_time(&mut self) -> Result<Option<Bytes>, Failure> {
         let next = timeout_at(self.deadline, self.next()).await.unwrap_or(Err(ExecutionFailure::TooLate));
-        next.map_err(|broken| broken.into_failure(self.timeout))
+        next.map_err(|broken| broken.into_failure(self.deadline - self.began))
     }
 
     /// The next piece of the answer. `None`: it is complete, and the process has ended with success.
@@ -159,7 +180,7 @@ impl RequestProcess {
                 return if status.success() { Ok(None) } else { Err(ExecutionFailure::Exited(status)) };
             }
             let mut piece = BytesMut::with_capacity(PIECE_BYTES);
-            let has_ended = self.drained_at.is_some();
+            let has_ended = self.has_ended();
             tokio::select! {
                 uploaded = async { self.upload.as_mut().expect("checked").await }, if self.upload.is_some() => {
                     self.upload = None;
@@ -198,17 +219,30 @@ async fn upload(
     Ok(())
 }
 
-/// Sends the rest of a long answer while the program writes it.
-fn stream(buffered: Bytes, mut call: RequestProcess) -> Body {
+/// Sends the rest of an answer while the program writes it. Each piece moves the deadline to at least `idle` from now. Before the
+/// first deadline, the node decides how long a pause may be.
+fn stream(buffered: Bytes, mut call: RequestProcess, mut headers: SidePipe, idle: Option<Duration>) -> Body {
     let (sender, body) = Body::channel();
     tokio::spawn(async move {
         let mut piece = buffered;
         while sender.send(piece).await {
-            piece = match call.next_in_time().await {
+            if let Some(idle) = idle {
+                call.deadline = call.deadline.max(Instant::now() + idle);
+            }
+            let next = tokio::select! {
+                next = call.next_in_time() => next,
+                () = sender.closed() => return,
+            };
+            piece = match next {
                 Ok(Some(piece)) => piece,
-                Ok(None) => return,
+                Ok(None) => break,
                 Err(failure) => return sender.fail(failure.status().to_string()).await,
             };
+        }
+        if !headers.read().is_empty() {
+            eprintln!(
+                "lines in MUSTER_HEADERS were ignored, because the response had begun: write them before the body"
+            );
         }
     });
     body

@@ -212,6 +212,29 @@ fn a_process_is_killed_on_disconnect_or_timeout() {
 }
 
 #[test]
+fn with_a_limit_on_pauses_output_is_sent_as_it_is_written() {
+    let script = r#"case $PATH_INFO in
+        /silent) echo "$$."; sleep 600 ;;
+        /steady) for word in a b c d e f g h; do echo $word; sleep 0.3; done ;;
+        /fail) echo why; exit 3 ;;
+    esac"#;
+    let settings = [("MUSTER_TIMEOUT_MS", "2000"), ("MUSTER_STREAM_IDLE_MS", "600000")];
+    let adapter = Adapter::start("stdio", &["sh", "-c", script], &settings).ready();
+    let (status, _, body) = adapter.ask("GET /steady", "", b"");
+    assert!(status == 200 && body.ends_with(b"h\n\r\n0\r\n\r\n"), "{body:?}");
+    // On a busy machine, the response may begin before the program has ended.
+    holds_blocking(|| adapter.ask("GET /fail", "", b"").0 == 500);
+
+    let silent = adapter.send("GET /silent", "", b"");
+    silent.set_read_timeout(Some(DEADLINE)).unwrap();
+    let mut lines = BufReader::new(&silent).lines().map(Result::unwrap);
+    let pid = lines.find_map(|line| Some(line.strip_suffix('.')?.to_owned())).unwrap();
+    assert!(runs(&pid));
+    silent.shutdown(Shutdown::Write).unwrap();
+    holds_blocking(|| !runs(&pid));
+}
+
+#[test]
 fn a_program_that_cannot_start_ends_the_adapter() {
     for (protocol, command, status, reason) in [
         ("stdio", &["no-such-program"][..], 127, "no-such-program"),
