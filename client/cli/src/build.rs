@@ -59,6 +59,9 @@ pub(super) async fn run(output: &Output, arguments: Arguments) -> Result<(), Fai
         spec.protocol = Protocol::Http;
         spec.env.insert("MUSTER_CONCURRENCY".into(), spec.concurrency.to_string());
         spec.env.insert("MUSTER_TIMEOUT_MS".into(), spec.timeout_ms.to_string());
+        if let Some(idle_ms) = spec.stream_idle_ms {
+            spec.env.insert("MUSTER_STREAM_IDLE_MS".into(), idle_ms.to_string());
+        }
     }
     spec.image = Some(image.clone());
 

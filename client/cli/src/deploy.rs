@@ -92,8 +92,9 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         resolved::keep(&before.spec, &mut file.spec);
     }
     file.check_source()?;
-    if !file.spec.workers.is_empty() {
+    if !file.spec.workers.is_empty() || file.spec.stream_idle_ms.is_some() {
         let fields = super::purpose::Fields::of(&super::up::platform(&context.client).await?);
+        fields.fit_streams(&mut file.spec);
         if !fields.take_workers(&mut file.spec).is_empty() {
             note("warning: in this cluster, only `muster up` and `muster apply` deploy the file's `workers`");
         }

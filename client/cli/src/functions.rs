@@ -210,6 +210,10 @@ fn details(function: &Function) -> String {
                 duration(spec.startup_timeout_ms)
             ),
         ),
+        (
+            "Response pauses",
+            spec.stream_idle_ms.map(|ms| format!("up to {}", duration(ms))).unwrap_or_default(),
+        ),
         ("Queue", format!("up to {} requests per node, {wait}", spec.queue.max_waiting)),
         ("Payer", payer.to_owned()),
         ("Callers", callers.to_owned()),

@@ -136,7 +136,7 @@ async fn wait_until_empty(context: &Context, id: u64) -> Result<(), Failure> {
         }
         if began.elapsed() >= EXPLAIN_AFTER && !std::mem::replace(&mut is_explained, true) {
             let why = if is_finishing {
-                "running work may take until its `timeout_ms`"
+                "running work may take until its `timeout_ms`, and streams an hour longer"
             } else {
                 node.reason.as_str()
             };

@@ -1,8 +1,10 @@
 //! How the specs of workers and connectors say what they are.
 
 use muster_client::api::PlatformDetails;
-use muster_core::functions::{APPS_SINCE, PURPOSES_SINCE, Purpose};
+use muster_core::functions::{APPS_SINCE, PURPOSES_SINCE, Purpose, STREAM_IDLE_SINCE};
 use muster_wire::{Connector, FunctionSpec};
+
+use super::output::note;
 
 pub(super) type Workers = std::collections::BTreeMap<String, muster_wire::Worker>;
 
@@ -40,8 +42,18 @@ impl Fields {
         workers
     }
 
+    /// Removes `stream_idle_ms` if the cluster would refuse it. Templates and generated files have it.
+    pub(super) fn fit_streams(self, spec: &mut FunctionSpec) {
+        if self.0 < STREAM_IDLE_SINCE.0 && spec.stream_idle_ms.take().is_some() {
+            note(
+                "this cluster has no `stream_idle_ms` yet, so `timeout_ms` limits whole responses: deploy again after its upgrade",
+            );
+        }
+    }
+
     /// Adds the labels that the CLI of release 1.0 needs, and removes the fields if the cluster would refuse them.
     pub(super) fn fit(self, mut spec: FunctionSpec) -> FunctionSpec {
+        self.fit_streams(&mut spec);
         spec.labels.extend(of(&spec).iter().flat_map(Purpose::labels));
         if self.0 >= PURPOSES_SINCE.0 {
             spec
@@ -54,6 +66,13 @@ impl Fields {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_earlier_cluster_gets_no_limit_on_pauses() {
+        let spec = FunctionSpec { stream_idle_ms: Some(1), ..FunctionSpec::default() };
+        assert_eq!(Fields(18).fit(spec.clone()).stream_idle_ms, None);
+        assert_eq!(Fields(19).fit(spec).stream_idle_ms, Some(1));
+    }
 
     #[test]
     fn a_worker_is_recognized_in_clusters_with_and_without_the_field() {

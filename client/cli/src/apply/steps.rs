@@ -67,7 +67,7 @@ pub(super) struct Builds {
     by_name: BTreeMap<String, Packed>,
     /// The generated projects of connectors, which have their packages.
     generated: Vec<tempfile::TempDir>,
-    /// For the workers of functions that are not built.
+    /// For the functions that are not built.
     fields: Fields,
 }
 
@@ -83,7 +83,9 @@ impl Builds {
                     builds.generated.push(generated);
                     dir
                 }
-                Content::Function(function) if !function.spec.workers.is_empty() => {
+                Content::Function(function)
+                    if !function.spec.workers.is_empty() || function.spec.stream_idle_ms.is_some() =>
+                {
                     builds.fields = Fields::of(&up::platform(&context.client).await?);
                     continue;
                 }
@@ -130,6 +132,7 @@ pub(super) fn of(
             }
             Content::Function(function) => {
                 let mut spec = function.spec.clone();
+                builds.fields.fit_streams(&mut spec);
                 let workers = builds.fields.take_workers(&mut spec);
                 step.put_function(spec, &mut [], present)?;
                 added.extend(super::workers::of(&step, &workers, builds.fields, present)?);

@@ -189,7 +189,8 @@ fn behind_adapter(spec: &FunctionSpec, program: &Path) -> Result<Command, Failur
         .arg(protocol)
         .arg(program)
         .env("MUSTER_CONCURRENCY", spec.concurrency.to_string())
-        .env("MUSTER_TIMEOUT_MS", spec.timeout_ms.to_string());
+        .env("MUSTER_TIMEOUT_MS", spec.timeout_ms.to_string())
+        .envs(spec.stream_idle_ms.map(|idle_ms| ("MUSTER_STREAM_IDLE_MS", idle_ms.to_string())));
     Ok(command)
 }
 

@@ -1,6 +1,7 @@
 //! Settings for a server that runs a model: it loads slowly, answers slowly, and needs memory for its weights.
 
 use super::model_routes;
+use super::servers::SESSION_SLOTS;
 use super::settings::{Detected, Server};
 use super::tree::Tree;
 
@@ -30,10 +31,15 @@ pub(super) fn apply(tree: &Tree, found: &mut Detected) {
     }
     found.set("startup_timeout_ms", LIMIT);
     found.set("cancel_on_disconnect", true);
-    // Otherwise it has WebSockets, which need their slots and their time.
-    if !found.more.contains_key("timeout_ms") {
-        found.set("timeout_ms", LIMIT);
+    if found.concurrency < SESSION_SLOTS {
         found.concurrency = found.concurrency.min(CONCURRENCY_MAX);
+    }
+    if found.can_stream() {
+        found.set("timeout_ms", LIMIT);
+        // A server may send the head before it has read the prompt.
+        found.set("stream_idle_ms", LIMIT);
+    } else {
+        found.more.entry("timeout_ms".to_owned()).or_insert(LIMIT.into());
     }
     found.notes.push(format!(
         "the settings are for a model, because the project uses {library}; raise `cpu_millis` to give it more than one core"

@@ -34,7 +34,8 @@ pub(super) fn lists_dependencies(tree: &Tree) -> bool {
 }
 
 pub(super) fn gunicorn(tree: &Tree, what: &str, object: &str) -> Detected {
-    let options = match tree.needs("flask-socketio flask-sock") {
+    let sockets = tree.needs("flask-socketio flask-sock");
+    let options = match sockets {
         // Each WebSocket keeps a thread.
         Some(_) => {
             tree.needs("eventlet gevent").map_or("--threads 100".to_owned(), |class| format!("-k {class}"))
@@ -48,7 +49,7 @@ pub(super) fn gunicorn(tree: &Tree, what: &str, object: &str) -> Detected {
         what,
         &servers::with_address(&format!("gunicorn {} {options}", shell::quote(object))),
         256,
-        THREADS,
+        if sockets.is_some() { servers::SESSION_SLOTS } else { THREADS },
     )
 }
 

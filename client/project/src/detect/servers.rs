@@ -8,11 +8,13 @@ use super::tree::{Tree, capture, matches};
 const LARGE: &str = "chromadb gradio langchain matplotlib next numpy onnxruntime opencv-python opencv-python-headless pandas \
     scikit-learn scipy streamlit";
 const HUGE: &str = "sentence-transformers spacy tensorflow torch transformers";
-const WEBSOCKETS: &str = "@fastify/websocket @modelcontextprotocol/sdk channels express-ws fastmcp flask-sock flask-socketio \
-    github.com/gorilla/websocket gradio mcp nicegui python-socketio socket.io sse-starlette ws";
 /// Their sessions span several requests, and are in one process.
 const SESSIONS: &str =
     "@modelcontextprotocol/sdk fastmcp flask-socketio gradio mcp nicegui python-socketio socket.io";
+/// Each open session takes a slot of the only instance.
+pub(super) const SESSION_SLOTS: u32 = 100;
+/// Their clients may send a request that gets no response until something happens.
+const LONG_POLL: &str = "5m";
 const WORKER_MB: u32 = 128;
 /// Servers, with the spellings of their option for the address and of that for the port. Some have one option for both.
 const OPTIONS: [(&str, &str, Option<&str>); 6] = [
@@ -75,15 +77,10 @@ pub(super) fn fit(tree: &Tree, found: &mut Detected) {
     if found.server == Server::Worker {
         return;
     }
-    if tree
-        .needs(WEBSOCKETS)
-        .or_else(|| tree.find(r"\.py$", r"\.websocket\(|WebSocket(Handler|Re|Route)"))
-        .is_some()
-    {
-        found.long_connections();
-    }
     if let Some(library) = tree.needs(SESSIONS) {
         found.single_instance(&format!("{library} keeps its sessions in one process"));
+        found.concurrency = found.concurrency.max(SESSION_SLOTS);
+        found.set("timeout_ms", LONG_POLL);
     }
 }
 

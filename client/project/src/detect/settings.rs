@@ -70,10 +70,9 @@ impl Detected {
         self.notes.push(format!("`scaling.max` is 1, because {because}"));
     }
 
-    /// `timeout_ms` also ends WebSockets and event streams, and each of them takes a slot.
-    pub(super) fn long_connections(&mut self) {
-        self.set("timeout_ms", "1h");
-        self.concurrency = self.concurrency.max(100);
+    /// A Lambda handler returns its whole response at once.
+    pub(super) fn can_stream(&self) -> bool {
+        self.server != Server::Worker && self.more.get("protocol").and_then(Value::as_str) != Some("lambda")
     }
 
     /// `mark`: one more line.
@@ -88,6 +87,9 @@ impl Detected {
         if self.server != Server::Worker {
             text +=
                 &format!("concurrency = {}\nclose_old_versions = true\ncompress = true\n", self.concurrency);
+        }
+        if self.can_stream() && !self.more.contains_key("stream_idle_ms") {
+            text += "stream_idle_ms = \"5m\"\n";
         }
         let mut more: Vec<_> = self.more.iter().collect();
         more.sort_by_key(|(key, _)| key.contains('.'));

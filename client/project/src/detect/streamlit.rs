@@ -23,7 +23,6 @@ pub(super) fn detect(tree: &Tree) -> Option<Detected> {
     // Otherwise it asks for an email address, and waits.
     found.set("env.STREAMLIT_SERVER_HEADLESS", "true");
     found.set("env.STREAMLIT_SERVER_FILE_WATCHER_TYPE", "none");
-    found.long_connections();
     found.single_instance("a session's uploads and images are in the instance that has its WebSocket");
     Some(found)
 }

@@ -37,11 +37,11 @@ fn a_model_server_gets_time_and_memory_for_its_weights() {
     check(&[app, ("requirements.txt", "onnxruntime"), ("weights/model.onnx", &weights)], &parts);
     check(
         &[app, ("requirements.txt", "transformers\ngradio")],
-        &["concurrency = 100", "timeout_ms = \"1h\""],
+        &["concurrency = 100", "\ntimeout_ms = \"10m\"", "stream_idle_ms = \"10m\""],
     );
     check(
         &[app, ("requirements.txt", "numpy")],
-        &["concurrency = 32", "!timeout_ms", "!cancel_on_disconnect"],
+        &["concurrency = 32", "!timeout_ms", "stream_idle_ms = \"5m\"", "!cancel_on_disconnect"],
     );
 }
 
