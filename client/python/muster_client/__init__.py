@@ -1,6 +1,27 @@
 """Invokes the functions of a Muster cluster."""
 
+from ._async_client import AsyncClient, AsyncFunction, AsyncJob
 from ._client import Client, Function, Job
-from ._errors import ClusterError, FunctionError, MusterError, TransportError
+from ._errors import (
+    ClusterError,
+    FunctionError,
+    HandlerException,
+    MusterError,
+    TransportError,
+)
+from ._progress import Progress
 
-__all__ = ["Client", "ClusterError", "Function", "FunctionError", "Job", "MusterError", "TransportError"]
+__all__ = [
+    "AsyncClient",
+    "AsyncFunction",
+    "AsyncJob",
+    "Client",
+    "ClusterError",
+    "Function",
+    "FunctionError",
+    "HandlerException",
+    "Job",
+    "MusterError",
+    "Progress",
+    "TransportError",
+]
