@@ -1,19 +1,50 @@
 """The client in client/python, as pip installs it, with a real cluster."""
 
+import asyncio
 import contextlib
 import http.server
+import multiprocessing
 import re
 import socket
 import sys
 import threading
 
 import pytest
-from muster_client import Client, ClusterError, FunctionError, TransportError
+from muster_client import (
+    AsyncClient,
+    Client,
+    ClusterError,
+    FunctionError,
+    MusterError,
+    TransportError,
+)
 from muster_client._bodies import events
 from support import ROOT, Cluster, run, tool, until
 
 ECHO = 'echo "Content-Type: application/json" >"$MUSTER_HEADERS"; cat'
-SLOW = 'echo "Status: 202" >"$MUSTER_HEADERS"; sleep 2; cat'
+SLOW = 'printf "Status: 202\\nContent-Type: application/json\\n" >"$MUSTER_HEADERS"; sleep 2; cat'
+HANDLER = """
+import time
+
+def values(event):
+    yield from event["yield"]
+    if event.get("fails"):
+        raise ValueError("midway")
+
+def handle(event, context):
+    if event == "raise":
+        raise KeyError("why")
+    if context.path == "/slow":
+        time.sleep(0.2)
+    return values(event) if isinstance(event, dict) else event
+"""
+# The ways to get one result.
+WAYS = {
+    "invoke": lambda function, item: function.invoke(item),
+    "submit": lambda function, item: function.submit(item).result(),
+    "map": lambda function, item: list(function.map([item])).pop(),
+    "jobs": lambda function, item: list(function.map([item], jobs=True)).pop(),
+}
 
 
 @pytest.fixture(scope="module")
@@ -21,6 +52,15 @@ def nodes(tmp_path_factory):
     with Cluster(tmp_path_factory.mktemp("cluster")) as cluster:
         cluster.deploy("hello", ECHO, concurrency=8)
         cluster.deploy("slow", SLOW)
+        cluster.deploy(
+            "handler",
+            "",
+            command=["python3", "-m", "muster_handler", "handler.py"],
+            protocol="lines",
+            package=cluster.upload({"handler.py": HANDLER}),
+            concurrency=8,
+            retry={"attempts": 3, "min_wait_ms": 100, "max_wait_ms": 100},
+        )
         yield cluster
 
 
@@ -57,8 +97,76 @@ def test_the_readme_works(nodes):
     assert "Barbara" in printed
 
 
-def test_map_keeps_the_order(client):
-    assert list(client.function("hello").map(range(40))) == list(range(40))
+@pytest.mark.parametrize(("jobs", "count"), [(False, 40), (True, 600)])
+def test_map_keeps_the_order_and_goes_on_after_a_failure(client, jobs, count):
+    failed, *rest = client.function("handler").map(["raise", *range(count)], jobs=jobs, return_exceptions=True)
+    assert (failed.index, failed.item, rest) == (0, "raise", list(range(count)))
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_handlers_values_and_exceptions_arrive(client, way):
+    function = client.function("handler")
+    for value in ["3.10", "12345", "null", "", 3.1, [None], b"\xff\x00"]:
+        assert WAYS[way](function, value) == value
+    for values in [[], ["3.10", None, {"error": 1}]]:
+        assert WAYS[way](function, {"yield": values}) == values
+    with pytest.raises(FunctionError, match="KeyError") as raised:
+        WAYS[way](function, "raise")
+    assert "handler.py" in raised.value.exception.traceback
+    assert raised.value.item == "raise" and raised.value.invocation_id
+    with pytest.raises(MusterError) as raised:
+        WAYS[way](function, {"yield": [1], "fails": True})
+    assert raised.value.may_have_run and raised.value.invocation_id
+
+
+def test_a_generator_is_streamed(client):
+    function = client.function("handler")
+    assert list(function.stream({"yield": ["3.10", 1]})) == ["3.10", 1]
+    with pytest.raises(MusterError):
+        list(function.stream({"yield": [1], "fails": True}))
+
+
+def test_forked_workers_get_their_own_results_and_errors(client):
+    function = client.function("handler")
+    function.invoke(0)
+    with multiprocessing.get_context("fork").Pool(4) as pool:
+        assert pool.map(function.invoke, range(40)) == list(range(40))
+        with pytest.raises(FunctionError, match="KeyError"):
+            pool.apply(function.invoke, ["raise"])
+
+
+def test_jobs_are_cancelled(nodes, client):
+    nodes.deploy("later", ECHO)
+    function = client.function("later")
+    job = function.submit(1, headers={"Muster-Delay": "1h"})
+    assert (job.cancel(), job.state()) == (True, "cancelled")
+    ended = function.submit(2)
+    assert (ended.result(), ended.cancel()) == (2, False)
+
+    def states():
+        return sorted(job["state"] for job in nodes.api("GET", "/v1/invocations?function=later"))
+
+    def interrupted():
+        yield from range(5)
+        until(lambda: len(states()) == 7)
+        raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        list(function.map(interrupted(), jobs=True, headers={"Muster-Delay": "1h"}))
+    assert states() == ["cancelled"] * 6 + ["succeeded"]
+
+
+def test_the_async_client_works(nodes):
+    async def use():
+        async with AsyncClient(nodes.url(), nodes.key) as client:
+            function = client.function("handler")
+            job = await function.submit(2)
+            assert (await function.invoke(1), await job.result(), await job.state()) == (1, 2, "succeeded")
+            assert [value async for value in function.stream({"yield": [3]})] == [3]
+            for jobs in (False, True):
+                assert [result async for result in function.map(range(20), jobs=jobs)] == list(range(20))
+
+    asyncio.run(use())
 
 
 def test_errors_say_whose_they_are(nodes, client):
@@ -132,3 +240,15 @@ def test_a_job_is_awaited_across_the_loss_of_its_node(nodes, client):
     nodes.dev("kill", 1)
     assert job.result(timeout=90) == "kept"
     nodes.dev("restart", 1)
+
+
+@pytest.mark.parametrize("options", [{"jobs": True}, {"retries": 5}])
+def test_map_survives_the_loss_of_its_node(nodes, options):
+    with Client([nodes.url(node) for node in (1, 2, 3)], nodes.key, patience=60) as client:
+        results = client.function("handler").map(range(60), path="/slow", concurrency=8, **options)
+        first = next(results)
+        nodes.dev("kill", 1)
+        try:
+            assert [first, *results] == list(range(60))
+        finally:
+            nodes.dev("restart", 1)
