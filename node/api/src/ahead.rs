@@ -9,6 +9,8 @@ pub const MAY_WAIT: &str = "muster-may-wait";
 pub const RAN: &str = "muster-ran";
 /// The handler has not seen the request, and never will.
 pub const RETURNED: &str = "never";
+/// On a request to a `lines` program: the milliseconds until its deadline, after which it must not start.
+pub const LEFT_MS: &str = "muster-left-ms";
 /// On a response of an instance whose program is being started again.
 pub const LOADING: &str = "muster-loading";
 /// The node's GET of this path returns 204 once the program has loaded, or 502 if it has failed to.

@@ -120,6 +120,8 @@ pub mod headers {
     pub const AS: &str = "muster-as";
     /// The [code](crate::ErrorCode) of an error of Muster. A function cannot set it.
     pub const ERROR_CODE: &str = "muster-error-code";
+    /// `true` if the body describes a handler's exception. Only callers that manage the function get it.
+    pub const EXCEPTION: &str = "muster-exception";
     /// Marks an error of the gateway, unlike one of the function. Clients of OpenFaaS know this name.
     pub const INTERNAL: &str = "x-openfaas-internal";
     /// The API key, for requests whose `Authorization` header belongs to the function.

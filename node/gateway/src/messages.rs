@@ -109,6 +109,8 @@ pub(crate) struct Envelope<'a> {
     /// The longest pause of the response, which replaces `left_ms` once that has begun.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) stream_idle_us: Option<u64>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_for_account: bool,
 }
 
 /// Identifies a slot that a node has promised to another. Random, so that tokens cannot be guessed.

@@ -2,7 +2,7 @@
 //!
 //! * [`stdio`] starts a process for each request.
 //! * [`lines`] keeps one process, and exchanges a line of JSON with it for each request and answer; [`pending`] keeps
-//!   those that wait. A node can send short requests [directly](muster_lines::direct), with [`tickets`].
+//!   those that wait, and [`exchange`] makes their responses. A node can send requests [directly](muster_lines::direct), with [`tickets`].
 //! * [`lambda`] serves the Runtime API of AWS Lambda to the program.
 //! * [`reload`] starts the program of these two again if it ends.
 //! * [`handlers`] has the loops for Python and Node that call a plain function for each request.
@@ -21,6 +21,7 @@
 //! | `MUSTER_STREAM_IDLE_MS` | | how long a response that has begun may pause after that time |
 //! | `MUSTER_EXEC_LEASE_MS` | | selects [`exec`], whatever the protocol is |
 
+mod exchange;
 mod exec;
 mod handlers;
 mod lambda;

@@ -13,29 +13,31 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::uri::PathAndQuery;
 use http::{HeaderValue, StatusCode};
-use muster_lines::direct::{ANSWER_MAX_BYTES, Offer, Step};
-use muster_lines::message::{Call, MessageId, NoResponse, ProgramMessage};
+use muster_api::ahead::LEFT_MS;
+use muster_lines::direct::{ANSWER_MAX_BYTES, Offer, Opened, Step};
+use muster_lines::message::{Call, MessageId, ProgramMessage};
 use muster_runtime::{Failure, IntoResponse, Request, Response, Server, read_body};
 use nix::sys::signal::Signal;
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
 use tokio::net::UnixStream;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc, watch};
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::pending::{Pending, Reply};
+use crate::exchange::{EXCEPTION, Exchange};
+use crate::pending::{Answer, Pending};
 use crate::process::{Group, Process};
 use crate::reload::{DIRECT, MAY_WAIT, RAN, Reload, returned};
 use crate::tickets::Tickets;
-use crate::{INVOCATION_ID, Settings, StartupFailure, describe, handlers, log_failure};
+use crate::{INVOCATION_ID, Settings, StartupFailure, describe, handlers};
 
 /// The node has a limit of its own, which is usually lower.
 pub(crate) const BODY_MAX_BYTES: usize = 32 << 20;
 /// JSON needs up to six bytes for one, but such texts are rare.
 const LINE_MAX_BYTES: u64 = 64 << 20;
-/// How many requests may be queued for the program's stdin.
-const UNREAD_MAX: usize = 32;
+/// How long a generator waits for the node that has sent its request directly. The node may have died.
+const CLAIM_DEADLINE: Duration = Duration::from_secs(10);
 /// A broken program, for example with a missing module, usually exits within this time.
 const STARTUP_WAIT: Duration = Duration::from_millis(200);
 /// How long a program may take to end after its stdin was closed, and again after SIGTERM.
@@ -44,18 +46,20 @@ const END_DEADLINE: Duration = Duration::from_secs(2);
 const DRAIN_DEADLINE: Duration = Duration::from_millis(250);
 
 pub(crate) struct Lines {
-    settings: Settings,
+    pub(crate) settings: Settings,
     /// Whether the program is known to say when it has loaded.
     says_loaded: AtomicBool,
     /// `None` if it has to be started again.
     program: Mutex<Option<Arc<Program>>>,
     direct: Mutex<Option<Connected>>,
+    direct_closed: Arc<Notify>,
     next_id: AtomicU64,
 }
 
 /// A running program. When this is dropped, its stdin is closed, and it ends.
-struct Program {
-    input: mpsc::Sender<Vec<u8>>,
+pub(crate) struct Program {
+    /// The slots bound it, because a request keeps its own until the program has answered.
+    _input: mpsc::UnboundedSender<Vec<u8>>,
     pending: Arc<Mutex<Pending>>,
     /// Becomes true when the program says that it has loaded, and is closed when it has ended.
     loaded: watch::Receiver<bool>,
@@ -68,15 +72,6 @@ struct Program {
 type Connected = (Weak<Program>, Arc<Mutex<Pending>>);
 type Input = Box<dyn AsyncWrite + Send + Unpin>;
 type Output = Box<dyn AsyncRead + Send + Unpin>;
-
-/// Abandons a request when dropped.
-struct PendingGuard<'p>(&'p Mutex<Pending>, u64);
-
-impl Drop for PendingGuard<'_> {
-    fn drop(&mut self) {
-        self.0.lock().abandon(self.1);
-    }
-}
 
 impl Lines {
     /// Starts the program, and returns when it says that it has loaded. One without a handler of ours need not say so: it is
@@ -101,6 +96,7 @@ impl Lines {
             says_loaded: is_builtin.into(),
             program: Mutex::new(Some(Arc::new(program))),
             direct: Mutex::default(),
+            direct_closed: Arc::default(),
             next_id: AtomicU64::new(1),
         })
     }
@@ -118,135 +114,149 @@ impl Lines {
         }
     }
 
-    async fn answer(&self, request: Request) -> Result<Response, Failure> {
+    async fn answer(self: Arc<Self>, request: Request) -> Result<Response, Failure> {
         let (mut head, body) = request.into_parts();
+        let left_ms = head.headers.remove(LEFT_MS).and_then(|ms| ms.to_str().ok()?.parse().ok());
+        let deadline = left_ms.map(|ms| Instant::now() + Duration::from_millis(ms));
         let body = read_body(body, BODY_MAX_BYTES).await?;
+        let limit = self.settings.timeout;
         let step = head.headers.remove(DIRECT);
         match step.as_ref().and_then(|step| Step::parse(step.to_str().ok()?)) {
+            None => self.call(head, body, deadline.unwrap_or_else(|| Instant::now() + limit)).await,
             Some(Step::Open { secret }) => self.open(secret).await,
+            Some(Step::Withdraw { id } | Step::Resume { id, .. } | Step::Expire { id })
+                if !self.has_started(id) =>
+            {
+                Ok(returned())
+            }
+            Some(Step::Withdraw { .. }) => Ok(StatusCode::NO_CONTENT.into_response()),
             Some(Step::Resume { id, ran_us }) => {
-                let mut response = self.resume(id, &head, &body).await;
+                let mut response = self.resume(id, &head, &body)?.response(limit).await?;
                 if ran_us > 0 {
-                    response.headers_mut().entry(RAN).or_insert(ran_us.into());
+                    response.headers_mut().insert(RAN, ran_us.into());
                 }
                 Ok(response)
             }
-            None => self.call(head, body).await,
+            Some(Step::Expire { id }) => self.resume(id, &head, &body)?.response(Duration::ZERO).await,
+            Some(Step::Close) => {
+                self.direct_closed.notify_waiters();
+                Ok(StatusCode::NO_CONTENT.into_response())
+            }
         }
     }
 
-    async fn call(&self, mut head: Parts, body: Bytes) -> Result<Response, Failure> {
-        let may_wait = head.headers.remove(MAY_WAIT).is_some() && self.settings.concurrency == 1;
-        let _permit = match self.settings.slots.try_acquire() {
-            Ok(permit) => permit,
-            // Nodes of earlier releases send requests ahead to the adapter.
-            Err(_) if may_wait => return Ok(returned()),
-            Err(_) => self.settings.slots.acquire().await?,
-        };
-        let program = self.running()?;
-        let was_loading = program.pending.lock().loaded_at.is_none();
+    async fn call(
+        self: Arc<Self>,
+        mut head: Parts,
+        body: Bytes,
+        deadline: Instant,
+    ) -> Result<Response, Failure> {
+        let may_wait = head.headers.remove(MAY_WAIT).is_some();
+        let shows_exception = head.headers.remove(EXCEPTION).is_some();
+        let (slot, program) = self.turn(deadline).await?;
         let id = self.next_id.fetch_add(1, Relaxed);
         let mut line = Vec::new();
         let target = head.uri.path_and_query().map_or("/", PathAndQuery::as_str);
         let headers = head.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
         Call::new(head.method.as_str(), target, headers, &body).write(id, &mut line);
         drop(body);
-        let reply = self.exchange(&program.pending, id, program.input.send(line)).await;
-        let ran_us = if let Reply::Answered(Ok(answer)) = &reply { answer.ran_us } else { None };
-        let result = match reply {
-            // Another process would take just as long to load.
-            Reply::TimedOut
-                if was_loading && program.pending.lock().was_held_up_by_loading(self.settings.timeout) =>
-            {
-                let detail = "the function took too long to restart and respond";
-                Err(Failure::new(StatusCode::GATEWAY_TIMEOUT, detail))
-            }
-            reply => self.response(reply, &Arc::downgrade(&program)),
+        let pending = Arc::clone(&program.pending);
+        let answers = pending.lock().add(id);
+        pending.lock().write(line);
+        let takes_tickets = pending.lock().tickets.is_some();
+        let limit = self.settings.timeout;
+        let exchange = Exchange {
+            lines: self,
+            program: Some(program),
+            pending,
+            id,
+            answers,
+            invocation: head.headers.get(INVOCATION_ID).cloned(),
+            shows_exception,
+            has_more: false,
+            _slot: Some(slot),
         };
-        let mut response = logged(result, &head);
-        if let Some(ran_us) = ran_us
-            && may_wait
-            && program.pending.lock().tickets.is_some()
-        {
-            response.headers_mut().insert(RAN, ran_us.into());
+        let mut response = exchange.response(limit).await?;
+        if !(may_wait && takes_tickets) {
+            response.headers_mut().remove(RAN);
+        }
+        if takes_tickets {
+            let _too_many = response.headers_mut().try_insert(DIRECT, HeaderValue::from_static("offered"));
         }
         Ok(response)
     }
 
+    /// Waits until the program can start a request at once, because a line that it has been sent cannot be taken back.
+    async fn turn(&self, deadline: Instant) -> Result<(OwnedSemaphorePermit, Arc<Program>), Failure> {
+        let busy = || Failure::new(StatusCode::GATEWAY_TIMEOUT, "the function was busy until the deadline");
+        let slot = timeout_at(deadline, Arc::clone(&self.settings.slots).acquire_owned()).await;
+        let slot = slot.map_err(|_elapsed| busy())??;
+        let program = self.running()?;
+        let is_loading = program.pending.lock().loading_since.is_some();
+        if is_loading && timeout_at(deadline, program.loads()).await.is_err() {
+            // Otherwise another process would take just as long to load.
+            if program.pending.lock().hangs_while_loading() {
+                eprintln!("restarting the process: it does not finish loading");
+                self.replace(&program);
+            }
+            let detail = "the function took too long to restart and respond";
+            return Err(Failure::new(StatusCode::GATEWAY_TIMEOUT, detail));
+        }
+        if Instant::now() < deadline { Ok((slot, program)) } else { Err(busy()) }
+    }
+
     /// Lets the handler listen for the node, and responds with its port.
     async fn open(&self, secret: &str) -> Result<Response, Failure> {
-        let refusal = || Failure::new(StatusCode::NOT_IMPLEMENTED, "the program takes no direct connection");
+        let never = || Failure::new(StatusCode::NOT_IMPLEMENTED, "the program takes no direct connection");
+        let not_now = || Failure::new(StatusCode::SERVICE_UNAVAILABLE, "the program does not listen");
         let program = self.running()?;
-        program.pending.lock().tickets.as_mut().ok_or_else(refusal)?.close();
+        program.pending.lock().tickets.as_mut().ok_or_else(never)?.close();
         let id = self.next_id.fetch_add(1, Relaxed);
         let listen = Server::from_env()?.address().ip();
         let mut line = serde_json::to_vec(&Offer { id, listen, secret, answer_max_bytes: ANSWER_MAX_BYTES })?;
         line.push(b'\n');
-        let Reply::Answered(Ok(answer)) = self.exchange(&program.pending, id, program.input.send(line)).await
-        else {
-            return Err(refusal());
-        };
-        let port = HeaderValue::from_bytes(answer.into_response().map_err(|_| refusal())?.body())?;
+        let mut answers = program.pending.lock().add(id);
+        program.pending.lock().write(line);
+        let answer = timeout(self.settings.timeout, answers.recv()).await.ok().flatten();
+        let port = answer.and_then(|answer| {
+            let body = answer.message.ok()?.into_response().ok()?.into_body();
+            serde_json::from_slice::<u16>(&body).ok()
+        });
+        let port = port.ok_or_else(not_now)?;
         // The handler has dropped the requests of the previous connection.
-        program.pending.lock().open_tickets();
+        let first_id = program.pending.lock().open_tickets();
+        let timeout_ms = u64::try_from(self.settings.timeout.as_millis())?;
         *self.direct.lock() = Some((Arc::downgrade(&program), Arc::clone(&program.pending)));
+        let opened = HeaderValue::try_from(Opened { port, first_id, timeout_ms }.to_string())?;
         let mut response = StatusCode::NO_CONTENT.into_response();
-        response.headers_mut().insert(DIRECT, port);
+        response.headers_mut().insert(DIRECT, opened);
         Ok(response)
     }
 
-    /// Responds to a request that the node has sent to the handler itself. `answer` is empty if the node has none.
-    async fn resume(&self, id: u64, head: &Parts, answer: &[u8]) -> Response {
-        let direct = self.direct.lock().clone();
-        let reply = match &direct {
-            _ if !answer.is_empty() => {
-                Reply::Answered(serde_json::from_slice(answer).map_err(|problem| problem.to_string()))
-            }
-            Some((_, pending)) if !pending.lock().has_started(id) => return returned(),
-            Some((_, pending)) => self.exchange(pending, id, async {}).await,
-            None => Reply::Exited,
-        };
-        logged(self.response(reply, &direct.map(|(program, _)| program).unwrap_or_default()), head)
+    fn has_started(&self, id: u64) -> bool {
+        self.direct.lock().as_ref().is_none_or(|(_, pending)| pending.lock().has_started(id))
     }
 
-    /// Waits for the reply to a request. If `sending` fails, the program has ended, and the reply says so.
-    async fn exchange(&self, pending: &Mutex<Pending>, id: u64, sending: impl Future) -> Reply {
-        let reply = pending.lock().add(id);
-        let _pending = PendingGuard(pending, id);
-        let exchange = async {
-            drop(sending.await);
-            reply.await.unwrap_or(Reply::Exited)
-        };
-        timeout(self.settings.timeout, exchange).await.unwrap_or(Reply::TimedOut)
-    }
-
-    /// If the answer is invalid or the function has failed, the reason goes to the log alone.
-    fn response(&self, reply: Reply, program: &Weak<Program>) -> Result<Response, Failure> {
-        let (status, detail) = match reply {
-            Reply::Answered(answer) => {
-                match answer.map_err(NoResponse::Invalid).and_then(ProgramMessage::into_response) {
-                    Ok(response) => return Ok(response.map(Into::into)),
-                    Err(NoResponse::Failed(error)) => {
-                        eprintln!("{error}");
-                        (StatusCode::INTERNAL_SERVER_ERROR, "the function failed; its log says why")
-                    }
-                    Err(NoResponse::Invalid(problem)) => {
-                        eprintln!("the function's response is invalid: {problem}");
-                        (StatusCode::BAD_GATEWAY, "the function's response is invalid; its log says why")
-                    }
-                }
-            }
-            Reply::Exited => {
-                (StatusCode::BAD_GATEWAY, "the function exited before it responded; its log says why")
-            }
-            Reply::TimedOut => {
-                let ms = self.settings.timeout.as_millis();
-                eprintln!("restarting the process: it took longer than {ms} ms for a request");
-                program.upgrade().inspect(|program| self.replace(program));
-                (StatusCode::GATEWAY_TIMEOUT, "the function took too long")
-            }
-        };
-        Err(Failure::new(status, detail))
+    /// Takes over a request that the node has sent to the handler itself. `answer` is empty if the node has none.
+    fn resume(self: Arc<Self>, id: u64, head: &Parts, answer: &[u8]) -> Result<Exchange, Failure> {
+        let unknown = || Failure::new(StatusCode::BAD_GATEWAY, "the adapter does not know the request");
+        let (program, pending) = self.direct.lock().clone().ok_or_else(unknown)?;
+        let answers = pending.lock().add(id);
+        if !answer.is_empty() {
+            let message = serde_json::from_slice(answer).map_err(|problem| problem.to_string());
+            pending.lock().answer(id, Answer { has_more: false, message });
+        }
+        Ok(Exchange {
+            _slot: Arc::clone(&self.settings.slots).try_acquire_owned().ok(),
+            lines: self,
+            program: program.upgrade(),
+            pending,
+            id,
+            answers,
+            invocation: head.headers.get(INVOCATION_ID).cloned(),
+            shows_exception: head.headers.contains_key(EXCEPTION),
+            has_more: false,
+        })
     }
 
     /// The program, which is started if it does not run.
@@ -261,21 +271,24 @@ impl Lines {
 
     /// Gives no further request to a program that hangs. It is killed when its other requests are done: otherwise it would work
     /// beside its successor and beside the retry of a job, or fall asleep and continue at the next wake.
-    fn replace(&self, program: &Arc<Program>) {
+    pub(crate) fn replace(&self, program: &Arc<Program>) {
         program.pending.lock().close_tickets();
         program.pending.lock().hangs = true;
-        let mut current = self.program.lock();
-        if current.as_ref().is_some_and(|current| Arc::ptr_eq(current, program)) {
-            *current = None;
+        let Some(replaced) = self.program.lock().take_if(|current| Arc::ptr_eq(current, program)) else {
+            return;
+        };
+        let is_connected =
+            self.direct.lock().as_ref().is_some_and(|(_, pending)| Arc::ptr_eq(pending, &program.pending));
+        // Only the node knows when its own requests are done.
+        if is_connected && self.settings.concurrency > 1 {
+            let closed = Arc::clone(&self.direct_closed);
+            let limit = self.settings.timeout;
+            tokio::spawn(async move {
+                let _elapsed = timeout(limit, closed.notified()).await;
+                drop(replaced);
+            });
         }
     }
-}
-
-/// Logs a failure. What only the adapter may tell the node is removed.
-fn logged(result: Result<Response, Failure>, head: &Parts) -> Response {
-    let mut response = result.inspect_err(|_| log_failure(head.headers.get(INVOCATION_ID))).into_response();
-    response.headers_mut().remove(RAN);
-    response
 }
 
 impl Reload for Lines {
@@ -304,9 +317,9 @@ impl Program {
     }
 
     fn start(settings: &Settings) -> io::Result<Program> {
-        let mut pending = Pending::new(handlers::has_builtin_handler(&settings.command));
+        let (input, lines) = mpsc::unbounded_channel();
+        let mut pending = Pending::new(input.downgrade(), handlers::has_builtin_handler(&settings.command));
         let (process, stdin, stdout) = spawn(settings, &mut pending)?;
-        let (input, lines) = mpsc::channel(UNREAD_MAX);
         let (loaded, loading) = watch::channel(false);
         let pending = Arc::new(Mutex::new(pending));
         let has_grace = Arc::new(AtomicBool::new(false));
@@ -319,7 +332,7 @@ impl Program {
             Arc::clone(&pending),
             Arc::clone(&has_grace),
         ));
-        Ok(Program { input, pending, loaded: loading, end: Mutex::new(Some(end)), has_grace })
+        Ok(Program { _input: input, pending, loaded: loading, end: Mutex::new(Some(end)), has_grace })
     }
 }
 
@@ -328,7 +341,7 @@ fn spawn(settings: &Settings, pending: &mut Pending) -> io::Result<(Process, Inp
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]);
     let mut inherited = Vec::new();
-    if settings.concurrency == 1 && handlers::has_builtin_handler(words) {
+    if handlers::has_builtin_handler(words) {
         let (tickets, theirs) = Tickets::offer(&mut command)?;
         pending.tickets = Some(tickets);
         inherited.push(theirs);
@@ -393,7 +406,7 @@ async fn supervise(
 }
 
 /// Writes requests until there will be no more. Returns `false` if the program has closed its stdin before.
-async fn write(stdin: Input, mut lines: mpsc::Receiver<Vec<u8>>) -> bool {
+async fn write(stdin: Input, mut lines: mpsc::UnboundedReceiver<Vec<u8>>) -> bool {
     let mut stdin = BufWriter::new(stdin);
     while let Some(line) = lines.recv().await {
         // Requests that arrive together wake the program once.
@@ -405,7 +418,7 @@ async fn write(stdin: Input, mut lines: mpsc::Receiver<Vec<u8>>) -> bool {
 }
 
 /// Reads answers until the program closes its stdout. Lines that are no answers go to the log.
-async fn read(stdout: Output, loaded: watch::Sender<bool>, pending: &Mutex<Pending>) {
+async fn read(stdout: Output, loaded: watch::Sender<bool>, pending: &Arc<Mutex<Pending>>) {
     let mut stdout = BufReader::new(stdout);
     loop {
         let mut line = Vec::new();
@@ -417,23 +430,30 @@ async fn read(stdout: Output, loaded: watch::Sender<bool>, pending: &Mutex<Pendi
             eprintln!("the process wrote a line of more than {LINE_MAX_BYTES} bytes");
             return;
         }
-        let (id, answer) = match serde_json::from_slice::<ProgramMessage>(&line) {
-            Ok(ProgramMessage { ready: true, tickets, .. }) => {
-                pending.lock().finish_loading(tickets);
+        let (id, answer) = match serde_json::from_slice::<Box<ProgramMessage>>(&line) {
+            Ok(message) if message.ready => {
+                pending.lock().finish_loading(message.tickets);
                 loaded.send_replace(true);
                 continue;
             }
-            Ok(answer) => (answer.id, Ok(answer)),
+            Ok(message) => (message.id, Answer { has_more: message.more, message: Ok(message) }),
             // If it has an id, it should have been an answer.
             Err(problem) => {
-                let id = serde_json::from_slice::<MessageId>(&line).ok().map(|with| with.id);
-                (id, Err(problem.to_string()))
+                let known = serde_json::from_slice::<MessageId>(&line).ok();
+                let has_more = known.as_ref().is_some_and(|known| known.more);
+                (known.map(|known| known.id), Answer { has_more, message: Err(problem.to_string()) })
             }
         };
         let Some(id) = id else {
             eprint!("{}", String::from_utf8_lossy(&line));
             continue;
         };
-        pending.lock().answer(id, answer);
+        if pending.lock().answer(id, answer) {
+            let pending = Arc::clone(pending);
+            tokio::spawn(async move {
+                sleep(CLAIM_DEADLINE).await;
+                pending.lock().stop_unclaimed(id);
+            });
+        }
     }
 }

@@ -1,69 +1,87 @@
-//! The requests that a `lines` program has not answered.
+//! The requests that a `lines` program has not answered to their end.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use muster_lines::direct::FIRST_ID;
 use muster_lines::message::ProgramMessage;
-use tokio::sync::oneshot;
+use tokio::sync::mpsc;
 
 use crate::tickets::Tickets;
 
 /// The default of `startup_timeout_ms`.
 const LOADING_MAX: Duration = Duration::from_secs(60);
+/// More lines than can wait for one request if the program waits for `next`.
+const UNREAD_MAX: usize = 4;
 
-pub(crate) enum Reply {
-    Answered(Result<ProgramMessage, String>),
-    TimedOut,
-    Exited,
+/// A line of the program about one request.
+pub(crate) struct Answer {
+    pub(crate) has_more: bool,
+    /// Or why the line is invalid.
+    pub(crate) message: Result<Box<ProgramMessage>, String>,
 }
 
+/// Closed after the last line, or when the program has exited.
+pub(crate) type Answers = mpsc::Receiver<Answer>;
+
 pub(crate) struct Pending {
-    requests: BTreeMap<u64, oneshot::Sender<Reply>>,
-    /// Long answers to the [node's own requests](muster_lines::direct), until it asks for them.
-    unclaimed: BTreeMap<u64, Reply>,
+    /// Weak, because the program's stdin is closed when the last sender is gone.
+    input: mpsc::WeakUnboundedSender<Vec<u8>>,
+    requests: BTreeMap<u64, mpsc::Sender<Answer>>,
+    /// Answers to the [node's own requests](muster_lines::direct), until it asks for them.
+    unclaimed: BTreeMap<u64, Answers>,
     /// `None` if the program does not take them.
     pub(crate) tickets: Option<Tickets>,
-    started_at: Instant,
-    /// `None` until a built-in handler says that it has loaded.
-    pub(crate) loaded_at: Option<Instant>,
+    /// Set until a built-in handler says that it has loaded.
+    pub(crate) loading_since: Option<Instant>,
     pub(crate) has_exited: bool,
     /// Whether a request has timed out.
     pub(crate) hangs: bool,
 }
 
 impl Pending {
-    pub(crate) fn new(is_loading: bool) -> Self {
-        let started_at = Instant::now();
+    pub(crate) fn new(input: mpsc::WeakUnboundedSender<Vec<u8>>, is_loading: bool) -> Self {
         Pending {
+            input,
             requests: BTreeMap::new(),
             unclaimed: BTreeMap::new(),
             tickets: None,
-            started_at,
-            loaded_at: (!is_loading).then_some(started_at),
+            loading_since: is_loading.then(Instant::now),
             has_exited: false,
             hangs: false,
         }
     }
 
     pub(crate) fn finish_loading(&mut self, takes_tickets: bool) {
-        self.loaded_at = Some(Instant::now());
+        self.loading_since = None;
         self.tickets.take_if(|_| !takes_tickets);
     }
 
-    /// Whether loading has taken most of a request's time, and does not seem to hang itself.
-    pub(crate) fn was_held_up_by_loading(&self, timeout: Duration) -> bool {
-        self.loaded_at.map_or(self.started_at.elapsed() < LOADING_MAX, |at| at.elapsed() < timeout / 2)
+    pub(crate) fn hangs_while_loading(&self) -> bool {
+        self.loading_since.is_some_and(|since| since.elapsed() >= LOADING_MAX)
     }
 
-    pub(crate) fn add(&mut self, id: u64) -> oneshot::Receiver<Reply> {
-        let (sender, receiver) = oneshot::channel();
-        let reply = self.unclaimed.remove(&id).or(self.has_exited.then_some(Reply::Exited));
-        match reply {
-            Some(reply) => drop(sender.send(reply)),
-            None => drop(self.requests.insert(id, sender)),
+    /// Queues a line for the program. If that has ended, its requests learn so from their [`Answers`].
+    pub(crate) fn write(&self, line: Vec<u8>) {
+        if let Some(input) = self.input.upgrade() {
+            let _ended = input.send(line);
         }
-        receiver
+    }
+
+    /// Asks for the next piece of an answer, or for its end.
+    pub(crate) fn ask(&self, id: u64, next: bool) {
+        self.write(format!("{{\"id\":{id},\"next\":{next}}}\n").into_bytes());
+    }
+
+    pub(crate) fn add(&mut self, id: u64) -> Answers {
+        if let Some(answers) = self.unclaimed.remove(&id) {
+            return answers;
+        }
+        let (sender, answers) = mpsc::channel(UNREAD_MAX);
+        if !self.has_exited {
+            self.requests.insert(id, sender);
+        }
+        answers
     }
 
     /// Whether the program has started one of the node's own requests. If not, it never will.
@@ -72,52 +90,47 @@ impl Pending {
         self.tickets.as_mut().zip(index).is_none_or(|(tickets, index)| tickets.settle(index))
     }
 
-    pub(crate) fn open_tickets(&mut self) {
-        self.unclaimed.clear();
-        self.tickets.iter_mut().for_each(Tickets::open);
+    /// Returns the id of the node's next request.
+    pub(crate) fn open_tickets(&mut self) -> u64 {
+        self.unclaimed.retain(|id, _| self.requests.contains_key(id));
+        FIRST_ID.saturating_add(self.tickets.as_mut().map_or(0, Tickets::open))
     }
 
     pub(crate) fn close_tickets(&mut self) {
         self.tickets.iter_mut().for_each(Tickets::close);
     }
 
-    /// A late answer to a request of the adapter has no waiter and is dropped.
-    pub(crate) fn answer(&mut self, id: u64, answer: Result<ProgramMessage, String>) {
-        match self.requests.remove(&id) {
-            Some(waiter) => drop(waiter.send(Reply::Answered(answer))),
-            None if id >= FIRST_ID && self.tickets.is_some() => {
-                self.unclaimed.insert(id, Reply::Answered(answer));
-            }
-            None => {}
+    /// Returns whether it begins a stream that the node has yet to ask for. A line about an ended request is dropped.
+    pub(crate) fn answer(&mut self, id: u64, mut answer: Answer) -> bool {
+        let is_unclaimed = id >= FIRST_ID && self.tickets.is_some() && !self.requests.contains_key(&id);
+        if is_unclaimed {
+            let answers = self.add(id);
+            self.unclaimed.insert(id, answers);
         }
+        let Some(waiter) = self.requests.get(&id) else { return false };
+        // The error takes the last place, so no line is lost unnoticed.
+        if waiter.capacity() <= 1 {
+            answer.message = Err("the program has not waited for `next`".to_owned());
+        }
+        let has_more = answer.has_more;
+        drop(waiter.try_send(answer));
+        if !has_more {
+            self.requests.remove(&id);
+        }
+        is_unclaimed && has_more
     }
 
-    pub(crate) fn abandon(&mut self, id: u64) {
-        self.requests.remove(&id);
+    /// Stops a stream unless the node has asked for it. If it asks later, it gets a failure.
+    pub(crate) fn stop_unclaimed(&mut self, id: u64) {
+        if let Some(answers) = self.unclaimed.get_mut(&id) {
+            *answers = mpsc::channel(1).1;
+            self.ask(id, false);
+        }
     }
 
     pub(crate) fn exit(&mut self) {
         self.has_exited = true;
         self.close_tickets();
-        std::mem::take(&mut self.requests).into_values().for_each(|waiter| drop(waiter.send(Reply::Exited)));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn loading_excuses_a_timeout_unless_it_hangs_or_ended_early() {
-        let ago = |seconds: u64| Instant::now() - Duration::from_secs(seconds);
-        for (started_s, loaded_s, is_excused) in
-            [(30, None, true), (60, None, false), (30, Some(1), true), (30, Some(15), false)]
-        {
-            let mut pending = Pending::new(true);
-            pending.started_at = ago(started_s);
-            pending.loaded_at = loaded_s.map(ago);
-            let was_held_up = pending.was_held_up_by_loading(Duration::from_secs(30));
-            assert_eq!(was_held_up, is_excused, "started {started_s} s ago, loaded {loaded_s:?} s ago");
-        }
+        self.requests.clear();
     }
 }

@@ -12,7 +12,7 @@ const FULL: u64 = u64::MAX - 1;
 
 pub(crate) struct Tickets {
     counter: EventFd,
-    /// Those that were read from the counter since it was opened.
+    /// Those that were read from the counter.
     taken: u64,
     is_open: bool,
 }
@@ -29,10 +29,12 @@ impl Tickets {
         Ok((Tickets { counter, taken: 0, is_open: false }, theirs))
     }
 
-    /// Counts from zero.
-    pub(crate) fn open(&mut self) {
-        self.collect();
-        (self.taken, self.is_open) = (0, true);
+    /// Returns the index of the next ticket.
+    pub(crate) fn open(&mut self) -> u64 {
+        self.close();
+        let _full = self.counter.read();
+        self.is_open = true;
+        self.taken
     }
 
     pub(crate) fn close(&mut self) {
@@ -74,10 +76,10 @@ mod tests {
         let take = || (&theirs).write(&1_u64.to_ne_bytes()).is_ok();
         assert!(!take() && !tickets.settle(0));
         for round in 0..200 {
-            tickets.open();
-            assert!(take() && tickets.settle(0) && take(), "one that was taken leaves them open");
+            let first = tickets.open();
+            assert!(take() && tickets.settle(first) && take(), "one that was taken leaves them open");
             let taken = std::thread::scope(|scope| {
-                let handler = scope.spawn(|| 2 + (0..10_000).take_while(|_| take()).count() as u64);
+                let handler = scope.spawn(|| first + 2 + (0..10_000).take_while(|_| take()).count() as u64);
                 (0..round).for_each(|_| std::thread::yield_now());
                 tickets.close();
                 handler.join().unwrap()

@@ -1,7 +1,8 @@
 //! The protocol `lines`: one line of JSON for each request and answer.
 //!
 //! * [`message`] has their form.
-//! * [`direct`] says how a node exchanges them with a built-in handler, without the adapter in between.
+//! * [`direct`] says how a node exchanges [`frame`]s with a built-in handler instead, without the adapter in between.
 
 pub mod direct;
+pub mod frame;
 pub mod message;

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 const USUAL_HEAD_BYTES: usize = 768;
+/// With those that nodes add.
+const USUAL_HEADERS: usize = 12;
 
 /// A request, for the program.
 #[derive(Debug, Serialize)]
@@ -26,7 +28,7 @@ pub struct Call<'a> {
 }
 
 /// What the program writes: an answer, or that it has loaded.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ProgramMessage {
     pub id: Option<u64>,
@@ -46,12 +48,36 @@ pub struct ProgramMessage {
     body_base64: Option<String>,
     /// The function has failed. The text is for the log.
     error: Option<String>,
+    /// With `error`, which is then its traceback.
+    pub exception: Option<Exception>,
+    /// The body goes on in a further line, which the program writes when it is asked to.
+    #[serde(default)]
+    pub more: bool,
 }
 
-/// Only the id of a message, whose other fields may be invalid.
+/// What a handler has raised.
+#[derive(Debug, Deserialize)]
+pub struct Exception {
+    #[serde(rename = "type")]
+    pub kind: String,
+    pub message: String,
+}
+
+/// What is needed of a message whose other fields may be invalid.
 #[derive(Debug, Deserialize)]
 pub struct MessageId {
     pub id: u64,
+    #[serde(default)]
+    pub more: bool,
+}
+
+/// What a body is, which decides its default `Content-Type`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Empty,
+    Text,
+    Json,
+    Bytes,
 }
 
 /// Why an answer is no response. The text is for the log alone.
@@ -100,28 +126,32 @@ impl<'a> Call<'a> {
 impl ProgramMessage {
     /// The response has no `Content-Length`.
     pub fn into_response(self) -> Result<Response<Vec<u8>>, NoResponse> {
-        match self.error {
-            Some(error) => Err(NoResponse::Failed(error)),
-            None => self.checked().map_err(NoResponse::Invalid),
+        if let Some(error) = self.error {
+            return Err(NoResponse::Failed(error));
         }
+        let (body, kind) = self.content().map_err(NoResponse::Invalid)?;
+        Ok(self.into_head(kind).map_err(NoResponse::Invalid)?.map(|()| body))
     }
 
-    fn checked(self) -> Result<Response<Vec<u8>>, String> {
-        let body = self.body.as_deref().map(RawValue::get);
-        let (body, kind) = match (body, self.body_base64) {
+    fn content(&self) -> Result<(Vec<u8>, Kind), String> {
+        Ok(match (self.body.as_deref().map(RawValue::get), &self.body_base64) {
             (Some(_), Some(_)) => return Err("it has both `body` and `body_base64`".to_owned()),
             (_, Some(text)) => {
                 let bytes = BASE64.decode(text.as_bytes());
-                (bytes.map_err(|error| format!("`body_base64`: {error}"))?, "application/octet-stream")
+                (bytes.map_err(|error| format!("`body_base64`: {error}"))?, Kind::Bytes)
             }
-            (None | Some("null"), None) => (Vec::new(), ""),
+            (None | Some("null"), None) => (Vec::new(), Kind::Empty),
             (Some(text), None) if text.starts_with('"') => {
                 let text: String = serde_json::from_str(text).map_err(|error| format!("`body`: {error}"))?;
-                (text.into_bytes(), "text/plain; charset=utf-8")
+                (text.into_bytes(), Kind::Text)
             }
-            (Some(value), None) => (value.as_bytes().to_vec(), "application/json"),
-        };
-        let mut response = Response::new(body);
+            (Some(value), None) => (value.as_bytes().to_vec(), Kind::Json),
+        })
+    }
+
+    pub(crate) fn into_head(self, kind: Kind) -> Result<Response<()>, String> {
+        let mut response = Response::new(());
+        response.headers_mut().reserve(USUAL_HEADERS);
         if let Some(status) = self.status {
             let status = StatusCode::from_u16(status).ok().filter(|status| !status.is_informational());
             *response.status_mut() = status.ok_or("`status` must be between 200 and 999")?;
@@ -144,9 +174,14 @@ impl ProgramMessage {
                     .map_err(|_| "it has too many `headers`")?;
             }
         }
-        if !kind.is_empty() && !response.headers().contains_key(header::CONTENT_TYPE) {
-            let inserted =
-                response.headers_mut().try_insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+        let media_type = match kind {
+            Kind::Empty => return Ok(response),
+            Kind::Text => HeaderValue::from_static("text/plain; charset=utf-8"),
+            Kind::Json => HeaderValue::from_static("application/json"),
+            Kind::Bytes => HeaderValue::from_static("application/octet-stream"),
+        };
+        if !response.headers().contains_key(header::CONTENT_TYPE) {
+            let inserted = response.headers_mut().try_insert(header::CONTENT_TYPE, media_type);
             inserted.map_err(|_| "it has too many `headers`")?;
         }
         Ok(response)

@@ -2,6 +2,7 @@
 
 mod ahead;
 mod handlers;
+mod pieces;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};

@@ -26,6 +26,8 @@ pub(crate) const VERSION: HeaderName = HeaderName::from_static(muster_api::heade
 pub(crate) const COLD_START: HeaderName = HeaderName::from_static(muster_api::headers::COLD_START);
 pub(crate) const WAKE: HeaderName = HeaderName::from_static(muster_api::headers::WAKE);
 pub(crate) const ACCOUNT: HeaderName = HeaderName::from_static(muster_api::headers::ACCOUNT);
+/// In a request to the adapter, it asks for the exception.
+pub(crate) const EXCEPTION: HeaderName = HeaderName::from_static(muster_api::headers::EXCEPTION);
 pub(crate) const MUSTER_KEEP_ALIVE: HeaderName = HeaderName::from_static(muster_api::headers::KEEP_ALIVE);
 const INTERNAL: HeaderName = HeaderName::from_static(muster_api::headers::INTERNAL);
 /// Describes an attempt to the node of the instance. Not forwarded.

@@ -1,27 +1,26 @@
 //! Sends short requests ahead to an instance with a serial handler, so that it need not idle between two of them.
 //!
 //! They wait on a [direct](super::direct) connection. The handler reports how long each one ran, and those that are stuck behind a slow
-//! one are returned. All other requests go through the adapter, and have the instance alone.
+//! one are returned. All other requests have the instance alone.
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, StatusCode};
 use muster_api::ahead::{self, RETURNED, WAITING_MAX};
-use muster_core::functions::Protocol;
 use muster_core::ids::AccountName;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
-use super::direct::{Channel, Direct};
+use super::direct::Direct;
 use crate::messages::as_us;
 
 pub(crate) const MAY_WAIT: HeaderName = HeaderName::from_static(ahead::MAY_WAIT);
 pub(crate) const RAN: HeaderName = HeaderName::from_static(ahead::RAN);
+pub(crate) const LEFT_MS: HeaderName = HeaderName::from_static(ahead::LEFT_MS);
 pub(crate) const LOADING: HeaderName = HeaderName::from_static(ahead::LOADING);
 
 /// With longer requests, the idle time between them does not matter.
@@ -62,11 +61,11 @@ pub(crate) enum Report {
 }
 
 impl Pipeline {
-    /// `None` for instances that cannot have a serial handler.
-    pub(crate) fn of(protocol: Protocol, concurrency: u32) -> Option<Self> {
-        (protocol == Protocol::Lines && concurrency == 1).then(|| Pipeline {
+    /// `None` unless the handler is serial.
+    pub(crate) fn of(direct: &Direct) -> Option<Self> {
+        direct.is_serial.then(|| Pipeline {
             permits: Arc::new(Semaphore::new(PERMITS as usize)),
-            direct: Direct::default(),
+            direct: direct.clone(),
             average_us: AtomicU64::new(UNKNOWN_US),
             epoch: Instant::now(),
             ended_us: AtomicU64::new(0),
@@ -82,27 +81,11 @@ impl Pipeline {
         }
     }
 
-    fn is_short(&self) -> bool {
+    pub(crate) fn is_short(&self) -> bool {
         self.average_us.load(Relaxed) <= SHORT_US
     }
 
-    /// The way past the adapter, while requests are short.
-    pub(crate) fn channel(&self) -> Option<Arc<Channel>> {
-        self.is_short().then(|| self.direct.channel()).flatten()
-    }
-
-    pub(crate) fn direct_port(&self) -> Option<u16> {
-        self.direct.port()
-    }
-
-    /// For a request that has the instance alone.
-    pub(crate) fn open_if_short(&self, adapter: SocketAddr) {
-        if self.is_short() {
-            self.direct.open(adapter);
-        }
-    }
-
-    /// For a request on the [channel](Self::channel). `None` if another one needs the instance alone.
+    /// For a short request on the direct connection. `None` if another one needs the instance alone.
     pub(crate) fn share(&self, account: &AccountName) -> Option<Turn> {
         let permit = Arc::clone(&self.permits).try_acquire_owned().ok()?;
         let is_behind = self.permits.available_permits() < PERMITS as usize - 1;
@@ -146,7 +129,7 @@ impl Pipeline {
         Some(ran.max(Duration::from_micros(self.since_previous_us(now))).min(now - began))
     }
 
-    /// For a direct request whose response must come from the adapter, which costs a connection. Returns how long it ran. The
+    /// For a direct request whose response must come from the adapter, which takes longer. Returns how long it ran. The
     /// next request may end before it, and must not be billed for that time.
     pub(crate) fn detour(&self, reported_us: u64) -> u64 {
         self.average_us.fetch_max(UNKNOWN_US, Relaxed);
@@ -176,6 +159,10 @@ impl Report {
 mod tests {
     use super::*;
 
+    fn serial() -> Pipeline {
+        Pipeline::of(&Direct::new(([127, 0, 0, 1], 0).into(), true)).unwrap()
+    }
+
     fn end(pipeline: &Pipeline, report: Option<Report>, began_ms: u64, now_ms: u64) -> Option<u128> {
         let at = |ms| pipeline.epoch + Duration::from_millis(ms);
         let turn = Turn { report, ..pipeline.share(&AccountName::new("a").unwrap()).unwrap() };
@@ -185,7 +172,7 @@ mod tests {
     #[test]
     fn the_depth_follows_the_reported_durations() {
         for (us, requests, depth) in [(50, 20, 0), (50, 200, 31), (500, 200, 10), (1_100, 200, 0)] {
-            let pipeline = Pipeline::of(Protocol::Lines, 1).unwrap();
+            let pipeline = serial();
             for _ in 0..requests {
                 end(&pipeline, Some(Report::Ran(Duration::from_micros(us))), 0, 0);
             }
@@ -201,7 +188,7 @@ mod tests {
 
     #[test]
     fn waiting_is_not_billed_and_a_false_report_gains_nothing() {
-        let pipeline = Pipeline::of(Protocol::Lines, 1).unwrap();
+        let pipeline = serial();
         let ran = |ms| Some(Report::Ran(Duration::from_millis(ms)));
         for (report, began, now, billed) in [
             (ran(9), 0, 10, Some(10)),

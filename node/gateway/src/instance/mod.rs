@@ -24,6 +24,7 @@ use tokio::time::Instant;
 
 use crate::instance::ahead::{LOADING, Pipeline};
 use crate::instance::connections::Connections;
+use crate::instance::direct::Direct;
 use crate::instance::h2c::H2cClient;
 use crate::instance::health::Health;
 use crate::instance::jobs::Company;
@@ -48,6 +49,8 @@ pub(crate) struct Instance {
     pub(crate) connections: Connections,
     /// In place of `connections`, if it speaks HTTP/2.
     pub(crate) h2c: Option<H2cClient>,
+    /// Beside `connections`, if its protocol is `lines`.
+    pub(crate) direct: Option<Direct>,
     /// Whether the function ends its work when the connection is closed, as with `protocol = "stdio"`.
     pub(crate) cancels_on_disconnect: bool,
     /// `None` if the function declares none.
@@ -81,6 +84,7 @@ impl Instance {
     /// Must be called before the response's slot is freed.
     pub(crate) fn note_response(&self, headers: &HeaderMap) {
         self.health.responded();
+        self.direct.iter().for_each(|direct| direct.note_response(headers));
         if let Some(reloads) = self.reloads.as_ref()
             && headers.contains_key(LOADING)
         {

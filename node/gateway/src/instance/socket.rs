@@ -14,7 +14,7 @@ use tokio_util::either::Either;
 /// the instance, and is refused until the node sends a packet.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 
-/// Not TCP in a simulation, and for a [direct](super::direct) request.
+/// Not TCP in a simulation.
 pub(crate) type InstanceSocket = Either<TcpStream, simulated::Socket>;
 
 /// Where an instance listens.

@@ -128,6 +128,8 @@ impl<'a> Invocation<'a> {
         Billing {
             account: self.caller.account.clone(),
             is_anonymous: self.caller.is_anonymous(),
+            is_for_account: self.caller.reader().is_some()
+                || self.caller.is_background() && !self.caller.is_anonymous(),
             function: self.callee.function.clone(),
             durability: self.spec.usage_durability,
             may_retry,

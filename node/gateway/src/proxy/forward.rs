@@ -22,15 +22,15 @@ use tokio::time::Instant;
 use crate::error::{ErrorKind, InvocationError, Location};
 use crate::gateway::Gateway;
 use crate::headers::header_value::printable;
-use crate::headers::{self, ACCOUNT, INVOCATION_ID, OptionalHeaders, WAKE};
+use crate::headers::{self, ACCOUNT, EXCEPTION, INVOCATION_ID, OptionalHeaders, WAKE};
 use crate::instance::Instance;
-use crate::instance::ahead::{MAY_WAIT, RAN, Report};
-use crate::instance::direct::Channel;
+use crate::instance::ahead::{LEFT_MS, MAY_WAIT, Report};
 use crate::instance::h2c::H2cClient;
 use crate::instance::sessions::Session;
 use crate::limits::{Interruption, Limits};
 use crate::proxy::attempt::{Attempt, Message};
 use crate::proxy::counted::CountedRequest;
+use crate::proxy::direct_call;
 use crate::proxy::h2c_response::H2cResponse;
 use crate::proxy::incoming::Incoming;
 use crate::proxy::instance_call::{InstanceCall, InstanceResponse};
@@ -62,11 +62,10 @@ pub(crate) async fn forward(
     let location = Location { node, instance: instance.id, version: instance.version, cold_start };
     let may_wait = instance.reloads.is_some() && turn::may_wait(&attempt, &message);
     let mut turn = None;
-    let mut channel = None;
+    let channel = direct_call::channel(&instance, &message);
     if let Some(pipeline) = &instance.pipeline {
-        let whole_bytes = message.body.whole().map(|body| body.len());
-        let (taken, direct) = turn::take(&instance, pipeline, &attempt, whole_bytes, may_wait).await?;
-        (turn, channel) = (Some(taken), direct);
+        let is_whole = message.body.whole().is_some();
+        turn = Some(turn::take(pipeline, &attempt, may_wait && channel.is_some(), is_whole).await?);
     }
     let is_behind = turn.as_ref().is_some_and(|turn| turn.is_behind);
     let mut job = None;
@@ -117,12 +116,14 @@ pub(crate) async fn forward(
         cold_start,
         &message.body,
     ));
-    (meter.job, meter.run, meter.turn, meter.may_return, meter.tally) = (job, run, turn, may_wait, tally);
+    let may_return = may_wait || channel.is_some();
+    (meter.job, meter.run, meter.turn, meter.may_return, meter.tally) = (job, run, turn, may_return, tally);
     if meter.tally.is_some() {
         meter.sold = SoldRequest::new(&gateway.losses, &message.method, message.target.path());
     }
     let reuse = instance.connections.reuse;
     let is_last = !reuse.allows_request(caller.is_none(), message.body.whole().map(|body| &body[..]));
+    let is_through_adapter = instance.direct.is_some() && channel.is_none();
     let request = InstanceRequest {
         instance: &instance,
         caller: caller.as_ref(),
@@ -130,7 +131,9 @@ pub(crate) async fn forward(
         protocol: upgrade.as_ref().map(|upgrade| &upgrade.protocol),
         closes: is_last && !instance.connections.is_shared(),
         is_safe,
-        may_wait: may_wait && channel.is_none(),
+        may_wait,
+        shows_exception: is_through_adapter && meter.may_show_exception(&*gateway.control),
+        deadline: attempt.deadline,
         head_max_bytes: instances.config.upstream_head_max_bytes,
         began: meter.began,
     };
@@ -138,21 +141,25 @@ pub(crate) async fn forward(
         instances.metrics.sent_ahead.fetch_add(1, Relaxed);
     }
     instance.health.sent();
-    let sent = match &instance.h2c {
-        None => {
+    let sent = match (&instance.h2c, channel) {
+        (None, Some(channel)) => {
+            let sent = direct_call::send(channel, &request, message, meter);
+            direct_call::receive(sent, &*gateway.control, &mut limits).await
+        }
+        (None, None) => {
             let is_reusable = !is_last && reuse.allows_method(&message.method);
             let instance = Arc::clone(&instance);
             let caller = caller.clone();
             let call = InstanceCall::new(instance, meter, caller, attempt.deadline, is_reusable);
-            let sent = request.send(message, channel, call, &mut limits).await;
+            let sent = request.send(message, call, &mut limits).await;
             sent.map(|response| response.map(Incoming::Instance))
         }
-        Some(client) => {
+        (Some(client), _) => {
             let sent = Box::pin(request.send_h2c(client, message, *meter, &mut limits)).await;
             sent.map(|response| response.map(|body| Incoming::H2c(Box::new(body))))
         }
     };
-    if may_wait
+    if may_return
         && sent
             .as_ref()
             .is_ok_and(|response| Report::of(response.status(), response.headers()) == Some(Report::Returned))
@@ -182,10 +189,13 @@ pub(crate) async fn forward(
     head.version = Version::HTTP_11;
     let is_upgrade = head.status == StatusCode::SWITCHING_PROTOCOLS;
     let protocol = if is_upgrade { head.headers.get(UPGRADE).cloned() } else { None };
-    if may_wait {
-        head.headers.remove(RAN);
-    }
+    let has_exception = head.status == StatusCode::INTERNAL_SERVER_ERROR
+        && instance.direct.is_some()
+        && head.headers.contains_key(EXCEPTION);
     headers::strip_from_function(&mut head.headers);
+    if has_exception {
+        head.headers.insert(EXCEPTION, HeaderValue::from_static("true"));
+    }
     headers::buffering::mark_stream(&mut head.headers);
     headers::announce_grpc_trailers(&mut head.headers);
     location.write_with(&instance.id_text, &mut head.headers);
@@ -237,11 +247,11 @@ async fn resume(
 }
 
 /// What an instance gets in addition to the client's request.
-struct InstanceRequest<'a> {
-    instance: &'a Arc<Instance>,
+pub(super) struct InstanceRequest<'a> {
+    pub(super) instance: &'a Arc<Instance>,
     /// `None` if the caller is anonymous.
-    caller: Option<&'a AccountName>,
-    invocation: &'a str,
+    pub(super) caller: Option<&'a AccountName>,
+    pub(super) invocation: &'a str,
     /// The protocol that the client wants to speak.
     protocol: Option<&'a HeaderValue>,
     /// Whether the server must close the connection after its answer, and so read no further request.
@@ -249,17 +259,20 @@ struct InstanceRequest<'a> {
     /// Whether it may be sent twice (RFC 9110, section 9.2.1).
     is_safe: bool,
     may_wait: bool,
-    head_max_bytes: usize,
+    shows_exception: bool,
+    pub(super) head_max_bytes: usize,
     began: Instant,
+    pub(super) deadline: Instant,
 }
 
 type SendError = Box<muster_http1::SendError<RequestBody, InstanceCall>>;
 
 /// Why an instance gave no answer.
-enum Failure {
+pub(super) enum Failure {
     Unreachable(io::Error, Box<InstanceCall>),
     Broken(SendError),
-    BrokenH2c {
+    /// An exchange over HTTP/2 or a direct connection broke, and its metering has ended.
+    Lost {
         was_sent: bool,
         detail: &'static str,
     },
@@ -275,7 +288,6 @@ impl InstanceRequest<'_> {
     async fn send(
         &self,
         message: Message<'_>,
-        mut channel: Option<Arc<Channel>>,
         mut call: InstanceCall,
         limits: &mut Limits,
     ) -> Result<Response<Box<InstanceResponse>>, Failure> {
@@ -286,6 +298,9 @@ impl InstanceRequest<'_> {
             Some(_) => Some(&b"upgrade"[..]),
             None => self.closes.then_some(&b"close"[..]),
         };
+        // Rounded up, so that the caller gets the node's error and not the adapter's.
+        let left_ms = || (self.deadline.saturating_duration_since(self.began).as_millis() + 1).to_string();
+        let left_ms = self.instance.direct.is_some().then(left_ms);
         let added = OptionalHeaders::new([
             (ACCOUNT, self.caller.map(|account| account.as_str().as_bytes())),
             (INVOCATION_ID, Some(self.invocation.as_bytes())),
@@ -293,6 +308,8 @@ impl InstanceRequest<'_> {
             (TE, accepts_trailers.then_some(&b"trailers"[..])),
             (CONNECTION, connection),
             (MAY_WAIT, self.may_wait.then_some(&b"1"[..])),
+            (LEFT_MS, left_ms.as_deref().map(str::as_bytes)),
+            (EXCEPTION, self.shows_exception.then_some(&b"1"[..])),
             (UPGRADE, self.protocol.map(HeaderValue::as_bytes)),
         ]);
         let target = target.path_and_query().map_or("/", |target| target.as_str());
@@ -306,12 +323,8 @@ impl InstanceRequest<'_> {
         // The error of a first try that may have reached the function.
         let mut first: Option<SendError> = None;
         loop {
-            let idle = || first.is_none().then(|| connections.take(self.caller, self.began)).flatten();
-            let connection = match channel
-                .take()
-                .map(|channel| channel.connection(Arc::clone(self.instance)))
-                .or_else(idle)
-            {
+            let idle = first.is_none().then(|| connections.take(self.caller, self.began)).flatten();
+            let connection = match idle {
                 Some(connection) => connection,
                 None => match (limits.apply(Box::pin(connections.connect())).await, first.take()) {
                     (Ok(Ok(connection)), error) => {
@@ -416,15 +429,15 @@ impl InstanceRequest<'_> {
             Ok(Err(error)) => {
                 tracing::debug!(error = with_causes(&*error.source), "a request to an instance failed");
                 let detail = "the function's instance: the HTTP/2 request failed";
-                Failure::BrokenH2c { was_sent: error.was_sent, detail }
+                Failure::Lost { was_sent: error.was_sent, detail }
             }
             Err(Interruption::Deadline) => Failure::Deadline { was_sent: meter.sent },
             Err(Interruption::Removed) => {
                 meter.may_go_on();
-                Failure::BrokenH2c { was_sent: meter.sent, detail: "the function's instance was removed" }
+                Failure::Lost { was_sent: meter.sent, detail: "the function's instance was removed" }
             }
         };
-        if let Failure::BrokenH2c { was_sent, .. } = error {
+        if let Failure::Lost { was_sent, .. } = error {
             meter.sent = was_sent;
             if !was_sent {
                 meter.avoid_instance(AVOID_FOR);
@@ -442,7 +455,7 @@ impl Failure {
             Failure::Broken(error) => {
                 error.is_sent.then_some(!matches!(error.error, muster_http1::Error::Finish(_)))
             }
-            Failure::BrokenH2c { was_sent, .. } => was_sent.then_some(true),
+            Failure::Lost { was_sent, .. } => was_sent.then_some(true),
             Failure::Unreachable(..) => None,
             Failure::Unrecorded(_) | Failure::Removed(_) | Failure::Deadline { .. } => Some(false),
         }
@@ -467,7 +480,7 @@ impl Failure {
                 };
                 (was_sent, ErrorKind::Deadline, detail)
             }
-            Failure::BrokenH2c { was_sent, detail } => {
+            Failure::Lost { was_sent, detail } => {
                 let body = streamed.and_then(StreamedBody::error);
                 body.map_or((was_sent, ErrorKind::Broken, detail.to_owned()), |error| {
                     (was_sent, error.kind(), error.to_string())

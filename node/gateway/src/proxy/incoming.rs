@@ -16,6 +16,8 @@ use crate::proxy::instance_call::InstanceResponse;
 pub(crate) enum Incoming {
     Instance(Box<InstanceResponse>),
     H2c(Box<H2cResponse>),
+    /// A handler's whole answer, whose usage is recorded.
+    Direct(Bytes),
     /// One of the above, of a function with units.
     Counted(Box<CountedResponse>),
     Node(NodeResponse),
@@ -31,6 +33,9 @@ impl Incoming {
                 Pin::new(body).poll_frame(context).map_err(ResponseError::from_instance)
             }
             Incoming::H2c(response) => response.poll_frame(context),
+            Incoming::Direct(body) => {
+                Poll::Ready((!body.is_empty()).then(|| Ok(Frame::data(std::mem::take(body)))))
+            }
             Incoming::Counted(response) => response.poll_frame(context),
             Incoming::Node(response) => {
                 Pin::new(response).poll_frame(context).map_err(|error| ResponseError::Broken(error.into()))
@@ -44,6 +49,7 @@ impl Incoming {
             Incoming::Instance(body) => body.finish_mut().is_some_and(|call| call.meter.is_none()),
             Incoming::H2c(response) => response.has_finished(),
             Incoming::Counted(response) => response.has_finished(),
+            Incoming::Direct(_) => true,
             Incoming::Node(_) => false,
         }
     }
@@ -52,6 +58,7 @@ impl Incoming {
         match self {
             Incoming::Instance(body) => body.is_end_stream(),
             Incoming::H2c(response) => response.is_end_stream(),
+            Incoming::Direct(body) => body.is_empty(),
             Incoming::Counted(response) => response.is_end_stream(),
             Incoming::Node(response) => response.is_end_stream(),
         }
@@ -61,6 +68,7 @@ impl Incoming {
         match self {
             Incoming::Instance(body) => body.size_hint(),
             Incoming::H2c(response) => response.size_hint(),
+            Incoming::Direct(body) => SizeHint::with_exact(body.len() as u64),
             Incoming::Counted(response) => response.size_hint(),
             Incoming::Node(response) => response.size_hint(),
         }
@@ -76,7 +84,7 @@ impl Incoming {
             }
             Incoming::H2c(response) => response.mark_failed(),
             Incoming::Counted(response) => response.mark_failed(),
-            Incoming::Node(_) => {}
+            Incoming::Direct(_) | Incoming::Node(_) => {}
         }
     }
 }

@@ -150,7 +150,8 @@ impl Finish<InstanceSocket> for InstanceCall {
                 {
                     connections.put(connection, self.caller.take(), now);
                 }
-                self.recording = meter.end_at(Outcome::Answered, now);
+                let outcome = if self.has_failed { Outcome::Failed } else { Outcome::Answered };
+                self.recording = meter.end_at(outcome, now);
             }
             End::Failed => meter.end_broken_off(),
             End::Dropped(unfinished) => self.await_end(unfinished, meter),

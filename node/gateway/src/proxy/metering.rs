@@ -47,6 +47,8 @@ pub(crate) struct Billing {
     pub(crate) function: FunctionName,
     /// Whether the caller has no key, so that the function's owner is billed.
     pub(crate) is_anonymous: bool,
+    /// Whether the response goes to the account itself, so that its rights decide whether it shows a handler's exception.
+    pub(crate) is_for_account: bool,
     pub(crate) durability: UsageDurability,
     /// The entry node tries again if the connection to the instance breaks.
     pub(crate) may_retry: bool,
@@ -139,6 +141,11 @@ impl AttemptMeter {
             may_return: false,
             is_returned: false,
         }
+    }
+
+    pub(crate) fn may_show_exception(&self, control: &dyn ControlPlane) -> bool {
+        let Billing { account, function, is_for_account, .. } = &self.billing;
+        *is_for_account && control.state().clearance(account, function).is_some()
     }
 
     /// The attempt will end without a sign that the function has stopped working on it.

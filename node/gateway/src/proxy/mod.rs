@@ -1,11 +1,13 @@
 //! One attempt on an instance of this node. `forward` sends the request, `instance_call` holds the slot until the
 //! function has finished, `metering` records the usage, and `response_body` streams the response to the client.
 //! `progress` limits the pauses of a response.
-//! `tunnel` carries WebSocket and other protocols. `counted` and `sold` have what a function with units needs in addition.
+//! `direct_call` takes the place of `instance_call` on a handler's direct connection. `tunnel` carries WebSocket and other protocols.
+//! `counted` and `sold` have what a function with units needs in addition.
 
 pub(crate) mod attempt;
 pub(crate) mod coalesce;
 pub(crate) mod counted;
+mod direct_call;
 pub(crate) mod forward;
 pub(crate) mod h2c_response;
 pub(crate) mod incoming;

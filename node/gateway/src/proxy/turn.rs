@@ -1,15 +1,12 @@
 //! Decides whether a request may wait in an instance with a [`Pipeline`], or needs it alone.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use muster_api::ahead::PATIENCE;
 use tokio::time::Instant;
 
 use crate::error::{ErrorKind, InvocationError};
-use crate::instance::Instance;
 use crate::instance::ahead::{Pipeline, Turn};
-use crate::instance::direct::{BODY_MAX_BYTES, Channel};
 use crate::proxy::attempt::{Attempt, Message};
 
 /// With less time left, a request might not be returned before its deadline.
@@ -24,26 +21,17 @@ pub(super) fn may_wait(attempt: &Attempt<'_>, message: &Message<'_>) -> bool {
         && Instant::now() + LEFT_MIN <= attempt.deadline
 }
 
-/// The turn of a request, and the channel for it unless it must go through the adapter.
+/// `may_share`: it [may wait](may_wait), and goes on the direct connection.
 pub(super) async fn take(
-    instance: &Instance,
     pipeline: &Pipeline,
     attempt: &Attempt<'_>,
-    whole_bytes: Option<usize>,
-    may_wait: bool,
-) -> Result<(Turn, Option<Arc<Channel>>), InvocationError> {
-    let fits = may_wait && whole_bytes.is_some_and(|bytes| bytes <= BODY_MAX_BYTES);
-    if fits && pipeline.channel().is_some() {
-        let turn = pipeline.share(&attempt.billing.account).ok_or_else(busy)?;
-        // It cannot be replaced during the turn.
-        return Ok((turn, Some(pipeline.channel().ok_or_else(busy)?)));
+    may_share: bool,
+    is_whole: bool,
+) -> Result<Turn, InvocationError> {
+    match may_share && pipeline.is_short() {
+        true => pipeline.share(&attempt.billing.account).ok_or_else(busy),
+        false => Box::pin(alone(pipeline, attempt.deadline, attempt.billing.is_forwarded && !is_whole)).await,
     }
-    let is_bound = attempt.billing.is_forwarded && whole_bytes.is_none();
-    let turn = Box::pin(alone(pipeline, attempt.deadline, is_bound)).await?;
-    if fits {
-        pipeline.open_if_short(instance.connections.address());
-    }
-    Ok((turn, None))
 }
 
 /// `is_bound`: the request cannot go elsewhere, because another node has begun to stream its body.

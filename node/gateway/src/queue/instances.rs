@@ -23,6 +23,7 @@ use crate::deps::{InstancePauser, Meter};
 use crate::instance::Instance;
 use crate::instance::ahead::Pipeline;
 use crate::instance::connections::Connections;
+use crate::instance::direct::Direct;
 use crate::instance::h2c::H2cClient;
 use crate::instance::health::{Findings, Health, Vitals};
 use crate::instance::jobs::{Company, Jobs};
@@ -129,12 +130,15 @@ impl Instances {
         let upstream = Upstream { address: ready.addr, simulated: self.simulated.clone() };
         let is_stdio = ready.protocol == Protocol::Stdio;
         let units = ready.traffic.units;
+        let direct = (ready.protocol == Protocol::Lines && self.simulated.is_none())
+            .then(|| Direct::new(ready.addr, ready.concurrency == 1));
         let instance = Arc::new(Instance {
             id: ready.instance,
             generation: ready.generation,
             version: ready.version,
             concurrency: ready.concurrency,
-            pipeline: Pipeline::of(ready.protocol, ready.concurrency),
+            pipeline: direct.as_ref().and_then(Pipeline::of),
+            direct,
             memory_mb: ready.memory_mb,
             ready_at: Instant::now(),
             adopted: ready.adopted,
@@ -317,7 +321,7 @@ impl Instances {
 
     /// The port at which the instance's handler has accepted this node's own connection.
     pub fn direct_port(&self, id: InstanceId) -> Option<u16> {
-        self.get(id)?.instance.pipeline.as_ref()?.direct_port()
+        self.get(id)?.instance.direct.as_ref()?.port()
     }
 
     /// Sets how instances are paused and resumed. Only the first call has an effect.

@@ -244,6 +244,7 @@ fn attempt<'a>(
         billing: Billing {
             account,
             is_anonymous,
+            is_for_account: envelope.is_for_account,
             function,
             durability,
             may_retry,

@@ -1,16 +1,19 @@
-//! Short requests are sent ahead to a serial handler, on a direct connection.
+//! Requests reach a handler on a direct connection, and short ones are sent ahead to a serial one.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 use muster_api::InvocationState;
 use muster_api::ahead::PATIENCE;
+use muster_core::Command;
+use muster_core::accounts::{self, Action, Pattern};
 use muster_core::functions::Protocol;
-use muster_core::ids::InstanceId;
+use muster_core::ids::{AccountName, InstanceId};
 use muster_testing::{resume_clock, stop_clock};
 
 use crate::cluster::*;
 use crate::function::Function;
+use crate::handler::TIMEOUT_MS;
 
 const WARM_UP: u64 = 80;
 
@@ -57,10 +60,49 @@ async fn a_handler_gets_the_whole_request_without_its_adapter() {
 }
 
 #[tokio::test]
+async fn any_concurrency_gets_a_direct_connection_unless_the_adapter_is_an_earlier_one() {
+    for is_old in [false, true] {
+        stop_clock();
+        let cluster = Cluster::start(1).await;
+        let alpha = Function::start().await;
+        alpha.handler.is_old.store(is_old, SeqCst);
+        cluster.deploy("alpha", |spec| (spec.protocol, spec.concurrency) = (Protocol::Lines, 8));
+        cluster.run(0, "alpha", alpha.addr);
+        for _ in 0..WARM_UP {
+            assert_eq!(post(&cluster.url(0, "alpha"), "").await.0.status, 200);
+        }
+        let direct = alpha.handler.started.load(SeqCst);
+        assert_eq!((direct == 0, alpha.handler.connections.load(SeqCst) == 0), (is_old, is_old));
+        assert_eq!((direct + alpha.seen().len() as u64, cluster.usage().1.invocations), (WARM_UP, WARM_UP));
+    }
+}
+
+#[tokio::test]
+async fn only_a_caller_that_manages_the_function_is_shown_an_exception() {
+    let cluster = Cluster::start(2).await;
+    let alpha = Function::start().await;
+    cluster.deploy("alpha", |spec| spec.protocol = Protocol::Lines);
+    cluster.run(0, "alpha", alpha.addr);
+    cluster.account("bob", &["alpha"]);
+    cluster.apply(vec![Command::Accounts(accounts::Command::Grant {
+        account: AccountName::new("bob").unwrap(),
+        pattern: Pattern::new("*").unwrap(),
+        actions: [Action::Manage].into(),
+    })]);
+    for entry in [0, 1] {
+        for (account, shown) in [("alice", ""), ("bob", "true")] {
+            let mut request = request_by(account, &cluster.url(entry, "alpha"), "");
+            request.headers_mut().insert("muster-exception", "1".parse().unwrap());
+            assert_eq!(read(call(request).await).await.0.get("muster-exception"), shown, "{account}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn the_adapter_responds_if_the_answer_is_no_response() {
-    let error = r#"{"id":1,"error":"why"}"#;
+    let invalid = r#"{"status":99}"#;
     for (answer, passed) in
-        [("", ""), (error, error), ("{", "{"), ("exit", ""), ("endless", ""), ("twice", "")]
+        [("", ""), (invalid, invalid), ("{", "{"), ("exit", ""), ("endless", ""), ("twice", "")]
     {
         let (cluster, alpha, _) = warm(1, Protocol::Lines).await;
         assert_eq!(post(&cluster.url(0, "alpha/unusual"), answer).await.0.status, 299, "{answer}");
@@ -108,7 +150,6 @@ async fn a_slow_request_keeps_its_slot_and_is_billed_after_its_deadline() {
     let slow = spawn(request(&cluster.url(0, "alpha/hold"), ""));
     holds(|| alpha.handler.started.load(SeqCst) > started).await;
     tokio::time::advance(PATIENCE * 2).await;
-    holds(|| alpha.handler.resumed.lock().unwrap().len() == 1).await;
     tokio::time::advance(std::time::Duration::from_secs(10)).await;
     let (head, problem) = problem(done(slow).await.unwrap()).await;
     assert_eq!(
@@ -132,10 +173,10 @@ async fn a_request_that_was_sent_ahead_and_times_out_is_counted() {
     read(done(first).await.unwrap()).await;
     holds(|| alpha.handler.started.load(SeqCst) > started + 1).await;
     tokio::time::advance(PATIENCE * 2).await;
-    holds(|| alpha.handler.resumed.lock().unwrap().len() == 1).await;
+    holds(|| alpha.handler.kept.load(SeqCst) == 1).await;
     tokio::time::advance(std::time::Duration::from_secs(10)).await;
     assert_eq!(problem(done(hanging).await.unwrap()).await.0.status, 504);
-    alpha.handler.timed_out.notify_one();
+    tokio::time::advance(std::time::Duration::from_millis(TIMEOUT_MS - 10_000)).await;
     holds(|| cluster.in_flight() == 0).await;
     let (_, usage) = cluster.usage();
     assert_eq!((usage.invocations, usage.failures), (WARM_UP + 2, 1));

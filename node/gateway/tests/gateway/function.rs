@@ -96,7 +96,16 @@ impl Function {
             return Handler::step(self, request).await.map(|body| Full::new(body).boxed_unsync());
         }
         let may_wait = request.headers().contains_key("muster-may-wait");
+        let shows_exception = request.headers().contains_key("muster-exception");
+        let is_offered = may_wait && !self.handler.is_old.load(SeqCst);
         let mut response = self.answer(request).await;
+        if is_offered {
+            response.headers_mut().insert(muster_lines::direct::HEADER, "offered".parse().unwrap());
+        }
+        if shows_exception {
+            *response.status_mut() = http::StatusCode::INTERNAL_SERVER_ERROR;
+            response.headers_mut().insert("muster-exception", "true".parse().unwrap());
+        }
         if may_wait {
             response.headers_mut().entry("muster-ran").or_insert(10.into());
         }

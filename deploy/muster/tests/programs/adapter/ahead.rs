@@ -1,7 +1,7 @@
-//! Requests that a node sends ahead to a serial handler, on a direct connection.
+//! Requests that a node sends to a handler on a direct connection, and ahead if the handler is serial.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 
 use muster_testing::Need;
@@ -54,6 +54,7 @@ fn send(adapter: &Adapter, event: &str) -> TcpStream {
 fn outcome(connection: TcpStream) -> Option<(u16, Vec<u8>)> {
     let (status, head, body) = read(connection);
     assert_eq!(head.matches("muster-ran: ").count(), 1, "{head}");
+    assert!(head.contains("muster-direct: offered"), "{head}");
     (!head.contains("muster-ran: never")).then_some((status, body))
 }
 
@@ -66,7 +67,7 @@ fn seen(adapter: &Adapter) -> Vec<String> {
 /// The node's side of a direct connection.
 struct Direct<'a> {
     adapter: &'a Adapter,
-    connection: BufReader<TcpStream>,
+    connection: TcpStream,
     next_id: u64,
 }
 
@@ -74,40 +75,49 @@ impl<'a> Direct<'a> {
     fn open(adapter: &'a Adapter, secret: &str) -> Self {
         let (_, head, _) =
             adapter.ask("POST /.well-known/muster-loaded", "Muster-Direct: open secret\r\n", b"");
-        let port: u16 =
-            head.lines().find_map(|line| line.strip_prefix("muster-direct: ")).unwrap().parse().unwrap();
-        let mut connection = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        let opened = head.lines().find_map(|line| line.strip_prefix("muster-direct: ")).unwrap();
+        let numbers: Vec<u64> = opened.split(' ').map(|number| number.parse().unwrap()).collect();
+        let mut connection = TcpStream::connect(("127.0.0.1", u16::try_from(numbers[0]).unwrap())).unwrap();
         connection.set_read_timeout(Some(DEADLINE)).unwrap();
         writeln!(connection, "{secret}").unwrap();
-        Direct { adapter, connection: BufReader::new(connection), next_id: 1 << 48 }
+        Direct { adapter, connection, next_id: numbers[1] }
     }
 
     fn send(&mut self, event: &str) -> u64 {
         let id = self.next_id;
-        let line = serde_json::json!({"id": id, "method": "POST", "path": "/", "query": "", "headers": {}, "body": event});
-        let _hung_up = self.connection.get_mut().write_all(format!("{line}\n").as_bytes());
+        let head = "POST\n/\n\n\n1\nmuster-invocation-id: 1\n";
+        let lengths = [head, event].map(|part| u32::try_from(part.len()).unwrap().to_le_bytes()).concat();
+        let frame = [&id.to_le_bytes()[..], &lengths[..], head.as_bytes(), event.as_bytes()].concat();
+        let _hung_up = self.connection.write_all(&frame);
         self.next_id += 1;
         id
     }
 
-    /// The id and the JSON. `None` if the connection has ended.
+    /// The id and the body, which is empty if the adapter has the answer. `None` if the connection has ended.
     fn answer(&mut self) -> Option<(u64, String)> {
-        let mut line = String::new();
-        let read = self.connection.read_line(&mut line);
-        assert!(read.as_ref().err().is_none_or(|error| error.kind() == std::io::ErrorKind::ConnectionReset));
-        let mut parts = line.strip_suffix('\n')?.splitn(3, ' ');
-        let id: u64 = parts.next()?.parse().unwrap();
-        let _ran_us: u64 = parts.next()?.parse().unwrap();
-        Some((id, parts.next().unwrap().to_owned()))
+        let mut prefix = [0; 28];
+        if let Err(error) = self.connection.read_exact(&mut prefix) {
+            assert!(matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset), "{error}");
+            return None;
+        }
+        let length = |at: usize| u32::from_le_bytes(prefix[at..at + 4].try_into().unwrap()) as usize;
+        let mut content = vec![0; length(20) + length(24)];
+        self.connection.read_exact(&mut content).unwrap();
+        let id = u64::from_le_bytes(prefix[..8].try_into().unwrap());
+        Some((id, String::from_utf8(content.split_off(length(20))).unwrap()))
     }
 
-    fn resume(&self, id: u64, answer: &str) -> TcpStream {
-        let headers = format!("Connection: close\r\nMuster-Direct: resume {id} 7\r\n");
-        self.adapter.send("POST /.well-known/muster-loaded", &headers, answer.as_bytes())
+    fn step(&self, step: &str) -> TcpStream {
+        let headers = format!("Connection: close\r\nMuster-Direct: {step}\r\n");
+        self.adapter.send("POST /.well-known/muster-loaded", &headers, b"")
+    }
+
+    fn resume(&self, id: u64) -> TcpStream {
+        self.step(&format!("resume {id} 7"))
     }
 
     fn is_returned(&self, id: u64) -> bool {
-        read(self.resume(id, "")).1.contains("muster-ran: never")
+        read(self.step(&format!("withdraw {id}"))).1.contains("muster-ran: never")
     }
 }
 
@@ -119,12 +129,12 @@ fn check(file: &str, code: &str) {
         let path = dir.path().join(name);
         let slow = direct.send(path.to_str().unwrap());
         adapter.logged("blocked");
-        let resumed = direct.resume(slow, "");
+        assert!(!direct.is_returned(slow));
         let behind = [(); 3].map(|()| direct.send("behind"));
         assert!(behind.iter().all(|id| direct.is_returned(*id)));
         fs::write(path, "").unwrap();
         match name {
-            "exit" => assert_eq!(read(resumed).0, 502),
+            "exit" => assert_eq!(read(direct.resume(slow)).0, 502),
             _ => assert_eq!(direct.answer().unwrap().0, slow),
         }
         assert_eq!(direct.answer(), None);
@@ -157,9 +167,9 @@ fn check(file: &str, code: &str) {
     let large = direct.send("large");
     let failing = direct.send("fail");
     assert_eq!(direct.answer(), Some((large, String::new())));
-    assert_eq!(read(direct.resume(large, "")).2.len(), 200_000);
-    let (_, error) = direct.answer().unwrap();
-    let (status, head, _) = read(direct.resume(failing, &error));
+    assert_eq!(read(direct.resume(large)).2.len(), 200_000);
+    assert_eq!(direct.answer(), Some((failing, String::new())));
+    let (status, head, _) = read(direct.resume(failing));
     assert!(status == 500 && head.contains("muster-ran: 7"), "{head}");
     adapter.logged("the reason");
 
@@ -187,30 +197,61 @@ def handle(event, context):
     let (_, parent) = adapter.post("");
     let mut direct = Direct::open(&adapter, "secret");
     for id in ["fork", "a", "b", "c"].map(|event| direct.send(event)) {
-        assert_eq!(direct.answer(), Some((id, format!(r#"{{"id": {id}, "body": {parent}}}"#))));
+        assert_eq!(direct.answer(), Some((id, parent.clone())));
     }
     assert!(direct.is_returned(direct.next_id));
 }
 
 #[test(needs(Need::program("python3")))]
 fn a_handler_that_hangs_on_a_direct_request_is_restarted() {
-    let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("handler.py");
-    fs::write(&file, PYTHON.replace("PAUSE", "time.sleep")).unwrap();
-    let command = ["python3", "-m", "muster_handler", file.to_str().unwrap()];
-    let adapter = Adapter::start("lines", &command, &[("MUSTER_TIMEOUT_MS", "3000")]).ready();
+    let (adapter, _dir) = start("handler.py", &PYTHON.replace("PAUSE", "time.sleep"), "1");
+    let adapter = adapter.ready();
     let mut direct = Direct::open(&adapter, "secret");
     let hanging = direct.send("/never");
     let behind = direct.send("behind");
     adapter.logged("blocked");
-    let (status, head, _) = read(direct.resume(hanging, ""));
+    let (status, head, _) = read(direct.step(&format!("expire {hanging}")));
     assert!(status == 504 && head.contains("muster-loading") && direct.is_returned(behind), "{head}");
     assert_eq!(adapter.ask("GET /.well-known/muster-loaded", "", b"").0, 204);
+    assert_eq!(direct.answer(), None);
+}
 
-    // Nodes of earlier releases send requests ahead to the adapter.
-    let _slow = send(&adapter, "/never");
-    adapter.logged("blocked");
-    assert_eq!(outcome(send(&adapter, "behind")), None);
+#[test(needs(Need::program("python3")))]
+fn a_handler_that_hangs_is_killed_only_after_its_other_direct_requests() {
+    let code = r#"
+import os, time
+def handle(event, context):
+    print("blocked")
+    while not os.path.exists(event): time.sleep(0.001)
+    return "done"
+"#;
+    let (adapter, dir) = start("handler.py", code, "2");
+    let adapter = adapter.ready();
+    let mut direct = Direct::open(&adapter, "secret");
+    let path = dir.path().join("continue");
+    let [hanging, healthy] = ["/never", path.to_str().unwrap()].map(|event| {
+        let id = direct.send(event);
+        adapter.logged("blocked");
+        id
+    });
+    assert_eq!(read(direct.step(&format!("expire {hanging}"))).0, 504);
+    assert_eq!(adapter.ask("GET /.well-known/muster-loaded", "", b"").0, 204);
+    fs::write(path, "").unwrap();
+    assert_eq!(direct.answer(), Some((healthy, "done".to_owned())));
+    assert_eq!(read(direct.step("close")).0, 204);
+    assert_eq!(direct.answer(), None);
+}
+
+#[test(needs(Need::program("python3")))]
+fn a_generator_that_was_called_directly_streams_through_the_adapter() {
+    let (adapter, _dir) = start("handler.py", "def handle(event, context): yield from [41, 42]", "1");
+    let adapter = adapter.ready();
+    let mut direct = Direct::open(&adapter, "secret");
+    for _ in 0..2 {
+        let id = direct.send("");
+        assert_eq!(direct.answer(), Some((id, String::new())));
+        assert_eq!(read(direct.resume(id)).2, b"3\r\n41\n\r\n3\r\n42\n\r\n0\r\n\r\n");
+    }
 }
 
 #[test(needs(Need::program("python3")))]
@@ -233,6 +274,6 @@ fn a_handler_whose_wrapper_closes_the_tickets_reports_nothing() {
     let command = ["python3", "-c", wrapper, "python3", "-m", "muster_handler", file.to_str().unwrap()];
     let adapter = Adapter::start("lines", &command, &[]).ready();
     let (status, head, _) = read(send(&adapter, "a"));
-    assert!(status == 200 && !head.contains("muster-ran"), "{head}");
+    assert!(status == 200 && !head.contains("muster-ran") && !head.contains("muster-direct"), "{head}");
     assert_eq!(adapter.ask("POST /.well-known/muster-loaded", "Muster-Direct: open a\r\n", b"").0, 501);
 }

@@ -1,4 +1,4 @@
-//! Sends lines to a handler without waiting for its answers, and hands each answer to its request.
+//! Sends frames to a handler without waiting for its answers, and hands each answer to its request.
 
 use std::collections::VecDeque;
 use std::io;
@@ -6,26 +6,29 @@ use std::net::{Shutdown, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use bytes::{Bytes, BytesMut};
-use muster_lines::direct::{ANSWER_MAX_BYTES, FIRST_ID};
-use muster_lines::message::Call;
+use bytes::{Buf, Bytes, BytesMut};
+use muster_lines::direct::{Opened, Step};
+use muster_lines::frame::{ANSWER_PREFIX_BYTES, AnswerPrefix};
 use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, oneshot};
+use tokio::time::timeout;
 
-/// While the handler has this many requests, further ones are collected and written together.
+use super::{STEP_TIMEOUT, ask};
+
+/// While a serial handler has this many requests, further ones are collected and written together.
 const ENOUGH: usize = 4;
 /// More than waiting requests need, unless a handler answers without reading them.
 const UNSENT_MAX_BYTES: usize = 4 << 20;
 const READ_BYTES: usize = 16 * 1024;
-/// With room for the two numbers.
-const LINE_MAX_BYTES: usize = ANSWER_MAX_BYTES + 64;
 
 pub(crate) struct Channel {
     stream: TcpStream,
     pub(super) adapter: SocketAddr,
+    pub(super) opened: Opened,
+    is_serial: bool,
     is_retired: AtomicBool,
     state: Mutex<State>,
     /// Notified when the socket did not take all that was written.
@@ -35,23 +38,32 @@ pub(crate) struct Channel {
 #[derive(Default)]
 struct State {
     count: u64,
+    /// The requests that were sent, and have not [left](Channel::leave).
+    present: usize,
     waiting: VecDeque<(u64, oneshot::Sender<Answer>)>,
     unsent: Vec<u8>,
     /// The requests that were added to `unsent` since it was last written.
     collected: usize,
     is_blocked: bool,
+    /// Whether the adapter waits for [`Step::Close`].
+    owes_close: bool,
 }
 
 pub(super) struct Answer {
-    pub(super) ran_us: u64,
-    /// Empty if the adapter has it.
-    pub(super) json: Bytes,
+    pub(super) prefix: AnswerPrefix,
+    /// The head and the body.
+    pub(super) content: Bytes,
 }
 
 impl Channel {
-    pub(super) fn start(stream: TcpStream, adapter: SocketAddr) -> Arc<Self> {
+    pub(super) fn start(
+        stream: TcpStream,
+        adapter: SocketAddr,
+        opened: Opened,
+        is_serial: bool,
+    ) -> Arc<Self> {
         let (is_retired, state, is_full) = Default::default();
-        let channel = Arc::new(Channel { stream, adapter, is_retired, state, is_full });
+        let channel = Arc::new(Channel { stream, adapter, opened, is_serial, is_retired, state, is_full });
         let this = Arc::clone(&channel);
         tokio::spawn(async move {
             let _ended = this.read().await;
@@ -61,12 +73,12 @@ impl Channel {
         channel
     }
 
-    pub(super) fn port(&self) -> Option<u16> {
-        self.stream.peer_addr().ok().map(|handler| handler.port())
-    }
-
     pub(super) fn takes_requests(&self) -> bool {
         !self.is_retired.load(Relaxed)
+    }
+
+    pub(super) fn has_requests(&self) -> bool {
+        self.state.lock().present > 0
     }
 
     /// Its requests may still be answered.
@@ -79,8 +91,40 @@ impl Channel {
         let _already_closed = SockRef::from(&self.stream).shutdown(Shutdown::Both);
     }
 
-    /// Returns the request's id, or `None` if it was not sent. The receiver fails when the connection ends.
-    pub(super) fn send(&self, call: Call<'_>) -> Option<(u64, oneshot::Receiver<Answer>)> {
+    /// The adapter has replaced the handler.
+    pub(super) fn release(&self) {
+        self.retire();
+        let mut state = self.state.lock();
+        state.owes_close = !self.is_serial;
+        self.close_if_done(&mut state);
+    }
+
+    /// A request needs nothing more, from the handler or from the adapter.
+    pub(super) fn leave(&self) {
+        let mut state = self.state.lock();
+        state.present -= 1;
+        self.close_if_done(&mut state);
+    }
+
+    fn close_if_done(&self, state: &mut State) {
+        if state.present > 0 || self.takes_requests() {
+            return;
+        }
+        self.close();
+        if std::mem::take(&mut state.owes_close)
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let adapter = self.adapter;
+            runtime.spawn(async move { drop(timeout(STEP_TIMEOUT, ask(adapter, Step::Close)).await) });
+        }
+    }
+
+    /// `write` appends the frame for an id. Returns that id, or `None` if nothing was sent. The receiver fails when the connection
+    /// ends.
+    pub(super) fn send(
+        &self,
+        write: impl FnOnce(u64, &mut Vec<u8>),
+    ) -> Option<(u64, oneshot::Receiver<Answer>)> {
         let mut state = self.state.lock();
         if state.unsent.len() > UNSENT_MAX_BYTES {
             self.retire();
@@ -88,18 +132,19 @@ impl Channel {
         if !self.takes_requests() {
             return None;
         }
-        let id = FIRST_ID + state.count;
+        let id = self.opened.first_id.wrapping_add(state.count);
         let (sender, answer) = oneshot::channel();
-        call.write(id, &mut state.unsent);
+        write(id, &mut state.unsent);
         state.waiting.push_back((id, sender));
         state.count += 1;
+        state.present += 1;
         state.collected += 1;
         self.write_if_needed(&mut state);
         Some((id, answer))
     }
 
     fn write_if_needed(&self, state: &mut State) {
-        let is_enough = state.waiting.len() >= state.collected + ENOUGH;
+        let is_enough = self.is_serial && state.waiting.len() >= state.collected + ENOUGH;
         if state.unsent.is_empty() || is_enough && !state.is_blocked {
             return;
         }
@@ -129,7 +174,6 @@ impl Channel {
                 () = self.is_full.notified() => {}
             }
             input.reserve(READ_BYTES);
-            let mut searched = input.len();
             match self.stream.try_read_buf(&mut input) {
                 Ok(0) => return Ok(()),
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
@@ -137,18 +181,12 @@ impl Channel {
             }
             {
                 let mut state = self.state.lock();
-                while let Some(end) = memchr::memchr(b'\n', &input[searched..]) {
-                    let line = input.split_to(std::mem::take(&mut searched) + end + 1).freeze();
-                    state.answer(&line).ok_or(io::ErrorKind::InvalidData)?;
-                }
+                state.take_answers(&mut input).ok_or(io::ErrorKind::InvalidData)?;
                 self.write_if_needed(&mut state);
                 interest = Interest::READABLE;
                 if state.is_blocked {
                     interest |= Interest::WRITABLE;
                 }
-            }
-            if input.len() > LINE_MAX_BYTES {
-                return Err(io::ErrorKind::InvalidData.into());
             }
             // A handler that writes without end must not keep the thread.
             tokio::task::coop::consume_budget().await;
@@ -157,17 +195,19 @@ impl Channel {
 }
 
 impl State {
-    /// `None` if the line is no answer to a waiting request.
-    fn answer(&mut self, line: &Bytes) -> Option<()> {
-        (line.len() <= LINE_MAX_BYTES).then_some(())?;
-        let mut parts = line[..line.len() - 1].splitn(3, |byte| *byte == b' ');
-        let mut number = || str::from_utf8(parts.next()?).ok()?.parse::<u64>().ok();
-        // The function may have replaced its clock.
-        let id = number()?;
-        let ran_us = number().unwrap_or(0);
-        let json = line.slice_ref(parts.next()?);
-        let index = self.waiting.iter().position(|(waiting, _)| *waiting == id)?;
-        let _gone = self.waiting.remove(index)?.1.send(Answer { ran_us, json });
+    /// Takes the whole frames from `input`. `None` if one is no answer to a waiting request.
+    fn take_answers(&mut self, input: &mut BytesMut) -> Option<()> {
+        while let Some(prefix) = input.first_chunk() {
+            let prefix = AnswerPrefix::parse(prefix)?;
+            let length = prefix.head_bytes + prefix.body_bytes;
+            if input.len() < ANSWER_PREFIX_BYTES + length {
+                break;
+            }
+            input.advance(ANSWER_PREFIX_BYTES);
+            let content = input.split_to(length).freeze();
+            let index = self.waiting.iter().position(|(id, _)| *id == prefix.id)?;
+            let _gone = self.waiting.remove(index)?.1.send(Answer { prefix, content });
+        }
         Some(())
     }
 }
@@ -183,10 +223,11 @@ mod tests {
     async fn a_handler_that_does_not_read_gets_a_bounded_number_of_bytes() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let channel = Channel::start(TcpStream::connect(address).await.unwrap(), address);
+        let opened = Opened { port: address.port(), first_id: 0, timeout_ms: 1 };
+        let channel = Channel::start(TcpStream::connect(address).await.unwrap(), address, opened, true);
         let _handler = listener.accept().await.unwrap();
         let body = vec![b'x'; BODY_MAX_BYTES];
-        let send = |_| channel.send(Call::new("POST", "/", std::iter::empty(), &body));
+        let send = |_| channel.send(|_, output| output.extend_from_slice(&body));
         let sent = (0..1_000).map_while(send).count();
         assert!((UNSENT_MAX_BYTES / (2 * BODY_MAX_BYTES)..1_000).contains(&sent), "{sent}");
         assert!(!channel.takes_requests());

@@ -1,75 +1,110 @@
-//! This node's [own connection](muster_lines::direct) to a serial handler. [`channel`] is that connection, and [`socket`] makes one
-//! request on it look like a connection to the adapter, so that limits and metering are the same for both.
+//! This node's [own connection](muster_lines::direct) to a built-in handler: a transport beside HTTP/1 and HTTP/2. [`channel`] is
+//! that connection, and [`request`] is one request on it.
 
 mod channel;
-mod socket;
+mod request;
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::{HeaderMap, StatusCode};
 use muster_api::ahead::LOADED_PATH;
-use muster_lines::direct::{HEADER, Step};
+use muster_lines::direct::{HEADER, Opened, Step};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 pub(crate) use self::channel::Channel;
+pub(crate) use self::request::{DirectRequest, Reply};
+use super::ahead::LOADING;
 use super::socket::tcp;
 
-/// The node turns a request into JSON on the thread that serves other requests.
+/// Larger bodies would hold up the other requests of the connection.
 pub(crate) const BODY_MAX_BYTES: usize = 64 * 1024;
-/// Opening waits for the request that the handler has.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
-/// After a failure to open. Adapters of earlier releases always fail.
-const RETRY_AFTER: Duration = Duration::from_secs(5);
+/// How many requests go through the adapter before each attempt to connect. Rarely used instances are spared it.
+const OPEN_AFTER: u32 = 16;
+/// Opening waits for the request that a serial handler has.
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 const HEAD_MAX_BYTES: u64 = 1024;
 
-#[derive(Default)]
-pub(crate) struct Direct(Arc<Mutex<State>>);
+/// Clones share the connection.
+#[derive(Clone)]
+pub(crate) struct Direct {
+    adapter: SocketAddr,
+    pub(super) is_serial: bool,
+    state: Arc<Mutex<State>>,
+}
 
 #[derive(Default)]
 struct State {
+    /// The latest one.
     channel: Option<Arc<Channel>>,
-    opening_since: Option<Instant>,
+    /// The responses that have offered a channel since the last attempt to connect.
+    offers: u32,
+    is_opening: bool,
 }
 
 impl Direct {
-    /// `None` unless it takes requests.
+    pub(crate) fn new(adapter: SocketAddr, is_serial: bool) -> Self {
+        Direct { adapter, is_serial, state: Arc::default() }
+    }
+
+    /// For a request. If no channel takes it, one may be opened in the background for later ones.
     pub(crate) fn channel(&self) -> Option<Arc<Channel>> {
-        self.0.lock().channel.as_ref().filter(|channel| channel.takes_requests()).cloned()
+        let mut state = self.state.lock();
+        match &state.channel {
+            Some(channel) if channel.takes_requests() => return Some(Arc::clone(channel)),
+            // The adapter knows only the requests of the latest connection.
+            Some(channel) if channel.has_requests() => return None,
+            _ => {}
+        }
+        if state.offers >= OPEN_AFTER && !state.is_opening {
+            *state = State { channel: None, offers: 0, is_opening: true };
+            tokio::spawn(self.clone().open());
+        }
+        None
     }
 
     pub(crate) fn is_open(&self) -> bool {
-        self.0.lock().channel.as_ref().is_some_and(|channel| channel.takes_requests())
+        self.state.lock().channel.as_ref().is_some_and(|channel| channel.takes_requests())
     }
 
     /// The handler's end of the latest channel.
     pub(crate) fn port(&self) -> Option<u16> {
-        self.0.lock().channel.as_ref()?.port()
+        self.state.lock().channel.as_ref().map(|channel| channel.opened.port)
     }
 
-    /// Opens a channel in the background, unless there is one. No request may be left on an earlier one.
-    pub(crate) fn open(&self, adapter: SocketAddr) {
-        let mut state = self.0.lock();
-        if state.channel.as_ref().is_some_and(|channel| channel.takes_requests())
-            || state.opening_since.is_some_and(|since| since.elapsed() < RETRY_AFTER)
-        {
-            return;
+    /// Users' own programs and the adapters of earlier releases make no offer.
+    pub(super) fn note_response(&self, headers: &HeaderMap) {
+        let mut state = self.state.lock();
+        if headers.contains_key(LOADING) {
+            state.offers = 0;
+            state.channel.iter().for_each(|channel| channel.release());
+        } else if headers.contains_key(HEADER) {
+            state.offers = state.offers.saturating_add(1);
         }
-        *state = State { channel: None, opening_since: Some(Instant::now()) };
-        let state = Arc::clone(&self.0);
-        tokio::spawn(async move {
-            match timeout(OPEN_TIMEOUT, open(adapter)).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-                Ok(stream) => {
-                    *state.lock() =
-                        State { channel: Some(Channel::start(stream, adapter)), opening_since: None };
-                }
-                Err(error) => tracing::debug!(%adapter, %error, "cannot connect to a handler directly"),
-            }
-        });
+    }
+
+    async fn open(self) {
+        let opened =
+            timeout(STEP_TIMEOUT, self.connect()).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        if let Err(error) = &opened {
+            tracing::debug!(adapter = %self.adapter, %error, "cannot connect to a handler directly");
+        }
+        *self.state.lock() = State { channel: opened.ok(), offers: 0, is_opening: false };
+    }
+
+    async fn connect(&self) -> io::Result<Arc<Channel>> {
+        let mut secret = [0; 16];
+        getrandom::fill(&mut secret).expect("the system's random generator works");
+        let secret = data_encoding::HEXLOWER.encode(&secret);
+        let (status, opened) = ask(self.adapter, Step::Open { secret: &secret }).await?;
+        let opened = opened.ok_or_else(|| io::Error::other(status.to_string()))?;
+        let mut stream = tcp(SocketAddr::new(self.adapter.ip(), opened.port)).await?;
+        stream.write_all(format!("{secret}\n").as_bytes()).await?;
+        Ok(Channel::start(stream, self.adapter, opened, self.is_serial))
     }
 }
 
@@ -79,26 +114,16 @@ impl Drop for State {
     }
 }
 
-async fn open(adapter: SocketAddr) -> io::Result<TcpStream> {
-    let mut secret = [0; 16];
-    getrandom::fill(&mut secret).expect("the system's random generator works");
-    let secret = data_encoding::HEXLOWER.encode(&secret);
-    let mut head = String::new();
-    let response = ask(adapter, Step::Open { secret: &secret }, "", b"").await?;
-    response.take(HEAD_MAX_BYTES).read_to_string(&mut head).await?;
-    let port = head.lines().find_map(|line| line.strip_prefix(HEADER)?.strip_prefix(": ")?.parse().ok());
-    let mut stream = tcp(SocketAddr::new(adapter.ip(), port.ok_or(io::ErrorKind::Unsupported)?)).await?;
-    stream.write_all(format!("{secret}\n").as_bytes()).await?;
-    Ok(stream)
-}
-
-/// Sends a request to the adapter, on a connection of its own. Adapters of earlier releases keep this path from their program too.
-async fn ask(adapter: SocketAddr, step: Step<'_>, more_headers: &str, body: &[u8]) -> io::Result<TcpStream> {
-    let head = format!(
-        "POST {LOADED_PATH} HTTP/1.1\r\nhost: {adapter}\r\nconnection: close\r\n{HEADER}: {step}\r\n{more_headers}content-length: {}\r\n\r\n",
-        body.len()
+/// Takes a step whose response has no body.
+async fn ask(adapter: SocketAddr, step: Step<'_>) -> io::Result<(StatusCode, Option<Opened>)> {
+    let request = format!(
+        "POST {LOADED_PATH} HTTP/1.1\r\nhost: {adapter}\r\nconnection: close\r\n{HEADER}: {step}\r\ncontent-length: 0\r\n\r\n"
     );
     let mut stream = tcp(adapter).await?;
-    stream.write_all(&[head.as_bytes(), body].concat()).await?;
-    Ok(stream)
+    stream.write_all(request.as_bytes()).await?;
+    let mut head = String::new();
+    stream.take(HEAD_MAX_BYTES).read_to_string(&mut head).await?;
+    let status = head.split(' ').nth(1).and_then(|status| status.parse::<StatusCode>().ok());
+    let opened = head.lines().find_map(|line| Opened::parse(line.strip_prefix(HEADER)?.strip_prefix(": ")?));
+    Ok((status.ok_or(io::ErrorKind::InvalidData)?, opened))
 }
