@@ -51,6 +51,8 @@ pub(crate) struct Lines {
     says_loaded: AtomicBool,
     /// `None` if it has to be started again.
     program: Mutex<Option<Arc<Program>>>,
+    /// Programs that finish their requests, for which their stdin must stay open.
+    retired: Mutex<Vec<Arc<Program>>>,
     direct: Mutex<Option<Connected>>,
     direct_closed: Arc<Notify>,
     next_id: AtomicU64,
@@ -95,6 +97,7 @@ impl Lines {
             settings,
             says_loaded: is_builtin.into(),
             program: Mutex::new(Some(Arc::new(program))),
+            retired: Mutex::default(),
             direct: Mutex::default(),
             direct_closed: Arc::default(),
             next_id: AtomicU64::new(1),
@@ -223,6 +226,9 @@ impl Lines {
             serde_json::from_slice::<u16>(&body).ok()
         });
         let port = port.ok_or_else(not_now)?;
+        if !program.pending.lock().takes_requests() {
+            return Err(not_now());
+        }
         // The handler has dropped the requests of the previous connection.
         let first_id = program.pending.lock().open_tickets();
         let timeout_ms = u64::try_from(self.settings.timeout.as_millis())?;
@@ -262,9 +268,12 @@ impl Lines {
     /// The program, which is started if it does not run.
     fn running(&self) -> io::Result<Arc<Program>> {
         let mut current = self.program.lock();
-        if let Some(program) = current.as_ref().filter(|program| !program.pending.lock().has_exited) {
+        if let Some(program) = current.as_ref().filter(|program| program.pending.lock().takes_requests()) {
             return Ok(Arc::clone(program));
         }
+        let mut retired = self.retired.lock();
+        retired.extend(current.take());
+        retired.retain(|program| !program.pending.lock().has_exited);
         let program = Program::start(&self.settings)?;
         Ok(Arc::clone(current.insert(Arc::new(program))))
     }
@@ -274,9 +283,9 @@ impl Lines {
     pub(crate) fn replace(&self, program: &Arc<Program>) {
         program.pending.lock().close_tickets();
         program.pending.lock().hangs = true;
-        let Some(replaced) = self.program.lock().take_if(|current| Arc::ptr_eq(current, program)) else {
-            return;
-        };
+        let current = self.program.lock().take_if(|current| Arc::ptr_eq(current, program));
+        let retired = self.retired.lock().extract_if(.., |retired| Arc::ptr_eq(retired, program)).next();
+        let Some(replaced) = current.or(retired) else { return };
         let is_connected =
             self.direct.lock().as_ref().is_some_and(|(_, pending)| Arc::ptr_eq(pending, &program.pending));
         // Only the node knows when its own requests are done.
@@ -296,7 +305,8 @@ impl Reload for Lines {
         let program = self.program.lock();
         let loaded = program.as_ref().filter(|program| *program.loaded.borrow());
         self.says_loaded.fetch_or(loaded.is_some(), Relaxed);
-        !self.says_loaded.load(Relaxed) || loaded.is_some_and(|program| !program.pending.lock().has_exited)
+        !self.says_loaded.load(Relaxed)
+            || loaded.is_some_and(|program| program.pending.lock().takes_requests())
     }
 
     async fn load(&self) {
@@ -434,6 +444,11 @@ async fn read(stdout: Output, loaded: watch::Sender<bool>, pending: &Arc<Mutex<P
             Ok(message) if message.ready => {
                 pending.lock().finish_loading(message.tickets);
                 loaded.send_replace(true);
+                continue;
+            }
+            Ok(message) if message.retiring => {
+                eprintln!("restarting the process: it had an uncaught error");
+                pending.lock().retire();
                 continue;
             }
             Ok(message) => (message.id, Answer { has_more: message.more, message: Ok(message) }),

@@ -35,6 +35,7 @@ pub(crate) struct Pending {
     /// Set until a built-in handler says that it has loaded.
     pub(crate) loading_since: Option<Instant>,
     pub(crate) has_exited: bool,
+    pub(crate) is_retired: bool,
     /// Whether a request has timed out.
     pub(crate) hangs: bool,
 }
@@ -48,6 +49,7 @@ impl Pending {
             tickets: None,
             loading_since: is_loading.then(Instant::now),
             has_exited: false,
+            is_retired: false,
             hangs: false,
         }
     }
@@ -126,6 +128,17 @@ impl Pending {
             *answers = mpsc::channel(1).1;
             self.ask(id, false);
         }
+    }
+
+    pub(crate) fn takes_requests(&self) -> bool {
+        !self.has_exited && !self.is_retired
+    }
+
+    /// Promises the program that it gets no further request.
+    pub(crate) fn retire(&mut self) {
+        self.is_retired = true;
+        self.close_tickets();
+        self.write(b"{\"retired\":true}\n".to_vec());
     }
 
     pub(crate) fn exit(&mut self) {

@@ -37,6 +37,9 @@ pub struct ProgramMessage {
     /// With `ready`: it takes [tickets](crate::direct).
     #[serde(default)]
     pub tickets: bool,
+    /// A built-in handler wants to be replaced. It exits once the adapter has written `{"retired":true}` and its requests are done.
+    #[serde(default)]
+    pub retiring: bool,
     /// How long a built-in handler has worked on the request. Unlike the adapter's own measure, it has no waits for a CPU before
     /// and after.
     pub ran_us: Option<u64>,
