@@ -1,5 +1,5 @@
 # Calls `handle(event, context)` of a file for each request. See docs/guides/functions.md.
-import binascii, os, sys
+import binascii, os, select, sys
 from time import monotonic_ns
 
 SimpleNamespace = type(sys.implementation)
@@ -9,6 +9,8 @@ try:
     from _frozen_importlib import module_from_spec
     from _frozen_importlib_external import spec_from_file_location
     from _json import encode_basestring, make_encoder, make_scanner
+    from _queue import SimpleQueue
+    from _struct import Struct
     from _thread import _local as local, allocate_lock as Lock
 
     parsers = dict(parse_float=float, parse_int=int, parse_constant=float)
@@ -16,13 +18,15 @@ try:
 except Exception:
     import json, signal
     from importlib.util import module_from_spec, spec_from_file_location
+    from queue import SimpleQueue
+    from struct import Struct
     from threading import Lock, local
 
     scan, make_encoder = json.JSONDecoder().raw_decode, None
 
 # What the function prints goes to the adapter's stdout, or to stderr if a wrapper has closed that. Ours belongs to the protocol.
-answers = os.fdopen(os.dup(1), "wb")
-requests = os.fdopen(os.dup(0), "rb")
+answers = os.dup(1)
+requests = os.dup(0)
 os.dup2(2, 1)
 os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
 try:
@@ -36,25 +40,19 @@ sys.stdout.reconfigure(line_buffering=True, errors="backslashreplace")
 
 parallel = int(os.environ.get("MUSTER_CONCURRENCY", "1")) > 1
 
-
-def take_ticket() -> bool:
-    """There is none if the adapter has stopped the node's connection. See runtime/lines/src/direct.rs."""
-    try:
-        return bool(os.write(tickets, TICKET))
-    except BlockingIOError:
-        return False
-
-
+# There is no ticket if the adapter has stopped the node's connection. See runtime/lines/src/direct.rs.
 TICKET = (1).to_bytes(8, sys.byteorder)
-FIRST_DIRECT_ID = 1 << 48
+has_tickets = False
 try:
     tickets, inode = map(int, os.environ.pop("MUSTER_TICKETS", "").split())
+    if os.fstat(tickets).st_ino == inode:
+        os.write(tickets, TICKET)
+except BlockingIOError:
     # All eventfds have one inode, but only the adapter's is full.
-    has_tickets = os.fstat(tickets).st_ino == inode and not parallel and not take_ticket()
-except (ValueError, OSError):
-    has_tickets = False
-if has_tickets:
+    has_tickets = True
     os.set_inheritable(tickets, False)
+except (ValueError, OSError):
+    pass
 READY = {"ready": True, "tickets": has_tickets}
 
 # The adapter closes stdin when all requests are done.
@@ -64,10 +62,15 @@ shutdown_hook = signal.SIG_DFL
 forking = local()
 # What to call when a descriptor can be read.
 readers = {}
-# The lines of the adapter, where an empty one stands for their end, and those of the node.
-lines, ahead = [], []
-# The socket that listens for the node, and then its connection.
-node = offer = None
+poller = select.poll()
+# The adapter's requests and offers that have not started.
+lines = []
+# For each running generator, what to call with the adapter's `next`.
+streams = {}
+# Has an entry for each request in a thread or task.
+running = set()
+node = loop = None
+is_child = is_closed = is_retiring = is_retired = False
 
 
 def before_fork():
@@ -80,14 +83,49 @@ def after_fork():
 
 
 def in_child():
-    global node
-    if node:
-        ahead.clear()
-        readers.pop(node.fileno(), None)
-        node = node.close()
+    global is_child
+    if not is_child:
+        is_child = True
+        for descriptor in [requests, answers] + [tickets] * has_tickets:
+            os.close(descriptor)
+        if node:
+            node.socket.close()
+        if loop and loop.is_running():
+            # The callbacks are the parent's work, and the selector is shared with it.
+            for callback in getattr(loop, "_ready", ()):
+                callback.cancel()
+            loop.stop()
     if signal.getsignal(signal.SIGTERM) is postpone:
         signal.signal(signal.SIGTERM, shutdown_hook)
     after_fork()
+
+
+def end_child(error: "BaseException | None" = None) -> None:
+    """Ends a forked child that has left the function's code. As in `multiprocessing`, the parent's exit hooks do not run."""
+    code = 1
+    try:
+        import traceback
+
+        reason = error.code if isinstance(error, SystemExit) else error and traceback_of(error)
+        if reason is None or isinstance(reason, int):
+            code = (reason or 0) & 255
+        else:
+            print(reason, file=sys.stderr)
+        # This flushes the files that the function has left open.
+        traceback.clear_frames(error and error.__traceback__)
+        sys.stdout.flush()
+        sys.stderr.flush()
+    finally:
+        os._exit(code)
+
+
+def traceback_of(error: BaseException) -> str:
+    import traceback
+
+    trace = error.__traceback__
+    while trace and trace.tb_next and trace.tb_frame.f_code.co_filename == "<string>":
+        trace = trace.tb_next
+    return "".join(traceback.format_exception(type(error), error, trace)).rstrip()
 
 
 os.register_at_fork(before=before_fork, after_in_parent=after_fork, after_in_child=in_child)
@@ -130,46 +168,50 @@ name = os.path.splitext(os.path.basename(file))[0]
 spec = spec_from_file_location(name, file)
 module = sys.modules[name] = module_from_spec(spec)
 spec.loader.exec_module(module)
+if is_child:
+    end_child()
 handle = module.handle
 lock = Lock()
 # The function's own handler runs after the last request.
 if signal.getsignal(signal.SIGTERM) is not postpone:
     shutdown_hook = signal.signal(signal.SIGTERM, postpone) or signal.SIG_DFL
-CO_COROUTINE = 0x80
-is_async = bool(getattr(getattr(handle, "__code__", None), "co_flags", 0) & CO_COROUTINE)
-loop = None
+CO_COROUTINE, CO_ASYNC_GENERATOR = 0x80, 0x200
+is_async = bool(getattr(getattr(handle, "__code__", None), "co_flags", 0) & (CO_COROUTINE | CO_ASYNC_GENERATOR))
+
+REQUEST_FRAME = Struct("<QII")
+ANSWER_FRAME = Struct("<QQIII")
+# The kinds of an answer's frame.
+EMPTY, TEXT, JSON, BYTES, WITH_ADAPTER = range(5)
+MSG_NOSIGNAL = 0x4000
+# Results of these types are neither awaitables nor generators.
+PLAIN = {str, bytes, list, int, float, bool, type(None)}
 
 
-def send(message, began=None):
-    is_direct = node and message.get("id", 0) >= FIRST_DIRECT_ID
-    ran_us = began and max(0, monotonic_ns() - began) // 1000
-    if began and not is_direct:
-        message["ran_us"] = ran_us
+def dumps(value: object) -> str:
     try:
-        text = "".join(make_encoder({}, None, encode_basestring, None, ": ", ", ", False, False, False)(message, 0))
+        return "".join(make_encoder({}, None, encode_basestring, None, ": ", ", ", False, False, False)(value, 0))
     except Exception:
-        text = None
-    if text is None:
-        import json
+        pass
+    import json
 
-        text = json.dumps(message, ensure_ascii=False, allow_nan=False)
-    line = text.encode() + b"\n"
-    if not is_direct or len(line) > offer["answer_max_bytes"]:
-        with lock:
-            answers.write(line)
-            answers.flush()
-        line = b"\n"
-    if is_direct:
-        try:
-            node.sendall(b"%d %d %s" % (message["id"], ran_us, line))
-        except OSError:
-            hang_up()
+    return json.dumps(value, ensure_ascii=False, allow_nan=False)
 
 
-def event_of(body, text):
+def send(message: dict) -> None:
+    line = memoryview((dumps(message) + "\n").encode())
+    with lock:
+        while line:
+            line = line[os.write(answers, line) :]
+
+
+def event_of(body):
     """JSON as a value, other text as `str`, anything else as `bytes`. No body is an empty dict."""
     if not body:
         return {}
+    try:
+        text = body.decode()
+    except ValueError:
+        text = None
     # Byte order marks, UTF-16 and syntax errors are left to `json`.
     if text and text[0] != "\ufeff" and "\0" not in text[:2]:
         trimmed = text.strip(" \t\n\r")
@@ -196,42 +238,224 @@ def query_of(text):
     return dict(pair.partition("=")[::2] for pair in text.split("&") if pair) if text else {}
 
 
-def call(request):
-    text = request.get("body")
-    body = binascii.a2b_base64(request["body_base64"]) if text is None else text.encode()
-    headers = request["headers"]
-    context = SimpleNamespace(
-        method=request["method"],
-        path=request["path"],
-        query=query_of(request["query"]),
+def headers_of(text: str) -> dict:
+    headers = {}
+    for line in text.split("\n")[:-1]:
+        name, _, value = line.partition(": ")
+        headers[name] = headers[name] + ("; " if name == "cookie" else ", ") + value if name in headers else value
+    return headers
+
+
+class Context(SimpleNamespace):
+    """The context of a request from the node. A field is parsed when it is first read."""
+
+    __slots__ = ("_head",)
+    # In the order of the head's lines.
+    _FIELDS = ("method", "path", "query", "account", "invocation_id", "headers")
+
+    def __getattr__(self, name: str) -> object:
+        if name not in self._FIELDS:
+            raise AttributeError(f"the context has no attribute {name!r}")
+        text = self._head.decode("utf-8", "replace").split("\n", 5)[self._FIELDS.index(name)]
+        value = headers_of(text) if name == "headers" else query_of(text) if name == "query" else text or None
+        setattr(self, name, value)
+        return value
+
+    @property
+    def __dict__(self) -> dict:
+        for name in self._FIELDS:
+            getattr(self, name)
+        return super().__dict__
+
+    def __reduce__(self) -> tuple:
+        return SimpleNamespace, (), vars(self)
+
+    def __repr__(self) -> str:
+        return repr(SimpleNamespace(**vars(self)))
+
+
+def context_of(line: dict) -> SimpleNamespace:
+    text = line.get("body")
+    headers = line["headers"]
+    return SimpleNamespace(
+        method=line["method"],
+        path=line["path"],
+        query=query_of(line["query"]),
         headers=headers,
-        body=body,
+        body=binascii.a2b_base64(line["body_base64"]) if text is None else text.encode(),
         account=headers.get("muster-account"),
         invocation_id=headers.get("muster-invocation-id"),
     )
-    return handle(event_of(body, text), context)
 
 
-def answer(request, result):
-    message = {"id": request["id"]}
+class Request:
+    # `node` is the connection that waits for the request's frame, if any.
+    __slots__ = ("id", "context", "began", "node")
+
+
+def split(result: object) -> tuple:
+    """The status and headers, if the result has them, and the body."""
     if isinstance(result, dict) and "statusCode" in result:
-        message.update(status=result["statusCode"], headers=result.get("headers") or {})
-        result = result.get("body")
-    if isinstance(result, (bytes, bytearray)):
-        message["body_base64"] = binascii.b2a_base64(result, newline=False).decode()
+        return {"status": result["statusCode"], "headers": result.get("headers") or {}}, result.get("body")
+    return {}, result
+
+
+def body_field(body: object) -> dict:
+    if isinstance(body, (bytes, bytearray)):
+        return {"body_base64": binascii.b2a_base64(body, newline=False).decode()}
+    return {"body": body}
+
+
+def send_line(request: Request, fields: dict) -> None:
+    send({"id": request.id, **fields})
+    if request.node:
+        request.node.answer(request, WITH_ADAPTER, b"", b"")
+
+
+def ran_us(request: Request) -> int:
+    return max(0, monotonic_ns() - request.began) // 1000
+
+
+def answer(request: Request, head: "dict | None", body: object) -> None:
+    if is_child:
+        end_child()
+    if request.node:
+        if isinstance(body, str):
+            kind, content = TEXT, body.encode()
+        elif body is None:
+            kind, content = EMPTY, b""
+        elif isinstance(body, (bytes, bytearray)):
+            kind, content = BYTES, body
+        else:
+            kind, content = JSON, dumps(body).encode()
+        encoded_head = dumps(head).encode() if head else b""
+        if len(encoded_head) + len(content) <= request.node.answer_max_bytes:
+            return request.node.answer(request, kind, encoded_head, content)
+    send_line(request, {**(head or {}), **body_field(body), "ran_us": ran_us(request)})
+
+
+def fail(request: Request, error: BaseException) -> None:
+    if is_child:
+        end_child(error)
+
+    def valid(text: str) -> str:
+        return text.encode(errors="backslashreplace").decode()
+
+    try:
+        message = valid(str(error))
+    except Exception:
+        message = ""
+    exception = {"type": type(error).__name__, "message": message}
+    send_line(request, {"error": valid(traceback_of(error)), "exception": exception, "ran_us": ran_us(request)})
+
+
+def is_generator(body: object) -> bool:
+    kind = type(body)
+    return kind not in PLAIN and kind is not dict and (hasattr(kind, "__next__") or hasattr(kind, "__anext__"))
+
+
+async def stream(request: Request, head: dict, values: object, is_wanted: "Callable[[], Awaitable[bool]]") -> None:
+    """Sends each of a generator's values when the adapter asks for it."""
+    is_awaited = hasattr(values, "__anext__")
+    end = object()
+
+    async def pull() -> object:
+        try:
+            value = await values.__anext__() if is_awaited else next(values, end)
+        except StopAsyncIteration:
+            value = end
+        if is_child:
+            end_child()
+        return value
+
+    try:
+        value = await pull()
+        headers = dict(head.get("headers", ()))
+        is_raw = any(name.lower() == "content-type" for name in headers)
+        if not is_raw:
+            is_raw = isinstance(value, (bytes, bytearray))
+            headers["content-type"] = "application/octet-stream" if is_raw else "application/x-ndjson; generator=1"
+        fields = {**head, "headers": headers}
+        while value is not end:
+            piece = value if is_raw and isinstance(value, (str, bytes, bytearray)) else dumps(value) + "\n"
+            send_line(request, {**fields, **body_field(piece), "more": True})
+            fields = {}
+            if is_closed or not await is_wanted():
+                break
+            value = await pull()
+    finally:
+        if hasattr(values, "aclose"):
+            await values.aclose()
+        elif hasattr(values, "close") and not is_awaited:
+            values.close()
+    if value is end:
+        send_line(request, fields)
     else:
-        message["body"] = result
-    send(message, request.get("began"))
+        send_stopped(request)
 
 
-def fail(request, error):
-    import traceback
+def send_stopped(request: Request) -> None:
+    # A generator that was stopped at shutdown must not seem complete.
+    send_line(request, {"error": "the generator was stopped"} if is_closed else {})
 
-    trace = error.__traceback__
-    while trace.tb_next and trace.tb_frame.f_code.co_filename == "<string>":
-        trace = trace.tb_next
-    text = "".join(traceback.format_exception(type(error), error, trace))
-    send({"id": request["id"], "error": text.rstrip()}, request.get("began"))
+
+def stream_blocking(request: Request, head: dict, values: object) -> None:
+    wanted = SimpleQueue()
+
+    async def is_wanted() -> bool:
+        while not parallel and wanted.empty():
+            readers[requests]()
+        return wanted.get()
+
+    streams[request.id] = wanted.put
+    try:
+        # Nothing in it suspends, so it needs no event loop.
+        next(stream(request, head, values, is_wanted).__await__(), None)
+    finally:
+        streams.pop(request.id, None)
+
+
+async def stream_on_loop(request: Request, head: dict, values: object) -> None:
+    if is_child:
+        end_child()
+    import asyncio
+
+    wanted = asyncio.Queue()
+    task = asyncio.current_task()
+    is_stopped = False
+
+    def tell(is_wanted: bool) -> None:
+        nonlocal is_stopped
+        wanted.put_nowait(is_wanted)
+        if not is_wanted and not is_stopped:
+            is_stopped = task.cancel()
+
+    # Otherwise the loop or the main thread reads already.
+    must_read = not (is_async or parallel or is_closed)
+    if must_read:
+        loop.add_reader(requests, readers[requests])
+    streams[request.id] = lambda is_wanted: loop.call_soon_threadsafe(tell, is_wanted)
+    try:
+        await stream(request, head, values, wanted.get)
+    except asyncio.CancelledError:
+        if not is_stopped:
+            raise
+        send_stopped(request)
+    finally:
+        streams.pop(request.id, None)
+        if must_read and not is_child:
+            loop.remove_reader(requests)
+
+
+def retire(error: BaseException) -> None:
+    """For an exception outside of all requests, as from a signal handler. The adapter starts another process."""
+    global is_retiring
+    if is_child:
+        end_child(error)
+    os.write(2, (traceback_of(error) + "\n").encode(errors="backslashreplace"))
+    if not is_retiring:
+        is_retiring = True
+        send({"retiring": True})
 
 
 def event_loop():
@@ -240,7 +464,7 @@ def event_loop():
     import asyncio, threading, warnings
 
     with lock:
-        if loop is None:
+        if loop is None or loop.is_closed():
             try:
                 # The function may have bound its clients to this loop while it was loaded.
                 with warnings.catch_warnings():
@@ -251,144 +475,266 @@ def event_loop():
             if loop is None or loop.is_closed():
                 loop = asyncio.new_event_loop()
             if parallel and not is_async:
-                threading.Thread(target=loop.run_forever, daemon=True).start()
+                threading.Thread(target=run_loop, args=[lambda: False], daemon=True).start()
     return loop
 
 
+def run_loop(is_done: "Callable[[], bool]") -> None:
+    """A task that a request has left behind may stop the loop, also with `sys.exit`."""
+    while not is_done():
+        try:
+            loop.run_forever()
+        except BaseException as error:
+            retire(error)
+        if is_child:
+            end_child(SystemExit("a forked child cannot use the event loop of its parent"))
+
+
 def complete(awaitable):
+    if is_child:
+        end_child()
     import asyncio
 
     async def wait():
         try:
-            return await awaitable, None
+            outcome = await awaitable, None
         except BaseException as error:  # SystemExit would stop the loop
-            return None, error
+            outcome = None, error
+        if is_child:
+            end_child(outcome[1])
+        return outcome
 
     if parallel:
-        result, error = asyncio.run_coroutine_threadsafe(wait(), event_loop()).result()
+        task = asyncio.run_coroutine_threadsafe(wait(), event_loop())
     else:
-        result, error = event_loop().run_until_complete(wait())
+        task = event_loop().create_task(wait())
+        task.add_done_callback(lambda _: loop.stop())
+        run_loop(task.done)
+    result, error = task.result()
     if error is not None:
         raise error
     return result
-
-
-def parse(line: bytes) -> dict:
-    began = monotonic_ns()
-    request = scan(line.decode(), 0)[0]
-    request["began"] = began
-    return request
 
 
 def watch(descriptor: int, reader: "Callable[[], None]") -> None:
     readers[descriptor] = reader
     if is_async:
         event_loop().add_reader(descriptor, lambda: (reader(), advance()))
+    else:
+        poller.register(descriptor, 1)
 
 
 def unwatch(descriptor: int) -> None:
-    if readers.pop(descriptor, None) and is_async:
-        loop.remove_reader(descriptor)
+    if readers.pop(descriptor, None):
+        (loop.remove_reader if is_async else poller.unregister)(descriptor)
 
 
-def read_lines(descriptor: int, take: "Callable[[list], None]") -> None:
-    unread = bytearray()
+def read_lines(unread: bytearray = bytearray()) -> None:
+    global is_closed, is_retired
+    try:
+        piece = os.read(requests, 65536)
+    except OSError as error:
+        # The function's signal handlers may raise `TimeoutError`.
+        if not error.errno:
+            raise
+        piece = b""
+    if not piece:
+        is_closed = True
+        unwatch(requests)
+        for tell in list(streams.values()):
+            tell(False)
+    unread += piece
+    if b"\n" not in piece:
+        return
+    *whole, unread[:] = unread.split(b"\n")
+    for text in whole:
+        line = scan(text.decode(), 0)[0]
+        if "next" in line:
+            tell = streams.get(line["id"])
+            if tell:
+                tell(line["next"])
+        elif "retired" in line:
+            is_retired = True
+        else:
+            lines.append(line)
 
-    def read() -> None:
+
+class Node:
+    """The socket that listens for the node, and then its connection. See runtime/lines/src/direct.rs."""
+
+    def __init__(self, offer: dict) -> None:
+        self.secret = offer["secret"].encode() + b"\n"
+        self.answer_max_bytes = offer["answer_max_bytes"]
+        # The frames that have not started begin at `offset`.
+        self.frames = b""
+        self.offset = 0
+        self.unanswered = set()
+        self.is_stopped = False
+        self.lock = Lock()
+        self.socket = _socket.socket(_socket.AF_INET6 if ":" in offer["listen"] else _socket.AF_INET)
+        self.socket.setblocking(False)
+        self.socket.bind((offer["listen"], 0))
+        self.socket.listen(1)
+        watch(self.socket.fileno(), self.accept)
+
+    def accept(self) -> None:
+        listener = self.socket
+        unwatch(listener.fileno())
         try:
-            piece = os.read(descriptor, 65536)
+            self.socket = _socket.socket(fileno=listener._accept()[0])
+            self.socket.setblocking(True)
+            self.socket.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_NODELAY, 1)
+            watch(self.socket.fileno(), self.read)
+        except OSError:
+            self.stop()
+        listener.close()
+
+    def read(self) -> None:
+        try:
+            piece = self.socket.recv(65536)
         except OSError:
             piece = b""
-        unread.extend(piece)
         if not piece:
-            unwatch(descriptor)
-            take([b""])
-        elif b"\n" in piece:
-            *whole, unread[:] = unread.split(b"\n")
-            take(whole)
+            return self.stop()
+        if self.secret:
+            if not piece.startswith(self.secret[: len(piece)]):
+                return self.stop()
+            piece, self.secret = piece[len(self.secret) :], self.secret[len(piece) :]
+        self.frames = self.frames[self.offset :] + piece
+        self.offset = 0
 
-    watch(descriptor, read)
+    def take(self) -> "Request | None":
+        frames = self.frames
+        head_at = self.offset + 16
+        if head_at > len(frames):
+            return None
+        request = Request()
+        request.id, head_length, body_length = REQUEST_FRAME.unpack_from(frames, self.offset)
+        body_at = head_at + head_length
+        end = body_at + body_length
+        if end > len(frames):
+            return None
+        try:
+            os.write(tickets, TICKET)
+        except BlockingIOError:
+            return self.stop()
+        self.offset = end
+        self.unanswered.add(request.id)
+        request.node = self
+        request.began = monotonic_ns()
+        request.context = context = Context()
+        context._head = frames[head_at:body_at]
+        context.body = frames[body_at:end]
+        return request
+
+    def answer(self, request: Request, kind: int, head: bytes, body: bytes) -> None:
+        request.node = None
+        frame = ANSWER_FRAME.pack(request.id, ran_us(request), kind, len(head), len(body)) + head + body
+        with self.lock:
+            try:
+                self.socket.sendall(frame, MSG_NOSIGNAL)
+            except ConnectionError:
+                pass  # The next read ends the connection.
+            self.unanswered.discard(request.id)
+        if self.is_stopped:
+            self.hang_up()
+
+    def stop(self) -> None:
+        """Starts no further request."""
+        self.frames = b""
+        self.is_stopped = True
+        unwatch(self.socket.fileno())
+        self.hang_up()
+
+    def hang_up(self) -> None:
+        """Closing a socket with unread requests would discard the last answer."""
+        try:
+            if not self.unanswered:
+                self.socket.shutdown(1)
+        except OSError:
+            pass
 
 
-def listen(request: dict) -> None:
-    global node, offer, poll
+def listen(offer: dict) -> None:
+    global node, _socket
     try:
         import _socket
-        from select import poll
 
         if node:
-            hang_up()
-            node.close()
-        node, offer = _socket.socket(_socket.AF_INET6 if ":" in request["listen"] else _socket.AF_INET), request
-        node.setblocking(False)
-        node.bind((offer["listen"], 0))
-        node.listen(1)
-        watch(node.fileno(), accept)
-        send({"id": request["id"], "body": node.getsockname()[1]})
+            node.stop()
+        node = Node(offer)
+        send({"id": offer["id"], "body": node.socket.getsockname()[1]})
     except Exception as error:
-        send({"id": request["id"], "error": repr(error)})
+        send({"id": offer["id"], "error": repr(error)})
 
 
-def accept() -> None:
-    global node
-    import _socket
+def next_request() -> "Request | None":
+    request = node and node.take()
+    while lines and not request:
+        line = lines.pop(0)
+        if "listen" in line:
+            listen(line)
+            continue
+        request = Request()
+        request.id = line["id"]
+        request.node = None
+        request.began = monotonic_ns()
+        request.context = context_of(line)
+    return request
 
-    def take(whole: list) -> None:
-        if not whole[0] or ("secret" in offer and whole.pop(0) != offer.pop("secret").encode()):
-            return hang_up()
-        ahead.extend(whole)
 
-    unwatch(node.fileno())
-    listener = node
+def serve(request: Request) -> None:
     try:
-        node = _socket.socket(fileno=listener._accept()[0])
-        node.setblocking(True)
-        node.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_NODELAY, 1)
-        read_lines(node.fileno(), take)
-    except OSError:
-        hang_up()
-    listener.close()
-
-
-def hang_up() -> None:
-    """Closing a socket with unread requests would discard the last answer."""
-    ahead.clear()
-    unwatch(node.fileno())
-    try:
-        node.shutdown(1)
-    except OSError:
-        pass
-
-
-def next_request() -> "dict | None":
-    if ahead and take_ticket():
-        return parse(ahead.pop(0))
-    if ahead:
-        hang_up()
-    while lines and lines[0]:
-        request = parse(lines.pop(0))
-        if "listen" not in request:
-            return request
-        listen(request)
-    return None
-
-
-def serve(request):
-    try:
-        result = call(request)
-        answer(request, complete(result) if hasattr(result, "__await__") else result)
+        context = request.context
+        result = handle(event_of(context.body), context)
+        if type(result) in PLAIN:
+            return answer(request, None, result)
+        head, body = split(complete(result) if hasattr(type(result), "__await__") else result)
+        if not is_generator(body):
+            answer(request, head, body)
+        elif hasattr(body, "__anext__"):
+            complete(stream_on_loop(request, head, body))
+        else:
+            stream_blocking(request, head, body)
     except BaseException as error:
         fail(request, error)
 
 
-def serve_in_threads():
-    from contextvars import Context
-
+async def serve_as_task(request: Request) -> None:
     try:
-        # The function may have a module `queue` of its own.
-        from _queue import SimpleQueue
-    except ImportError:
-        from queue import SimpleQueue
+        result = handle(event_of(request.context.body), request.context)
+        head, body = split(result if hasattr(result, "__anext__") else await result)
+        if is_generator(body):
+            await stream_on_loop(request, head, body)
+        else:
+            answer(request, head, body)
+    except BaseException as error:
+        fail(request, error)
+
+
+def is_finished() -> bool:
+    if is_closed:
+        # Nobody waits for the adapter's other requests.
+        return not (streams or node and node.unanswered)
+    return is_retired and not running and not lines
+
+
+def serve_polling(start: "Callable[[Request], None]") -> None:
+    watch(requests, read_lines)
+    send(READY)
+    while not ((is_closed or is_retired) and is_finished()):
+        try:
+            # Threads do not report that they have finished.
+            for descriptor, _ in poller.poll(10 if is_closed or is_retired else None):
+                readers[descriptor]()
+            for request in iter(next_request, None):
+                start(request)
+        except BaseException as error:
+            retire(error)
+
+
+def serve_in_threads():
+    import contextvars
 
     queued, idle = SimpleQueue(), []
 
@@ -396,62 +742,41 @@ def serve_in_threads():
         attributes = vars(threading.current_thread())
         own = len(attributes)
         while True:
-            Context().run(serve, parse(queued.get()))
+            request = queued.get()
+            contextvars.Context().run(serve, request)
+            running.discard(request)
+            del request
             if has_locals or threading.local is not WatchedLocal or len(attributes) != own:
                 return
             idle.append(None)
 
-    send(READY)
-    for line in requests:
-        queued.put(line)
+    def start(request: Request) -> None:
+        running.add(request)
+        queued.put(request)
         if idle:
             idle.pop()
         else:
             threading.Thread(target=work, daemon=True).start()
 
-
-def serve_in_turn() -> None:
-    read_lines(requests.fileno(), lines.extend)
-    send(READY)
-    while not lines:
-        ready = list(readers)
-        if len(ready) > 1:
-            poller = poll()
-            for descriptor in ready:
-                poller.register(descriptor, 1)
-            ready = [descriptor for descriptor, _ in poller.poll()]
-        for descriptor in ready:
-            readers[descriptor]()
-        for request in iter(next_request, None):
-            serve(request)
-
-
-tasks = set()
-
-
-async def serve_as_task(request: dict) -> None:
-    try:
-        answer(request, await call(request))
-    except BaseException as error:
-        fail(request, error)
+    serve_polling(start)
 
 
 def advance(done=None):
-    tasks.discard(done)
-    while parallel or not tasks:
+    running.discard(done)
+    while parallel or not running:
         request = next_request()
         if request is None:
-            return loop.stop() if lines else None
+            return loop.stop() if is_finished() else None
         task = loop.create_task(serve_as_task(request))
-        tasks.add(task)
+        running.add(task)
         task.add_done_callback(advance)
 
 
 def serve_on_loop():
     """In the thread that loaded the function. The loop also runs between requests."""
-    read_lines(requests.fileno(), lines.extend)
+    watch(requests, read_lines)
     loop.call_soon(send, READY)
-    loop.run_forever()
+    run_loop(is_finished)
 
 
 if is_async:
@@ -459,7 +784,11 @@ if is_async:
 elif parallel:
     serve_in_threads()
 else:
-    serve_in_turn()
+    serve_polling(serve)
+if is_retired:
+    # Nothing else limits how long the hook and the function's threads may take.
+    signal.signal(signal.SIGALRM, signal.SIG_DFL)
+    signal.alarm(5)
 if callable(shutdown_hook):
     from signal import SIGTERM
 
