@@ -1,5 +1,8 @@
 //! The built-in handlers for Python and Node.
 
+mod generators;
+mod leftovers;
+
 use std::fs;
 use std::net::TcpStream;
 use std::path::Path;
