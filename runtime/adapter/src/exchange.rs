@@ -36,6 +36,8 @@ pub(crate) struct Exchange {
     pub(crate) shows_exception: bool,
     /// Whether the program has promised a further line.
     pub(crate) has_more: bool,
+    /// How long the request ran until its first line, if the node has said so.
+    pub(crate) ran_us: Option<u64>,
     pub(crate) _slot: Option<OwnedSemaphorePermit>,
 }
 
@@ -110,7 +112,8 @@ impl Exchange {
             }
         };
         let exception = message.exception.take();
-        let ran_us = if self.has_more { None } else { message.ran_us };
+        // A stream has only begun, and must not count as a short request.
+        let ran_us = if self.has_more { None } else { self.ran_us.or(message.ran_us) };
         let mut piece = match message.into_response() {
             Ok(mut response) => {
                 // Only the adapter may tell the node these.

@@ -134,11 +134,9 @@ impl Lines {
             }
             Some(Step::Withdraw { .. }) => Ok(StatusCode::NO_CONTENT.into_response()),
             Some(Step::Resume { id, ran_us }) => {
-                let mut response = self.resume(id, &head, &body)?.response(limit).await?;
-                if ran_us > 0 {
-                    response.headers_mut().insert(RAN, ran_us.into());
-                }
-                Ok(response)
+                let mut exchange = self.resume(id, &head, &body)?;
+                exchange.ran_us = (ran_us > 0).then_some(ran_us);
+                exchange.response(limit).await
             }
             Some(Step::Expire { id }) => self.resume(id, &head, &body)?.response(Duration::ZERO).await,
             Some(Step::Close) => {
@@ -177,6 +175,7 @@ impl Lines {
             invocation: head.headers.get(INVOCATION_ID).cloned(),
             shows_exception,
             has_more: false,
+            ran_us: None,
             _slot: Some(slot),
         };
         let mut response = exchange.response(limit).await?;
@@ -262,6 +261,7 @@ impl Lines {
             invocation: head.headers.get(INVOCATION_ID).cloned(),
             shows_exception: head.headers.contains_key(EXCEPTION),
             has_more: false,
+            ran_us: None,
         })
     }
 
