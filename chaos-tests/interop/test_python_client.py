@@ -22,7 +22,7 @@ from muster_client._bodies import events
 from support import ROOT, Cluster, run, tool, until
 
 ECHO = 'echo "Content-Type: application/json" >"$MUSTER_HEADERS"; cat'
-SLOW = 'printf "Status: 202\\nContent-Type: application/json\\n" >"$MUSTER_HEADERS"; sleep 2; cat'
+SLOW = 'echo "Status: 202" >"$MUSTER_HEADERS"; sleep 2; cat'
 HANDLER = """
 import time
 
@@ -252,3 +252,9 @@ def test_map_survives_the_loss_of_its_node(nodes, options):
             assert [first, *results] == list(range(60))
         finally:
             nodes.dev("restart", 1)
+
+
+@pytest.mark.parametrize(("printed", "value"), [(b'{"a": 1}', {"a": 1}), (b"3.10", "3.10"), (b"null", "null")])
+def test_output_without_a_type_is_parsed_only_if_it_is_clearly_json(nodes, client, printed, value):
+    nodes.deploy("untyped", "cat")
+    assert client.function("untyped").invoke(printed) == value

@@ -26,7 +26,7 @@ def decode(response: Response) -> Any:
         return list(_Values().parts(response.body))
     if not response.body:
         return "" if kind.startswith("text/") and response.status != 204 else None
-    if not kind:
+    if not kind or "x-untyped-text" in response.headers:
         return _guess(_text(response.body, kind))
     if "json" in kind:
         return _parse(_text(response.body, kind))

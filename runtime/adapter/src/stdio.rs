@@ -11,6 +11,7 @@ use bytes::{Bytes, BytesMut};
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, StatusCode, header};
 use http_body_util::BodyExt;
+use muster_lines::message::UNTYPED_TEXT;
 use muster_runtime::{Body, BoxError, Failure, Request, Response};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{ChildStdin, ChildStdout};
@@ -93,6 +94,9 @@ pub(crate) async fn answer(settings: &Settings, request: Request) -> Result<Resp
         let is_text = is_utf8 && !buffered.contains(&0);
         let kind = if is_text { "text/plain; charset=utf-8" } else { "application/octet-stream" };
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+        if is_text {
+            response.headers_mut().insert(UNTYPED_TEXT, HeaderValue::from_static("true"));
+        }
     }
     Ok(response)
 }

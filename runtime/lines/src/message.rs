@@ -8,6 +8,9 @@ use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+/// Says that a response's text had no content type, so a client may take it for JSON.
+pub const UNTYPED_TEXT: HeaderName = HeaderName::from_static("x-untyped-text");
+
 const USUAL_HEAD_BYTES: usize = 768;
 /// With those that nodes add.
 const USUAL_HEADERS: usize = 12;
@@ -186,6 +189,11 @@ impl ProgramMessage {
         if !response.headers().contains_key(header::CONTENT_TYPE) {
             let inserted = response.headers_mut().try_insert(header::CONTENT_TYPE, media_type);
             inserted.map_err(|_| "it has too many `headers`")?;
+            // A string by itself is text. Beside a status, it is often serialized JSON.
+            if matches!(kind, Kind::Text) && self.status.is_some() {
+                let _too_many =
+                    response.headers_mut().try_insert(UNTYPED_TEXT, HeaderValue::from_static("true"));
+            }
         }
         Ok(response)
     }
