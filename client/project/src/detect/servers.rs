@@ -11,7 +11,9 @@ const HUGE: &str = "sentence-transformers spacy tensorflow torch transformers";
 /// Their sessions span several requests, and are in one process.
 const SESSIONS: &str =
     "@modelcontextprotocol/sdk fastmcp flask-socketio gradio mcp nicegui python-socketio socket.io";
-/// Each open session takes a slot of the only instance.
+/// Libraries whose purpose is to keep connections open.
+const SOCKETS: &str = "@fastify/websocket channels express-ws flask-sock github.com/gorilla/websocket ws";
+/// Each open session or WebSocket takes a slot.
 pub(super) const SESSION_SLOTS: u32 = 100;
 /// Their clients may send a request that gets no response until something happens.
 const LONG_POLL: &str = "5m";
@@ -79,8 +81,10 @@ pub(super) fn fit(tree: &Tree, found: &mut Detected) {
     }
     if let Some(library) = tree.needs(SESSIONS) {
         found.single_instance(&format!("{library} keeps its sessions in one process"));
-        found.concurrency = found.concurrency.max(SESSION_SLOTS);
         found.set("timeout_ms", LONG_POLL);
+    }
+    if tree.needs(SESSIONS).or_else(|| tree.needs(SOCKETS)).is_some() {
+        found.concurrency = found.concurrency.max(SESSION_SLOTS);
     }
 }
 

@@ -39,6 +39,7 @@ fn a_model_server_gets_time_and_memory_for_its_weights() {
         &[app, ("requirements.txt", "transformers\ngradio")],
         &["concurrency = 100", "\ntimeout_ms = \"10m\"", "stream_idle_ms = \"10m\""],
     );
+    check(&[app, ("requirements.txt", "transformers\nchannels")], &["concurrency = 100"]);
     check(
         &[app, ("requirements.txt", "numpy")],
         &["concurrency = 32", "!timeout_ms", "stream_idle_ms = \"5m\"", "!cancel_on_disconnect"],
