@@ -9,6 +9,7 @@
 //! * [`tasks`]: supervises background tasks, and schedules their rounds and retries.
 //! * [`http1`]: the client's end of HTTP/1.1 connections, and a pool of idle ones.
 //! * [`workers`]: the threads that serve busy connections.
+//! * `intake`: how many requests such a thread begins at a time.
 //! * [`shards`]: state that those threads change without waiting for each other.
 //! * [`Body`]: the body of each request and response.
 //! * `lingering_close`: answers a request before its body has been read.
@@ -18,6 +19,7 @@ mod body;
 mod boxed;
 mod error;
 pub mod http1;
+mod intake;
 mod lingering_close;
 pub mod listener;
 mod log_limiter;

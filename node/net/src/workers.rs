@@ -11,9 +11,13 @@ use std::sync::{Arc, OnceLock, mpsc};
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Handle};
 
-/// The sockets that a worker takes up in one round. Few enough that their memory is still cached when their turn to write comes,
-/// and that the round ends before tokio looks for further events.
-const EVENTS_MAX: usize = 24;
+use crate::intake::{self, STARTS_MAX};
+
+/// The sockets that a worker takes up in one round. Each request causes two events, so none pile up in the kernel. Few enough that
+/// their memory is still cached when their turn to write comes.
+const EVENTS_MAX: usize = 3 * STARTS_MAX;
+/// The tasks that run before tokio looks for further events. Enough for a round, in which each task runs twice.
+const POLLS_MAX: u32 = 160;
 
 static WORKERS: OnceLock<Vec<Arc<Handle>>> = OnceLock::new();
 
@@ -69,7 +73,13 @@ fn start(number: usize) -> io::Result<Handle> {
     let (started, handle) = mpsc::channel();
     std::thread::Builder::new().name(format!("invocations-{number}")).spawn(move || {
         HOME.set(Home(number));
-        match Builder::new_current_thread().max_io_events_per_tick(EVENTS_MAX).enable_all().build() {
+        let built = Builder::new_current_thread()
+            .max_io_events_per_tick(EVENTS_MAX)
+            .event_interval(POLLS_MAX)
+            .on_thread_unpark(intake::begin_round)
+            .enable_all()
+            .build();
+        match built {
             Ok(runtime) => {
                 let _sent = started.send(Ok(runtime.handle().clone()));
                 runtime.block_on(std::future::pending())

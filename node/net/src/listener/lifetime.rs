@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::ready;
 use std::time::Duration;
 
 use futures_util::future::Either;
@@ -14,6 +15,8 @@ use tokio_util::sync::CancellationToken;
 use super::connection_table::{ClientTimeout, ConnectionRecord};
 use super::settings::Limits;
 use super::write_turn::WriteTurn;
+use crate::intake::Entrance;
+use crate::workers::Home;
 
 /// How long an idle connection is kept after a shutdown began: a request may be in flight. Connections in use close
 /// after their current request.
@@ -66,6 +69,7 @@ impl Lifetime<'_> {
         // The set polls a future only after it was woken. Otherwise every request would take the locks of these two.
         let mut events = FuturesUnordered::from_iter([Either::Left(must_end), Either::Right(must_close)]);
         let mut is_turn = false;
+        let mut entrance = Entrance::default();
         loop {
             tokio::select! {
                 biased;
@@ -73,7 +77,12 @@ impl Lifetime<'_> {
                     Some(end) => return end,
                     None => close(serving.as_mut(), was_idle.load(Relaxed)),
                 },
-                ended = poll_fn(|context| turn.poll(&mut is_turn, context, |context| serving.as_mut().poll(context))) => {
+                ended = poll_fn(|context| {
+                    if !is_turn && !self.record.has_request() && Home::current().is_worker() {
+                        ready!(entrance.poll(context));
+                    }
+                    turn.poll(&mut is_turn, context, |context| serving.as_mut().poll(context))
+                }) => {
                     if let Err(error) = ended {
                         tracing::debug!(remote = %self.remote, %error, "connection ended early");
                     }

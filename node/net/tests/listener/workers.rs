@@ -1,5 +1,7 @@
 //! Connections move between the shared runtime and the workers without losing a byte.
 
+use std::time::Duration;
+
 use http::{Request, Response};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -8,6 +10,7 @@ use muster_net::{Body, Caller, Limits, ListenerTls, serve};
 use muster_testing::wait::done;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::{http2, patient};
@@ -45,6 +48,37 @@ async fn only_invocations_in_a_row_run_on_a_worker() {
     }
     stop.cancel();
     // A worker's connection closes at shutdown too.
+    done(serving).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_worker_serves_more_connections_than_fit_into_a_round() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let stop = CancellationToken::new();
+    let address = listener.local_addr().unwrap();
+    let handler = |request: Request<Incoming>, caller: Caller| async move {
+        caller.connection.choose_thread(true).await;
+        // Other requests arrive meanwhile.
+        std::thread::sleep(Duration::from_micros(100));
+        Response::new(Body::from(format!("{}\n", request.uri())))
+    };
+    let serving =
+        tokio::spawn(serve(listener, ListenerTls::None, handler, patient(Limits::default()), stop.clone()));
+    let mut clients = JoinSet::new();
+    for client in 0..100 {
+        let (reader, mut writer) = TcpStream::connect(address).await.unwrap().into_split();
+        clients.spawn(async move {
+            let mut lines = BufReader::new(reader).lines();
+            for number in 0..10 {
+                let path = format!("/{client}/{number}");
+                let request = format!("GET {path} HTTP/1.1\r\nhost: a\r\n\r\n");
+                writer.write_all(request.as_bytes()).await.unwrap();
+                while lines.next_line().await.unwrap().unwrap() != path {}
+            }
+        });
+    }
+    done(clients.join_all()).await;
+    stop.cancel();
     done(serving).await.unwrap();
 }
 
