@@ -11,6 +11,8 @@ use tokio::time::Instant;
 pub(super) const QUICK: Duration = Duration::from_millis(50);
 /// A node holds this many times what it has finished within [`QUICK`]. More than 1, so that the number can grow.
 const GROWTH: usize = 2;
+/// A function is busy if this many of its jobs have ended here within [`QUICK`].
+const BUSY_MIN: usize = 4;
 /// Beyond this many functions all are forgotten, and each is measured again by its next job.
 const FUNCTIONS_MAX: usize = 4_096;
 
@@ -44,6 +46,10 @@ impl Pace {
             Sample::Served(_) if self.0.get(function).is_some_and(|ends| now - ends[0] < QUICK) => {}
             Sample::Served(_) | Sample::Unserved => drop(self.0.remove(function)),
         }
+    }
+
+    pub(super) fn is_busy(&self, function: &FunctionName) -> bool {
+        self.0.get(function).is_some_and(|ends| ends.len() >= BUSY_MIN)
     }
 
     /// How many jobs of the function this node should hold. 0 unless they are quick.

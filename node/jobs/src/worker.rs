@@ -107,13 +107,22 @@ impl Calls {
         }
         let Some(tried) = tried else {
             let command = Command::Release { call: id, attempt: call.attempts, is_lost: false };
-            return Report { command, claims: None, jobs_ahead: 0, files: Vec::new(), client: None };
+            return Report {
+                command,
+                claims: None,
+                jobs_ahead: 0,
+                may_wait: false,
+                files: Vec::new(),
+                client: None,
+            };
         };
         let (command, files) = Box::pin(self.conclude(id, call, &tried)).await;
+        let is_busy = self.pace.lock().is_busy(&call.function);
         Report {
             command,
             claims: call.is_job().then(|| call.function.clone()),
             jobs_ahead: if call.is_ahead() { tried.attempt.jobs_ahead } else { 0 },
+            may_wait: is_busy && self.consensus.with_state(|state| state.may_end_late(call)),
             files,
             client: client.map(|client| (client, tried.attempt)),
         }

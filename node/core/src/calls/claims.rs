@@ -59,7 +59,7 @@ impl Call {
 
     /// A job that was given back or refused next waits for a slot on any host. Pausing a schedule cancels only the runs that
     /// no node holds.
-    fn may_go_ahead(&self) -> bool {
+    pub(crate) fn may_go_ahead(&self) -> bool {
         self.refused == 0
             && !self.runs_alone
             && self.request.bytes() <= AHEAD_MAX_BYTES

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use super::ClusterState;
 use super::dispatch::RUNNING_PER_NODE_MAX;
-use crate::calls::{AHEAD_MAX, Allowance, Assignment, BrokenOff, CLAIMS_SINCE, CallId, LaneKey, Worker};
+use crate::calls::{
+    AHEAD_MAX, Allowance, Assignment, BrokenOff, CLAIMS_SINCE, Call, CallId, CallKind, LaneKey, Worker,
+};
 use crate::ids::{FunctionName, NodeId};
 use crate::instances::Phase;
 use crate::mutant;
@@ -41,6 +43,17 @@ impl ClusterState {
         let hosts = self.job_hosts(&lane).into_iter();
         let best = hosts.max_by_key(|(node, host)| (host.rank(), *node == entry.node, host.free()));
         best.and_then(|(node, _)| self.worker_on(node)).unwrap_or(entry)
+    }
+
+    /// Whether other work goes on while the end of this call is not committed: no job waits for its turn or its slot, and no
+    /// connector for room.
+    pub fn may_end_late(&self, call: &Call) -> bool {
+        self.version >= CLAIMS_SINCE
+            && matches!(call.kind, CallKind::Request | CallKind::Qualified(_))
+            && call.order.is_none()
+            && call.may_go_ahead()
+            && !self.limits_jobs(&call.function)
+            && self.lane_slots(&call.function.clone().into()) > 1
     }
 
     pub(super) fn worker_on(&self, node: NodeId) -> Option<Worker> {

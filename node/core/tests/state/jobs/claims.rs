@@ -53,6 +53,15 @@ impl Jobs {
 }
 
 #[test]
+fn an_end_may_wait_only_if_no_other_job_waits_for_it() {
+    for (slots, key, want) in [(None, None, true), (Some(3), None, false), (None, Some(5), false)] {
+        let mut jobs = Jobs::with_backlog(slots, 2, |_| key);
+        jobs.claim(ON_HOST, 0);
+        assert_eq!(jobs.0.state.may_end_late(&jobs.get(1)), want, "{slots:?}, {key:?}");
+    }
+}
+
+#[test]
 fn a_claim_is_bounded_by_instances_limits_and_order() {
     let restarted = Worker { incarnation: Incarnation(0), ..ON_HOST };
     for (to, ahead, slots, key, want) in [
