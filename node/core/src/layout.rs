@@ -111,9 +111,20 @@ pub fn serialize<T: Serialize>(value: &T, mut writer: &mut dyn Write) -> Result<
     bincode::serde::encode_into_std_write(value, &mut writer, bincode::config::standard())
 }
 
-/// For `serialize_with` on bytes, which serde would write one by one. bincode's output is the same.
-pub(crate) fn at_once<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_bytes(bytes)
+/// For `with` on bytes, which serde would write and read one by one. bincode's output is the same.
+pub(crate) mod at_once {
+    use std::sync::Arc;
+
+    use serde::{Deserialize, Deserializer, Serializer};
+    use serde_bytes::ByteBuf;
+
+    pub(crate) fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(bytes)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<[u8]>, D::Error> {
+        Ok(ByteBuf::deserialize(deserializer)?.into_vec().into())
+    }
 }
 
 #[derive(Clone, Copy)]

@@ -134,7 +134,7 @@ impl fmt::Debug for SecretName {
 
 /// An encrypted value, or a part of one.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sealed(#[serde(serialize_with = "crate::layout::at_once")] pub Arc<[u8]>);
+pub struct Sealed(#[serde(with = "crate::layout::at_once")] pub Arc<[u8]>);
 
 /// A value that the nodes keep for their own use, encrypted like a secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

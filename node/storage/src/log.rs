@@ -23,6 +23,7 @@ use openraft::{StorageIOError, Vote};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_bytes::ByteBuf;
 
 use self::cache::{Cache, RecordInfo};
 pub use self::durable::DurabilityWatch;
@@ -398,7 +399,7 @@ pub(crate) fn encode_entry<C: RaftTypeConfig>(
     if record[0] == ENTRY_FORMAT {
         return Ok(record);
     }
-    encode("a log entry", ENTRY_FORMAT, &(previous_crc, &entry.log_id, NESTED, record))
+    encode("a log entry", ENTRY_FORMAT, &(previous_crc, &entry.log_id, NESTED, ByteBuf::from(record)))
 }
 
 fn load_mark<T: DeserializeOwned>(
@@ -455,8 +456,7 @@ pub(crate) fn decode<C: RaftTypeConfig>(
     ) {
         return decode(record);
     }
-    let (.., nested): (u32, LogId<C::NodeId>, u32, Vec<u8>) =
-        records::decode(dir, &what, ENTRY_FORMAT, record)?;
+    let (.., nested): (u32, LogId<C::NodeId>, u32, ByteBuf) = records::decode(dir, &what, ENTRY_FORMAT, record)?;
     decode(&nested)
 }
 

@@ -44,7 +44,7 @@ struct Block {
     taken: Vec<CallId>,
     /// Bytes after decompression.
     size: usize,
-    #[serde(serialize_with = "layout::at_once")]
+    #[serde(with = "layout::at_once")]
     compressed: Arc<[u8]>,
     /// The layout of the compressed calls.
     #[serde(with = "Since::<2>")]

@@ -20,7 +20,7 @@ pub const STARTERS_SINCE: Version = Version(14);
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Content {
     /// At most [`INLINE_MAX`](super::INLINE_MAX) bytes.
-    Inline(#[serde(serialize_with = "crate::layout::at_once")] Arc<[u8]>),
+    Inline(#[serde(with = "crate::layout::at_once")] Arc<[u8]>),
     /// A part of a file on the disks of a majority of the nodes.
     File { digest: PackageDigest, offset: u64, bytes: u64 },
 }

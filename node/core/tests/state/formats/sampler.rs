@@ -78,7 +78,7 @@ impl<'de> de::Deserializer<'de> for &mut Sampler {
         deserialize_i32 visit_i32 i32, deserialize_i64 visit_i64 i64, deserialize_i128 visit_i128 i128,
     }
 
-    serde::forward_to_deserialize_any! { i8 f32 f64 char bytes byte_buf unit unit_struct identifier ignored_any }
+    serde::forward_to_deserialize_any! { i8 f32 f64 char bytes unit unit_struct identifier ignored_any }
 
     fn is_human_readable(&self) -> bool {
         false
@@ -114,6 +114,10 @@ impl<'de> de::Deserializer<'de> for &mut Sampler {
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let length = self.put(1_usize);
         self.deserialize_tuple(length, visitor)
+    }
+
+    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.deserialize_seq(visitor)
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, Error> {
