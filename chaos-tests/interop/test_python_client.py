@@ -24,7 +24,7 @@ from support import ROOT, Cluster, run, tool, until
 ECHO = 'echo "Content-Type: application/json" >"$MUSTER_HEADERS"; cat'
 SLOW = 'echo "Status: 202" >"$MUSTER_HEADERS"; sleep 2; cat'
 HANDLER = """
-import time
+import tempfile, time
 
 def values(event):
     yield from event["yield"]
@@ -34,6 +34,10 @@ def values(event):
 def handle(event, context):
     if event == "raise":
         raise KeyError("why")
+    if context.path == "/zeros":
+        file = tempfile.TemporaryFile()
+        file.truncate(event)
+        return file
     if context.path == "/slow":
         time.sleep(0.2)
     return values(event) if isinstance(event, dict) else event
@@ -124,6 +128,11 @@ def test_a_generator_is_streamed(client):
     assert list(function.stream({"yield": ["3.10", 1]})) == ["3.10", 1]
     with pytest.raises(MusterError):
         list(function.stream({"yield": [1], "fails": True}))
+
+
+def test_a_file_without_line_ends_is_streamed_in_pieces(client):
+    size = 40 << 20
+    assert client.function("handler").invoke(size, path="/zeros") == bytes(size)
 
 
 def test_forked_workers_get_their_own_results_and_errors(client):

@@ -1,5 +1,5 @@
 # Calls `handle(event, context)` of a file for each request. See docs/guides/functions.md.
-import binascii, os, select, sys
+import binascii, io, os, select, sys
 from time import monotonic_ns
 
 SimpleNamespace = type(sys.implementation)
@@ -358,10 +358,13 @@ async def stream(request: Request, head: dict, values: object, is_wanted: "Calla
     """Sends each of a generator's values when the adapter asks for it."""
     is_awaited = hasattr(values, "__anext__")
     end = object()
+    # A binary file's lines may be of any length. `read1` does not wait for a pipe to fill a piece.
+    is_file = isinstance(values, (io.BufferedIOBase, io.RawIOBase))
+    pieces = iter(lambda: getattr(values, "read1", values.read)(65536), b"") if is_file else values
 
     async def pull() -> object:
         try:
-            value = await values.__anext__() if is_awaited else next(values, end)
+            value = await values.__anext__() if is_awaited else next(pieces, end)
         except StopAsyncIteration:
             value = end
         if is_child:
