@@ -149,6 +149,8 @@ def test_jobs_are_cancelled(nodes, client):
     function = client.function("later")
     job = function.submit(1, headers={"Muster-Delay": "1h"})
     assert (job.cancel(), job.state()) == (True, "cancelled")
+    with pytest.raises(ClusterError, match="it was cancelled"):
+        job.result()
     ended = function.submit(2)
     assert (ended.result(), ended.cancel()) == (2, False)
 

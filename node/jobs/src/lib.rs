@@ -61,7 +61,7 @@ use muster_api::ErrorCode;
 use muster_consensus::Consensus;
 use muster_controller::Controller;
 use muster_controller::metering::Meter;
-use muster_core::calls::{Call, CallId, Command, Content, KeyDigest, Outcome, WebhookSecret, Worker};
+use muster_core::calls::{Call, CallId, Command, Content, KeyDigest, Outcome, Phase, WebhookSecret, Worker};
 use muster_core::ids::{AccountName, FunctionName, Incarnation, NodeId};
 use muster_core::{ClusterState, Command as Any};
 use muster_gateway::Gateway;
@@ -140,6 +140,7 @@ pub fn missing_answer_reason(call: &Call) -> String {
                 "the function returned {status}, but the response could not be kept: the disks may be full"
             )
         }
+        _ if matches!(call.phase, Phase::Cancelled) => "it was cancelled".to_owned(),
         _ => "the function did not respond".to_owned(),
     }
 }

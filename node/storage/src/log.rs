@@ -456,7 +456,8 @@ pub(crate) fn decode<C: RaftTypeConfig>(
     ) {
         return decode(record);
     }
-    let (.., nested): (u32, LogId<C::NodeId>, u32, ByteBuf) = records::decode(dir, &what, ENTRY_FORMAT, record)?;
+    let (.., nested): (u32, LogId<C::NodeId>, u32, ByteBuf) =
+        records::decode(dir, &what, ENTRY_FORMAT, record)?;
     decode(&nested)
 }
 
