@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use muster_api::ErrorCode;
-use muster_core::calls::{CallId, CallKind, Phase};
+use muster_core::calls::{CallId, CallKind};
 use muster_net::Body;
 use muster_problem::ApiError;
 use tokio::sync::oneshot;
@@ -89,7 +89,6 @@ impl Calls {
                         Some(why) => why,
                         None => return Ok(Some(answer)),
                     },
-                    None if call.phase == Phase::Cancelled => "it was cancelled".to_owned(),
                     None => missing_answer_reason(&call),
                 };
                 let detail = format!("the invocation {id} has this key and no response: {why}");
