@@ -63,6 +63,7 @@ impl Client {
         self.get_response(&["v1", "accounts", name], &[]).await?.json_with(|json: &Value| {
             let mut details = AccountDetails::from(view::read::<muster_api::Account>(json)?);
             details.scheduled_plans = view::read::<Option<_>>(&json["scheduled_plans"])?.unwrap_or_default();
+            details.link = view::read(&json["link"])?;
             Ok(details)
         })
     }

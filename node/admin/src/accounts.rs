@@ -17,7 +17,7 @@ use super::app::App;
 use super::endpoints::routes;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
 use super::paging::{Page, PageParams, Paged};
-use super::{grants, keys, plans};
+use super::{grants, keys, links, plans};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(create_account, list_accounts)).routes(routes!(
@@ -65,6 +65,8 @@ async fn create_account(
             usage_from: None,
             subject: None,
             is_customer: false,
+            admin_link: None,
+            former_people: 0,
         };
         account(&published.state, plans::present(&app, &published.state), &name, &bare)
     });
@@ -114,6 +116,8 @@ async fn get_account(
     let mut details = api::AccountDetails::from(show(&app, &name)?);
     let state = &app.consensus.state().state;
     details.scheduled_plans = crate::plan_changes::of_account(state, &name, plans::present(&app, state));
+    let link = state.accounts.get(name.as_str()).and_then(|account| account.link());
+    details.link = link.map(|link| links::to_api(&name, link));
     Ok(Json(details))
 }
 

@@ -35,6 +35,7 @@ mod in_process;
 mod instances;
 mod invocations;
 mod keys;
+mod links;
 mod logs;
 mod margin;
 mod metrics;
@@ -119,6 +120,7 @@ const ADMIN: &[Resource] = &[
     grants::routes,
     instances::routes,
     keys::routes,
+    links::routes,
     logs::routes,
     margin::routes,
     nodes::routes,

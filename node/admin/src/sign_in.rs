@@ -6,7 +6,7 @@ use axum::http::Extensions;
 use http::StatusCode;
 use muster_api as api;
 use muster_core::Command as Any;
-use muster_core::accounts::{Command, NO_KEY, SESSION_LIFETIME};
+use muster_core::accounts::{Caller, Command, NO_KEY, SESSION_LIFETIME, SIGNED_IN_KEY};
 use muster_identity::oidc::{Code, Endpoints};
 use muster_problem::ApiError;
 use muster_util::time::time;
@@ -73,28 +73,32 @@ async fn sign_in(
     JsonBody(body): JsonBody<api::SignIn>,
 ) -> Result<(StatusCode, Json<api::SignedIn>), ApiError> {
     let api::SignIn { code, code_verifier: verifier, redirect_uri } = body;
-    let (caller, person) = app.identities.sign_in(&Code { code, verifier, redirect_uri }).await?;
+    let (admission, person) = app.identities.sign_in(&Code { code, verifier, redirect_uri }).await?;
+    let account = &admission.account;
     let address = extensions.get::<ClientAddress>().map(|client| client.0);
-    if params.session {
-        let api::CreatedSession { id, account, token, expires_at } =
-            sessions::begin(&app, caller.account, NO_KEY, None, address, person).await?;
-        let key = api::CreatedKey { id, key: token, expires_at: Some(expires_at) };
-        return Ok((StatusCode::CREATED, Json(api::SignedIn { account, key })));
-    }
-    let (id, key, hash) = new_key();
-    let account = caller.account.clone();
-    let expires_at = app.consensus.now() + SESSION_LIFETIME;
-    let name = Some("signed in".into());
-    let command = Command::CreateKey {
-        account: account.clone(),
-        id,
-        hash,
-        expires_at: Some(expires_at),
-        name,
-        encrypted: None,
-        person,
+    let key = if params.session {
+        let api::CreatedSession { id, token, expires_at, .. } =
+            sessions::begin(&app, account.clone(), NO_KEY, None, address, person).await?;
+        api::CreatedKey { id, key: token, expires_at: Some(expires_at) }
+    } else {
+        let (id, key, hash) = new_key();
+        let expires_at = app.consensus.now() + SESSION_LIFETIME;
+        let command = Command::CreateKey {
+            account: account.clone(),
+            id,
+            hash,
+            expires_at: Some(expires_at),
+            name: Some(SIGNED_IN_KEY.into()),
+            encrypted: None,
+            person,
+        };
+        let caller = Caller { account: account.clone(), key: NO_KEY };
+        app.consensus.propose(Any::Accounts(command).by_client(caller, address)).await??;
+        api::CreatedKey { id: id.to_string(), key, expires_at: Some(time(expires_at)) }
     };
-    app.consensus.propose(Any::Accounts(command).by_client(caller, address)).await??;
-    let key = api::CreatedKey { id: id.to_string(), key, expires_at: Some(time(expires_at)) };
+    // Unlinking revokes only the keys that exist by then.
+    if !app.consensus.with_state(|state| admission.holds_in(state)) {
+        return Err(ApiError::BadIdentity(format!("the account `{account}` is no longer linked to you")));
+    }
     Ok((StatusCode::CREATED, Json(api::SignedIn { account: account.to_string(), key })))
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Account, AssignedPlan, FunctionPrices, Plan};
+use crate::{Account, AccountLink, AssignedPlan, FunctionPrices, Plan};
 
 /// A change that has not begun. It has either `account` or `terms`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,10 +67,13 @@ pub struct AccountDetails {
     /// The plans that it gets later, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scheduled_plans: Vec<AssignedPlan>,
+    /// Who signs in to it through an identity provider.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link: Option<AccountLink>,
 }
 
 impl From<Account> for AccountDetails {
     fn from(account: Account) -> Self {
-        AccountDetails { account, scheduled_plans: Vec::new() }
+        AccountDetails { account, scheduled_plans: Vec::new(), link: None }
     }
 }

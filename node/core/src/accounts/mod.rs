@@ -4,6 +4,7 @@ mod budget;
 mod grants;
 mod keys;
 mod limits;
+mod links;
 mod roles;
 mod sessions;
 
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{AccountName, FunctionName, KeyId};
 use crate::layout::Since;
+use crate::maps::Map;
 use crate::rejection::{Rejection, ResourceKind};
 use crate::secrets::Encrypted;
 use crate::units::{Hour, Millis, Timestamp};
@@ -23,6 +25,7 @@ pub use budget::*;
 pub use grants::*;
 pub use keys::*;
 pub use limits::*;
+pub use links::*;
 pub use roles::*;
 pub use sessions::*;
 
@@ -100,6 +103,20 @@ pub enum Command {
     MarkKeysUsed {
         keys: Vec<KeyId>,
     },
+    /// Lets a person sign in to the account, in place of any other.
+    Link {
+        name: AccountName,
+        link: Link,
+    },
+    Unlink {
+        name: AccountName,
+    },
+    /// A person has signed in with the verified address to which the account is linked.
+    ClaimLink {
+        name: AccountName,
+        email: Link,
+        subject: Box<str>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,11 +131,17 @@ pub struct Account {
     /// Set if the ledger has usage of a deleted account with the same name: this account does not see usage before
     /// this hour. Statements are exact: its price periods begin after `created_at`.
     pub usage_from: Option<Hour>,
-    /// The identity that has created the account by signing in. Only this one can sign in to it.
+    /// The person who signs in to it, as `ISSUER#SUBJECT`.
     pub subject: Option<Box<str>>,
     /// Whether the role `billing` has created it, and so manages its keys.
     #[serde(with = "Since::<17>")]
     pub is_customer: bool,
+    /// `None` if the account has no [link](Self::link), or only that of the sign-in which has created it.
+    #[serde(with = "Since::<19>")]
+    pub admin_link: Option<Link>,
+    /// How often a person has lost the account. Each time, the session keys of tokens end.
+    #[serde(with = "Since::<19>")]
+    pub former_people: u64,
 }
 
 /// The account that sent a request, and the key that it used.
@@ -159,6 +182,11 @@ pub struct Accounts {
     /// Names of recently deleted accounts, whose last usage may not be recorded yet.
     #[serde(deserialize_with = "crate::maps::map")]
     deleted: OrdMap<AccountName, Timestamp>,
+    /// The account of each [`Account::admin_link`], to check a token with one look-up.
+    #[serde(with = "Since::<19>")]
+    links: Map<Link, AccountName>,
+    #[serde(with = "Since::<19>")]
+    link_changes: u64,
 }
 
 impl Account {
@@ -309,6 +337,8 @@ impl Accounts {
             usage_from,
             subject: None,
             is_customer: false,
+            admin_link: None,
+            former_people: 0,
         };
         self.by_name.insert(name.clone(), Arc::new(account));
         Ok(())
@@ -324,6 +354,7 @@ impl Accounts {
         for id in account.keys.keys() {
             self.key_owners.remove(id);
         }
+        self.forget_link_of(&account);
         self.changes.remove(name);
         self.remember_deleted(name, now);
         Ok(())
@@ -348,7 +379,7 @@ impl Accounts {
     }
 
     /// Whether [`Command::SignIn`] would change nothing.
-    pub fn is_signed_in(&self, name: &AccountName, subject: Option<&str>) -> bool {
+    pub(crate) fn is_signed_in(&self, name: &AccountName, subject: Option<&str>) -> bool {
         self.by_name
             .get(name)
             .is_some_and(|known| subject.is_none_or(|subject| known.subject.as_deref() == Some(subject)))
@@ -356,19 +387,12 @@ impl Accounts {
 
     /// Checks that an account with this name is free, or belongs to the identity that signs in. Otherwise anyone who
     /// chooses the name of an account at the provider would get that account.
-    ///
-    /// # Errors
-    /// [`Rejection::Conflict`].
-    pub fn check_sign_in(&self, name: &AccountName, subject: Option<&str>) -> Result<(), Rejection> {
+    fn check_sign_in(&self, name: &AccountName, subject: Option<&str>) -> Result<(), Rejection> {
         let known = self.by_name.get(name);
         if known.is_none_or(|known| subject.is_none() || known.subject.as_deref() == subject) {
             return Ok(());
         }
-        Err(Rejection::Conflict(format!(
-            "the account `{name}` belongs to someone else. Different names at an identity provider can lead to the same \
-             account name, because it has only a-z, 0-9, `-` and `_`. An admin can choose your account in a rule of \
-             `[[oidc]]` with `account`"
-        )))
+        Err(Rejection::Conflict(format!("the account `{name}` belongs to someone else")))
     }
 
     /// Creates the account at its first sign-in.

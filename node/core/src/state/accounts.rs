@@ -1,9 +1,9 @@
 //! Applies the commands of [`accounts`](crate::accounts).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ClusterState, CommandResult, Reply};
-use crate::accounts::{Command, Key, ROOT, Right};
+use crate::accounts::{Command, Key, LINKS_SINCE, ROOT, Right};
 use crate::ids::AccountName;
 use crate::references::REFERENCES_SINCE;
 use crate::rejection::Rejection;
@@ -29,6 +29,12 @@ impl ClusterState {
             }
             Command::SignIn { name, role, subject } => {
                 let is_new = self.accounts.get(name.as_str()).is_none();
+                if let Some(subject) = subject
+                    && is_new
+                    && self.version >= LINKS_SINCE
+                {
+                    self.accounts.check_only_account(name, subject)?;
+                }
                 let usage_from = self.usage_from(name);
                 self.accounts.sign_in(name, *role, subject.as_deref(), usage_from, self.clock)?;
                 if is_new {
@@ -141,6 +147,18 @@ impl ClusterState {
                 self.forget_granted_owner(account, pattern);
                 return Ok(Reply::Revoked);
             }
+            Command::Link { name, link } => {
+                self.accounts.link(name, link)?;
+                // Even a first link may take a shared account from the person's tokens.
+                return Ok(Reply::Revoked);
+            }
+            Command::Unlink { name } => {
+                self.accounts.set_link(name, None)?;
+                // No sign-in would ever end these memberships.
+                self.follow_provider(name, &BTreeMap::new());
+                return Ok(Reply::Revoked);
+            }
+            Command::ClaimLink { name, email, subject } => self.accounts.claim_link(name, email, subject)?,
         }
         Ok(Reply::Done)
     }

@@ -57,6 +57,9 @@ impl ClusterState {
                 Command::Delete { .. }
                 | Command::SetRole { .. }
                 | Command::SignIn { .. }
+                | Command::Link { .. }
+                | Command::Unlink { .. }
+                | Command::ClaimLink { .. }
                 | Command::MarkKeysUsed { .. } => false,
             }
     }

@@ -54,17 +54,21 @@ impl ClusterState {
     }
 
     /// The part of a session key that only the cluster can compute. It depends on when the account was created, so the key
-    /// is not valid for a later account with the same name.
+    /// is not valid for a later account with the same name. Nor is it once the account has lost its person.
     fn session_code(
         &self,
         seed: AuthoritySeed,
         account: &AccountName,
         expires_at: Timestamp,
     ) -> Option<blake3::Hash> {
-        let created_at = self.accounts.get(account.as_str())?.created_at;
+        let known = self.accounts.get(account.as_str())?;
         let key = blake3::derive_key(CONTEXT, &seed.0);
         let mut hasher = blake3::Hasher::new_keyed(&key);
-        hasher.update(&expires_at.0.to_le_bytes()).update(&created_at.0.to_le_bytes());
+        hasher.update(&expires_at.0.to_le_bytes()).update(&known.created_at.0.to_le_bytes());
+        // Nodes of earlier releases compute the same code for an account that never had another person.
+        if known.former_people > 0 {
+            hasher.update(&known.former_people.to_le_bytes());
+        }
         Some(hasher.update(account.as_str().as_bytes()).finalize())
     }
 }

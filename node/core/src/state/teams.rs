@@ -177,7 +177,11 @@ impl ClusterState {
         }
     }
 
-    fn follow_provider(&mut self, member: &AccountName, teams: &BTreeMap<AccountName, MemberRole>) -> Reply {
+    pub(super) fn follow_provider(
+        &mut self,
+        member: &AccountName,
+        teams: &BTreeMap<AccountName, MemberRole>,
+    ) -> Reply {
         let mut reply = Reply::Done;
         for (team, role) in self.changes_by_provider(member, teams) {
             if role < self.teams.get(&team, member).map(|known| known.role) {

@@ -10,6 +10,12 @@ use serde_json::{Map, Value};
 #[derive(Clone, Debug)]
 pub(super) struct Claims(Vec<Map<String, Value>>);
 
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Email {
+    pub(super) address: String,
+    pub(super) is_verified: bool,
+}
+
 impl Claims {
     pub(super) fn new(token: Map<String, Value>) -> Self {
         Claims(vec![token])
@@ -33,6 +39,16 @@ impl Claims {
             [value] => text(value),
             _ => None,
         }
+    }
+
+    /// Only a source that has the address can say that it is verified.
+    pub(super) fn email(&self) -> Option<Email> {
+        let address = self.text("email")?;
+        let with_address =
+            |source: &&Map<String, Value>| source.get("email").and_then(text).as_ref() == Some(&address);
+        let verified =
+            self.0.iter().filter(with_address).find_map(|source| text(source.get("email_verified")?));
+        Some(Email { address, is_verified: verified.as_deref() == Some("true") })
     }
 
     /// The values of a claim, which may be a list.
@@ -134,5 +150,26 @@ mod tests {
             assert_eq!(claims.texts(name).collect::<Vec<_>>().join(" "), expected, "{name}");
         }
         assert_eq!(claims.text("sites.id"), None, "an account has one name");
+    }
+
+    #[test]
+    fn an_address_is_verified_only_by_a_source_that_has_it() {
+        for (token, user_info, is_verified) in [
+            (json!({ "email": "a@x", "email_verified": true }), json!({}), true),
+            (json!({ "email": "a@x", "email_verified": "true" }), json!({}), true),
+            (json!({ "email": "a@x", "email_verified": "false" }), json!({}), false),
+            (json!({ "email": "a@x" }), json!({}), false),
+            (json!({ "email": "a@x" }), json!({ "email": "a@x", "email_verified": true }), true),
+            (json!({ "email": "a@x" }), json!({ "email": "b@x", "email_verified": true }), false),
+            (json!({ "email_verified": true }), json!({ "email": "a@x" }), false),
+        ] {
+            let mut claims = Claims::new(object(&token));
+            claims.add(object(&user_info));
+            assert_eq!(
+                claims.email(),
+                Some(Email { address: "a@x".into(), is_verified }),
+                "{token} {user_info}"
+            );
+        }
     }
 }

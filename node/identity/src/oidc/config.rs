@@ -9,7 +9,11 @@ use muster_core::ids::{AccountName, NAME_MAX};
 use muster_core::teams::MemberRole;
 use serde::Deserialize;
 
-use super::claims::{self, Claims};
+use super::IdentityError;
+use super::claims::{self, Claims, Email};
+
+const NO_RULE: &str =
+    "no rule of this cluster accepts the token, so ask an admin which group or role you need";
 
 /// An OpenID Connect provider through which people and services sign in. All nodes need the same providers. Each needs
 /// `client_id` or `audiences`.
@@ -37,7 +41,7 @@ pub struct ProviderConfig {
     pub teams: Vec<TeamRule>,
 }
 
-/// Makes people members of a team, if their account is from `account_claim`. Of several matching entries for one team, the
+/// Makes people members of a team, if they have an account of their own. Of several matching entries for one team, the
 /// highest role applies.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -67,11 +71,10 @@ pub struct Rule {
     /// match. A dot names a nested claim, as in `realm_access.roles`.
     #[serde(default, deserialize_with = "claims::patterns")]
     pub claims: BTreeMap<String, String>,
-    /// The account for all tokens that match this rule.
+    /// The account for all tokens that match this rule, unless an admin has linked their subject to another.
     pub account: Option<String>,
     /// The claim that holds the account's name, such as `preferred_username`. It may be nested, or a number.
-    /// Characters that a name cannot have become `-`. Such an account belongs to the first subject that signs in with
-    /// it.
+    /// Characters that a name cannot have become `-`. It names only new accounts: a person who has one keeps it.
     pub account_claim: Option<String>,
     /// The role of a new account. If absent, `user`. From then on only admins change it.
     pub role: Option<RoleName>,
@@ -89,13 +92,24 @@ pub enum RoleName {
     Auditor,
 }
 
-/// The account and role that a rule assigns to a token.
+/// Whose a token is, and what the first matching rule gives them.
+#[derive(Clone, Debug)]
+pub(super) struct Identity {
+    pub(super) issuer: String,
+    /// The token of a service need not have one.
+    pub(super) subject: Option<String>,
+    pub(super) email: Option<Email>,
+    pub(super) naming: Naming,
+    pub(super) role: Option<Role>,
+}
+
+/// The account that a rule names.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identity {
-    pub account: AccountName,
-    pub role: Option<Role>,
-    /// The issuer and the subject, if the account's name is from the token. The account belongs to them.
-    pub subject: Option<String>,
+pub(super) enum Naming {
+    /// From `account`.
+    Shared(AccountName),
+    /// From `account_claim`. An error matters only to a person who has no account yet.
+    Personal(Result<AccountName, IdentityError>),
 }
 
 impl ProviderConfig {
@@ -165,23 +179,30 @@ impl ProviderConfig {
             .collect()
     }
 
-    /// The identity that the rules assign to verified claims.
-    pub(super) fn identity(&self, claims: &Claims) -> Result<Identity, String> {
-        let rule = self.rules.iter().find(|rule| rule.fits(claims));
-        let rule = rule.ok_or("no rule of this cluster accepts the token")?;
-        let role = rule.role.map(RoleName::role);
-        let invalid = |error: muster_core::ids::InvalidId| error.to_string();
-        let Some(claim) = &rule.account_claim else {
-            let account = AccountName::new(rule.account.as_deref().unwrap_or_default()).map_err(invalid)?;
-            return Ok(Identity { account, role, subject: None });
+    /// The identity that the rules assign to verified claims. `refuse` makes the error for a reason.
+    pub(super) fn identity(
+        &self,
+        claims: &Claims,
+        refuse: impl Fn(&str) -> IdentityError,
+    ) -> Result<Identity, IdentityError> {
+        let rule = self.rules.iter().find(|rule| rule.fits(claims)).ok_or_else(|| refuse(NO_RULE))?;
+        let parse = |name: &str| AccountName::new(name).map_err(|error| refuse(&error.to_string()));
+        let naming = match &rule.account_claim {
+            None => Naming::Shared(parse(rule.account.as_deref().unwrap_or_default())?),
+            Some(claim) => Naming::Personal(match claims.text(claim) {
+                Some(text) => parse(&account_name(&text)),
+                None => {
+                    Err(refuse(&format!("the token has no claim `{claim}`, which the account's name needs")))
+                }
+            }),
         };
-        let text = |claim: &str| {
-            let found = claims.text(claim);
-            found.ok_or_else(|| format!("the token has no claim `{claim}`, which the account's name needs"))
-        };
-        let account = AccountName::new(&account_name(&text(claim)?)).map_err(invalid)?;
-        let subject = Some(format!("{}#{}", self.issuer, text("sub")?));
-        Ok(Identity { account, role, subject })
+        Ok(Identity {
+            issuer: self.issuer.clone(),
+            subject: claims.text("sub"),
+            email: claims.email(),
+            naming,
+            role: rule.role.map(RoleName::role),
+        })
     }
 }
 
@@ -250,38 +271,37 @@ mod tests {
     fn the_first_rule_that_fits_decides() {
         let config: ProviderConfig = toml::from_str(CONFIG).unwrap();
         config.validate().unwrap();
-        for (claims, account, role, subject) in [
-            (r#"{"repository":"acme/app","protected":true}"#, "ci", Some(Role::Developer), None),
-            (r#"{"repository":"acme/app","protected":false}"#, "", None, None),
-            (r#"{"repository":"other/app","protected":true}"#, "", None, None),
+        let decide = |claims: &str| {
+            let claims = Claims::new(serde_json::from_str(claims).unwrap());
+            let found = config.identity(&claims, |why| IdentityError::Refused(why.into()));
+            found.map(|identity| (identity.naming, identity.role))
+        };
+        let personal = |name: &str| Naming::Personal(Ok(name.parse().unwrap()));
+        for (claims, expected) in [
+            (
+                r#"{"repository":"acme/app","protected":true}"#,
+                Some((Naming::Shared("ci".parse().unwrap()), Some(Role::Developer))),
+            ),
+            (r#"{"repository":"acme/app","protected":false}"#, None),
+            (r#"{"repository":"other/app","protected":true}"#, None),
             (
                 r#"{"sub":"7","email":"Bob.B@acme.example","groups":["x","platform"]}"#,
-                "bob-b-acme-example",
-                Some(Role::Admin),
-                Some("https://id.example/acme#7"),
+                Some((personal("bob-b-acme-example"), Some(Role::Admin))),
             ),
             (
                 r#"{"sub":"7","email":"bob@acme.example","groups":["platform2"]}"#,
-                "bob-acme-example",
-                None,
-                Some("https://id.example/acme#7"),
+                Some((personal("bob-acme-example"), None)),
             ),
-            (r#"{"sub":"7","email":"bob@acme.example.evil"}"#, "", None, None),
+            (r#"{"sub":"7","email":"bob@acme.example.evil"}"#, None),
         ] {
-            let found = config.identity(&Claims::new(serde_json::from_str(claims).unwrap()));
-            let expected = (!account.is_empty()).then(|| Identity {
-                account: account.parse().unwrap(),
-                role,
-                subject: subject.map(str::to_owned),
-            });
             assert_eq!(
-                found,
-                expected.ok_or("no rule of this cluster accepts the token".to_owned()),
+                decide(claims),
+                expected.ok_or_else(|| IdentityError::Refused(NO_RULE.into())),
                 "{claims}"
             );
         }
-        let nameless = Claims::new(serde_json::from_str(r#"{"groups":"platform"}"#).unwrap());
-        assert!(config.identity(&nameless).unwrap_err().contains("`email`"));
+        let (nameless, _) = decide(r#"{"groups":"platform"}"#).unwrap();
+        assert!(matches!(nameless, Naming::Personal(Err(why)) if why.to_string().contains("`email`")));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! and replaces it by a session key ([`replace_token`](Identities::replace_token)), so everything behind the listener
 //! deals with keys only.
 
+mod admission;
 mod claims;
 pub mod config;
 mod people;
@@ -11,12 +12,11 @@ mod signatures;
 mod token_endpoint;
 mod tokens;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use muster_consensus::Consensus;
-use muster_core::accounts::{self, Caller, NO_KEY};
 use muster_core::authority::AuthoritySeed;
 use muster_core::ids::AccountName;
 use muster_core::teams::{self, MemberRole, TEAMS_SINCE};
@@ -27,11 +27,12 @@ use muster_problem::ApiError;
 use parking_lot::RwLock;
 use tokio::sync::Semaphore;
 
-use self::config::{Identity, ProviderConfig};
+use self::config::ProviderConfig;
 use self::people::Person;
 use self::provider::Provider;
 use self::tokens::{TokenCache, unverified_issuer};
 
+pub use self::admission::Admission;
 pub use self::people::Endpoints;
 pub use self::token_endpoint::Code;
 
@@ -40,7 +41,7 @@ const SIGN_INS_MAX: usize = 16;
 const KEY_HEADER: &str = muster_api::headers::KEY;
 
 /// Why a token or a sign-in was refused.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
     /// The token is not valid, or no rule accepts it.
     #[error("{0}")]
@@ -67,9 +68,21 @@ pub struct Identities(Arc<Inner>);
 struct Inner {
     providers: Vec<Provider>,
     consensus: Consensus,
-    /// With the seed of its session keys, which end when that is replaced.
-    known: RwLock<(Option<AuthoritySeed>, TokenCache)>,
+    known: RwLock<(CacheBasis, TokenCache)>,
     sign_ins: Semaphore,
+}
+
+/// What the session key of a token depends on. When it changes, all tokens are checked again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct CacheBasis {
+    seed: Option<AuthoritySeed>,
+    link_changes: u64,
+}
+
+impl CacheBasis {
+    fn of(state: &ClusterState) -> Self {
+        CacheBasis { seed: state.authority, link_changes: state.accounts.link_changes() }
+    }
 }
 
 impl Identities {
@@ -90,9 +103,9 @@ impl Identities {
         }
         let Some(token) = headers.get(AUTHORIZATION).and_then(bearer_token) else { return Ok(()) };
         let now = consensus.now();
-        let seed = consensus.with_state(|state| state.authority);
+        let basis = consensus.with_state(CacheBasis::of);
         let session = match &*known.read() {
-            (of_cache, cache) if *of_cache == seed => cache.get(token, now),
+            (of_cache, cache) if *of_cache == basis => cache.get(token, now),
             _ => None,
         };
         let session = match session {
@@ -113,15 +126,15 @@ impl Identities {
         let accepts = |provider: &&Provider| provider.accepts(&issuer, &audiences);
         let Some(provider) = self.0.providers.iter().find(accepts) else { return Ok(None) };
         let (identity, expires_at) = provider.service(token).await?;
-        let account = self.admit(&identity).await?;
-        let (seed, key) =
-            self.0.consensus.with_state(|state| (state.authority, state.session_key(&account, expires_at)));
+        let Admission { account, state, .. } = self.admit(&identity).await?;
+        let basis = CacheBasis::of(&state);
+        let key = state.session_key(&account, expires_at);
         let unavailable = || IdentityError::Unavailable("the cluster has no secret for sessions yet".into());
         let mut session = HeaderValue::try_from(format!("Bearer {}", key.ok_or_else(unavailable)?))
             .map_err(|_| IdentityError::Refused("the token names no valid account".into()))?;
         session.set_sensitive(true);
         let (of_cache, cache) = &mut *self.0.known.write();
-        if std::mem::replace(of_cache, seed) != seed {
+        if std::mem::replace(of_cache, basis) != basis {
             *cache = TokenCache::default();
         }
         cache.insert(token, session.clone(), expires_at, now);
@@ -144,24 +157,30 @@ impl Identities {
         provider.endpoints().await.map(Some)
     }
 
-    /// Redeems the code that a browser brought back from the provider. Returns the account, as a caller that has no key
-    /// yet, and the person's name if others share the account.
-    pub async fn sign_in(&self, code: &Code) -> Result<(Caller, Option<Box<str>>), IdentityError> {
+    /// Each issuer once, even if several providers have it.
+    pub fn issuers(&self) -> BTreeSet<&str> {
+        self.0.providers.iter().map(|provider| provider.config.issuer.as_str()).collect()
+    }
+
+    /// Redeems the code that a browser brought back from the provider. Also returns the person's name if others share the
+    /// account.
+    pub async fn sign_in(&self, code: &Code) -> Result<(Admission, Option<Box<str>>), IdentityError> {
         let provider = self.for_people();
         let provider = provider.ok_or_else(|| IdentityError::Refused("no provider is configured".into()))?;
         let busy = |_| IdentityError::Unavailable("too many people sign in at the moment".into());
         let _permit = self.0.sign_ins.try_acquire().map_err(busy)?;
-        let Person { identity, name, teams, doubt } = provider.person(code).await?;
-        let caller = Caller { account: self.admit(&identity).await?, key: NO_KEY };
+        let state = self.0.consensus.cluster_state();
+        let Person { identity, name, teams, doubt } = provider.person(code, &state.accounts).await?;
+        let admission = self.admit(&identity).await?;
         if self.0.consensus.version() < TEAMS_SINCE {
-            return Ok((caller, None));
+            return Ok((admission, None));
         }
         // People who share an account would get each other's teams.
-        if identity.subject.is_none() {
-            return Ok((caller, Some(name)));
+        if admission.is_shared {
+            return Ok((admission, Some(name)));
         }
-        self.follow_teams(&caller.account, teams, doubt).await?;
-        Ok((caller, None))
+        self.follow_teams(&admission.account, teams, doubt).await?;
+        Ok((admission, None))
     }
 
     /// In doubt, the sign-in fails rather than end a membership, and with it the keys that its manager has made.
@@ -198,34 +217,5 @@ impl Identities {
 
     fn for_people(&self) -> Option<&Provider> {
         self.0.providers.iter().find(|provider| provider.config.client_id.is_some())
-    }
-
-    /// The account of an identity. Creates it if there is none.
-    async fn admit(&self, identity: &Identity) -> Result<AccountName, IdentityError> {
-        let Identity { account, role, subject } = identity;
-        let consensus = &self.0.consensus;
-        let is_settled = |state: &ClusterState| state.accounts.is_signed_in(account, subject.as_deref());
-        if !consensus.with_state(is_settled) {
-            // Otherwise people could choose the name of a service's account before the service signs in, and own it.
-            let is_of_rule = |provider: &Provider| subject.is_some() && provider.config.has_rule_for(account);
-            if self.0.providers.iter().any(is_of_rule) {
-                let why = format!(
-                    "a rule in `[[oidc]]` reserves the account `{account}`: you cannot use this name"
-                );
-                return Err(IdentityError::Refused(why));
-            }
-            // Before anything is written to the log, because anyone with an account at the provider gets here.
-            consensus
-                .with_state(|state| state.accounts.check_sign_in(account, subject.as_deref()))
-                .map_err(|rejection| IdentityError::Refused(rejection.to_string()))?;
-            let name = account.clone();
-            let role = *role;
-            let subject = subject.as_deref().map(Into::into);
-            let command = accounts::Command::SignIn { name, role, subject };
-            let answer = consensus.propose(Command::Accounts(command)).await;
-            let answer = answer.map_err(|error| IdentityError::Unavailable(error.to_string()))?;
-            answer.map_err(|rejection| IdentityError::Refused(rejection.to_string()))?;
-        }
-        Ok(account.clone())
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_core::accounts::KEY_NAME_MAX;
+use muster_core::accounts::{Accounts, KEY_NAME_MAX, Link};
 use muster_core::ids::AccountName;
 use muster_core::teams::MemberRole;
 use serde_json::{Map, Value};
@@ -69,7 +69,7 @@ impl Provider {
     }
 
     /// Redeems the code of a sign-in, and applies the rules.
-    pub(super) async fn person(&self, code: &Code) -> Result<Person, IdentityError> {
+    pub(super) async fn person(&self, code: &Code, accounts: &Accounts) -> Result<Person, IdentityError> {
         let tokens = self.redeem(code).await?;
         let mut claims = Claims::new(self.verify(&tokens.id_token).await?);
         let mut failure = None;
@@ -83,7 +83,11 @@ impl Provider {
                 source.retain(|name, _| ROLE_CLAIMS.contains(&name.as_str()));
                 claims.add(source);
             }
-            match self.user_info(access_token, &claims).await {
+            let issuer = &self.config.issuer;
+            let lacks_email = claims.email().is_none_or(|email| !email.is_verified)
+                && accounts.awaits_email(issuer)
+                && accounts.of_person(&Link::subject(issuer, &subject), None).is_none();
+            match self.user_info(access_token, &claims, lacks_email).await {
                 // OpenID Connect Core, section 5.3.2.
                 Ok(Some(source)) if !is_same(&source) => {
                     let why = "the provider's UserInfo names another `sub` than its ID token";
@@ -97,10 +101,8 @@ impl Provider {
                 }
             }
         }
-        let identity = match self.config.identity(&claims) {
-            Ok(identity) => identity,
-            Err(why) => return Err(failure.unwrap_or_else(|| self.refusal(&why, &claims))),
-        };
+        let refuse = |why: &str| failure.clone().unwrap_or_else(|| self.refusal(why, &claims));
+        let identity = self.config.identity(&claims, refuse)?;
         let overflow =
             || claims.has("_claim_names.groups").then(|| self.refusal("your teams are unknown", &claims));
         let doubt = if self.config.team_claims().any(|name| !claims.has(name)) {
@@ -134,18 +136,19 @@ impl Provider {
         self.decode(token, |validation| validation.validate_aud = false).await.ok()
     }
 
-    /// `None` if the provider has no such endpoint, or no further claim could change which rule applies.
+    /// `None` if the provider has no such endpoint, or no further claim could change which rule or link applies.
     async fn user_info(
         &self,
         access_token: &str,
         known: &Claims,
+        lacks_email: bool,
     ) -> Result<Option<Map<String, Value>>, IdentityError> {
         let metadata = self.metadata().await?;
         let endpoint = metadata.document.userinfo_endpoint.as_deref();
         let Some(endpoint) = endpoint else {
             return Ok(None);
         };
-        if self.config.missing_claims(known).is_empty() {
+        if !lacks_email && self.config.missing_claims(known).is_empty() {
             return Ok(None);
         }
         let body = self.fetch(endpoint, self.http.get(endpoint).bearer_auth(access_token)).await?;

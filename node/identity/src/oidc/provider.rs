@@ -140,7 +140,8 @@ impl Provider {
         )]
         let expires_at =
             Timestamp((seconds as u64).saturating_mul(1_000)) + Millis::from_secs(CLOCK_LEEWAY_S);
-        let identity = self.config.identity(&Claims::new(claims)).map_err(IdentityError::Refused)?;
+        let identity =
+            self.config.identity(&Claims::new(claims), |why| IdentityError::Refused(why.into()))?;
         Ok((identity, expires_at))
     }
 

@@ -1,5 +1,7 @@
 //! Signing in through an identity provider, which this test is itself, with real keys and signatures.
 
+mod links;
+
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -28,14 +30,18 @@ struct Provider {
     key: Arc<EcdsaKeyPair>,
     /// How often its keys were read.
     reads: Arc<Mutex<u32>>,
-    /// Of whoever signs in.
-    groups: Arc<Mutex<Vec<&'static str>>>,
+    /// Further claims of whoever signs in.
+    claims: Arc<Mutex<Value>>,
 }
 
 fn new_key() -> EcdsaKeyPair {
     let random = SystemRandom::new();
     let document = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).unwrap();
     EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, document.as_ref(), &random).unwrap()
+}
+
+fn code_of(person: &str) -> String {
+    format!("{person}.{}", BASE64URL_NOPAD.encode(&Sha256::digest(VERIFIER.as_bytes())))
 }
 
 fn now() -> u64 {
@@ -47,7 +53,7 @@ impl Provider {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let issuer = format!("http://{}/acme", listener.local_addr().unwrap());
         let provider =
-            Provider { issuer, key: Arc::new(new_key()), reads: Arc::default(), groups: Arc::default() };
+            Provider { issuer, key: Arc::new(new_key()), reads: Arc::default(), claims: Arc::default() };
         let app = Router::new()
             .route("/acme/.well-known/openid-configuration", get(Provider::describe))
             .route("/acme/keys", get(Provider::publish_keys))
@@ -88,9 +94,10 @@ impl Provider {
         if challenge != expected || text("client_id") != "muster" {
             return Err((StatusCode::BAD_REQUEST, "invalid_grant"));
         }
-        let groups = provider.groups.lock().clone();
-        let token = provider
-            .token(json!({ "sub": person, "aud": "muster", "preferred_username": person, "groups": groups }));
+        let mut claims = json!({ "sub": person, "aud": "muster", "preferred_username": person });
+        let further = provider.claims.lock().as_object().cloned().unwrap_or_default();
+        claims.as_object_mut().unwrap().extend(further);
+        let token = provider.token(claims);
         Ok(Json(json!({ "id_token": token, "access_token": "x", "token_type": "Bearer" })))
     }
 
@@ -181,7 +188,7 @@ async fn people_and_services_sign_in() {
     // A person signs in and gets a key, which can be revoked.
     let offered = anonymous.sign_in_provider().await.unwrap();
     assert_eq!(offered.authorization_endpoint, format!("{}/authorize", provider.issuer));
-    let code = format!("bob.{}", BASE64URL_NOPAD.encode(&Sha256::digest(VERIFIER.as_bytes())));
+    let code = code_of("bob");
     let sign_in = |verifier: &str| SignIn {
         code: code.clone(),
         code_verifier: verifier.into(),
@@ -244,10 +251,9 @@ async fn each_sign_in_follows_the_groups_and_the_audit_log_names_the_person() {
         root.create_account(team, Role::Developer).await.unwrap();
     }
     let sign_in = async |groups: &[&'static str]| {
-        *provider.groups.lock() = groups.to_vec();
-        let code = format!("bob.{}", BASE64URL_NOPAD.encode(&Sha256::digest(VERIFIER.as_bytes())));
+        *provider.claims.lock() = json!({ "groups": groups });
         let request = SignIn {
-            code,
+            code: code_of("bob"),
             code_verifier: VERIFIER.into(),
             redirect_uri: "http://127.0.0.1:1/callback".into(),
         };

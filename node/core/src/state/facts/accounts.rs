@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::Subjects::{Account, Nothing};
 use super::{FIRST, Facts, Permission, audited, unaudited, when};
-use crate::accounts::{Action, Command as C, Limits, NO_KEY, Right, Role};
+use crate::accounts::{Action, Command as C, LINKS_SINCE, Limits, NO_KEY, Right, Role};
 use crate::audit::Change;
 use crate::notifications;
 use crate::teams::{self, TEAMS_SINCE};
@@ -73,6 +73,20 @@ pub(super) fn account(command: &C) -> Facts<'_> {
             })
         }),
         C::MarkKeysUsed { .. } => unaudited(FIRST, MANAGERS, Nothing),
+        C::Link { name, link } => audited(LINKS_SINCE, MANAGERS, Nothing, move |state| {
+            let before = state.accounts.get(name.as_str()).and_then(|account| account.link());
+            let before = before.map(|before| format!(", before: {before}")).unwrap_or_default();
+            Change::new("account.link", name, format_args!("to {link}{before}"))
+        }),
+        C::Unlink { name } => audited(LINKS_SINCE, MANAGERS, Nothing, move |state| {
+            let before = state.accounts.get(name.as_str())?.link()?;
+            Some(Change::new("account.unlink", name, format_args!("from {before}")))
+        }),
+        C::ClaimLink { name, email, subject } => {
+            audited(LINKS_SINCE, Permission::Nobody, Nothing, move |_| {
+                Change::new("account.claim", name, format_args!("by the subject `{subject}`, with {email}"))
+            })
+        }
     }
 }
 
