@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+import functools
 import hashlib
 import html
 import json
@@ -182,6 +183,27 @@ def test_people_sign_in_with_the_cli_and_the_dashboard(name, tmp_path):
         assert (account["role"], len(account["keys"]), len(sessions)) == ("developer", 1, 1)
         node.http("DELETE", f"/v1/accounts/{provider.account}/sessions/{sessions[0]['id']}").raise_for_status()
         assert urlsplit(browser.get(page.url, timeout=30).url).path == "/ui/sign-in"
+
+
+def test_an_admin_links_accounts_with_the_cli(tmp_path):
+    provider = Provider('account_claim = "sub"', "ann", id_token={"sub": "root"},
+                        user_info={"sub": "root", "email": "ann@acme.example", "email_verified": True})
+    with signing_in_at(provider, tmp_path) as node:
+        accounts = functools.partial(node.cli, "accounts")
+        accounts("create", "ann")
+        advice = "muster accounts link ACCOUNT --subject root"
+        assert advice in log_in(node)
+        assert advice in press_the_button(requests.Session(), node).text
+        assert "ann@acme.example" in accounts("link", "ann", "--email", "ann@acme.example")
+        assert "signed in as `ann`" in log_in(node), "only UserInfo has the address"
+        assert json.loads(accounts("links", "-o", "json")) == [{"account": "ann", "issuer": provider.issuer, "subject": "root"}]
+        browser = requests.Session()
+        page = press_the_button(browser, node)
+        assert "Sign out" in page.text
+        accounts("unlink", "ann")
+        assert urlsplit(browser.get(page.url, timeout=30).url).path == "/ui/sign-in"
+        accounts("link", "ann", "--subject", "-AbC")
+        assert f"-AbC at {provider.issuer}" in accounts("show", "ann")
 
 
 def test_a_wrong_issuer_is_explained_each_time(tmp_path):

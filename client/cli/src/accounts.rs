@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Subcommand, ValueEnum};
-use muster_client::api::{Account, AssignedPlan, CreateKey, Grant, Role};
+use muster_client::api::{Account, AccountDetails, CreateKey, Grant, Role};
 use muster_client::{Client, Error, List};
 
 use super::completion;
@@ -12,6 +12,7 @@ use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::grants::{self, ActionName, action_name};
 use super::human::moment;
+use super::links::{self, LinkArguments};
 use super::output::{Table, note};
 use super::paging::Paging;
 use super::private::SecretFile;
@@ -54,7 +55,7 @@ enum Command {
         #[arg(add = completion::accounts())]
         name: String,
     },
-    /// Create an account. It cannot be used until it has a key: see --key-file and `muster keys create`
+    /// Create an account. To be used, it needs a key or a link: see --key-file and `muster accounts link`
     ///
     /// With --key-file and a file that does not exist yet, a key for the account is created, too, and written to that
     /// file, readable only by you.
@@ -67,6 +68,19 @@ enum Command {
         /// Its new role
         role: RoleName,
     },
+    /// Let a person sign in to an account through single sign-on
+    ///
+    /// The account keeps its role, keys, grants and memberships. If it was linked to another subject, that person is
+    /// signed out.
+    Link(LinkArguments),
+    /// Remove an account's link, and sign its person out
+    Unlink {
+        /// The account's name
+        #[arg(add = completion::accounts())]
+        name: String,
+    },
+    /// List who signs in to which account
+    Links,
     /// Delete an account with its keys and grants
     Delete {
         /// The account's name
@@ -119,14 +133,17 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         }
         Command::Show { name } => {
             let found = client.account_details(&name).await.doing(format_args!("show account `{name}`"))?;
-            output.show(&found, || details(&found.account, &found.scheduled_plans))
+            output.show(&found, || details(&found))
         }
         Command::Create(creation) => create(context, &creation).await,
         Command::Role { name, role } => {
             let changed = client.set_role(&name, role.into()).await;
             let account = changed.changing(format_args!("change the role of account `{name}`"))?;
-            output.show(&account, || details(&account, &[]))
+            output.show(&account, || details(&AccountDetails::from(account.clone())))
         }
+        Command::Link(arguments) => links::link(context, arguments).await,
+        Command::Unlink { name } => links::unlink(context, &name).await,
+        Command::Links => links::list(context).await,
         Command::Delete { name, confirmation } => {
             confirmation.require(&format!("delete account `{name}` with its keys and grants"))?;
             client.delete_account(&name).await.changing(format_args!("delete account `{name}`"))?;
@@ -184,7 +201,8 @@ fn table(accounts: &[Account]) -> Table {
     table
 }
 
-fn details(account: &Account, scheduled: &[AssignedPlan]) -> String {
+fn details(found: &AccountDetails) -> String {
+    let AccountDetails { account, scheduled_plans: scheduled, link, .. } = found;
     let later: Vec<_> = scheduled.iter().map(|later| format!("{} from {}", later.plan, later.from)).collect();
     let key_ids: Vec<&str> = account.keys.iter().map(|key| key.id.as_str()).collect();
     Table::of_fields(&[
@@ -193,6 +211,7 @@ fn details(account: &Account, scheduled: &[AssignedPlan]) -> String {
         ("Plan", account.plan.clone()),
         ("Scheduled", later.join(", ")),
         ("Created", moment(&account.created_at)),
+        ("Linked to", link.as_ref().map(links::describe).unwrap_or_default()),
         ("Keys", key_ids.join(", ")),
         ("Grants", list(&account.grants)),
     ])

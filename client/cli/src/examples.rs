@@ -47,6 +47,13 @@ const EXAMPLES: &[(&str, &[&str])] = &[
             "muster accounts create ci --grant 'web-*' --action invoke,manage",
         ],
     ),
+    (
+        "accounts link",
+        &[
+            "muster accounts link ann --subject 00u1a2b3c4",
+            "muster accounts link eva --email eva@example.com",
+        ],
+    ),
     ("keys", &["muster keys list dave", "muster keys create dave --expires 30d > dave.key"]),
     (
         "notify",

@@ -38,6 +38,7 @@ mod instances;
 mod invoke;
 mod keys;
 mod limit;
+mod links;
 #[cfg(not(target_os = "linux"))]
 mod linux_only;
 mod login;
