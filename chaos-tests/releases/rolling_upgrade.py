@@ -47,6 +47,7 @@ GATED = [
     (17, "DELETE", "/v1/notifications", None),
     (18, "PUT", "/v1/functions/compressed", {**NEW_SPEC, "compress": True}),
     (19, "PUT", "/v1/functions/limited", {**NEW_SPEC, "allowed_paths": ["/v1"]}),
+    (19, "PUT", "/v1/functions/half-open", {**NEW_SPEC, "public_paths": ["/health"]}),
     (19, "PUT", "/v1/functions/streamed", {**NEW_SPEC, "stream_idle_ms": 60_000}),
 ]
 

@@ -134,6 +134,10 @@ fn warning(before: &Function, after: &wire::Function) -> Option<String> {
     if before.current().spec.webhook.is_some() && after.spec.webhook.is_none() {
         warnings.push(unchecked(after.spec.public).to_owned());
     }
+    let was_private =
+        |path: &&String| !(before.current().spec.public || before.current().spec.has_public_path(path));
+    let opened = after.spec.public_paths.iter().filter(was_private);
+    warnings.extend(opened.map(|path| format!("`{path}` is in `public_paths` again: anyone can request it")));
     let restored = after.restores.and_then(|number| before.version(number));
     for route in restored.iter().flat_map(|version| &version.spec.routes) {
         let old = spec::route_to_api(route);

@@ -28,7 +28,7 @@ pub enum Via<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Denial {
-    /// The version needs a grant.
+    /// The version needs a grant for this path.
     Private,
     /// The function is public, but an instance with the code of a private version could get the request.
     StillPrivate,
@@ -61,7 +61,7 @@ impl<'a> Via<'a> {
 
 impl ClusterState {
     /// A version that does not exist is judged like the function. `path` is as the function sees it, without the query. With
-    /// `None`, only the version is judged.
+    /// `None`, the version must be open at `/`, and `allowed_paths` is not checked.
     ///
     /// # Errors
     /// If `invoker` may not reach the version in this way.
@@ -76,10 +76,11 @@ impl ClusterState {
         let may = |action| invoker.account().is_some_and(|account| self.allows(account, action, name));
         let named = via.version().and_then(|number| function.version(number));
         if !may(Action::Invoke) {
-            if !function.is_open_to(invoker, via, named.unwrap_or(function.current())) {
+            let path = path.unwrap_or("/");
+            if !function.is_open_to(invoker, via, named.unwrap_or(function.current()), path) {
                 return Err(Denial::Private);
             }
-            if named.is_none() && self.serves_private_code(invoker, name, function) {
+            if named.is_none() && self.serves_private_code(invoker, name, function, path) {
                 return Err(Denial::StillPrivate);
             }
         }
@@ -106,9 +107,15 @@ impl ClusterState {
     }
 
     /// Earlier versions serve a function until the current one has replaced them, which never happens if it fails to start.
-    fn serves_private_code(&self, invoker: Invoker<'_>, name: &FunctionName, function: &Function) -> bool {
+    fn serves_private_code(
+        &self,
+        invoker: Invoker<'_>,
+        name: &FunctionName,
+        function: &Function,
+        path: &str,
+    ) -> bool {
         let is_private = |version: &Version| {
-            !invoker.passes(None, &version.spec) && !version.runs_like(function.current())
+            !invoker.passes(None, &version.spec, path) && !version.runs_like(function.current())
         };
         // Most public functions have no such version, however many instances they have.
         function.versions().iter().any(is_private)
@@ -119,21 +126,35 @@ impl ClusterState {
 }
 
 impl Function {
-    /// What checks the signatures of requests to a version. The current secret applies to earlier versions too.
-    pub fn webhook_of<'a>(&'a self, version: &'a Version) -> Option<&'a Webhook> {
-        self.current().spec.webhook.as_deref().or(version.spec.webhook.as_deref())
+    /// What checks the signatures of requests for a path of a version. The current secret and paths apply to earlier versions too.
+    pub fn webhook_at<'a>(&'a self, version: &'a Version, path: &str) -> Option<&'a Webhook> {
+        let current = &self.current().spec;
+        let webhook = current.webhook.as_deref().or(version.spec.webhook.as_deref())?;
+        (current.needs_signature(path) || version.spec.needs_signature(path)).then_some(webhook)
+    }
+
+    /// Whether the path and the signature of a request never matter for its admission.
+    pub fn admits_all_paths_alike(&self, version: &Version) -> bool {
+        [self.current(), version].iter().all(|version| version.spec.webhook.is_none())
+            && self.versions().iter().all(|version| {
+                version.spec.traffic.allowed_paths.is_none() && version.spec.traffic.public_paths.is_empty()
+            })
     }
 
     /// Whether the current version keeps callers from something that a kept version would allow.
     pub fn has_withdrawn_access(&self) -> bool {
-        !self.current().spec.public && self.versions().iter().any(|version| version.spec.public)
-            || self.has_closed_access()
+        let current = &self.current().spec;
+        let was_more_public = |version: &Version| {
+            let paths = &version.spec.traffic.public_paths;
+            version.spec.public || paths.0.iter().any(|path| !current.traffic.public_paths.covers(path))
+        };
+        !current.public && self.versions().iter().any(was_more_public) || self.has_closed_access()
     }
 
     pub(crate) fn has_closed_access(&self) -> bool {
-        self.versions()
-            .iter()
-            .any(|version| self.has_closed(version) && Invoker::Signed.passes(None, &version.spec))
+        let is_open =
+            |spec: &Spec| spec.public || spec.webhook.is_some() || !spec.traffic.public_paths.is_empty();
+        self.versions().iter().any(|version| self.has_closed(version) && is_open(&version.spec))
     }
 
     /// The current list applies to earlier versions too, besides their own.
@@ -147,9 +168,9 @@ impl Function {
         self.current().spec.close_old_versions && version.number != self.current().number
     }
 
-    /// Without a grant, both the function and the version must be open. The setting of the version or alias that the request
-    /// names overrides both.
-    fn is_open_to(&self, invoker: Invoker<'_>, via: Via<'_>, version: &Version) -> bool {
+    /// Without a grant, both the function and the version must be open at the path. The setting of the version or alias that the
+    /// request names overrides both.
+    fn is_open_to(&self, invoker: Invoker<'_>, via: Via<'_>, version: &Version, path: &str) -> bool {
         let setting = |of: Qualifier| self.settings(&of)?.public;
         let own = via.version().and_then(|number| setting(Qualifier::Version(number)));
         let named = match via {
@@ -159,9 +180,9 @@ impl Function {
             Via::Alias(alias, _) => setting(Qualifier::Alias(alias.clone())),
             Via::Admitted(number) => self.has_public_qualifier(number).then_some(true),
         };
-        invoker.passes(named, &self.current().spec)
-            && invoker.passes(named.or(own), &version.spec)
-            && (invoker != Invoker::Anonymous || self.webhook_of(version).is_none())
+        invoker.passes(named, &self.current().spec, path)
+            && invoker.passes(named.or(own), &version.spec, path)
+            && (invoker != Invoker::Anonymous || self.webhook_at(version, path).is_none())
     }
 }
 
@@ -173,8 +194,24 @@ impl<'a> Invoker<'a> {
         }
     }
 
-    fn passes(self, public: Option<bool>, spec: &Spec) -> bool {
-        public.unwrap_or(spec.public) || self == Invoker::Signed && spec.webhook.is_some()
+    fn passes(self, public: Option<bool>, spec: &Spec, path: &str) -> bool {
+        let is_signed_for = |webhook: &Webhook| webhook.paths.as_ref().is_none_or(|paths| paths.covers(path));
+        public.unwrap_or_else(|| spec.public || spec.has_public_path(path))
+            || self == Invoker::Signed && spec.webhook.as_deref().is_some_and(is_signed_for)
+    }
+}
+
+impl Spec {
+    /// Whether `public_paths` opens a path.
+    pub fn has_public_path(&self, path: &str) -> bool {
+        self.traffic.public_paths.covers(path) && !self.needs_signature(path)
+    }
+
+    /// Whether a request could reach a path of the webhook. A longer public path overrides that.
+    fn needs_signature(&self, path: &str) -> bool {
+        let Some(webhook) = &self.webhook else { return false };
+        let signed = webhook.paths.as_ref().map_or(Some(0), |paths| paths.possible_match(path));
+        signed.is_some() && signed >= self.traffic.public_paths.certain_match(path)
     }
 }
 

@@ -24,9 +24,9 @@ pub struct Route {
 
 printed!(Route; shown: host, path, alias);
 
-/// Lets a service that signs its requests invoke the function without an API key. Every request without a key then
-/// needs a valid signature, even if the function is `public`; any other returns 401 and starts no instance. A signed
-/// timestamp may be at most five minutes old. The owner pays.
+/// Lets a service that signs its requests invoke the function without an API key. On its `paths`, every request without
+/// a key then needs a valid signature, even if the function is `public`; any other returns 401 and starts no instance. A
+/// signed timestamp may be at most five minutes old. The owner pays.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -36,9 +36,13 @@ pub struct Webhook {
     /// The name of the owner's secret that holds the signing key. During a rotation it may hold several keys, one per
     /// line.
     pub secret: String,
+    /// The paths that the service requests, each with everything below it: 1 to 64. On other paths, a signature is neither
+    /// needed nor accepted. If absent, every path except those in `public_paths`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paths: Option<Vec<String>>,
 }
 
-printed!(Webhook; shown: scheme, secret);
+printed!(Webhook; shown: scheme, secret, paths);
 
 /// How a service signs its requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

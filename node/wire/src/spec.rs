@@ -89,6 +89,9 @@ pub struct FunctionSpec {
     /// Whether anyone may invoke the function without an API key. The owner pays for these requests.
     #[serde(default)]
     pub public: bool,
+    /// The paths on which the function is `public`, at most 64: `/health` also opens `/health/db`, but not `/healthz`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub public_paths: Vec<String>,
     /// Whether invoking an earlier version by its number needs a grant, even if that version was `public` or had a `webhook`.
     /// Aliases are not affected, nor are versions whose own settings make them public. A rollback keeps this on. `muster new`
     /// and `muster up` write it for new projects.
@@ -244,7 +247,7 @@ printed! {
         calls, retry, on_success, on_failure, schedules, events, rate, webhook, background, routes, container,
         labels, serve_without_quorum, services, egress, placement, disk_mb, body_max_bytes, startup_probe,
         reuse_connections, affinity, anonymous_in_flight, anonymous_requests_per_second, sends_events_to,
-        secret_env, release_timeout_ms, allowed_paths, stream_idle_ms,
+        secret_env, release_timeout_ms, allowed_paths, stream_idle_ms, public_paths,
         close_old_versions, worker_of, connector, cancel_on_disconnect, compress, units, volumes, workers, stop_grace_ms, commit;
     hidden: command, env, annotations, release
 }
@@ -259,6 +262,11 @@ impl Default for FunctionSpec {
 impl FunctionSpec {
     pub fn is_worker(&self) -> bool {
         self.protocol == Protocol::None
+    }
+
+    /// Whether callers need neither a key nor a signature, except on `webhook.paths`.
+    pub fn is_open(&self) -> bool {
+        self.public && self.webhook.as_ref().is_none_or(|webhook| webhook.paths.is_some())
     }
 
     pub fn has_local_volumes(&self) -> bool {

@@ -81,7 +81,8 @@ fn unchecked_from_api(spec: wire::FunctionSpec) -> Result<Spec, InvalidSpec> {
     let webhook = spec.webhook.map(|webhook| {
         let secret = webhook.secret.parse();
         let secret = secret.map_err(|error: InvalidId| invalid("webhook.secret", &error.to_string()))?;
-        Ok(Box::new(functions::Webhook { scheme: scheme_from_api(webhook.scheme), secret }))
+        let paths = webhook.paths.map(functions::PathPrefixes);
+        Ok(Box::new(functions::Webhook { scheme: scheme_from_api(webhook.scheme), secret, paths }))
     });
     let target = spec.scaling.target_utilization;
     if !(0.001..=1.0).contains(&target) {
@@ -202,6 +203,7 @@ fn traffic_from_api(spec: &wire::FunctionSpec) -> Result<Traffic, InvalidSpec> {
         compress: spec.compress,
         stream_idle: spec.stream_idle_ms.map(Millis),
         allowed_paths: spec.allowed_paths.clone().map(functions::PathPrefixes),
+        public_paths: functions::PathPrefixes(spec.public_paths.clone()),
         units: units.map_err(|error| InvalidSpec { field: "units".into(), problem: error.to_string() })?,
         reuse_connections: spec.reuse_connections.map(|reuse| match reuse {
             wire::ReuseConnections::Auto => ReuseConnections::Auto,
@@ -366,6 +368,7 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         compress,
         allowed_paths,
         stream_idle,
+        public_paths,
     } = *traffic;
     let functions::App { secret_env, release, release_timeout, purpose, workers, stop_grace, commit } = *app;
     let workers = workers.into_iter().map(|(key, worker)| {
@@ -466,6 +469,7 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         cancel_on_disconnect,
         compress,
         allowed_paths: allowed_paths.map(|paths| paths.0),
+        public_paths: public_paths.0,
         units: units.iter().map(ToString::to_string).collect(),
         volumes: volumes.into_iter().map(volume_to_api).collect(),
     }
@@ -493,14 +497,14 @@ fn scaling_to_api(policy: ScalingPolicy) -> wire::Scaling {
     }
 }
 
-fn webhook_to_api(functions::Webhook { scheme, secret }: functions::Webhook) -> wire::Webhook {
+fn webhook_to_api(functions::Webhook { scheme, secret, paths }: functions::Webhook) -> wire::Webhook {
     let scheme = match scheme {
         functions::Scheme::GitHub => wire::WebhookScheme::GitHub,
         functions::Scheme::Stripe => wire::WebhookScheme::Stripe,
         functions::Scheme::Slack => wire::WebhookScheme::Slack,
         functions::Scheme::Standard => wire::WebhookScheme::Standard,
     };
-    wire::Webhook { scheme, secret: secret.to_string() }
+    wire::Webhook { scheme, secret: secret.to_string(), paths: paths.map(|paths| paths.0) }
 }
 
 fn schedule_from_api(schedule: wire::Schedule) -> Result<Schedule, InvalidSpec> {

@@ -125,6 +125,7 @@ impl Plan {
             ("events", !take(&mut spec.background.events).is_empty()),
             ("webhook", spec.webhook.take().is_some()),
             ("public", take(&mut spec.public)),
+            ("public_paths", !take(&mut spec.traffic.public_paths).is_empty()),
         ] {
             if was_set {
                 self.report.omitted.push(format!("`{key}`, because it is a copy"));
@@ -156,6 +157,12 @@ impl Plan {
             if !present.public && take(&mut spec.public) {
                 self.report.omitted.push(format!("`public`, because `{name}` is private now"));
             }
+            let is_closed = |path: &String| !(present.public || present.has_public_path(path));
+            let (closed, open) =
+                take(&mut spec.traffic.public_paths.0).into_iter().partition::<Vec<_>, _>(is_closed);
+            spec.traffic.public_paths.0 = open;
+            let note = |path: &String| format!("`{path}` in `public_paths`, because it is private now");
+            self.report.omitted.extend(closed.iter().map(note));
         }
         for route in saved_routes {
             let is_same = |known: &Route| known.host == route.host && known.prefix == route.prefix;

@@ -141,6 +141,7 @@ impl Spec {
         check(self.background.on_failure.is_none(), "on_failure", problem)?;
         check(self.traffic.units.is_empty(), "units", problem)?;
         check(self.traffic.allowed_paths.is_none(), "allowed_paths", problem)?;
+        check(self.traffic.public_paths.is_empty(), "public_paths", problem)?;
         check(self.payer == Payer::Owner, "payer", problem)
     }
 }

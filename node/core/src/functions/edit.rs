@@ -51,6 +51,7 @@ impl Function {
             .chain([&Qualifier::Function])
             .any(|qualifier| is_public(before, qualifier) && !is_public(self, qualifier))
             || self.has_closed_access()
+            || !before.current().spec.traffic.public_paths.is_empty()
     }
 
     fn settings_weight(&self) -> u64 {

@@ -7,19 +7,42 @@ use super::{InvalidSpec, check, within};
 
 /// Paths in one list. A request is compared with each of them.
 const PATHS_MAX: u64 = 64;
+/// What ends a segment for some server.
+const SEPARATORS: [char; 6] = ['/', '\\', ';', '?', '#', ' '];
 
 /// Paths as they were written, such as `/v1/models`. They match whole segments.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PathPrefixes(pub Vec<String>);
 
 impl PathPrefixes {
     /// Whether a request's path, without its query, is in the list however a server decodes it. Servers get the path
     /// unchanged and normalize it differently, so the prefix must be spelled as listed, and the rest must not lead out of it.
     pub fn covers(&self, path: &str) -> bool {
-        self.0.iter().map(|prefix| without_last_slash(prefix)).any(|prefix| {
-            let is_below = |rest: &str| rest.is_empty() || rest.starts_with('/') && stays_below(rest);
-            prefix.is_empty() || path.strip_prefix(prefix).is_some_and(is_below)
-        })
+        self.certain_match(path).is_some()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The length of the longest prefix that [covers](Self::covers) a path. For lists that open paths.
+    pub(crate) fn certain_match(&self, path: &str) -> Option<usize> {
+        let is_below = |rest: &str| rest.is_empty() || rest.starts_with('/') && decoded(rest).is_some();
+        let covers = |prefix: &str| prefix.is_empty() || path.strip_prefix(prefix).is_some_and(is_below);
+        self.prefixes().filter(|prefix| covers(prefix)).map(str::len).max()
+    }
+
+    /// The length of the longest prefix below which some server could find a path. For lists that guard paths.
+    pub(crate) fn possible_match(&self, path: &str) -> Option<usize> {
+        // Some letters outside ASCII, such as the Kelvin sign, match ASCII letters when case is ignored.
+        let folded = decoded(path).map(|path| path.to_lowercase().to_uppercase());
+        let may_match = |prefix: &str| folded.as_deref().is_none_or(|path| may_lead_to(path, prefix));
+        self.prefixes().filter(|prefix| may_match(prefix)).map(str::len).max()
+    }
+
+    /// Without a final slash, so `/` is the empty string.
+    pub(super) fn prefixes(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|prefix| without_last_slash(prefix))
     }
 
     pub(super) fn validate(&self, field: &str) -> Result<(), InvalidSpec> {
@@ -42,15 +65,31 @@ fn without_last_slash(path: &str) -> &str {
     path.strip_suffix('/').unwrap_or(path)
 }
 
-/// Whether no server could find a `..` segment in this end of a path.
-fn stays_below(rest: &str) -> bool {
+/// Whether a decoded path begins with `prefix` in some reading. Routers may ignore case, and Rails takes `/a.json` for `/a`.
+fn may_lead_to(path: &str, prefix: &str) -> bool {
+    // Servers drop different parts of other paths: `;a`, `.`, empty segments, or `//a` as a host name.
+    let is_regular = !(path.contains(&SEPARATORS[1..]) || path.contains("//") || path.contains("/./"));
+    let mut pieces = path.split(SEPARATORS).skip(1);
+    prefix.split('/').skip(1).all(|segment| {
+        let is_same = |piece: &str| {
+            piece.split_at_checked(segment.len()).is_some_and(|(name, suffix)| {
+                name.eq_ignore_ascii_case(segment) && (suffix.is_empty() || suffix.starts_with('.'))
+            })
+        };
+        if is_regular { pieces.next().is_some_and(is_same) } else { pieces.any(is_same) }
+    })
+}
+
+/// `None` if some server could find a `..` segment in the path.
+fn decoded(path: &str) -> Option<String> {
     // Some decoders take overlong UTF-8 for a dot, and some drop control characters.
-    let Ok(decoded) = String::from_utf8(percent_decoded(rest.as_bytes())) else { return false };
+    let decoded = String::from_utf8(percent_decoded(path.as_bytes())).ok()?;
     let is_escape =
         |after: &str| after.starts_with(|next: char| next.is_ascii_hexdigit() || "uU".contains(next));
     let is_encoded_twice = decoded.split('%').skip(1).any(is_escape);
-    let has_parent = decoded.split(['/', '\\', ';', '?', '#', ' ']).any(|piece| piece == "..");
-    !(has_parent || is_encoded_twice || decoded.contains(char::is_control))
+    let has_parent = decoded.split(SEPARATORS).any(|piece| piece == "..");
+    let may_lead_out = has_parent || is_encoded_twice || decoded.contains(char::is_control);
+    (!may_lead_out).then_some(decoded)
 }
 
 /// A `%` without two hexadecimal digits stays.
@@ -125,6 +164,36 @@ mod tests {
         ] {
             assert!(!list(&["/a"]).covers(path), "{path}");
         }
+    }
+
+    #[test]
+    fn every_spelling_may_lead_to_a_guarded_path() {
+        let guarded = list(&["/hooks/git"]);
+        for path in [
+            "/hooks/git",
+            "/hooks/git/a",
+            "/HOOKS/Git",
+            "/hoo%E2%84%AAs/git",
+            "/%68ooks%2Fgit",
+            "/%2568ooks/git",
+            "//hooks//git",
+            "//host/hooks/git",
+            "/./hooks/./git",
+            "/a/../hooks/git",
+            "/hooks\\git",
+            "/hooks;a%2Fb/git;c",
+            "/hooks/git%20",
+            "/hooks/git%3Fa",
+            "/hooks/git%00",
+            "/hooks/git.json",
+        ] {
+            assert!(guarded.possible_match(path).is_some(), "{path}");
+        }
+        for path in ["", "/", "/hooks", "/hooks/gitlab", "/docs/hooks/git", "/a//b;c", "/caf%C3%A9%20100%25"]
+        {
+            assert_eq!(guarded.possible_match(path), None, "{path}");
+        }
+        assert_eq!(list(&["/"]).possible_match(""), Some(0));
     }
 
     #[test]

@@ -372,6 +372,7 @@ impl Spec {
         self.validate_container()?;
         self.hosting.validate()?;
         self.traffic.validate()?;
+        self.webhook.iter().try_for_each(|webhook| webhook.validate(&self.traffic.public_paths))?;
         self.validate_app()?;
         self.validate_volumes()?;
         within("labels", self.labels.len() as u64, 0, LABELS_MAX as u64)?;
@@ -507,6 +508,7 @@ impl Spec {
             .chain(labels)
             .chain(self.hosting.texts())
             .chain(self.traffic.texts())
+            .chain(self.webhook.iter().flat_map(|webhook| &webhook.paths).flat_map(|paths| &paths.0))
             .chain(self.app.texts())
     }
 

@@ -57,6 +57,9 @@ pub struct Traffic {
     /// The longest pause of a response that has begun. `None`: the function's timeout covers the whole response.
     #[serde(with = "Since::<19>")]
     pub stream_idle: Option<Millis>,
+    /// Where the function counts as public.
+    #[serde(with = "Since::<19>")]
+    pub public_paths: PathPrefixes,
 }
 
 /// Whether a connection to an instance is used again after a body or an anonymous request.
@@ -80,6 +83,7 @@ impl Traffic {
     pub(super) fn validate(&self) -> Result<(), InvalidSpec> {
         self.affinity.iter().try_for_each(Affinity::validate)?;
         self.allowed_paths.iter().try_for_each(|paths| paths.validate("allowed_paths"))?;
+        self.public_paths.validate("public_paths")?;
         within("stream_idle_ms", self.stream_idle.map_or(1, |idle| idle.0), 1, TIMEOUT_MAX.0)?;
         within("units", self.units.len() as u64, 0, UNITS_MAX as u64)?;
         within("anonymous_in_flight", self.anonymous_in_flight.unwrap_or(1).into(), 1, ANONYMOUS_MAX)?;
@@ -89,7 +93,7 @@ impl Traffic {
 
     pub(super) fn texts(&self) -> impl Iterator<Item = &String> {
         let names = self.affinity.iter().map(|(Affinity::Header(name) | Affinity::Cookie(name))| name);
-        names.chain(self.allowed_paths.iter().flat_map(|paths| &paths.0))
+        names.chain(self.allowed_paths.iter().flat_map(|paths| &paths.0)).chain(&self.public_paths.0)
     }
 }
 

@@ -180,7 +180,10 @@ impl ClusterState {
             return refused("services", added);
         }
         if let Some(webhook) = spec.webhook.as_ref()
-            && spec.webhook != current.webhook
+            && current
+                .webhook
+                .as_ref()
+                .is_none_or(|old| old.scheme != webhook.scheme || old.secret != webhook.secret)
         {
             return refused("webhook", webhook.secret.as_str());
         }

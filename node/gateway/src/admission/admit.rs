@@ -36,7 +36,7 @@ const SERVICE_WORKER: HeaderName = HeaderName::from_static("service-worker");
 
 /// An admitted request.
 pub(crate) struct AdmittedRequest {
-    /// It is checked again after the request was queued. `None` for an anonymous caller of a public function.
+    /// It is checked again after the request was queued. `None` for an anonymous caller of a public function or path.
     pub(crate) credential: Option<Credential<'static>>,
     /// The account that the request is billed to: the caller's, or the function's owner if the caller is anonymous.
     pub(crate) account: AccountName,
@@ -89,12 +89,13 @@ pub(crate) fn admit(
     let found = FunctionName::new(name).ok().zip(state.functions.get(name));
     let (function, known) = found.ok_or_else(|| refused(missing(caller, name)))?;
     let alias = qualifier.and_then(|qualifier| known.aliases().get_key_value(qualifier));
+    let path = called_path(head.uri.path());
     let check = |version: Option<u64>| {
         let called = version.and_then(|number| known.version(number)).unwrap_or(known.current());
-        let invoker = invoker(caller, known.webhook_of(called).is_some());
+        let invoker = invoker(caller, known.webhook_at(called, path).is_some());
         let via = Via::new(alias.map(|(name, _)| name), version);
         // An event can name any path, whichever it is sent to.
-        let path = if is_lambda_event(head, &called.spec) { "/" } else { called_path(head.uri.path()) };
+        let path = if caller.is_some() && is_lambda_event(head, &called.spec) { "/" } else { path };
         state
             .access(invoker, &function, known, via, Some(path))
             .map_err(|why| denied(state, invoker, &function, why))
@@ -144,7 +145,7 @@ pub(crate) fn admit(
             Refusal::of_action(caller, role_of(state, caller), Action::Invoke, Some(&callee.function));
         return Err(InvocationError::not_started(ErrorKind::Forbidden, detail).with_cause(cause));
     }
-    let webhook = known.webhook_of(called.version);
+    let webhook = known.webhook_at(called.version, path);
     if let Some(webhook) = webhook
         && caller.is_none()
         && !is_signed(webhook.scheme, &head.headers)

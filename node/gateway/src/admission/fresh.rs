@@ -5,9 +5,12 @@ use std::sync::Arc;
 
 use http::request::Parts;
 use muster_api::ErrorCode;
+use muster_core::accounts::Action;
+use muster_core::ids::FunctionName;
+use muster_core::units::Timestamp;
 use muster_core::{ClusterState, mutant};
 
-use super::admit::{AdmittedRequest, PermissionCheck, admit};
+use super::admit::{AdmittedRequest, PermissionCheck, admit, called_name, called_path};
 use super::credential::Credential;
 use super::lease::Needs;
 use super::visits::visit_of;
@@ -33,7 +36,8 @@ pub(crate) async fn admit_fresh(
         let with = |credential: Option<&Credential<'_>>| {
             admit(state, now, head, credential, &gateway.config, address, &gateway.alias_calls)
         };
-        let mut admitted = match with(credential) {
+        let visitor = if credential.is_none() { visitor_of_public_path(state, now, head) } else { None };
+        let mut admitted = match with(credential.or(visitor.as_ref())) {
             // Only then, so that a public app neither learns who its visitors are nor bills them.
             Err(error) if credential.is_none() && error.code() == ErrorCode::NoKey => {
                 with(Some(&Credential::Visit(visit_of(state, now, head).ok_or(error)?)))
@@ -58,6 +62,18 @@ pub(crate) async fn admit_fresh(
         }
         decided => decided,
     }
+}
+
+/// A person who is signed in to a private app is known to it on its public paths too.
+fn visitor_of_public_path(state: &ClusterState, now: Timestamp, head: &Parts) -> Option<Credential<'static>> {
+    let name = called_name(head.uri.path());
+    let spec = &state.functions.get(name)?.current().spec;
+    if spec.public || !spec.has_public_path(called_path(head.uri.path())) {
+        return None;
+    }
+    let visit = visit_of(state, now, head)?;
+    let may_invoke = state.allows(state.visitor(visit, now)?, Action::Invoke, &FunctionName::new(name).ok()?);
+    may_invoke.then_some(Credential::Visit(visit))
 }
 
 /// The state that decides what the holder of a key may do.

@@ -98,12 +98,7 @@ impl KeptDecisions {
         let is_settled = state.functions.called(callee).is_some_and(|called| {
             called.health.consecutive_failures == 0
                 && called.version.release.has_passed()
-                && called.function.webhook_of(called.version).is_none()
-                && called
-                    .function
-                    .versions()
-                    .iter()
-                    .all(|version| version.spec.traffic.allowed_paths.is_none())
+                && called.function.admits_all_paths_alike(called.version)
         });
         if admitted.alias.is_some()
             || !is_plain(spec)

@@ -148,7 +148,7 @@ async fn invoke(gateway: Arc<Gateway>, request: Request<Incoming>, caller: Calle
         && let Some(spec) = &spec
     {
         let began = Instant::now();
-        taken = wait_for_slot(&gateway, pool, spec, &mut attempt, key).await.map(|slot| {
+        taken = wait_for_slot(&gateway, pool, spec, &mut attempt, key, target.path()).await.map(|slot| {
             let flight = pool.track_promised(&slot);
             (slot, Some(flight))
         });

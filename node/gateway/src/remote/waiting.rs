@@ -24,6 +24,7 @@ pub(super) async fn wait_for_slot(
     spec: &Spec,
     attempt: &mut Attempt<'_>,
     key: KeyId,
+    path: &str,
 ) -> Option<SlotGuard> {
     let began = Instant::now();
     let function = &pool.callee.function;
@@ -46,7 +47,7 @@ pub(super) async fn wait_for_slot(
     let state = has_lease().then(|| gateway.control.state())?;
     let caller = attempt.billing.caller();
     let is_permitted = caller.is_none_or(|account| is_valid(&state, account, key, gateway.control.now()))
-        && permitted(&state, caller, &pool.callee, None).is_ok()
+        && permitted(&state, caller, &pool.callee, Some(path)).is_ok()
         && (Arc::ptr_eq(&state, &before) || state.owner_of(function) == before.owner_of(function));
     is_permitted.then_some(slot)
 }

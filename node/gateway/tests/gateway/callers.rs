@@ -105,7 +105,7 @@ async fn services_without_a_key_need_a_valid_signature() {
         part: secrets::Sealed([1].into()),
     })]);
     for (name, public) in [("hook", false), ("open", true), ("asleep", false)] {
-        let webhook = Webhook { scheme: Scheme::GitHub, secret: secret.clone() };
+        let webhook = Webhook { scheme: Scheme::GitHub, secret: secret.clone(), paths: None };
         cluster.deploy(name, |spec| (spec.webhook, spec.public) = (Some(Box::new(webhook)), public));
     }
     cluster.run(0, "hook", function.addr);

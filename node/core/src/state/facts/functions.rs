@@ -179,6 +179,8 @@ fn spec_text(spec: &Spec) -> String {
     }
     if spec.public {
         text.push_str(", public");
+    } else if !spec.traffic.public_paths.is_empty() {
+        text.push_str(", with public paths");
     }
     if spec.serve_without_quorum {
         text.push_str(", serves without a quorum");
