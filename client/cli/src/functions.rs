@@ -217,6 +217,8 @@ fn details(function: &Function) -> String {
         ("Queue", format!("up to {} requests per node, {wait}", spec.queue.max_waiting)),
         ("Payer", payer.to_owned()),
         ("Callers", callers.to_owned()),
+        ("Public paths", spec.public_paths.join(", ")),
+        ("Webhook paths", only(spec.webhook.as_ref().and_then(|webhook| webhook.paths.as_deref()))),
         ("Allowed paths", only(spec.allowed_paths.as_deref())),
         ("Anonymous", anonymous.into_iter().flatten().collect::<Vec<_>>().join(", ")),
         ("Affinity", affinity),

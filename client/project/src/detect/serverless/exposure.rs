@@ -41,7 +41,7 @@ pub(crate) fn exposure_warning(dir: &Path, spec: &FunctionSpec) -> Option<String
 }
 
 fn exposure(dir: &Path, spec: &FunctionSpec) -> Option<String> {
-    if !spec.public || spec.webhook.is_some() {
+    if !spec.is_open() {
         return None;
     }
     let mut scripts: Vec<_> = SCRIPTS.split(' ').filter(|script| dir.join(script).is_file()).collect();

@@ -178,11 +178,12 @@ fn a_file_that_drops_a_worker_or_opens_old_versions_says_so() {
     let plain = "name = 'a'\ncommand = ['sleep', '600']\n";
     live.write(
         "d/a.toml",
-        &format!("{plain}close_old_versions = true\nallowed_paths = []\nstop_grace_ms = 0\nworkers.w = ['sleep', '600']\n"),
+        &format!("{plain}close_old_versions = true\nallowed_paths = []\npublic_paths = ['/up']\nstop_grace_ms = 0\nworkers.w = ['sleep', '600']\n"),
     );
     live.ok("deploy d/a.toml");
     live.ok("apply d");
     assert_eq!(live.json("functions a-w")["spec"]["worker_of"], "a");
+    assert!(live.ok("functions a").lines().any(|line| line.contains("Public paths") && line.contains("/up")));
     assert!(!live.ok("apply d").contains('!') && !live.run("deploy d/a.toml").stderr.contains("resets"));
     live.write("d/a.toml", plain);
     let warnings = live.run("deploy d/a.toml").stderr;
