@@ -1,4 +1,4 @@
-//! Who may invoke which version: each kind of caller, with each kind of version, in each way to invoke.
+//! Who may invoke which version and path: each kind of caller, with each kind of version, in each way to invoke.
 
 use futures_util::future::join_all;
 use http::Method;
@@ -107,6 +107,47 @@ async fn only_managers_reach_what_is_not_in_allowed_paths() {
                 }
             }
         }
+    }
+}
+
+#[test]
+async fn a_public_path_opens_nothing_else() {
+    use {Caller::*, Way::*};
+    let cluster = SharedCluster::join().await.unwrap();
+    let scene = &Scene::new(&cluster).await;
+    let secret = cluster.name("hook");
+    cluster.client().set_secret(secret, "shared").await.unwrap();
+    let mut app = scene.routed(false);
+    app.set_setting("public_paths", json!(["/open"])).unwrap();
+    app.set_setting("webhook", json!({ "scheme": "github", "secret": secret, "paths": ["/open/hook"] }))
+        .unwrap();
+    cluster.client().put_full_function(scene.function, &app).await.unwrap();
+    cluster.await_applied().await.unwrap();
+    let rests = ["/open/a", "/opened", "/open/..%2Fa", "/open/hook", ""];
+    for (version, was_public) in [("", true), (":to-public", true), (":1", false), (":closed", false)] {
+        let checks = [Direct, OpenFaas, Idempotent, Domain, Async, Lambda].map(|way| async move {
+            for caller in [Anonymous, Stranger, Instance, Grantee] {
+                for (stage, rest) in rests.into_iter().enumerate() {
+                    if way == Lambda && !rest.is_empty() {
+                        continue;
+                    }
+                    let Some(status) = scene.status_at(rest, caller, version, way, stage).await else {
+                        continue;
+                    };
+                    let is_open = was_public && rest == "/open/a";
+                    let wanted = match (caller, way) {
+                        (Anonymous, Async) => 401,
+                        (Anonymous, Lambda) => 403,
+                        (Anonymous, _) if !is_open => 401,
+                        (Stranger | Instance, _) if !is_open => 403,
+                        (_, Async) => 202,
+                        _ => 200,
+                    };
+                    assert_eq!(status, wanted, "{caller:?} requests `{version}{rest}`, {way:?}");
+                }
+            }
+        });
+        join_all(checks).await;
     }
 }
 

@@ -19,6 +19,7 @@ mod host_queue;
 mod kept_decisions;
 mod leaving;
 mod limits;
+mod paths;
 mod pausing;
 mod protocols;
 mod queueing;

@@ -59,6 +59,7 @@ const MARKERS: &[(&str, &[&str])] = &[
             "viewer as shop",
         ],
     ),
+    ("mark-page", &["developer", "root"]),
     ("mark-notification", &[]),
     ("mark-secret", &[]),
 ];
@@ -91,6 +92,21 @@ const UNDESCRIBED: [&str; 13] = [
     "/v1/instances?all=true",
     "/v1/series?function=f",
 ];
+/// Names the caller at `/up`, and has a marker on every other path.
+const STAFF_APP: &str = r#"
+import http.server, os, socketserver
+class Page(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        text = self.headers.get("muster-account", "nobody") if self.path == "/up" else "mark-" + "page"
+        self.send_response(200)
+        self.send_header("content-length", len(text))
+        self.end_headers()
+        self.wfile.write(text.encode())
+class Server(socketserver.ThreadingTCPServer):
+    allow_reuse_address = True
+    request_queue_size = 64
+Server((os.environ.get("MUSTER_BIND_ADDRESS", "127.0.0.1"), int(os.environ["PORT"])), Page).serve_forever()
+"#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn private_text_reaches_only_its_readers() {
@@ -132,7 +148,7 @@ async fn private_text_reaches_only_its_readers() {
     let hold = NamedTempFile::new().unwrap();
     plant(&site, &hold).await;
     // The cookie of a visit, even an admin's, opens neither the API nor the dashboard.
-    site.keys.insert(VISITOR, visit(&site).await);
+    site.keys.insert(VISITOR, visit(&site, "f.localhost").await);
     let invocations = crash(&site, hold).await;
 
     read_pages(&site).await;
@@ -140,6 +156,7 @@ async fn private_text_reaches_only_its_readers() {
     for path in UNDESCRIBED {
         assert!(site.read_by_all(path).await.is_some(), "nobody can read {path}");
     }
+    read_paths(&site).await;
 
     // An operator sees the history of a deleted function, and now manages its name.
     site.change("shop", "DELETE", "/v1/functions/f?force=true", Value::Null).await;
@@ -156,16 +173,17 @@ async fn private_text_reaches_only_its_readers() {
     }
 }
 
-/// The token that the host of `f` gives the browser of `root`.
-async fn visit(site: &Site) -> String {
+/// The token that the host of an app gives the browser of `root`.
+async fn visit(site: &Site, host: &str) -> String {
     let secret = "00".repeat(32);
-    let begin = json!({"host": "f.localhost", "path": "/", "challenge": blake3::hash(secret.as_bytes()).to_hex().as_str()});
+    let begin =
+        json!({"host": host, "path": "/", "challenge": blake3::hash(secret.as_bytes()).to_hex().as_str()});
     let begun = site.change("root", "POST", "/v1/visits", begin).await;
     let http =
         reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none()).build().unwrap();
     let back = http.get(format!("http://{}{}", site.address, begun["location"].as_str().unwrap()));
     let response = back
-        .header("host", "f.localhost")
+        .header("host", host)
         .header("cookie", format!("muster_app_sign_in={secret}"))
         .send()
         .await
@@ -275,6 +293,31 @@ async fn read_routes(site: &Site, invocations: &[String]) {
             let (status, text) = site.send(reader, site.request(reader, "POST", path).json(&body)).await;
             assert!(reader != "sender" || status == 200, "{path}: {text}");
         }
+    }
+}
+
+/// Everyone asks an app with a public path and a webhook for its other pages, in each spelling.
+async fn read_paths(site: &Site) {
+    site.change("developer", "PUT", "/v1/secrets/hook", json!("shared")).await;
+    let spec = json!({
+        "command": ["python3", "-c", STAFF_APP],
+        "concurrency": 32,
+        "public_paths": ["/up"],
+        "webhook": {"scheme": "github", "secret": "hook", "paths": ["/hook"]},
+    });
+    site.change("developer", "PUT", "/v1/functions/staff", spec).await;
+    for path in
+        ["", "/up", "/upload", "/hook", "/up/..%2Fa", "/up/%252e%252e/a", "/up/..%5Chook", "/up/..;/a"]
+    {
+        assert!(
+            site.read_by_all(&format!("/function/staff{path}")).await.is_some(),
+            "nobody can read {path}"
+        );
+    }
+    let cookie = format!("muster_app={}", visit(site, "staff.localhost").await);
+    for (name, value, caller) in [("muster-account", "root", "nobody"), ("cookie", cookie.as_str(), "root")] {
+        let request = site.request("anonymous", "GET", "/up").header("host", "staff.localhost");
+        assert_eq!(site.send("anonymous", request.header(name, value)).await, (200, caller.to_owned()));
     }
 }
 
