@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use muster_client::Client;
-use muster_wire::{FunctionSpec, Protocol};
+use muster_wire::Protocol;
 
 use super::DeployedFunction;
 use crate::context::Context;
@@ -42,7 +42,14 @@ pub(super) async fn announce(client: &Client, deployed: &DeployedFunction) {
             "  links that begin with / leave the app there: it needs a route, or `http.apps_domain` on the nodes",
         );
     }
-    if spec.webhook.is_some() {
+    if !spec.public_paths.is_empty() {
+        note(&format!("  anyone can request {}", spec.public_paths.join(", ")));
+    }
+    let signed_paths = spec.webhook.as_ref().and_then(|webhook| webhook.paths.as_ref());
+    if let Some(paths) = signed_paths {
+        note(&format!("  requests for {} need the webhook's signature or an API key", paths.join(", ")));
+    }
+    if spec.webhook.is_some() && signed_paths.is_none() {
         note("  requests need the webhook's signature or an API key");
     } else if !spec.public && (app_url.is_some() || !spec.routes.is_empty()) {
         note(
@@ -66,18 +73,14 @@ pub(super) fn how_to_call(context: &Context, deployed: &DeployedFunction) -> Str
         .map(|file| format!(" --cacert {}", quoted(file)))
         .unwrap_or_default();
     if let Some(page) = app_url.as_ref()
-        && is_open(spec)
+        && spec.is_open()
         && spec.protocol == Protocol::Http
     {
         return format!("curl {}{ca}", quoted(page));
     }
     let invoke = context.access.muster(&format!("invoke {name} -d Ada"));
-    let key = if is_open(spec) { String::new() } else { format!(" {}", context.access.curl_key()) };
+    let key = if spec.is_open() { String::new() } else { format!(" {}", context.access.curl_key()) };
     format!("{invoke}\ncurl {} -d Ada{key}{ca}", quoted(url))
-}
-
-fn is_open(spec: &FunctionSpec) -> bool {
-    spec.public && spec.webhook.is_none()
 }
 
 /// Waits for a host's first certificate, if the cluster orders one. Returns why there is none.
