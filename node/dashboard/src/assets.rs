@@ -25,6 +25,7 @@ const FILES: &[(&str, &str)] = files!(
     "dashboard.js",
     "dom.js",
     "forms.js",
+    "fragment.js",
     "icon.svg",
     "log.js",
     "plot.js",

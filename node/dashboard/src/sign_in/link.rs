@@ -11,8 +11,10 @@ use url::form_urlencoded::byte_serialize;
 use super::PATH;
 
 const HOME: &str = "/ui/";
-/// A link must fit into a cookie.
-const BYTES_MAX: usize = 2000;
+/// A link must fit into the cookies of a [pending](super::pending) sign-in.
+const BYTES_MAX: usize = 16_500;
+/// nginx returns 502 for a response with more than 4 KiB of headers, and one of them has the link in Base64.
+const PROXIED_BYTES_MAX: usize = 2300;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -39,6 +41,12 @@ impl Link {
         let is_own = path.starts_with(HOME) && path.bytes().all(is_plain) && !path.starts_with("/ui/sign");
         let fits = next.len() <= BYTES_MAX && next.bytes().all(|byte| byte.is_ascii_graphic());
         if is_own && fits { next } else { HOME }
+    }
+
+    /// The bytes that a fragment may add.
+    pub(super) fn room(&self, has_proxy: bool) -> usize {
+        let bytes_max = if has_proxy { PROXIED_BYTES_MAX } else { BYTES_MAX };
+        bytes_max.saturating_sub(self.path().len())
     }
 
     /// The address of a step of the sign-in that keeps this link.

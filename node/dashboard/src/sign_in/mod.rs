@@ -2,6 +2,7 @@
 
 mod link;
 mod local_sessions;
+mod pending;
 mod provider;
 pub(crate) mod visit;
 
@@ -12,7 +13,7 @@ use axum::{Extension, Router};
 use data_encoding::BASE64URL_NOPAD;
 use http::header::SET_COOKIE;
 use http::{Extensions, HeaderMap, HeaderName, Method, StatusCode};
-use maud::html;
+use maud::{Markup, html};
 use muster_api::{Cluster, CreatedSession};
 use muster_in_process::handler::{get, post};
 use serde::Deserialize;
@@ -20,13 +21,16 @@ use serde::Deserialize;
 use self::link::Link;
 pub(crate) use self::link::remember_link;
 pub(crate) use self::local_sessions::LocalSessions;
+use crate::assets;
 use crate::failure::Failure;
+use crate::forms::inline;
 use crate::frame::frame;
 use crate::state::Dashboard;
 use crate::status::public_banner;
 use crate::visitor::{ACTING_COOKIE, SESSION_COOKIE, VerifiedForm, Visitor, cookie, cookie_name, parse};
 
 const PATH: &str = "/ui/sign-in";
+const SIGN_OUT_PATH: &str = "/ui/sign-out";
 const SESSION_S: u32 = 12 * 3600;
 
 /// In the extensions of a page whose form leads on to an app.
@@ -38,7 +42,7 @@ pub(crate) fn routes() -> Router<Dashboard> {
         .route(PATH, get(show).merge(post(with_key)))
         .route("/ui/sign-in/provider", get(provider::at_provider))
         .route("/ui/signed-in", get(provider::from_provider))
-        .route("/ui/sign-out", post(sign_out))
+        .route(SIGN_OUT_PATH, get(offer_sign_out).merge(post(sign_out)))
         .route(crate::teams::ACT_AS, post(act_as))
 }
 
@@ -47,7 +51,9 @@ async fn show(
     extensions: Extensions,
     Query(link): Query<Link>,
 ) -> Response {
-    form(&dashboard, extensions, &link, None).await
+    let problem = visit::has_consent(link.path())
+        .then_some("Your session has ended, or this browser does not keep it. The sign-in needs cookies.");
+    form(&dashboard, extensions, &link, problem).await
 }
 
 async fn form(dashboard: &Dashboard, extensions: Extensions, link: &Link, problem: Option<&str>) -> Response {
@@ -56,12 +62,17 @@ async fn form(dashboard: &Dashboard, extensions: Extensions, link: &Link, proble
     let found = provider::provider(dashboard, extensions).await;
     let has_provider = !found.is_err_and(|failure| failure.is(StatusCode::NOT_FOUND));
     let content = html! {
+        (keep_fragment())
         (banner)
         div.sign-in.panel {
             h1 { "Sign in" }
             @if let Some(problem) = problem { p.problem role="alert" { (problem) } }
             @if has_provider {
-                p { a.button href=(link.through("/ui/sign-in/provider")) { "Sign in with your organization" } }
+                p {
+                    a.button href=(link.through("/ui/sign-in/provider")) data-fragment-max=(link.room(dashboard.settings.has_proxy)) {
+                        "Sign in with your organization"
+                    }
+                }
             }
             form method="post" action=(PATH) {
                 input type="hidden" name="next" value=(link.path());
@@ -76,6 +87,11 @@ async fn form(dashboard: &Dashboard, extensions: Extensions, link: &Link, proble
     };
     let leads_to_app = link.path().starts_with(visit::PATH).then_some(Extension(LeadsToApp));
     (leads_to_app, frame("Sign in", None, content)).into_response()
+}
+
+/// It runs before the page is shown, so nobody can leave without the fragment.
+fn keep_fragment() -> Markup {
+    html! { script src=(assets::path("fragment.js")) {} }
 }
 
 #[derive(Deserialize)]
@@ -159,12 +175,41 @@ async fn act_as(
         .into_response())
 }
 
+/// Where the refusal of an app leads. Any site can link here, so it only asks.
+async fn offer_sign_out(
+    visitor: Result<Visitor, Failure>,
+    Query(link): Query<Link>,
+) -> Result<Response, Failure> {
+    match visitor {
+        Err(Failure::SignIn) => Ok(Redirect::to(&link.through(PATH)).into_response()),
+        visitor => Ok(sign_out_page(&visitor?, "Sign out", None, &link).into_response()),
+    }
+}
+
+/// Says who is signed in, and offers to follow `link` as someone else.
+fn sign_out_page(visitor: &Visitor, title: &str, problem: Option<&str>, link: &Link) -> Markup {
+    let person = visitor.caller.person.as_ref().unwrap_or(&visitor.caller.account);
+    let fields = html! { input type="hidden" name="next" value=(link.path()); button.primary { "Sign out" } };
+    let content = html! {
+        (keep_fragment())
+        div.sign-in.panel {
+            h1 { (title) }
+            p { "You are signed in as " strong { (person) } "." }
+            @if let Some(problem) = problem { p #failure { (problem) } }
+            (inline(visitor, SIGN_OUT_PATH, fields))
+            p.quiet { "You can then sign in with another account." }
+        }
+    };
+    frame(title, None, content)
+}
+
 async fn sign_out(
     State(dashboard): State<Dashboard>,
     headers: HeaderMap,
     extensions: Extensions,
-    VerifiedForm { visitor, .. }: VerifiedForm,
+    VerifiedForm { visitor, fields }: VerifiedForm,
 ) -> Response {
+    let link = Link::from(fields.text("next").to_owned());
     let removed = [set_cookie(&dashboard, &headers, SESSION_COOKIE, "", 0)];
     let token = cookie(&dashboard, &headers, SESSION_COOKIE).unwrap_or_default();
     let ended = match dashboard.local_sessions.end(token) {
@@ -176,9 +221,9 @@ async fn sign_out(
         Err(Failure::Problem(problem)) if problem.status != 404 => {
             let text =
                 format!("This browser is signed out, but its session was not revoked: {}", problem.detail);
-            (removed, form(&dashboard, extensions, &Link::default(), Some(&text)).await).into_response()
+            (removed, form(&dashboard, extensions, &link, Some(&text)).await).into_response()
         }
-        _ => (removed, Redirect::to(PATH)).into_response(),
+        _ => (removed, Redirect::to(&link.through(PATH))).into_response(),
     }
 }
 

@@ -12,18 +12,14 @@ use sha2::{Digest, Sha256};
 use url::Url;
 
 use super::link::Link;
-use super::{SESSION_S, random_secret, set_cookie, signed_in};
+use super::pending::Pending;
+use super::{SESSION_S, form, random_secret, signed_in};
 use crate::failure::Failure;
 use crate::host::host_of;
 use crate::state::Dashboard;
-use crate::visitor::{cookie, cookies, parse, read};
+use crate::visitor::{parse, read};
 
-/// Each sign-in that has begun has a cookie with its secret and the page that it returns to, so that tabs do not disturb each other.
-const COOKIE_PREFIX: &str = "muster_sign_in_";
-/// With more, browsers would send larger headers than proxies accept.
-const PENDING_MAX: usize = 3;
-const SIGN_IN_S: u32 = 600;
-/// Marks a [link](Link::is_unasked) in that cookie.
+/// Marks a [link](Link::is_unasked) in the value of a [`Pending`] sign-in, which has its secret and the page that it returns to.
 const UNASKED: &str = "!";
 
 pub(super) async fn provider(
@@ -58,10 +54,6 @@ fn state_of(verifier: &str) -> String {
     challenge(&challenge(verifier))
 }
 
-fn cookie_of(state: &str) -> String {
-    COOKIE_PREFIX.chars().chain(state.chars().filter(char::is_ascii_alphanumeric).take(8)).collect()
-}
-
 /// Sends the person to the identity provider.
 pub(super) async fn at_provider(
     State(dashboard): State<Dashboard>,
@@ -73,6 +65,7 @@ pub(super) async fn at_provider(
     let SignInProvider { authorization_endpoint, client_id, scope } =
         provider(&dashboard, extensions).await?;
     let verifier = random_secret()?;
+    let state = state_of(&verifier);
     let mut url = Url::parse(&authorization_endpoint).map_err(Failure::unexpected)?;
     url.query_pairs_mut()
         .append_pair("response_type", "code")
@@ -81,21 +74,14 @@ pub(super) async fn at_provider(
         .append_pair("redirect_uri", &return_address(&dashboard, &uri, &headers))
         .append_pair("code_challenge", &challenge(&verifier))
         .append_pair("code_challenge_method", "S256")
-        .append_pair("state", &state_of(&verifier));
+        .append_pair("state", &state);
     let is_unasked = headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin");
     let value = format!(
         "{verifier}.{}{}",
         if is_unasked { UNASKED } else { "" },
         BASE64URL_NOPAD.encode(link.path().as_bytes())
     );
-    let own = set_cookie(&dashboard, &headers, &cookie_of(&state_of(&verifier)), &value, SIGN_IN_S);
-    // Browsers send the oldest cookie first.
-    let pending = cookies(&headers).filter_map(|(name, _)| name.find(COOKIE_PREFIX).map(|at| &name[at..]));
-    let displaced = pending.into_iter().collect::<Vec<_>>().into_iter().rev().skip(PENDING_MAX - 1);
-    let cookies: Vec<_> = [own]
-        .into_iter()
-        .chain(displaced.map(|name| set_cookie(&dashboard, &headers, name, "", 0)))
-        .collect();
+    let cookies = Pending { dashboard: &dashboard, headers: &headers, state: &state }.store(&value);
     Ok((AppendHeaders(cookies), Redirect::to(url.as_str())).into_response())
 }
 
@@ -115,28 +101,47 @@ pub(super) async fn from_provider(
     extensions: Extensions,
     Query(params): Query<CallbackParams>,
 ) -> Result<Response, Failure> {
-    let (state, name) = params.state.map(|state| (state.clone(), cookie_of(&state))).unwrap_or_default();
-    let (verifier, link) =
-        cookie(&dashboard, &headers, &name).and_then(|value| value.split_once('.')).unwrap_or_default();
-    if verifier.is_empty() || state != state_of(verifier) {
+    let state = params.state.clone().unwrap_or_default();
+    let pending = Pending { dashboard: &dashboard, headers: &headers, state: &state };
+    let value = pending.value();
+    let (verifier, link) = value.split_once('.').unwrap_or_default();
+    let next = BASE64URL_NOPAD.decode(link.trim_start_matches(UNASKED).as_bytes()).unwrap_or_default();
+    let link =
+        Link { next: String::from_utf8(next).unwrap_or_default(), is_unasked: link.starts_with(UNASKED) };
+    let redirect_uri = return_address(&dashboard, &uri, &headers);
+    let mut response = match redeem(&dashboard, extensions.clone(), params, verifier, redirect_uri).await {
+        Ok(signed) => signed_in(&dashboard, &headers, (&signed.key.key, SESSION_S), &link),
+        // The next attempt still returns to the link.
+        Err(Failure::Problem(problem)) => {
+            let page = form(&dashboard, extensions, &link, Some(&problem.detail)).await;
+            problem.respond_with(page)
+        }
+        Err(failure) => return Err(failure),
+    };
+    for (header, removal) in pending.remove() {
+        response.headers_mut().append(header, removal.try_into().map_err(Failure::unexpected)?);
+    }
+    Ok(response)
+}
+
+/// Exchanges the provider's code for a session.
+async fn redeem(
+    dashboard: &Dashboard,
+    extensions: Extensions,
+    params: CallbackParams,
+    verifier: &str,
+    redirect_uri: String,
+) -> Result<SignedIn, Failure> {
+    if verifier.is_empty() || params.state != Some(state_of(verifier)) {
         return Err(Failure::forbidden(
-            "this sign-in did not begin in this browser, or took too long. Begin again",
+            "this sign-in did not begin in this browser, or took too long. Allow cookies, and begin again",
         ));
     }
     let Some(code) = params.code else {
         let why = params.error_description.or(params.error).unwrap_or_default();
         return Err(Failure::forbidden(format!("the identity provider did not sign you in: {why}")));
     };
-    let redirect_uri = return_address(&dashboard, &uri, &headers);
     let body = serde_json::to_vec(&SignIn { code, code_verifier: verifier.to_owned(), redirect_uri });
     let body = Body::from(body.map_err(Failure::unexpected)?);
-    let request = Request::post("/v1/sign-in?session=true").body(body);
-    let signed: SignedIn = ask(&dashboard, extensions, request).await?;
-    let next = BASE64URL_NOPAD.decode(link.trim_start_matches(UNASKED).as_bytes()).unwrap_or_default();
-    let link =
-        Link { next: String::from_utf8(next).unwrap_or_default(), is_unasked: link.starts_with(UNASKED) };
-    let mut response = signed_in(&dashboard, &headers, (&signed.key.key, SESSION_S), &link);
-    let (header, ended) = set_cookie(&dashboard, &headers, &name, "", 0);
-    response.headers_mut().append(header, ended.try_into().map_err(Failure::unexpected)?);
-    Ok(response)
+    ask(dashboard, extensions, Request::post("/v1/sign-in?session=true").body(body)).await
 }
