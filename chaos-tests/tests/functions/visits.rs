@@ -1,4 +1,4 @@
-//! The sign-in at a private app, request by request. `node/dashboard/tests/test_teams.py` has the same in a browser.
+//! The sign-in at a private app, request by request. `node/dashboard/tests/test_private_apps.py` has the same in a browser.
 
 use http::Method;
 use muster_chaos::Settings;
@@ -39,6 +39,21 @@ impl Desk {
 
     async fn status(&self, url: &str, cookie: &str) -> u16 {
         self.fetch(Method::GET, url, cookie, NAVIGATION).await.status().as_u16()
+    }
+
+    /// The HTML of a response that must have this status.
+    async fn error_page(
+        &self,
+        method: Method,
+        url: &str,
+        cookie: &str,
+        headers: Headers<'_>,
+        status: u16,
+    ) -> String {
+        let response = self.fetch(method, url, cookie, headers).await;
+        assert_eq!(response.status(), status, "{url} {headers:?}");
+        assert_eq!(response.headers()["content-type"], "text/html; charset=utf-8", "{url} {headers:?}");
+        response.text().await.unwrap()
     }
 }
 
@@ -127,4 +142,77 @@ async fn a_visit_is_good_for_one_host_and_its_own_pages() {
     assert_eq!(desk.status("wiki.localhost/", &cookie).await, 200);
     ann.revoke_session("ann", &session.id).await.unwrap();
     assert_eq!(desk.status("wiki.localhost/", &cookie).await, 302);
+}
+
+#[test]
+async fn a_person_gets_the_sign_in_or_a_page_and_a_script_gets_json() {
+    let desk = Desk::with(Settings::default().set("http.apps_domain", "localhost")).await;
+    let spec = format!("{APP}webhook = {{ scheme = 'github', secret = 'hook' }}\n");
+    desk.write("board", &[("function.toml", spec.as_str())]);
+    desk.shell("printf shared | muster secret set hook; muster up board");
+    let ann = desk.cluster.client_for("ann").await.unwrap();
+    desk.shell("muster grant ann board");
+    let signed_in = format!("muster_key={}", ann.create_session().await.unwrap().token);
+
+    let url = "board.localhost/a";
+    let navigate = ("sec-fetch-mode", "navigate");
+    let html = ("accept", "text/html,application/xhtml+xml");
+    for headers in [NAVIGATION, &[navigate, ("sec-fetch-dest", "empty")], &[html]] {
+        assert_eq!(desk.fetch(Method::GET, url, "", headers).await.status(), 302, "{headers:?}");
+    }
+    let script = desk.fetch(Method::GET, url, "", &[html, ("sec-fetch-mode", "cors")]).await;
+    assert_eq!(script.status(), 401);
+    assert_eq!(script.headers()["content-type"], "application/problem+json");
+
+    let frame = ("sec-fetch-dest", "iframe");
+    let own = ("referer", "http://board.localhost/edit");
+    for (method, headers, back) in [
+        (Method::POST, &[navigate, own][..], "%2Fedit"),
+        (Method::POST, &[navigate, ("referer", "http://other.localhost/edit")], ""),
+        (Method::GET, &[navigate, frame, own], "%2Fedit"),
+        (Method::GET, &[("accept", "text/html")], "%2Fa"),
+    ] {
+        let page = desk.error_page(method, url, "", headers, 401).await;
+        assert!(page.contains(&format!("\"/.well-known/muster/sign-in?path={back}\"")), "{page}");
+    }
+    let long = format!("/{}", "a".repeat(5000));
+    let long_url = format!("board.localhost{long}");
+    let page = desk.error_page(Method::GET, &long_url, "", &[navigate, ("via", "1.1 proxy")], 401).await;
+    assert!(page.contains("too long"), "{page}");
+    desk.error_page(Method::GET, "127.0.0.1/function/board", "", NAVIGATION, 401).await;
+    desk.error_page(Method::GET, "a.b.localhost/", "", NAVIGATION, 404).await;
+
+    // Two tabs begin before the browser has a cookie.
+    let (first, first_secret) = desk.follow(&long_url, "").await;
+    let (second, second_secret) =
+        desk.follow("board.localhost/.well-known/muster/sign-in?path=//evil.example", "").await;
+    assert_ne!(first_secret.split('=').next(), second_secret.split('=').next());
+    let secrets = format!("{first_secret}; {second_secret}");
+    let back = desk.follow(&second, &signed_in).await.0;
+    assert_eq!(desk.follow(&back, &secrets).await.0, "/");
+    let back = desk.follow(&first, &signed_in).await.0;
+    let (path, cookie) = desk.follow(&back, &secrets).await;
+    assert_eq!(path, long);
+    let page = desk.error_page(Method::GET, &back, "", NAVIGATION, 403).await;
+    assert!(page.contains("It needs cookies"), "{page}");
+
+    let response = desk.fetch(Method::GET, url, &format!("{secrets}; {cookie}"), NAVIGATION).await;
+    assert_eq!(response.headers()["content-security-policy"], "frame-ancestors 'self'");
+    assert_eq!(response.text().await.unwrap(), "ann|\n");
+    let page = desk
+        .error_page(
+            Method::GET,
+            "board.localhost/.well-known/muster/signed-in?path=/%3Cb%3E",
+            "",
+            NAVIGATION,
+            403,
+        )
+        .await;
+    assert!(!page.contains("<b>"), "{page}");
+
+    desk.shell("muster revoke ann board");
+    for (url, cookie) in [(url, &cookie), (first.as_str(), &signed_in)] {
+        let page = desk.error_page(Method::GET, url, cookie, NAVIGATION, 403).await;
+        assert!(page.contains("signed in as <strong>ann</strong>") && page.contains("Sign out"), "{page}");
+    }
 }

@@ -53,8 +53,9 @@ use http::Request;
 pub use admission::admit::called_qualifier;
 pub use admission::cors::CorsRequest;
 pub use admission::key_uses::KeyUses;
+pub use admission::pages::page_if_navigation;
 pub use admission::routes::{Routing, host_name};
-pub use admission::visits::RETURN_PATH;
+pub use admission::sign_in::{RETURN_PATH, is_sign_in};
 pub use config::{Config, ConfigError};
 pub use deps::{
     BoxFuture, CallLimitError, ControlPlane, InstancePauser, LimitedCall, Meter, MeterError, WantedCall,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context;
 use axum::extract::ConnectInfo;
 use axum::response::IntoResponse;
-use http::{Method, Request, Response, StatusCode, Uri};
+use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 use muster_admin::{App, ClientAddress};
 use muster_api::{ErrorCode, headers};
@@ -84,8 +84,8 @@ struct PublicService {
 impl PublicService {
     async fn handle(self: Arc<Self>, mut request: Request<Incoming>, caller: Caller) -> Response<Body> {
         let PublicService { gateway, app, .. } = &*self;
-        if request.uri().path() == muster_gateway::RETURN_PATH {
-            return gateway.finish_sign_in(&request);
+        if muster_gateway::is_sign_in(&request) {
+            return gateway.sign_in(&request.into_parts().0);
         }
         let is_dashboard = app.dashboard.is_own_host(request.uri(), request.headers());
         let routing = if is_dashboard { Routing::NoRoutes } else { gateway.route(&mut request) };
@@ -97,6 +97,10 @@ impl PublicService {
         let is_invocation = muster_gateway::is_invocation(&request);
         caller.connection.choose_thread(is_invocation && !is_call).await;
         let refuse = |error: ApiError| error.into_response().map(Body::stream);
+        let no_route = |headers: &HeaderMap, detail: &str| {
+            let error = refuse(ApiError::new(ErrorCode::NoRoute, detail.into()));
+            muster_gateway::page_if_navigation(headers, error, detail)
+        };
         let mut response = if let Err(error) = identified {
             let response = refuse(error.into());
             if is_call || is_invocation {
@@ -104,12 +108,9 @@ impl PublicService {
             }
             response
         } else if routing == Routing::NoMatch {
-            refuse(ApiError::new(ErrorCode::NoRoute, "no route of this host name matches the path".into()))
+            no_route(request.headers(), "no route of this host name matches the path")
         } else if (is_call || is_invocation) && is_dashboard {
-            refuse(ApiError::new(
-                ErrorCode::NoRoute,
-                "functions are not served under the host name of the dashboard".into(),
-            ))
+            no_route(request.headers(), "functions are not served under the host name of the dashboard")
         } else if is_invocation && !is_call {
             gateway.handle(request, caller).await
         } else {

@@ -14,7 +14,7 @@ use super::admit::{AdmittedRequest, PermissionCheck, admit, called_name, called_
 use super::credential::Credential;
 use super::lease::Needs;
 use super::visits::visit_of;
-use crate::error::InvocationError;
+use crate::error::{ErrorKind, InvocationError};
 use crate::gateway::Gateway;
 
 /// Admits a request. Before it is refused, the state is refreshed.
@@ -39,7 +39,7 @@ pub(crate) async fn admit_fresh(
         let visitor = if credential.is_none() { visitor_of_public_path(state, now, head) } else { None };
         let mut admitted = match with(credential.or(visitor.as_ref())) {
             // Only then, so that a public app neither learns who its visitors are nor bills them.
-            Err(error) if credential.is_none() && error.code() == ErrorCode::NoKey => {
+            Err(error) if credential.is_none() && error.kind == ErrorKind::Unauthenticated => {
                 with(Some(&Credential::Visit(visit_of(state, now, head).ok_or(error)?)))
             }
             decided => decided,

@@ -4,13 +4,19 @@ use http::header::{COOKIE, Entry, HeaderMap, HeaderValue, SET_COOKIE};
 
 /// The token of a [visit](crate::admission::visits). Without HTTPS, the names have no prefix.
 pub(crate) const VISIT_COOKIE: &str = "__Host-muster_app";
-/// The secret of a sign-in that has begun.
+/// The secret of a sign-in that has begun. The name may go on with an id.
 pub(crate) const SIGN_IN_COOKIE: &str = "__Host-muster_app_sign_in";
 
 /// The values of the cookies with a name. An app's own cookies need not be UTF-8.
 pub(crate) fn cookie_values<'h>(request: &'h HeaderMap, name: &'h str) -> impl Iterator<Item = &'h str> {
     pairs(request)
         .filter_map(|pair| str::from_utf8(pair.strip_prefix(name.as_bytes())?.strip_prefix(b"=")?).ok())
+}
+
+/// The values of the cookies whose names begin with `prefix`.
+pub(crate) fn values_by_prefix<'h>(request: &'h HeaderMap, prefix: &'h str) -> impl Iterator<Item = &'h str> {
+    let rests = pairs(request).filter_map(|pair| str::from_utf8(pair.strip_prefix(prefix.as_bytes())?).ok());
+    rests.filter_map(|rest| Some(rest.split_once('=')?.1))
 }
 
 pub(crate) fn remove_own_cookies(request: &mut HeaderMap) {
@@ -35,7 +41,7 @@ fn pairs(request: &HeaderMap) -> impl Iterator<Item = &[u8]> {
 
 fn is_own(pair: &[u8]) -> bool {
     let pair = pair.strip_prefix(b"__Host-").unwrap_or(pair);
-    pair.starts_with(b"muster_app=") || pair.starts_with(b"muster_app_sign_in=")
+    pair.starts_with(b"muster_app=") || pair.starts_with(b"muster_app_sign_in")
 }
 
 /// Removes the attribute `Domain`, with which a cookie would reach the other apps, and perhaps the dashboard.

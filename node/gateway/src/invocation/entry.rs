@@ -15,6 +15,8 @@ use super::permits::RequestPermits;
 use super::stages;
 use crate::admission::admit::called_path;
 use crate::admission::cors::CorsRequest;
+use crate::admission::navigation::Navigation;
+use crate::admission::visits::forbid_foreign_frames;
 use crate::compression::Compression;
 use crate::deps::BoxFuture;
 use crate::error::InvocationError;
@@ -70,9 +72,13 @@ impl Gateway {
         let mut timer = InvocationTimer::start(self.local_metrics.local(), summary);
         let expects_continue = head.headers.contains_key(EXPECT);
         let is_http1 = head.version < Version::HTTP_2;
+        let navigation = Navigation::of(&head.headers);
         let served = invoke(self, invocation, &mut head, &mut unread, remote, client, &mut timer).await;
         let mut response = match served {
-            Ok((response, held, compression)) => {
+            Ok((mut response, held, compression)) => {
+                if navigation.is_some() && held.visit.is_some() {
+                    forbid_foreign_frames(response.headers_mut());
+                }
                 self.metrics.answered();
                 timer.answered(&response);
                 tracing::debug!(%invocation, status = response.status().as_u16(), "responded");
@@ -94,8 +100,10 @@ impl Gateway {
                 if let Some(response) = page.preflight(&*self.control) {
                     return response;
                 }
-                let mut response =
-                    self.page_for(&head, &error).unwrap_or_else(|| error.into_response(invocation));
+                let mut response = match navigation {
+                    Some(navigation) => self.page_for(navigation, &head, error, invocation),
+                    None => error.into_response(invocation),
+                };
                 response
                     .headers_mut()
                     .entry(headers::NODE)
