@@ -34,6 +34,8 @@ pub enum Denial {
     StillPrivate,
     /// Its deployer may not manage the function any more, and its code could read what the function may read now.
     FormerManager { version: u64 },
+    /// A developer may have deployed it before the function was protected, and its code could read what is protected now.
+    BeforeProtection { version: u64 },
     /// The path is not in `allowed_paths`.
     Path,
 }
@@ -95,6 +97,11 @@ impl ClusterState {
                     && !may(Action::Manage) =>
             {
                 Err(Denial::FormerManager { version: version.number })
+            }
+            Some(version)
+                if matches!(via, Via::Number(_)) && self.predates_protection(name, function, version) =>
+            {
+                Err(Denial::BeforeProtection { version: version.number })
             }
             _ => Ok(()),
         }

@@ -17,7 +17,7 @@
 //! * [`rotation`] replaces the peer secret and the key for secrets;
 //! * [`health`] decides which nodes are unable to work although they report, and [`headroom`] what is about to run out;
 //! * [`reconcile`] computes the next actions of the agent on a node, and [`scrub`] the files that it checks next;
-//! * [`private`] carries text that only a function's managers may read;
+//! * [`private`] carries text that only a function's managers may read, and [`protection`] keeps apps from developers;
 //! * [`references`] remembers which owner the name of a function means;
 //! * [`quota`] shares the limits on calls among the nodes;
 //! * [`billing`] decides who pays for an instance, [`plans`] what usage costs, and [`statement`] computes what an account
@@ -59,6 +59,7 @@ pub mod packages;
 pub mod planner;
 pub mod plans;
 pub mod private;
+pub mod protection;
 pub mod quota;
 pub mod rebuild;
 pub mod reconcile;

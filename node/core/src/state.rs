@@ -42,6 +42,7 @@ mod one_offs;
 mod packages;
 mod permissions;
 mod plans;
+mod protection;
 mod quota;
 mod recipients;
 mod recovery;
@@ -194,6 +195,12 @@ pub enum Command {
     AdvanceClock {
         to: Timestamp,
     },
+    /// Begins or ends the [protection](crate::protection) of an app of `owner`.
+    Protect {
+        owner: AccountName,
+        name: FunctionName,
+        is_on: bool,
+    },
 }
 
 /// The result of a command that was accepted.
@@ -292,6 +299,8 @@ pub struct ClusterState {
     pub teams: crate::teams::Teams,
     #[serde(with = "Since::<17>")]
     pub notifications: crate::notifications::Notifications,
+    #[serde(with = "Since::<19>")]
+    pub protections: crate::protection::Protections,
 }
 
 impl ClusterState {
@@ -387,6 +396,7 @@ impl ClusterState {
                 self.advance_clock(*to);
                 Ok(Reply::Done)
             }
+            Command::Protect { owner, name, is_on } => self.set_protection(owner, name, *is_on),
             Command::Tickets(command) => Ok(self.tickets_command(command)),
             Command::Teams(command) => self.teams_command(command),
             Command::Notifications(command) => self.notifications_command(command),

@@ -47,9 +47,9 @@ pub enum Command {
 pub enum MemberRole {
     /// Invokes and reads.
     Viewer,
-    /// Changes functions, secrets and volumes.
+    /// Changes and shares functions, and changes secrets and volumes, unless they are protected.
     Developer,
-    /// Changes members, keys, grants and notifications.
+    /// Changes members, keys, notifications and what is protected.
     Manager,
 }
 

@@ -56,6 +56,7 @@ impl Plan {
             spec: Spec { routes: function.current().spec.routes.clone(), ..Spec::clone(&version.spec) },
             image: version.image,
             is_released: version.release.has_passed(),
+            is_protected: saved.is_protected(original) || state.is_protected(original),
             packages: Vec::new(),
             volumes: Vec::new(),
             origin: format!(
@@ -69,6 +70,7 @@ impl Plan {
         report.function = name.to_string();
         report.owner = restore.owner.to_string();
         report.restored.push(format!("version {} of {}", version.number, restore.origin));
+        report.restored.extend(restore.is_protected.then(|| "its protection".to_owned()));
         let mut plan = Plan { restore, secrets: Vec::new(), report };
         if name != original {
             check_name_of_copy(&state, wanted)?;

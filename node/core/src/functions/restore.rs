@@ -25,6 +25,8 @@ pub struct Restore {
     pub image: Option<PinnedImage>,
     /// Whether its release command has passed before the backup, and so does not run again.
     pub is_released: bool,
+    /// Whether the original is protected, in the backup or now. A restore never ends a protection.
+    pub is_protected: bool,
     /// Store its dependencies and its package.
     pub packages: Vec<packages::Command>,
     pub volumes: Vec<RestoredVolume>,

@@ -80,6 +80,7 @@ impl ClusterState {
                 }
                 self.end_memberships(name);
                 self.notifications.forget(name);
+                self.protections.forget(name);
                 self.charge_deleted(name);
                 self.packages.disown(name);
                 self.secrets.delete_all(name);

@@ -11,6 +11,10 @@ use crate::ids::{AccountName, FunctionName, KeyId};
 use crate::references::GrantMark;
 use crate::teams::TEAMS_SINCE;
 use crate::units::Timestamp;
+use crate::version::Version;
+
+/// From this cluster version on, the developers of a team may share its functions.
+const DEVELOPERS_SHARE_SINCE: Version = Version(19);
 
 impl ClusterState {
     /// Whether an actor may make a change that otherwise needs an admin.
@@ -62,6 +66,18 @@ impl ClusterState {
                 | Command::ClaimLink { .. }
                 | Command::MarkKeysUsed { .. } => false,
             }
+    }
+
+    /// Whether an owner gives or revokes a grant that no admin has given. That needs no manager, because a developer could also
+    /// make the function public.
+    pub(super) fn is_share(&self, actor: &Actor, command: &Command) -> bool {
+        let (Command::Grant { account, pattern, .. } | Command::Revoke { account, pattern }) = command else {
+            return false;
+        };
+        let is_held = self.accounts.get(account.as_str()).is_some_and(|it| it.grants.contains_key(pattern));
+        self.version >= DEVELOPERS_SHARE_SINCE
+            && self.may_share(&actor.account, pattern)
+            && (!is_held || exact(pattern).is_some_and(|function| self.is_grant_shared(account, &function)))
     }
 
     /// After an account that is not an admin has made a change. `before` is the state before it.

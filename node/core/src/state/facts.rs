@@ -138,6 +138,18 @@ impl Command {
                     (*to > state.clock).then(|| Change::new("cluster.clock", *to, detail))
                 })
             }
+            Command::Protect { owner, name, is_on } => {
+                let managers = when(|state, caller| state.is_trusted_by(caller, owner));
+                audited(
+                    crate::protection::PROTECTION_SINCE,
+                    managers,
+                    Subjects::Function(name),
+                    move |state| {
+                        let action = if *is_on { "function.protect" } else { "function.unprotect" };
+                        (state.protections.has(owner, name) != *is_on).then(|| Change::new(action, name, ""))
+                    },
+                )
+            }
             // A request within a request is refused.
             Command::By { command, .. } => unaudited(command.facts(true).since, Nobody, Nothing),
         }

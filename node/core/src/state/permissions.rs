@@ -127,7 +127,8 @@ impl ClusterState {
     /// # Errors
     /// [`Rejection::Forbidden`] if the actor may not make this change.
     pub fn check_rights(&self, actor: &Actor, command: &Command) -> Result<(), Rejection> {
-        actor.must_be_at_least(command.member_role())?;
+        let is_share = matches!(command, Command::Accounts(command) if self.is_share(actor, command));
+        actor.must_be_at_least(if is_share { MemberRole::Developer } else { command.member_role() })?;
         let account = &actor.account;
         let allowed = match command.facts(true).permission {
             Permission::Nobody => false,
@@ -137,7 +138,7 @@ impl ClusterState {
             Permission::If(rule) => rule(self, actor),
         };
         match allowed || matches!(command, Command::Accounts(command) if self.is_delegated(actor, command)) {
-            true => Ok(()),
+            true => self.check_protection(actor, command),
             false => Err(Rejection::Forbidden(format!("the account `{account}` may not do this"))),
         }
     }
@@ -179,7 +180,7 @@ impl ClusterState {
                 if self.version >= TEAMS_SINCE && !self.accounts.is_admin(&actor.caller().account) =>
             {
                 let before = self.clone();
-                let reply = self.execute_in_order(&actor.account, ticket, command)?;
+                let reply = self.execute_in_order(actor, ticket, command)?;
                 match command {
                     Command::Accounts(change) => self.tie_to_actor(actor, change, &before),
                     Command::Teams(teams::Command::Put { team, .. }) => {
@@ -192,7 +193,7 @@ impl ClusterState {
                 }
                 Ok(reply)
             }
-            command => self.execute_in_order(&actor.account, ticket, command),
+            command => self.execute_in_order(actor, ticket, command),
         }
     }
 }

@@ -218,8 +218,9 @@ impl ClusterState {
             return;
         }
         let pattern = Pattern::exact(name);
-        if present.is_none() {
-            self.end_shares(|_, _| false);
+        match &present {
+            Some(present) => self.protections.transfer(name, &former.account, &present.account),
+            None => self.end_shares(|_, _| false),
         }
         self.calls.records.forget(name);
         let references = &mut self.references;

@@ -31,6 +31,9 @@ impl ClusterState {
         let stored =
             |state: &ClusterState| state.volumes.owned_bytes(owner) + state.packages.used_bytes(owner);
         self.check_volume_room(owner, stored(&restored).saturating_sub(stored(self)))?;
+        if restore.is_protected {
+            restored.protect(name);
+        }
         restored.charge_packages();
         restored.choose_added_targets(name, before.as_deref());
         restored.settle_workers(name);

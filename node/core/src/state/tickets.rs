@@ -1,7 +1,7 @@
 //! Refuses the changes of a deployment that was overtaken, by its [ticket](crate::tickets).
 
 use super::facts::Subjects;
-use super::{ClusterState, Command, CommandResult, Reply};
+use super::{Actor, ClusterState, Command, CommandResult, Reply};
 use crate::accounts::{self, Action, Right};
 use crate::functions::{self, PutOutcome};
 use crate::ids::AccountName;
@@ -27,15 +27,16 @@ impl ClusterState {
     /// Executes a request that the caller has the right to make.
     pub(super) fn execute_in_order(
         &mut self,
-        account: &AccountName,
+        actor: &Actor,
         ticket: Option<Ticket>,
         command: &Command,
     ) -> CommandResult {
+        let account = &actor.account;
         let is_claim = matches!(command, Command::Tickets(_));
         let mut subjects = self.subjects(command);
         if is_claim {
             self.tickets.count(account, self.clock)?;
-            subjects.retain(|subject| self.may_change(account, subject));
+            subjects.retain(|subject| self.may_change(actor, subject));
         }
         if let Some(ticket) = ticket {
             // Two deployments of the same code do not conflict.
@@ -86,9 +87,14 @@ impl ClusterState {
         }
     }
 
-    fn may_change(&self, account: &AccountName, subject: &Subject) -> bool {
+    fn may_change(&self, actor: &Actor, subject: &Subject) -> bool {
+        let account = &actor.account;
         match subject {
-            Subject::Function(name) => !self.has(subject) || self.allows(account, Action::Manage, name),
+            Subject::Function(name) => {
+                !self.has(subject)
+                    || self.allows(account, Action::Manage, name)
+                        && self.check_protection_of(actor, name).is_ok()
+            }
             Subject::Plan(_) | Subject::Account(_) => self.accounts.has(account, Right::ManageBilling),
         }
     }

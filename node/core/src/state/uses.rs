@@ -53,7 +53,11 @@ impl ClusterState {
         let mut functions = self.functions.clone();
         let before = self.packages_of(name);
         functions.take_routes(name, routes, &self.limits_of(owner))?;
+        let is_protected = self.takes_over_protected_app(routes);
         self.functions = functions;
+        if is_protected {
+            self.protect(name);
+        }
         self.after_new_version(name, &before);
         Ok(Reply::Done)
     }

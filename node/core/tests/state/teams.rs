@@ -26,6 +26,9 @@ fn change(world: &World, line: &str) -> Command {
         "notify" => {
             return Command::Notifications(notifications::Command::SetUrl { account: name(1), url: None });
         }
+        "protect" => {
+            return Command::Protect { owner: name(1), name: words[2].parse().unwrap(), is_on: true };
+        }
         "deploy" => {
             return Command::Functions(functions::Command::Put {
                 name: words[2].parse().unwrap(),
@@ -140,7 +143,8 @@ fn each_change_is_accepted_only_from_those_who_may_make_it() {
         ("remove shop val", "ann as shop, boss as shop, val, boss"),
         ("key shop 5", "ann as shop, boss as shop, boss"),
         ("notify shop", "ann as shop, boss as shop"),
-        ("grant eve cart", "ann as shop, boss as shop, boss"),
+        ("grant eve cart", "ann as shop, dan as shop, boss as shop, boss"),
+        ("protect shop cart", "ann as shop, boss as shop, ann, boss"),
         ("grant eve c*", "boss"),
         ("grant eve cart manage", "boss"),
         ("role shop invoker", "boss"),
@@ -168,6 +172,28 @@ fn each_change_is_accepted_only_from_those_who_may_make_it() {
         });
         assert_eq!(accepted.into_iter().collect::<Vec<_>>().join(", "), allowed, "{line}");
     }
+}
+
+#[test]
+fn a_key_of_the_team_deploys_a_protected_app_only_while_its_maker_is_a_manager() {
+    let mut world = company();
+    run_all(&mut world, "ann as shop", "protect shop cart, key shop 11, deploy shop cart");
+    run_all(&mut world, "shop with 11", "deploy shop cart");
+    run_all(&mut world, "boss", "add shop ann developer");
+    for by in ["ann as shop", "shop with 11"] {
+        assert!(run(&mut world, by, "deploy shop cart").is_err(), "{by}");
+    }
+    run_all(&mut world, "ann as shop", "deploy shop staging");
+}
+
+#[test]
+fn a_developer_cannot_change_the_grant_of_an_admin() {
+    let mut world = company();
+    run_all(&mut world, "boss", "grant eve cart manage");
+    for line in ["grant eve cart", "revoke eve cart"] {
+        assert!(run(&mut world, "dan as shop", line).is_err(), "{line}");
+    }
+    run_all(&mut world, "dan as shop", "grant old cart, revoke old cart");
 }
 
 #[test]

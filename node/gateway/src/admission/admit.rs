@@ -375,6 +375,12 @@ fn denied(
             );
             InvocationError::not_started(ErrorKind::Forbidden, detail)
         }
+        (Denial::BeforeProtection { version }, Some(_)) => {
+            let detail = format!(
+                "version {version} is from before `{function}` was protected: a manager can roll back to it, or give it an alias"
+            );
+            InvocationError::not_started(ErrorKind::Forbidden, detail)
+        }
         (Denial::Private, Some(account)) => {
             let role = role_of(state, account);
             let no_grant = || match state.is_grant_suspended(account, function) {
