@@ -15,7 +15,7 @@ use muster_core::members::{Command as Members, EnrolledNode, TOKEN_LIFETIME_MAX}
 use muster_core::nodes::Condition;
 use muster_core::units::Millis;
 use muster_core::version::Step;
-use muster_core::{Command, Reply, membership, mutant};
+use muster_core::{ClusterState, Command, Reply, membership, mutant};
 use muster_identity::join_token::Token;
 use muster_problem::ApiError;
 use muster_util::random;
@@ -47,7 +47,8 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 
 /// The cluster's health, quorum, leader and members.
 ///
-/// For every account, with the problems that it may see. Without a quorum the response is what this node knows, and names no leader.
+/// For every account, with the problems that it may see. Addresses and versions of nodes are for those who may read nodes or deploy, and
+/// for the members of teams that may deploy. Without a quorum the response is what this node knows, and names no leader.
 #[utoipa::path(
     get,
     path = "/v1/cluster",
@@ -130,6 +131,14 @@ async fn get_cluster(
     if !app.consensus.has_quorum() {
         cluster.set_no_quorum();
     }
+    if !may_know_nodes(state, &caller) {
+        cluster.next_version = None;
+        for node in &mut cluster.nodes {
+            node.address.clear();
+            node.version = None;
+            node.versions = None;
+        }
+    }
     let found = problems::with_known(&app, reported);
     let mut response = api::ClusterStatus::new(cluster, problems::shown_to(&app, &caller.account, found));
     if mutant!("status-always-healthy") {
@@ -138,6 +147,13 @@ async fn get_cluster(
     response.zones = crate::redundancy::nodes_by_zone(state);
     response.zone_loss_tolerated = crate::redundancy::is_zone_loss_tolerated(&app);
     Ok(Json(response))
+}
+
+/// Customers only invoke functions, and have no use for the addresses and versions of the nodes.
+fn may_know_nodes(state: &ClusterState, caller: &Caller) -> bool {
+    caller.has(Right::ReadNodes)
+        || state.may_deploy(&caller.account)
+        || state.teams.of(&caller.account).any(|(team, _)| state.may_deploy(team))
 }
 
 /// How far each node has applied the log, and the problems that nodes have reported. Operators need the status most when the

@@ -93,7 +93,7 @@ pub struct AppliedDigest {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterNode {
     pub id: u64,
-    /// `host:port` of its public listener.
+    /// `host:port` of its public listener. For a customer it is empty, and the versions are absent.
     pub address: String,
     /// `leader`, `voter`, `learner`, `joining` (it has an id but does not take part yet) or `removing`.
     pub role: String,
