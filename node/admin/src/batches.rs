@@ -8,6 +8,7 @@ use axum::extract::{ConnectInfo, Request, State};
 use axum::response::{IntoResponse, Response};
 use http::header::CONTENT_TYPE;
 use muster_api::{self as api, BATCH_ITEMS_MAX, ErrorCode};
+use muster_core::Rejection;
 use muster_core::calls::CallId;
 use muster_jobs::{LOOK_AGAIN_AFTER, Settled, parse_wait};
 use muster_problem::ApiError;
@@ -112,14 +113,15 @@ async fn find_settled(
 ) -> Result<Vec<Settled>, ApiError> {
     let turn = app.pools.scans.take(&caller.account).await;
     let state = app.consensus.cluster_state();
-    let reader = caller.account.clone();
-    let find = move || {
+    let reader = caller.actor();
+    let find = move || -> Result<Vec<Settled>, Rejection> {
         let mut calls = state.calls.get_all(&ids);
-        calls.retain(|_, call| state.may_see_call(&reader, call));
+        calls.retain(|_, call| state.may_see_call(&reader.account, call));
+        calls.values().try_for_each(|call| state.check_protection_of_call(&reader, call))?;
         let all = ids.iter().map(|id| Settled { id: *id, call: calls.remove(id) });
         let settled = all.filter(|found| found.call.as_ref().is_none_or(|call| call.phase.is_ended()));
-        settled.collect::<Vec<_>>()
+        Ok(settled.collect())
     };
     // Not on a thread that serves requests: each call may be in another compressed block.
-    turn.spawn_blocking(find).await.map_err(ApiError::unavailable)
+    Ok(turn.spawn_blocking(find).await.map_err(ApiError::unavailable)??)
 }

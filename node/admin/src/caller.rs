@@ -86,9 +86,11 @@ impl Caller {
         Ok(self.actor().must_be_at_least(MemberRole::Developer)?)
     }
 
-    /// For the private parts of a function's spec. A viewer reads only its output.
+    /// For the private parts of a function's spec. A viewer, and a developer of a protected app, reads only its output.
     pub(crate) fn spec_clearance(&self, state: &ClusterState, name: &FunctionName) -> Option<Clearance> {
-        if self.member_role >= MemberRole::Developer { state.clearance(&self.account, name) } else { None }
+        let is_open = self.member_role >= MemberRole::Developer
+            && state.check_protection_of(&self.actor(), name).is_ok();
+        if is_open { state.clearance(&self.account, name) } else { None }
     }
 
     /// Like [`change`](Self::change), but keeps a forbidden change out of the log. `refusal` says who may make it.
@@ -106,6 +108,7 @@ impl Caller {
             if !is_allowed() {
                 let actor = self.actor();
                 let actor = app.consensus.with_state(|state| state.actor(&actor.caller(), actor.acting()))?;
+                app.consensus.with_state(|state| state.check_protection(&actor, &command))?;
                 actor.must_be_at_least(MemberRole::Manager)?;
                 return Err(self.lacks(Right::ManageAccounts, refusal()));
             }

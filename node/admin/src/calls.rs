@@ -104,7 +104,7 @@ async fn get_invocation(
 ) -> Result<Json<api::InvocationStatus>, ApiError> {
     let (id, call) = find(&app, &caller, &id, read).await?;
     // The status is returned even if the request cannot be read.
-    let request = if caller.must_be_developer().is_ok() {
+    let request = if must_read_bodies(&app, &caller, &call).is_ok() {
         app.calls.read_request(&call, &caller.account).await.ok()
     } else {
         None
@@ -131,6 +131,7 @@ async fn get_request(
 ) -> Result<Response<Body>, ApiError> {
     caller.must_be_developer()?;
     let (_, call) = find(&app, &caller, &id, read).await?;
+    must_read_bodies(&app, &caller, &call)?;
     let (head, body) = app.calls.read_request(&call, &caller.account).await?;
     let mut response = Response::new(Body::from(body));
     let kind = HeaderMap::from(&head.headers).remove(CONTENT_TYPE);
@@ -174,12 +175,14 @@ async fn get_result(
     let wait = parse_wait(params.wait.as_deref())?;
     let read = Read { consistency: params.consistency };
     let (id, call) = find(&app, &caller, &text, read).await?;
+    must_read_bodies(&app, &caller, &call)?;
     if wait.is_zero() || call.phase.is_ended() {
         return app.calls.result(id, &call, &caller.account).await;
     }
     app.stopping.run_until_cancelled(app.calls.await_end(id, wait)).await;
     let (_, call) = find(&app, &caller, &text, read).await?;
     caller.must_still_have_key(&app).await?;
+    must_read_bodies(&app, &caller, &call)?;
     app.calls.result(id, &call, &caller.account).await
 }
 
@@ -268,6 +271,11 @@ async fn new_webhook_secret(
     let command = Command::SetWebhookSecret { account: name, secret, replace: true };
     caller.change(&app, Any::Calls(command)).await?;
     Ok(Json(api::WebhookSecret { secret: reveal(secret) }))
+}
+
+fn must_read_bodies(app: &App, caller: &Caller, call: &Call) -> Result<(), ApiError> {
+    caller.must_be_developer()?;
+    Ok(app.consensus.with_state(|state| state.check_protection_of_call(&caller.actor(), call))?)
 }
 
 /// An invocation that the caller may see. Others do not exist for the caller.

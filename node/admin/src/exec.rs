@@ -135,6 +135,7 @@ fn placement(
     let version = version(function, request.version.as_deref()).ok_or_else(|| {
         ApiError::new(ErrorCode::NoVersion, format!("`{name}` has no such version or alias"))
     })?;
+    state.check_protection_of_version(&caller.actor(), name, version.number)?;
     if state.is_out_of_budget_for_tasks(&function.owner, app.consensus.now()) {
         let detail = format!("the budget or credit of the owner of `{name}` is used up");
         return Err(ApiError::new(ErrorCode::BudgetExhausted, detail));
@@ -168,6 +169,7 @@ fn live(app: &App, caller: &Caller, name: &FunctionName, id: InstanceId) -> Resu
     let found = state.instances.get(id).filter(|it| it.function == *name && it.is_exec_of(&caller.account));
     let found =
         found.ok_or_else(|| Rejection::NotFound { kind: ResourceKind::Instance, name: id.to_string() })?;
+    state.check_protection_of_version(&caller.actor(), name, found.version)?;
     if found.phase.is_wanted() {
         return Ok(Arc::clone(found));
     }

@@ -79,6 +79,7 @@ async fn put_function(
     let spec = checked(&app, given.clone())?;
     let may_put = |state: &ClusterState| state.may_put(&caller.account, &name);
     must_be_allowed(&app, &caller, &name, may_put).await?;
+    must_pass_protection(&app, &caller, &name).await?;
     // Before the image is looked up: that may take seconds and ask a registry.
     caller.must_have_changes_left(&app)?;
     let deploying = async {
@@ -287,8 +288,7 @@ async fn delete_function(
         app.consensus.linearize().await?;
         exists()?;
     }
-    let manages = |state: &ClusterState| state.allows(&caller.account, Action::Manage, &name);
-    must_be_allowed(&app, &caller, &name, manages).await?;
+    must_manage(&app, &caller, &name).await?;
     let command = Command::Delete { name, force: params.force };
     caller.change(&app, Any::Functions(command)).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -313,8 +313,25 @@ pub(super) fn was_public(state: &ClusterState, name: &FunctionName) -> bool {
     state.functions.get(name.as_str()).is_some_and(|known| known.has_withdrawn_access())
 }
 
+/// For a request that changes a function, or reads its data.
 pub(super) async fn must_manage(app: &App, caller: &Caller, name: &FunctionName) -> Result<(), ApiError> {
+    must_observe(app, caller, name).await?;
+    must_pass_protection(app, caller, name).await
+}
+
+/// For a request that reads only what protection leaves to developers.
+pub(super) async fn must_observe(app: &App, caller: &Caller, name: &FunctionName) -> Result<(), ApiError> {
     must_be_allowed(app, caller, name, |state| state.allows(&caller.account, Action::Manage, name)).await
+}
+
+async fn must_pass_protection(app: &App, caller: &Caller, name: &FunctionName) -> Result<(), ApiError> {
+    let check = || app.consensus.with_state(|state| state.check_protection_of(&caller.actor(), name));
+    if check().is_err() {
+        // The protection may have ended through another node a moment ago.
+        app.consensus.linearize().await?;
+        check()?;
+    }
+    Ok(())
 }
 
 async fn must_be_allowed(
@@ -342,7 +359,13 @@ pub(super) fn find(
     let found =
         found.ok_or_else(|| Rejection::NotFound { kind: ResourceKind::Function, name: name.to_string() })?;
     let blocked = spec::private(state.clearance(&caller.account, name), blocked(state, caller, name));
-    Ok(wire::Function { blocked, ..function(state, caller, name, found, now) })
+    let mut shown = wire::Function { blocked, ..function(state, caller, name, found, now) };
+    // Not in lists, because it reads all functions.
+    if shown.may.change {
+        let warnings = shown.warning.take().into_iter().chain(state.protection_warning(name));
+        shown.warning = warnings.reduce(|first, next| format!("{first}; {next}"));
+    }
+    Ok(shown)
 }
 
 /// Why the leader does not launch an instance that the function needs: the reason of its last decision to hold, unless
@@ -413,6 +436,8 @@ fn function(
             .reduce(|first, next| format!("{first}; {next}"))
             .filter(|_| clearance.is_some()),
         url: None,
+        protected: state.is_protected(name),
+        may: super::protection::permitted(state, caller, name, &function.owner),
     }
 }
 

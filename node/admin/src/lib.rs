@@ -51,6 +51,7 @@ mod plans;
 mod platform;
 mod pools;
 mod problems;
+mod protection;
 mod redundancy;
 mod references;
 mod release;
@@ -131,6 +132,7 @@ const ADMIN: &[Resource] = &[
     plans::routes,
     plan_changes::routes,
     platform::routes,
+    protection::routes,
     references::routes,
     requests::routes,
     restore::routes,

@@ -9,9 +9,9 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::header;
 use muster_api::ErrorCode;
-use muster_core::ClusterState;
 use muster_core::accounts::Action;
-use muster_core::ids::PackageDigest;
+use muster_core::ids::{FunctionName, PackageDigest};
+use muster_core::{ClusterState, Rejection};
 use muster_net::while_allowed;
 use muster_problem::{ApiError, limit_error};
 use tokio_util::io::ReaderStream;
@@ -50,6 +50,7 @@ async fn download_package(
     if !may_read(&app.consensus.state().state, &caller, package) {
         return Err(ApiError::new(ErrorCode::NoPackage, format!("the account has no package `{package}`")));
     }
+    check_protection(&app.consensus.cluster_state(), &caller, package)?;
     let (held, stored) = app.packages.obtain_whole(package).await.map_err(ApiError::unavailable)?;
     let body = if stored.pieces.is_some() {
         let permit = app
@@ -80,9 +81,26 @@ pub(super) fn may_read(state: &ClusterState, caller: &Caller, package: PackageDi
     let Some(known) = state.packages.get(package).filter(|known| !known.is_snapshot) else { return false };
     caller.admin
         || known.owners.contains(&caller.account)
-        || state.functions.iter().any(|(name, function)| {
-            let own = function.versions().iter().filter_map(|version| version.spec.source.package);
-            own.flat_map(|own| state.packages.with_dependencies(own)).any(|needed| needed == package)
-                && state.allows(&caller.account, Action::Manage, name)
-        })
+        || managed_users(state, caller, package).next().is_some()
+}
+
+/// Refuses a package that only protected apps have.
+fn check_protection(state: &ClusterState, caller: &Caller, package: PackageDigest) -> Result<(), Rejection> {
+    let actor = caller.actor();
+    let verdicts = managed_users(state, caller, package).map(|name| state.check_protection_of(&actor, name));
+    verdicts.reduce(Result::or).unwrap_or(Ok(()))
+}
+
+/// The functions that the caller manages, and that have a version which needs the package.
+fn managed_users<'a>(
+    state: &'a ClusterState,
+    caller: &'a Caller,
+    package: PackageDigest,
+) -> impl Iterator<Item = &'a FunctionName> {
+    let users = state.functions.iter().filter(move |(name, function)| {
+        let own = function.versions().iter().filter_map(|version| version.spec.source.package);
+        own.flat_map(|own| state.packages.with_dependencies(own)).any(|needed| needed == package)
+            && state.allows(&caller.account, Action::Manage, name)
+    });
+    users.map(|(name, _)| name)
 }

@@ -186,6 +186,7 @@ async fn find(app: &App, caller: &Caller, name: &str, schedule: String) -> Resul
     app.consensus.linearize().await?;
     app.consensus.with_state(|state| {
         check_grant(state, caller, &key.function)?;
+        state.check_protection_of(&caller.actor(), &key.function)?;
         state.schedule(&key).map(drop).ok_or_else(|| missing(&key.function, Some(&key.name)))
     })?;
     Ok(key)

@@ -15,7 +15,7 @@ use super::accounts;
 use super::app::App;
 use super::endpoints::routes;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
-use super::functions::{must_manage, spec};
+use super::functions::{must_manage, must_observe, spec};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new()
@@ -43,7 +43,7 @@ async fn function_uses(
     read.consistency.wait_for_state(&app).await?;
     let state = app.consensus.cluster_state();
     super::function_settings::find(&state, &name)?;
-    must_manage(&app, &caller, &name).await?;
+    must_observe(&app, &caller, &name).await?;
     let turn = app.pools.scans.take(&caller.account).await;
     turn.spawn_blocking(move || Json(uses_of(&state, &caller, &name))).await.map_err(ApiError::unavailable)
 }

@@ -21,7 +21,7 @@ use super::app::App;
 use super::deployment;
 use super::endpoints::routes;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
-use super::functions::{find, must_manage, spec, was_public};
+use super::functions::{find, must_manage, must_observe, spec, was_public};
 use super::paging::{Page, PageParams, Paged};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
@@ -52,7 +52,7 @@ async fn list_versions(
     let function = published.state.functions.get(name.as_str());
     let function = function
         .ok_or_else(|| Rejection::NotFound { kind: ResourceKind::Function, name: name.to_string() })?;
-    must_manage(&app, &caller, &name).await?;
+    must_observe(&app, &caller, &name).await?;
     let clearance = app.consensus.with_state(|state| caller.spec_clearance(state, &name));
     Ok(paging
         .by_falling_number(function.versions().iter().rev(), |found| found.number)?

@@ -371,17 +371,20 @@ async fn managed(app: &App, caller: &Caller, id: &str) -> Result<(VolumeId, Arc<
     app.consensus.linearize().await?;
     let state = app.consensus.cluster_state();
     let volume = visible(&state, caller, id)?;
-    match state.may_manage_volume(&caller.account, &volume) {
-        true => Ok((id, volume)),
-        false => Err(forbidden(caller, Action::Manage, &volume.app)),
+    if !state.may_manage_volume(&caller.account, &volume) {
+        return Err(forbidden(caller, Action::Manage, &volume.app));
     }
+    state.check_protection_of_volume(&caller.actor(), &volume)?;
+    Ok((id, volume))
+}
+
+fn may_change(state: &ClusterState, caller: &Caller, volume: VolumeId) -> bool {
+    state.volumes.get(volume).is_some()
+        && state.check_rights(&caller.actor(), &Any::Volumes(Command::Delete { volume })).is_ok()
 }
 
 fn still_manages(app: &App, caller: &Caller, id: VolumeId) -> bool {
-    caller.has_key_locally(app)
-        && app.consensus.with_state(|state| {
-            state.volumes.get(id).is_some_and(|volume| state.may_manage_volume(&caller.account, volume))
-        })
+    caller.has_key_locally(app) && app.consensus.with_state(|state| may_change(state, caller, id))
 }
 
 fn present(app: &App, caller: &Caller, id: VolumeId) -> Result<Json<api::Volume>, ApiError> {
@@ -405,6 +408,8 @@ fn to_api(
         (id.to_string(), volume.app.to_string(), volume.name.to_string());
     (shown.owner, shown.detached) = (volume.owner.to_string(), volume.is_detached);
     (shown.size_mb, shown.created_at) = (volume.size_mb, time(volume.created_at));
+    shown.protected = state.protections.has(&volume.owner, &volume.app);
+    shown.may_change = may_change(state, caller, id);
     shown.path = state.spec_of_volume(volume).map(|spec| spec.clean_path());
     shown.state = match () {
         () if volume.is_shared => "shared",

@@ -14,6 +14,12 @@ pub struct Volume {
     pub owner: String,
     /// Whether its app was deleted. A later function with the same name does not get it.
     pub detached: bool,
+    /// Whether its app is protected, even if it was deleted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub protected: bool,
+    /// Whether the caller may read, replace and delete its files.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_change: bool,
     /// Absent unless the current version of its app has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,

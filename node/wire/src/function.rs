@@ -44,6 +44,27 @@ pub struct Function {
     /// Where browsers reach the function, if the node has `http.apps_domain`. Absent in lists of functions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
+    /// Whether only its owner, the owner's managers and admins may change it and read its data. A worker follows its app.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub protected: bool,
+    #[serde(default)]
+    pub may: Permitted,
+}
+
+/// What the caller may do with a function. Releases before 1.2 do not report it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct Permitted {
+    pub invoke: bool,
+    /// Read its logs, metrics and versions, and list its schedules, jobs and volumes.
+    pub observe: bool,
+    /// Deploy and delete it, run commands in it, and read its code, environment, volumes and jobs.
+    pub change: bool,
+    /// Let other accounts invoke it.
+    pub share: bool,
+    /// Begin and end its protection.
+    pub protect: bool,
 }
 
 /// A function's live instances by phase.

@@ -39,9 +39,9 @@ pub(super) fn of(app: &App, caller: &Caller, changes: Vec<Change>) -> Result<Vec
             let old = state.clone();
             let resource = Resource(command.subject());
             attempt(app, caller, &mut state, command.clone(), sequence)?;
-            let [before, after] = match resource.difference(&caller.account, &command, [&old, &state]) {
+            let [before, after] = match resource.difference(caller, &command, [&old, &state]) {
                 None => [None, None],
-                Some(_) if is_whole => [&old, &state].map(|state| resource.view(&caller.account, state)),
+                Some(_) if is_whole => [&old, &state].map(|state| resource.view(caller, state)),
                 Some(abridged) => abridged,
             };
             Ok(api::Effect { before, after, refused: None })
@@ -72,7 +72,7 @@ fn first_and_last_effects(
         if attempt(app, caller, &mut state, command.clone(), sequence).is_ok()
             // Functions are never abridged.
             && !matches!(resource.0, Some(Subject::Function(_)))
-            && resource.difference(&caller.account, command, [&old, &state]).is_some()
+            && resource.difference(caller, command, [&old, &state]).is_some()
         {
             ends.entry(resource).or_insert([sequence; 2])[1] = sequence;
         }

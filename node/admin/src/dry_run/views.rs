@@ -8,6 +8,7 @@ use muster_core::units::{Millis, Timestamp};
 use muster_core::{ClusterState, Command};
 use serde_json::{Map, Value, json};
 
+use crate::extract::Caller;
 use crate::{account_limits, accounts, functions, grants, plans};
 
 /// What a change is about. A package has no subject, and no settings.
@@ -16,11 +17,11 @@ pub(super) struct Resource(pub(super) Option<Subject>);
 
 impl Resource {
     /// `None` if it does not exist.
-    pub(super) fn view(&self, reader: &AccountName, state: &ClusterState) -> Option<Value> {
+    pub(super) fn view(&self, reader: &Caller, state: &ClusterState) -> Option<Value> {
         match self.0.as_ref()? {
             Subject::Function(name) => {
                 let spec = &state.functions.get(name.as_str())?.current().spec;
-                Some(json!(functions::spec::to_api(spec, state.clearance(reader, name))))
+                Some(json!(functions::spec::to_api(spec, reader.spec_clearance(state, name))))
             }
             Subject::Plan(name) => plan(state, name, None),
             Subject::Account(name) => Some(account(state, name, state.accounts.get(name.as_str())?, None)),
@@ -31,7 +32,7 @@ impl Resource {
     /// they are equal.
     pub(super) fn difference(
         &self,
-        reader: &AccountName,
+        reader: &Caller,
         command: &Command,
         states: [&ClusterState; 2],
     ) -> Option<[Option<Value>; 2]> {

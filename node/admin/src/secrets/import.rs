@@ -49,6 +49,8 @@ pub(super) async fn import_secrets(
     if !app.consensus.with_state(|state| state.may_manage_any(owner)) {
         return Err(Rejection::Forbidden(format!("the account `{owner}` may not do this")).into());
     }
+    let is_listed = |name: &SecretName| values.contains_key(name);
+    app.consensus.with_state(|state| state.check_protection_of_secrets(&caller.actor(), owner, is_listed))?;
     let mut result = api::ImportedSecrets::default();
     for (name, value) in values.clone() {
         let present = app.secrets.reveal(owner, &BTreeSet::from([name.clone()])).await.unwrap_or_default();

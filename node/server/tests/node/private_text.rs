@@ -63,6 +63,19 @@ const MARKERS: &[(&str, &[&str])] = &[
     ("mark-notification", &[]),
     ("mark-secret", &[]),
 ];
+/// Exactly who finds these markers while `f` is protected.
+const PROTECTED: &[(&str, &[&str])] = &[
+    ("mark-output", &["colleague", "colleague as shop", "manager", "root", "shop", "viewer as shop"]),
+    ("mark-env", TRUSTED),
+    ("mark-argument", TRUSTED),
+    ("mark-annotation", TRUSTED),
+    ("mark-schedule", TRUSTED),
+    ("mark-destination", TRUSTED),
+    ("mark-setting", TRUSTED),
+    ("mark-request", &["root", "sender", "shop"]),
+    ("mark-secret", &[]),
+];
+const TRUSTED: &[&str] = &["root", "shop"];
 const VISITOR: &str = "visitor";
 /// It contains everything, as the manual says.
 const BACKUP: &str = "/v1/cluster/backup";
@@ -151,11 +164,13 @@ async fn private_text_reaches_only_its_readers() {
     site.keys.insert(VISITOR, visit(&site, "f.localhost").await);
     let invocations = crash(&site, hold).await;
 
-    read_pages(&site).await;
-    read_routes(&site, &invocations).await;
-    for path in UNDESCRIBED {
-        assert!(site.read_by_all(path).await.is_some(), "nobody can read {path}");
-    }
+    read_everything(&site, &invocations).await;
+
+    let found_before = std::mem::take(site.found.get_mut());
+    site.change("shop", "PUT", "/v1/functions/f/protection", Value::Null).await;
+    read_everything(&site, &invocations).await;
+    site.change("shop", "DELETE", "/v1/functions/f/protection", Value::Null).await;
+    check(std::mem::replace(site.found.get_mut(), found_before), PROTECTED);
     read_paths(&site).await;
 
     // An operator sees the history of a deleted function, and now manages its name.
@@ -166,9 +181,21 @@ async fn private_text_reaches_only_its_readers() {
     }
     node.stop().await;
 
-    let mut found = site.found.into_inner();
-    for (marker, readers) in MARKERS {
-        let places = found.remove(marker).unwrap_or_default();
+    check(site.found.into_inner(), MARKERS);
+}
+
+async fn read_everything(site: &Site, invocations: &[String]) {
+    read_pages(site).await;
+    read_routes(site, invocations).await;
+    for path in UNDESCRIBED {
+        assert!(site.read_by_all(path).await.is_some(), "nobody can read {path}");
+    }
+}
+
+#[track_caller]
+fn check(mut found: BTreeMap<&'static str, Places>, expected: &[(&str, &[&str])]) {
+    for (marker, readers) in expected {
+        let places = found.remove(*marker).unwrap_or_default();
         assert!(places.keys().eq(*readers), "{marker} is for {readers:?}, and was found by {places:#?}");
     }
 }

@@ -1,6 +1,8 @@
 //! What each role may do, at a real node: every operation of the API has a row in [`TABLE`], and a new one without a row
 //! fails the test.
 
+mod protection;
+
 use std::path::Path;
 
 use muster_client::api::{Action, AtEnd, Budget, BudgetPeriod, CreateKey, Limits, Role};
@@ -73,6 +75,8 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("PUT", "/v1/functions/free", FUNCTION, "developer admin"),
     ("POST", "/v1/functions/f/restore", "", "admin"),
     ("PUT", "/v1/functions/f/owner", r#"{"account":"root"}"#, "admin"),
+    ("PUT", "/v1/functions/f/protection", "", "admin"),
+    ("DELETE", "/v1/functions/f/protection", "", "admin"),
     ("DELETE", "/v1/functions/g", "", "admin"),
     ("GET", "/v1/functions/f/logs", "", "admin"),
     ("GET", "/v1/functions/f/requests", "", "admin"),
@@ -278,6 +282,21 @@ async fn a_refusal_says_what_must_change() {
     let root_key = std::fs::read_to_string(dir.path().join("root.key")).unwrap();
     let answer = refused(Method::PUT, "/v1/usage/webhook", receiver, root_key.trim()).await;
     check(answer, 400, "`callbacks.allow_private`");
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn customers_learn_no_addresses_or_versions_of_nodes() {
+    let dir = tempfile::tempdir().unwrap();
+    let (node, url, root, _) = start(dir.path()).await;
+    for (name, role) in ROLES {
+        root.create_account(name, role).await.unwrap();
+        let key = root.create_key(name, &CreateKey::default()).await.unwrap().key;
+        let client = Client::new([&url], Some(Key::new(&key).unwrap())).unwrap();
+        let shown = client.cluster().await.unwrap().nodes.remove(0);
+        let is_hidden = shown.address.is_empty() && shown.version.is_none() && shown.versions.is_none();
+        assert_eq!(is_hidden, ["user", "invoker", "billing"].contains(&name), "{name}: {shown:?}");
+    }
     node.stop().await;
 }
 
