@@ -45,6 +45,7 @@ mod notifications;
 mod packages;
 mod plans;
 mod probe;
+mod protection;
 mod proxy;
 mod readiness;
 mod references;

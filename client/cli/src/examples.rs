@@ -63,6 +63,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("grant", &["muster grant dave hello", "muster grant dave 'team-*' --action manage"]),
     ("revoke", &["muster revoke dave hello", "muster revoke dave 'team-*'"]),
     ("limit", &["muster limit dave", "muster limit dave --instances 20 --functions default"]),
+    ("protect", &["muster protect shop --as store", "muster protect shop --off --as store"]),
     (
         "retarget",
         &["muster retarget orders-feed orders --owner shop", "muster retarget web resize --owner media"],

@@ -185,6 +185,7 @@ fn details(function: &Function) -> String {
     Table::of_fields(&[
         ("Name", function.name.clone()),
         ("Owner", function.owner.clone()),
+        ("Protected", if function.protected { "yes" } else { "" }.to_owned()),
         ("Version", function.version.to_string()),
         ("Created", moment(&function.created_at)),
         ("Changed", moment(&function.changed_at)),

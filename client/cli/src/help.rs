@@ -27,7 +27,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Observe", &["status", "top", "requests", "logs", "instances", "decisions", "notify"]),
     (
         "Manage access",
-        &["accounts", "members", "keys", "sessions", "grant", "revoke", "limit", "owner", "audit"],
+        &["accounts", "members", "keys", "sessions", "grant", "revoke", "protect", "limit", "owner", "audit"],
     ),
     ("Bill", &["usage", "plans", "statement", "correct", "credit", "margin"]),
     ("Operate the cluster", &["cluster", "nodes", "restore"]),

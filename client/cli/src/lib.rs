@@ -60,6 +60,7 @@ mod permission_hint;
 mod pin;
 mod plans;
 mod private;
+mod protect;
 mod purpose;
 mod requests;
 mod restore;
@@ -147,6 +148,7 @@ enum Command {
     Revoke(grants::RevokeArguments),
     Limit(limit::Arguments),
     Owner(owner::Arguments),
+    Protect(protect::Arguments),
     Retarget(retarget::Arguments),
     Usage(usage::Arguments),
     Plans(plans::Arguments),
@@ -290,6 +292,7 @@ async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Revoke(arguments) => grants::revoke(context, arguments).await,
         Command::Limit(arguments) => limit::run(context, arguments).await,
         Command::Owner(arguments) => owner::run(context, arguments).await,
+        Command::Protect(arguments) => protect::run(context, arguments).await,
         Command::Retarget(arguments) => retarget::run(context, arguments).await,
         Command::Usage(arguments) => usage::run(context, arguments).await,
         Command::Plans(arguments) => plans::run(context, arguments).await,
