@@ -27,7 +27,7 @@ const PAGES: [Page; 14] = [
     ("docs/guides/apply.md", &["Hello, Ada!", "no changes, 3 unchanged", "to delete, 3 unchanged"]),
     ("docs/guides/configuration.md", &["first-token", "second-token"]),
     ("docs/guides/environments.md", &["test first", "live first"]),
-    ("docs/guides/teams.md", &["developer", "dan", "refused"]),
+    ("docs/guides/teams.md", &["developer", "dan", "protected", "refused"]),
     ("docs/guides/owners.md", &["`orders` belongs to", "no warning"]),
     ("docs/guides/units.md", &["units,count,6,words,0.0000006,0.0000036"]),
     ("docs/guides/commands.md", &["HELLO", "the old version serves", "looking for mail"]),
