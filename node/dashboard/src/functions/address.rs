@@ -16,7 +16,8 @@ async fn origin(dashboard: &Dashboard, visitor: &Visitor, request: &Parts) -> Re
         return Ok(origin);
     }
     let cluster: Cluster = visitor.get("/v1/cluster").await?;
-    let node = cluster.nodes.iter().min_by_key(|node| node.silent);
+    // A customer gets no addresses.
+    let node = cluster.nodes.iter().filter(|node| !node.address.is_empty()).min_by_key(|node| node.silent);
     let scheme = if dashboard.settings.is_https { "https" } else { "http" };
     Ok(format!("{scheme}://{}", node.map_or("NODE", |node| &node.address)))
 }
