@@ -36,8 +36,8 @@ struct TransferParams {
 
 /// Transfers a function to another account.
 ///
-/// For admins. Its workers, volumes, packages, aliases and the former owner's waiting jobs move with it, and the new owner gets its
-/// secrets and services. Otherwise nothing changes, and the error lists all that is missing.
+/// For admins. Its workers, environments, volumes, packages, aliases and the former owner's waiting jobs move with it, and the new
+/// owner gets its secrets and services. Otherwise nothing changes, and the error lists all that is missing.
 #[utoipa::path(
     put,
     path = "/v1/functions/{name}/owner",
@@ -70,13 +70,16 @@ async fn set_owner(
     Ok(Json(find(&app.consensus.state().state, &caller, &name, app.consensus.now())?))
 }
 
-/// The secrets of a function that `account` has with the same value. One that cannot be decrypted counts as different.
+/// The secrets of an app and its environments that `account` has with the same value. One that cannot be decrypted counts as
+/// different.
 async fn equal_secrets(app: &App, name: &FunctionName, account: &AccountName) -> BTreeSet<SecretName> {
     let state = app.consensus.cluster_state();
     let mut equal = BTreeSet::new();
     let Some(function) = state.functions.get(name.as_str()) else { return equal };
-    let needed: BTreeSet<_> =
-        function.versions().iter().flat_map(|version| version.spec.needed_secrets()).collect();
+    let parts = state.with_environments(name);
+    let versions =
+        parts.iter().filter_map(|part| state.functions.get(part.as_str())).flat_map(|part| part.versions());
+    let needed: BTreeSet<_> = versions.flat_map(|version| version.spec.needed_secrets()).collect();
     for secret in needed {
         let names = BTreeSet::from([secret.clone()]);
         if let Ok(theirs) = app.secrets.reveal(account, &names).await

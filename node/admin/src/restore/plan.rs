@@ -108,6 +108,7 @@ impl Plan {
                 "a copy of `{original}` would take the messages of the original: restore it without `--name`"
             )));
         }
+        spec.detach_from_app();
         spec.annotations.insert(COPY_OF.to_owned(), original.to_string());
         if spec.calls.remove(original) {
             spec.calls.insert(name.clone());

@@ -1,7 +1,8 @@
 //! Applies the commands of [`functions`](crate::functions).
 
 use super::{ClusterState, CommandResult, Reply};
-use crate::functions::{Command, Deployment, START_MARGIN, Spec};
+use crate::accounts::Action;
+use crate::functions::{Command, Deployment, ENVIRONMENTS_SINCE, START_MARGIN, Spec};
 use crate::ids::{AccountName, ChangeId, FunctionName, InstanceId, PackageDigest};
 use crate::instances::{DrainReason, Instance, Phase};
 use crate::rejection::{Rejection, ResourceKind};
@@ -139,7 +140,31 @@ impl ClusterState {
             self.packages.check_usable(package, caller, self.accounts.is_admin(caller))?;
         }
         self.check_workers(name, spec, caller)?;
+        self.check_environment(name, spec, caller)?;
         self.check_uses(name, spec, caller)
+    }
+
+    /// Refuses to attach another account's function to an app that the caller does not manage. The caller's own functions
+    /// need no check, because they count as environments only of its own apps.
+    fn check_environment(
+        &self,
+        name: &FunctionName,
+        spec: &Spec,
+        caller: &AccountName,
+    ) -> Result<(), Rejection> {
+        let Some(function) = self.functions.get(name.as_str()) else { return Ok(()) };
+        let Some(claimed) = spec.claimed_environment() else { return Ok(()) };
+        if self.version < ENVIRONMENTS_SINCE
+            || function.owner == *caller
+            || function.current().spec.claimed_environment().as_ref() == Some(&claimed)
+            || self.allows(caller, Action::Manage, &claimed.app)
+        {
+            return Ok(());
+        }
+        Err(Rejection::Forbidden(format!(
+            "`annotations`: the account `{caller}` does not manage `{}`, and may not give it an environment",
+            claimed.app
+        )))
     }
 
     /// Refuses a change that was made for another version than the current one, unless it is a repetition.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ClusterState, CommandResult, Reply};
 use crate::accounts::check_limit;
-use crate::functions::{Function, Transfer};
+use crate::functions::{ENVIRONMENTS_SINCE, Function, Transfer};
 use crate::ids::{AccountName, FunctionName, PackageDigest};
 use crate::instances::{DrainReason, Instance};
 use crate::rejection::{Rejection, ResourceKind};
@@ -44,7 +44,12 @@ impl ClusterState {
                 "`{name}` is a worker of `{app}`, and moves with that app"
             )));
         }
-        let parts: Vec<_> = self.functions.workers_of(name).into_iter().chain([name.clone()]).collect();
+        let transferred = self.with_environments(name);
+        let mut parts = Vec::new();
+        for function in &transferred {
+            parts.extend(self.functions.workers_of(function));
+            parts.push(function.clone());
+        }
         let mut moved = self.clone();
         let mut obstacles = Obstacles::default();
         for part in parts.iter().filter(|part| has_other_owner(part)) {
@@ -52,10 +57,21 @@ impl ClusterState {
         }
         moved.check_room_after(self, owner, &mut obstacles);
         obstacles.verdict(transfer)?;
-        moved.settle_workers(name);
+        for function in &transferred {
+            moved.settle_workers(function);
+        }
         *self = moved;
         // The former owner may have no other permission for it.
         Ok(Reply::Revoked)
+    }
+
+    /// An app, and the environments and previews that a transfer moves with it.
+    pub fn with_environments(&self, app: &FunctionName) -> Vec<FunctionName> {
+        let mut all = vec![app.clone()];
+        if self.version >= ENVIRONMENTS_SINCE {
+            all.extend(self.functions.environments_of(app));
+        }
+        all
     }
 
     /// After a function got another owner, and has lost versions. `packages`: those that it needed before.
@@ -71,7 +87,7 @@ impl ClusterState {
         self.charge_packages();
     }
 
-    /// Moves the app or one of its workers.
+    /// Moves the app, an environment, or a worker of either.
     fn move_part(
         &mut self,
         before: &ClusterState,

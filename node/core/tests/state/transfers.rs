@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_core::accounts::{self, Action, Limits, Pattern};
 use muster_core::calls::{self, CallId, CallKind, Content, NewCall};
-use muster_core::functions::{self, Program, Spec, Transfer, WorkerSpec};
+use muster_core::functions::{self, Environment, Program, Spec, Transfer, WorkerSpec};
 use muster_core::ids::{ChangeId, FunctionName, InstanceId, NodeId, SealingKeyId};
 use muster_core::instances::{self, LaunchCause, Phase, Trigger};
 use muster_core::secrets::{self, Sealed};
@@ -24,12 +24,7 @@ fn run(world: &mut World, command: Command) -> CommandResult {
 }
 
 fn put(world: &mut World, function: &str, spec: Spec) {
-    let name = name(function);
-    let owner = account("owner");
-    let change = ChangeId(world.state.clock.0);
-    let put =
-        functions::Command::Put { name, spec, owner, change, image: None, restart: false, if_version: None };
-    run(world, Command::Functions(put)).unwrap();
+    put_by(world, "owner", function, spec).unwrap();
 }
 
 fn set_secret(world: &mut World, owner: &str, secret: &str) {
@@ -233,4 +228,65 @@ fn the_waiting_jobs_of_the_owner_follow_also_from_compressed_blocks() {
     );
     assert!(state.calls.inline_bytes_saved() > 0, "they are compressed again");
     assert_eq!(decoded(&bytes(state)), *state);
+}
+
+fn environment_of(app: &str) -> Spec {
+    Spec { annotations: [(Environment::APP.to_owned(), app.to_owned())].into(), ..plain() }
+}
+
+fn put_by(world: &mut World, by: &str, function: &str, spec: Spec) -> CommandResult {
+    let name = name(function);
+    let owner = account(by);
+    let change = ChangeId(world.state.clock.0);
+    let put =
+        functions::Command::Put { name, spec, owner, change, image: None, restart: false, if_version: None };
+    run(world, Command::Functions(put))
+}
+
+#[test]
+fn the_environments_of_its_owner_move_with_an_app() {
+    let mut world = app();
+    grant_mail(&mut world);
+    let mut staging = Spec { secrets: ["unused".parse().unwrap()].into(), ..environment_of("f") };
+    let worker = WorkerSpec { command: vec!["work".into()], count: 1, memory_mb: None, stop_grace: None };
+    staging.app.workers.insert("idle".into(), worker);
+    put(&mut world, "staging", staging);
+    put(&mut world, "nested", environment_of("staging"));
+    put(&mut world, "circular", environment_of("circular"));
+    put_by(&mut world, "alice", "stranger", environment_of("f")).unwrap();
+    assert_eq!(world.state.functions.environments_of(&name("f")), [name("staging")]);
+    for function in ["nested", "circular", "stranger", "staging-idle"] {
+        assert_eq!(world.state.functions.environment(&name(function)), None, "{function}");
+    }
+
+    give(&mut world, "f", false).unwrap();
+    for (function, owner) in
+        [("staging", "bob"), ("staging-idle", "bob"), ("nested", "owner"), ("stranger", "alice")]
+    {
+        assert_eq!(world.state.functions.get(function).unwrap().owner, account(owner), "{function}");
+    }
+    assert!(world.state.secrets.get(&account("bob"), &"unused".parse().unwrap()).is_some());
+}
+
+#[test]
+fn only_who_manages_an_app_attaches_a_function_to_it() {
+    let mut world = app();
+    let let_bob_manage = |world: &mut World, function: &str| {
+        let pattern = Pattern::new(function).unwrap();
+        let grant =
+            accounts::Command::Grant { account: account("bob"), pattern, actions: [Action::Manage].into() };
+        run(world, Command::Accounts(grant)).unwrap();
+    };
+    put(&mut world, "staging", environment_of("f"));
+    let_bob_manage(&mut world, "staging");
+    put_by(&mut world, "bob", "staging", Spec { memory_mb: 64, ..environment_of("f") }).unwrap();
+
+    let_bob_manage(&mut world, "mail");
+    for app in ["f", "later"] {
+        let refusal = put_by(&mut world, "bob", "mail", environment_of(app)).unwrap_err().to_string();
+        assert!(refusal.contains("does not manage"), "{refusal}");
+    }
+    let_bob_manage(&mut world, "f");
+    put_by(&mut world, "bob", "mail", environment_of("f")).unwrap();
+    assert_eq!(world.state.functions.environments_of(&name("f")), ["mail", "staging"].map(name));
 }
