@@ -182,10 +182,13 @@ fn details(function: &Function) -> String {
     let only =
         |list: Option<&[String]>| list.map_or(String::new(), |list| format!("only [{}]", list.join(", ")));
     let schedules = spec.schedules.iter().map(|schedule| schedule.name.as_str());
+    let part_of = (function.environment.as_ref())
+        .map(|it| format!("{}, as {}", it.app, it.name.as_deref().unwrap_or("a preview")));
     Table::of_fields(&[
         ("Name", function.name.clone()),
         ("Owner", function.owner.clone()),
         ("Protected", if function.protected { "yes" } else { "" }.to_owned()),
+        ("Part of", part_of.unwrap_or_default()),
         ("Version", function.version.to_string()),
         ("Created", moment(&function.created_at)),
         ("Changed", moment(&function.changed_at)),

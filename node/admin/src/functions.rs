@@ -438,6 +438,8 @@ fn function(
         url: None,
         protected: state.is_protected(name),
         may: super::protection::permitted(state, caller, name, &function.owner),
+        environment: (state.functions.environment(name))
+            .map(|found| wire::Environment { app: found.app.to_string(), name: found.name }),
     }
 }
 

@@ -44,6 +44,9 @@ pub struct Function {
     /// Where browsers reach the function, if the node has `http.apps_domain`. Absent in lists of functions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
+    /// Absent unless the function is an environment or a preview of an app.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub environment: Option<Environment>,
     /// Whether only its owner, the owner's managers and admins may change it and read its data. A worker follows its app.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub protected: bool,
@@ -65,6 +68,17 @@ pub struct Permitted {
     pub share: bool,
     /// Begin and end its protection.
     pub protect: bool,
+}
+
+/// The place of a function in an app. Both have the same owner.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Environment {
+    /// The function that is production. It may not be deployed.
+    pub app: String,
+    /// Such as `staging`. Absent for a preview.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
 }
 
 /// A function's live instances by phase.

@@ -12,6 +12,7 @@
 mod background;
 mod function;
 mod printed;
+mod promotion;
 mod requests;
 mod scaling;
 mod settings;
@@ -22,6 +23,7 @@ mod worker;
 pub use background::*;
 pub use function::*;
 pub use printed::Printing;
+pub use promotion::NotPromotable;
 pub use requests::*;
 pub use scaling::*;
 pub use settings::*;

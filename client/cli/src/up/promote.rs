@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use muster_client::Client;
 use muster_client::api::PlatformDetails;
-use muster_wire::{FunctionSpec, Version};
+use muster_wire::FunctionSpec;
 
 use super::{Options, Packed, commit, volumes};
 use crate::confirm::Confirmation;
@@ -58,14 +58,11 @@ pub(super) async fn pack(
     let fields = Fields::of(nodes);
     volumes::check_support(&file.spec, nodes)?;
     let versions = client.wire().versions(from).await.doing(format_args!("list the versions of `{from}`"))?;
-    let Some(ran) = versions.first().filter(|newest| newest.worked) else {
-        return Err(Failure::failed(format!(
-            "nothing was changed: the current version of `{from}` has never been ready\n  deploy it again, or roll it back"
-        )));
-    };
+    let ran = versions.first().ok_or_else(|| Failure::failed(format!("`{from}` has no version")))?;
     let mut spec = fields.fit(file.spec);
-    take_code(ran, &mut spec)
+    ran.promote_into(&mut spec)
         .map_err(|why| Failure::failed(format!("nothing was changed: `{from}` {why}")))?;
+    crate::deploy::resolved::keep(&ran.spec, &mut spec);
     let commit = spec.commit.as_deref().map(|commit| format!(", commit {}", commit::short(commit)));
     note(&format!("promoting the code of `{from}`, version {}{}", ran.version, commit.unwrap_or_default()));
     let commands = |spec: &FunctionSpec| (spec.command.clone(), spec.release.clone(), spec.workers.clone());
@@ -77,20 +74,4 @@ pub(super) async fn pack(
     }
     let workers = fields.take_workers(&mut spec);
     Ok(Packed { name: file.name, spec, workers, packages: Vec::new(), fields })
-}
-
-fn take_code(ran: &Version, spec: &mut FunctionSpec) -> Result<(), &'static str> {
-    if ran.spec.image.is_some() != spec.image.is_some() {
-        return Err("and this environment must both have an `image`, or both a `command`");
-    }
-    // A tag may have moved since.
-    if ran.spec.package.is_none() && !ran.spec.image.as_ref().is_some_and(|image| image.contains('@')) {
-        return Err(
-            "has no package: only a package, or an image with a digest in its name, is sure to be the same code",
-        );
-    }
-    (spec.package, spec.image) = (ran.spec.package.clone(), ran.spec.image.clone());
-    spec.commit.clone_from(&ran.spec.commit);
-    crate::deploy::resolved::keep(&ran.spec, spec);
-    Ok(())
 }
