@@ -41,7 +41,7 @@ pub(super) struct GlobalOptions {
     /// File with the API key [env: MUSTER_KEY_FILE]
     #[arg(long, global = true, value_name = "FILE")]
     pub(super) key_file: Option<PathBuf>,
-    /// Act as this account: a team of yours, or any account for an admin
+    /// Act as this account: a team of yours, or any account for an admin [default: the team of `muster login --as`]
     #[arg(long = "as", global = true, env = "MUSTER_AS", hide_env_values = true, value_name = "ACCOUNT")]
     pub(super) acting: Option<String>,
     /// PEM file with the certificate authorities to trust for https:// nodes, instead of the system's
@@ -71,8 +71,10 @@ pub(super) struct Context {
     /// The arguments of `client`, for commands that create more clients.
     pub(super) urls: Vec<String>,
     pub(super) key: Option<Key>,
-    /// The value of `--as`, which `key` sends.
+    /// The value of `--as`, or else the team of the login. `key` sends it.
     pub(super) acting: Option<String>,
+    /// Whether `--as` or its variable has chosen the account.
+    pub(super) names_account: bool,
     pub(super) options: Options,
     /// The value of `--timeout`.
     pub(super) timeout: Option<Duration>,
@@ -94,7 +96,10 @@ impl Context {
             && problem.is_none_or(|problem| problem.code != ErrorCode::NoAccount)
         {
             true => Err(Failure::failed("the nodes are too old for --as: upgrade them")),
-            false => Err(error).doing(format_args!("act as `{account}`")),
+            false if self.names_account => Err(error).doing(format_args!("act as `{account}`")),
+            false => {
+                Err(error).doing(format_args!("act as `{account}`, which `muster login --as` has chosen"))
+            }
         }
     }
 }
@@ -123,9 +128,13 @@ pub(super) fn context(global: &GlobalOptions) -> Result<Context, Failure> {
     let ca_file = global.ca_file.clone().filter(|file| !file.as_os_str().is_empty());
     let ca_file = ca_file.or_else(|| login?.ca_file.clone());
     let options = options(&urls, ca_file, global.timeout);
+    // The team goes with the login's key. Another key may be another person's.
+    let team = if key.is_none() { login.and_then(|login| login.team.clone()) } else { None };
     let key = key.or_else(|| login.map(|login| login.key.clone()));
     let key = key.map(|key| parse_key(&key, "the API key")).transpose()?;
     let acting = global.acting.clone().filter(|account| !account.is_empty());
+    let names_account = acting.is_some();
+    let acting = acting.or(team);
     let key = match (key, &acting) {
         (Some(key), Some(account)) => {
             Some(key.acting_as(account).map_err(|error| Failure::Usage(format!("in --as: {error}")))?)
@@ -144,7 +153,7 @@ pub(super) fn context(global: &GlobalOptions) -> Result<Context, Failure> {
     }
     let output = Output::new(global.output);
     let access = ShellAccess::new(global);
-    Ok(Context { client, urls, key, acting, options, timeout: global.timeout, output, access })
+    Ok(Context { client, urls, key, acting, names_account, options, timeout: global.timeout, output, access })
 }
 
 pub(super) fn urls_of<'a>(given: impl Iterator<Item = &'a str>) -> Vec<String> {

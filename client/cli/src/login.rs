@@ -15,7 +15,8 @@ use super::terminal::read_secret;
 /// Remember a cluster and its API key, so that commands need neither --url nor --key
 ///
 /// The key is asked for, or read from standard input. It is kept in the user's configuration directory, in a file that only
-/// the user can read. MUSTER_URL, MUSTER_KEY and options take precedence.
+/// the user can read. MUSTER_URL, MUSTER_KEY and options take precedence. With `--as TEAM`, also without a URL, the login
+/// remembers the team. `--as` with your own account undoes that.
 #[derive(clap::Args)]
 pub(super) struct LoginArguments {
     /// Addresses of the cluster's nodes, separated by commas. Without them, the saved logins are listed
@@ -54,6 +55,8 @@ struct LoginRow<'a> {
     name: &'a str,
     urls: &'a [String],
     current: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    team: Option<&'a str>,
 }
 
 pub(super) async fn login(global: GlobalOptions, arguments: LoginArguments) -> Result<(), Failure> {
@@ -66,7 +69,14 @@ pub(super) async fn login(global: GlobalOptions, arguments: LoginArguments) -> R
         return context.output.show(&key.secret(), || key.secret().to_owned());
     }
     let logins = Logins::load()?;
+    // MUSTER_AS is meant for one shell.
+    let has_option =
+        std::env::args_os().any(|word| word == "--as" || word.as_encoded_bytes().starts_with(b"--as="));
+    let acting = if has_option { global.acting.as_deref() } else { None };
     let Some(address) = address else {
+        if let Some(account) = acting {
+            return change_team(&global, &logins, name, account).await;
+        }
         let Some(name) = name else { return list(&Output::new(global.output), &logins) };
         logins.chosen(Some(&name))?;
         Logins::update(|logins| logins.current = Some(name.clone()))?;
@@ -95,17 +105,71 @@ pub(super) async fn login(global: GlobalOptions, arguments: LoginArguments) -> R
         .map_err(|error| Failure::Usage(error.to_string()))?;
     let functions = client.wire().functions().await.doing("log in")?;
     let name = name.unwrap_or_else(|| DEFAULT.to_owned());
+    let mut login = Login { urls, key, ca_file, team: None };
+    if let Some(account) = acting {
+        login.team = team_for(&global, &login, account).await?;
+    } else if let Some(earlier) = logins.clusters.get(&name)
+        && let Some(team) = &earlier.team
+        && earlier.urls == login.urls
+    {
+        // A key from a sign-in is replaced every day.
+        let teams = client.caller().await.doing("look up your teams")?.teams;
+        login.team = teams.into_iter().map(|membership| membership.team).find(|own| own == team);
+    }
+    let team = login.team.clone();
     let file = Logins::update(|logins| {
-        logins.clusters.insert(name.clone(), Login { urls, key, ca_file });
+        logins.clusters.insert(name.clone(), login);
         logins.current = Some(name);
     })?;
     note(&format!("logged in: the key may use {} functions; saved in {}", functions.len(), file.display()));
-    for variable in ["MUSTER_URL", "MUSTER_KEY", "MUSTER_KEY_FILE"] {
+    if let Some(team) = team {
+        note(&format!("commands act as `{team}`"));
+    }
+    note_variables();
+    Ok(())
+}
+
+/// Lets a saved login act as `account`, and uses that login from now on.
+async fn change_team(
+    global: &GlobalOptions,
+    logins: &Logins,
+    name: Option<String>,
+    account: &str,
+) -> Result<(), Failure> {
+    let name = name.or_else(|| global.cluster.clone()).or_else(|| logins.current.clone());
+    let Some((login, name)) = logins.chosen(name.as_deref())?.zip(name) else {
+        return Err(Failure::Usage(format!(
+            "there is no login: `muster login URL --as {account}` makes one"
+        )));
+    };
+    let team = team_for(global, login, account).await?;
+    Logins::update(|logins| {
+        if let Some(login) = logins.clusters.get_mut(&name) {
+            login.team = team;
+        }
+        logins.current = Some(name.clone());
+    })?;
+    note(&format!("commands use the cluster `{name}` and act as `{account}` from now on"));
+    note_variables();
+    Ok(())
+}
+
+/// Checks that the key of a login may act as `account`. Returns `None` for its own account.
+async fn team_for(global: &GlobalOptions, login: &Login, account: &str) -> Result<Option<String>, Failure> {
+    let options = options(&login.urls, login.ca_file.clone(), global.timeout);
+    let client = (parse_key(&login.key, "the key")?.acting_as(account))
+        .and_then(|key| Client::with_options(&login.urls, Some(key), options))
+        .map_err(|error| Failure::Usage(error.to_string()))?;
+    let caller = client.caller().await.doing(format_args!("act as `{account}`"))?;
+    Ok(caller.person.is_some().then_some(caller.account))
+}
+
+fn note_variables() {
+    for variable in ["MUSTER_URL", "MUSTER_KEY", "MUSTER_KEY_FILE", "MUSTER_AS"] {
         if std::env::var_os(variable).is_some_and(|value| !value.is_empty()) {
             note(&format!("{variable} is set and takes precedence"));
         }
     }
-    Ok(())
 }
 
 pub(super) fn logout(arguments: LogoutArguments) -> Result<(), Failure> {
@@ -130,17 +194,24 @@ fn list(output: &Output, logins: &Logins) -> Result<(), Failure> {
     let shown: Vec<LoginRow<'_>> = logins
         .clusters
         .iter()
-        .map(|(name, login)| LoginRow { name, urls: &login.urls, current: is_current(name) })
+        .map(|(name, login)| LoginRow {
+            name,
+            urls: &login.urls,
+            current: is_current(name),
+            team: login.team.as_deref(),
+        })
         .collect();
     output.list(&shown, "saved logins: `muster login URL` makes one", || {
-        let mut table = Table::new(&["NAME", "USED", "URLS"]);
+        let mut table = Table::new(&["NAME", "USED", "TEAM", "URLS"]);
         for one in &shown {
             table.row([
                 one.name.to_owned(),
                 if one.current { "yes" } else { "" }.to_owned(),
+                one.team.unwrap_or_default().to_owned(),
                 one.urls.join(", "),
             ]);
         }
+        table.omit_if_empty("TEAM");
         table
     })
 }

@@ -34,6 +34,9 @@ pub(super) struct Login {
     pub(super) key: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ca_file: Option<PathBuf>,
+    /// The account that commands act as, unless they have `--as`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) team: Option<String>,
 }
 
 impl Logins {
@@ -127,6 +130,7 @@ mod tests {
             urls: urls.iter().map(|url| (*url).to_owned()).collect(),
             key: key.to_owned(),
             ca_file: None,
+            team: None,
         };
         let clusters = BTreeMap::from([
             ("a".to_owned(), login(&["http://a1:1", "http://a2:1/"], "mk_a")),
