@@ -6,6 +6,7 @@ mod ahead;
 mod apps;
 mod commands;
 mod configuration;
+mod environments;
 pub(crate) mod guides;
 mod hosting;
 mod interpreters;

@@ -14,7 +14,7 @@ use super::projects::Desk;
 const SMALL: &str = "protocol = 'stdio'\ncpu_millis = 50\nmemory_mb = 32\n";
 
 /// A cluster with the developers `shop`, `ann` and `dan`.
-async fn company(settings: Settings) -> Desk {
+pub(super) async fn company(settings: Settings) -> Desk {
     let desk = Desk { cluster: Cluster::start(settings).await.unwrap(), dir: TempDir::new().unwrap() };
     desk.shell("for name in shop ann dan; do muster accounts create $name --role developer --key-file $name.key; done");
     desk
@@ -22,7 +22,7 @@ async fn company(settings: Settings) -> Desk {
 
 impl Desk {
     /// Runs a line with the key in `PERSON.key`, at the nodes that run.
-    fn by(&self, person: &str, line: &str) -> (String, String) {
+    pub(super) fn by(&self, person: &str, line: &str) -> (String, String) {
         let urls =
             self.cluster.running().into_iter().map(|n| self.cluster.url(n)).collect::<Vec<_>>().join(",");
         let key = if person == "root" { String::new() } else { format!("MUSTER_KEY=$(cat {person}.key)") };
@@ -30,12 +30,12 @@ impl Desk {
     }
 
     #[track_caller]
-    fn is_refused(&self, person: &str, line: &str, why: &str) {
+    pub(super) fn is_refused(&self, person: &str, line: &str, why: &str) {
         let said = self.by(person, &format!("if {line}; then exit 1; fi")).1;
         assert!(said.contains(why), "{line}: {said}");
     }
 
-    fn write_script(&self, name: &str, script: &str, settings: &str) {
+    pub(super) fn write_script(&self, name: &str, script: &str, settings: &str) {
         self.write(
             name,
             &[("function.toml", &format!("command = ['sh', '-c', '{script}']\n{SMALL}{settings}"))],

@@ -1,6 +1,8 @@
 //! `muster owner`: transfer a function to another account.
 
 use muster_client::api::CallState;
+use muster_core::functions::Environment;
+use muster_wire::Function;
 
 use super::completion;
 use super::confirm::Confirmation;
@@ -9,8 +11,9 @@ use super::failure::{ErrorContext, Failure};
 use super::output::note;
 use super::up::keep::Kept;
 use super::up::unsaved::Notice;
+use super::up::workers;
 
-/// Transfer an app to another account, with its secrets, services, workers and volumes
+/// Transfer an app to another account, with its environments, secrets, services, workers and volumes
 #[derive(clap::Args)]
 pub(super) struct Arguments {
     /// The function
@@ -29,10 +32,13 @@ pub(super) struct Arguments {
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let client = &context.client;
     let Arguments { name, account, use_existing_secrets, confirmation } = arguments;
-    if let Ok(app) = client.wire().function(&name).await
-        && app.owner != account
-    {
-        Notice::give_for_app(client, &app, &Kept::default()).await?.confirm(&confirmation, "transfer it")?;
+    let functions = async || client.wire().functions().await.unwrap_or_default();
+    let mut moving = functions().await;
+    moving.retain(|it| it.owner != account && (it.name == name || app_of(it) == Some(name.as_str())));
+    for function in &moving {
+        Notice::give_for_app(client, function, &Kept::default())
+            .await?
+            .confirm(&confirmation, "transfer it")?;
     }
     let callers = async || client.function_uses(&name).await.unwrap_or_default();
     // Only for the warnings. The transfer itself says why it is refused.
@@ -40,6 +46,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let changed = client.wire().transfer(&name, &account, use_existing_secrets).await;
     changed.changing(format_args!("transfer function `{name}` to account `{account}`"))?;
     note(&format!("function `{name}` now belongs to account `{account}`"));
+    report_environments(&name, &account, &moving, &functions().await);
     let after = callers().await;
     for sender in before.functions.iter().filter(|sender| !after.functions.contains(sender)) {
         note(&format!(
@@ -57,4 +64,32 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         ));
     }
     Ok(())
+}
+
+fn app_of(function: &Function) -> Option<&str> {
+    function.environment.as_ref().map(|environment| environment.app.as_str())
+}
+
+/// Says which environments and previews have moved with `name`, and which have not. `moving`: as they were before the transfer.
+fn report_environments(name: &str, account: &str, moving: &[Function], after: &[Function]) {
+    let transferred = moving.iter().find(|function| function.name == name);
+    for Function { name: other, owner, spec, .. } in after.iter().filter(|function| function.name != name) {
+        let named = spec.annotations.get(Environment::APP).or(spec.annotations.get(Environment::PREVIEW_OF));
+        // An environment from the CLI of release 1.1 has only its name to show for it.
+        let seems_part =
+            transferred.is_some_and(|app| app.owner == *owner) && other.starts_with(&format!("{name}-"));
+        if owner == account {
+            if moving.iter().any(|function| function.name == *other) {
+                note(&format!("  so does `{other}`"));
+            }
+        } else if transferred.and_then(app_of) == Some(other.as_str()) {
+            note(&format!(
+                "warning: its app `{other}` stays with `{owner}`, so `{name}` is no longer a part of it"
+            ));
+        } else if workers::app_of(spec).is_none() && (seems_part || named.is_some_and(|app| app == name)) {
+            note(&format!(
+                "`{other}` stays with `{owner}`: if it is an environment of `{name}`, run `muster owner {other} {account}`"
+            ));
+        }
+    }
 }

@@ -3,10 +3,12 @@
 mod address;
 mod checks;
 pub(super) mod commit;
+mod family;
 mod isolation;
 pub(super) mod keep;
 pub(super) mod overrides;
 pub(super) mod preview;
+mod privacy;
 pub(super) mod promote;
 mod random_secrets;
 mod targets;
@@ -80,6 +82,15 @@ struct Options {
     promoted_from: Option<String>,
 }
 
+struct Files {
+    /// The name of production.
+    app: String,
+    /// What is deployed.
+    file: FunctionFile,
+    /// That of the environment from which it is promoted.
+    source: Option<FunctionFile>,
+}
+
 #[derive(Serialize)]
 pub(super) struct DeployedFunction {
     name: String,
@@ -144,16 +155,15 @@ async fn deploy_with(
     options: &Options,
 ) -> Result<DeployedFunction, Failure> {
     let client = &context.client;
-    let Options { environment, overrides, preview, keep, confirmation, .. } = options;
+    let Options { environment, preview, keep, confirmation, .. } = options;
     if let Some(name) = &preview.name {
         FunctionName::new(name).map_err(|why| Failure::Usage(format!("--name: {why}")))?;
     }
     // Mistakes in the folder are reported without a cluster too.
-    let (mut file, source) = options.files(dir)?;
+    let Files { app: app_name, mut file, source } = options.files(dir)?;
     let ticket = Ticket::take(client, false).await?;
     let mut targets = Targets::find(client, &file, preview.name.as_deref()).await?;
-    overrides.apply(targets.app.as_ref().map(|before| &before.spec), &mut file)?;
-    preview.apply(client, &mut file, targets.app.as_ref()).await?;
+    options.adapt(context, &ticket, &app_name, &mut file, targets.app.as_ref()).await?;
     let nodes = platform_for(client, &file.spec.placement).await?;
     targets.find_workers(client, &file, Fields::of(&nodes)).await?;
     targets.check_owners(&ticket, owners, &file).await?;
@@ -209,18 +219,42 @@ async fn deploy_with(
 }
 
 impl Options {
-    /// The file to deploy, and that of the environment from which it is promoted.
-    fn files(&self, dir: &Path) -> Result<(FunctionFile, Option<FunctionFile>), Failure> {
+    fn files(&self, dir: &Path) -> Result<Files, Failure> {
         let path = match self.environment.is_some() || self.promoted_from.is_some() {
             true => function_file::locate(Some(dir))?,
             false => project::ensure_function_file(dir)?,
         };
         let production = function_file::read(&path, false)?;
         let source = self.promoted_from.as_ref().map(|name| production.in_environment(name)).transpose()?;
-        match &self.environment {
-            Some(name) => Ok((isolation::environment(&production, name)?, source)),
-            None => Ok((production, source)),
+        let app = production.name.clone();
+        let file = match &self.environment {
+            Some(name) => isolation::environment(&production, name)?,
+            None => production,
+        };
+        Ok(Files { app, file, source })
+    }
+
+    /// Applies the options to the file, and gives the function its place in `app`. `deployed`: the function that it replaces.
+    async fn adapt(
+        &self,
+        context: &Context,
+        ticket: &Ticket,
+        app: &str,
+        file: &mut FunctionFile,
+        deployed: Option<&Function>,
+    ) -> Result<(), Failure> {
+        let before = deployed.map(|function| &function.spec);
+        let is_preview = self.preview.has_original(&context.client, file).await?;
+        let is_production = !is_preview && self.environment.is_none();
+        if !is_production {
+            privacy::apply(file, before, &self.overrides);
         }
+        self.overrides.apply(before, file)?;
+        self.preview.apply(file, is_preview, deployed)?;
+        if !is_production || deployed.is_none() && file.has_environments() {
+            family::check_owner(context, app, file, deployed).await?;
+        }
+        family::attach(ticket, app, file, is_preview, deployed).await
     }
 }
 

@@ -47,19 +47,29 @@ pub(super) fn withhold<'k>(
         removed.push(format!("`{key}.{variable}`"));
         file.withheld.insert(variable);
     }
-    let mut fields = json!(file.spec);
+    let had_webhook = file.spec.webhook.is_some();
+    removed.extend(remove(&mut file.spec, keys.into_iter().copied().filter(|key| !is_told(key, None))));
+    // A webhook refuses unsigned requests even where the function is public.
+    if had_webhook && file.spec.webhook.is_none() {
+        if std::mem::take(&mut file.spec.public) {
+            removed.push("`public`".to_owned());
+        }
+        removed.extend(remove(&mut file.spec, ["public_paths"]));
+    }
+    removed
+}
+
+/// Resets these keys. Returns those that were set, in backticks.
+pub(super) fn remove<'k>(spec: &mut FunctionSpec, keys: impl IntoIterator<Item = &'k str>) -> Vec<String> {
+    let mut fields = json!(spec);
+    let mut removed = Vec::new();
     for key in keys {
-        if is_set(&fields[key]) && !is_told(key, None) {
-            fields.as_object_mut().expect("a spec is an object").remove(*key);
+        if is_set(&fields[key]) {
+            fields.as_object_mut().expect("a spec is an object").remove(key);
             removed.push(format!("`{key}`"));
         }
     }
-    let had_webhook = file.spec.webhook.is_some();
-    file.spec = serde_json::from_value(fields).expect("every field has a default");
-    // A webhook refuses unsigned requests even if the function is public.
-    if had_webhook && file.spec.webhook.is_none() && std::mem::take(&mut file.spec.public) {
-        removed.push("`public`".to_owned());
-    }
+    *spec = serde_json::from_value(fields).expect("every field has a default");
     removed
 }
 

@@ -50,6 +50,11 @@ impl Given {
 }
 
 impl Overrides {
+    /// What `--public` or `--no-public` asks for.
+    pub(super) fn public(&self) -> Option<bool> {
+        (self.public || self.no_public).then_some(self.public)
+    }
+
     /// Adds these options to the file's spec, and those with which `before` was deployed.
     pub(super) fn apply(
         &self,

@@ -1,6 +1,7 @@
 //! `--name`: a second function from the same directory, which must not act for the first.
 
 use muster_client::Client;
+use muster_core::functions::Environment;
 use muster_wire::{Function, FunctionSpec};
 use serde_json::json;
 
@@ -12,12 +13,12 @@ use crate::function_file::FunctionFile;
 use crate::output::note;
 
 /// Its value is the name in the file.
-const ANNOTATION: &str = "muster/preview-of";
+const ANNOTATION: &str = Environment::PREVIEW_OF;
 
 #[derive(clap::Args, Default)]
 pub(super) struct Preview {
-    /// Deploy a preview under this name, without the file's routes, schedules and events, and without production's secrets and
-    /// services. With the file's own name: replace that function, even if it is from another project
+    /// Deploy a private preview under this name, without the file's routes, schedules and events, and without production's secrets
+    /// and services. With the file's own name: replace that function, even if it is from another project
     #[arg(long, value_name = "NAME")]
     pub(super) name: Option<String>,
     /// Give the preview the secrets, services and targets of production. Later deployments keep them
@@ -32,11 +33,24 @@ pub(super) struct Preview {
 }
 
 impl Preview {
+    /// Whether `--name` asks for a second function. Otherwise it is at most the user's name for the app itself.
+    pub(super) async fn has_original(&self, client: &Client, file: &FunctionFile) -> Result<bool, Failure> {
+        let original = &file.name;
+        if self.name.as_ref().is_none_or(|name| name == original) {
+            return Ok(false);
+        }
+        match client.wire().function(original).await {
+            Err(error) if error.status() == Some(404) => Ok(file.has_environments()),
+            Err(error) if error.status() == Some(403) => Ok(true),
+            found => found.map(|_| true).doing(format_args!("look up function `{original}`")),
+        }
+    }
+
     /// Turns the file into that of the preview, if one is asked for. `deployed`: the function that has its name.
-    pub(super) async fn apply(
+    pub(super) fn apply(
         &self,
-        client: &Client,
         file: &mut FunctionFile,
+        has_original: bool,
         deployed: Option<&Function>,
     ) -> Result<(), Failure> {
         let Some(name) = self.name.as_ref().filter(|name| **name != file.name) else { return Ok(()) };
@@ -46,13 +60,6 @@ impl Preview {
             )));
         }
         let original = std::mem::replace(&mut file.name, name.clone());
-        let has_original = match client.wire().function(&original).await {
-            Err(error) if error.status() == Some(404) => false,
-            Err(error) if error.status() == Some(403) => true,
-            found => found.map(|_| true).doing(format_args!("look up function `{original}`"))?,
-        };
-        // Without either, `--name` may only be the user's name for the app itself.
-        let has_original = has_original || file.has_environments();
         isolation::give_own_keys(file, |_| false);
         let spec = &mut file.spec;
         spec.annotations.remove(chosen_name::ANNOTATION);

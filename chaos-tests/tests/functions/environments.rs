@@ -1,0 +1,109 @@
+//! Environments and previews belong to their app, and are private.
+
+use muster_chaos::Settings;
+use serde_json::{Value, json};
+
+use super::projects::Desk;
+use super::teams::company;
+
+/// A cluster in which dan is a member of `shop`.
+async fn team() -> Desk {
+    let desk = company(Settings::default().patient()).await;
+    desk.by("root", "muster members add shop dan");
+    desk
+}
+
+fn show(desk: &Desk, function: &str) -> Value {
+    serde_json::from_str(&desk.by("root", &format!("muster function show {function} -o json")).0).unwrap()
+}
+
+#[test]
+async fn an_app_and_its_environments_have_one_owner() {
+    let desk = team().await;
+    desk.write_script(
+        "till",
+        "true",
+        "secret_env.KEY = 'random.till.KEY'\n[environments.staging]\n[environments.qa]",
+    );
+    desk.is_refused("dan", "muster up till --environment staging", "`--as shop` for your team");
+    desk.by("dan", "muster up till --environment staging --as shop");
+    for line in ["up till", "promote till --from staging", "up till --name pr"] {
+        desk.is_refused("dan", &format!("muster {line}"), "add `--as shop`");
+    }
+    desk.by("dan", "export MUSTER_AS=shop; muster promote till --from staging; muster up till --name pr");
+    for person in ["dan", "root"] {
+        for line in
+            ["up till --environment qa", "promote till --from staging --to qa", "up till --name other"]
+        {
+            desk.is_refused(person, &format!("muster {line}"), "add `--as shop`");
+        }
+    }
+    assert!(!desk.by("dan", "muster secret list -o json").0.contains("random"));
+    assert!(desk.by("dan", "muster up till --name own --as dan").1.contains("are not one app"));
+    for (function, environment) in [
+        ("till", Value::Null),
+        ("till-staging", json!({"app": "till", "name": "staging"})),
+        ("pr", json!({"app": "till"})),
+        ("own", Value::Null),
+    ] {
+        assert_eq!(show(&desk, function)["environment"], environment, "{function}");
+    }
+
+    // The second transfer finds the same secrets at the account that had them before.
+    for owner in ["ann", "shop"] {
+        let said = desk.by("root", &format!("muster owner till {owner}")).1;
+        assert!(said.contains("so does `pr`") && said.contains("`own` stays with `dan`"), "{said}");
+        assert_eq!(show(&desk, "till-staging")["owner"], owner);
+    }
+    desk.by("root", "muster owner own shop");
+    assert_eq!(show(&desk, "own")["environment"]["app"], "till");
+}
+
+#[test]
+async fn an_environment_is_public_only_if_it_says_so_or_was_before() {
+    let desk = team().await;
+    let write = |table: &str| {
+        desk.write_script("till", "true", &format!("public = true\n[environments.staging]\n{table}"));
+    };
+    write("");
+    assert!(desk.by("root", "muster up till --name pr").1.contains("does not inherit `public`"));
+    assert_eq!(show(&desk, "pr")["spec"]["public"], false);
+    for (table, option, is_public) in [
+        ("", "", false),
+        ("", "", false),
+        ("", "--public", true),
+        // Like an environment from an earlier release, it is public and has no mark of the option.
+        ("", "", true),
+        ("", "--no-public", false),
+        ("public = true", "", true),
+        ("", "", false),
+    ] {
+        write(table);
+        desk.by("root", &format!("muster up till --environment staging {option}"));
+        assert_eq!(show(&desk, "till-staging")["spec"]["public"], is_public, "{table} {option}");
+    }
+    desk.by("root", "muster promote till --from staging");
+    assert_eq!(show(&desk, "till")["spec"]["public"], true);
+}
+
+#[test]
+async fn a_login_remembers_its_team() {
+    let desk = team().await;
+    let logged_in = |line: &str| {
+        let shell = "url=$MUSTER_URL; unset MUSTER_URL MUSTER_KEY; export XDG_CONFIG_HOME=$PWD/config";
+        desk.by("root", &format!("{shell}; {line}"))
+    };
+    for (name, before, owner) in [
+        ("a", "muster login $url --as shop <dan.key", "shop"),
+        ("b", "muster login $url <dan.key", "shop"),
+        ("c", "export MUSTER_URL=$url MUSTER_KEY=$(cat ann.key)", "ann"),
+        ("d", "muster login --as dan; MUSTER_AS=shop muster login", "dan"),
+        ("e", "muster login --as shop", "shop"),
+        ("f", "muster login $url <ann.key", "ann"),
+    ] {
+        desk.write_script(name, "true", "");
+        logged_in(&format!("{before}; muster up {name}"));
+        assert_eq!(show(&desk, name)["owner"], owner, "{before}");
+    }
+    assert!(logged_in("! muster login --as shop").1.contains("not a member"));
+}
