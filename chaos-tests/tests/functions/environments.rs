@@ -87,6 +87,22 @@ async fn an_environment_is_public_only_if_it_says_so_or_was_before() {
 }
 
 #[test]
+async fn an_environment_has_only_its_own_public_paths() {
+    let desk = team().await;
+    let settings = "public_paths = ['/a']\n[environments.staging]\n[environments.qa]\npublic_paths = ['/b']";
+    desk.write_script("till", "true", settings);
+    for (options, function, paths) in [
+        ("", "till", json!(["/a"])),
+        ("--environment staging", "till-staging", Value::Null),
+        ("--name pr --share-production", "pr", Value::Null),
+        ("--environment qa", "till-qa", json!(["/b"])),
+    ] {
+        desk.by("root", &format!("muster up till {options}"));
+        assert_eq!(show(&desk, function)["spec"]["public_paths"], paths, "{function}");
+    }
+}
+
+#[test]
 async fn a_login_remembers_its_team() {
     let desk = team().await;
     let logged_in = |line: &str| {
