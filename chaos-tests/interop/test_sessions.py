@@ -33,7 +33,7 @@ def test_a_session_has_the_rights_of_its_key_until_either_ends(any_cluster):
     assert everywhere(token) == {200}
     assert cluster.script("of-visitor", "echo hello", key=token).status_code == 201
     assert cluster.http("GET", "/function/of-visitor", key=token, node=3).text == "hello\n"
-    assert [status("GET", "/v1/audit", token), status("POST", "/v1/sessions", token)] == [403, 403]
+    assert [status("GET", "/v1/nodes", token), status("POST", "/v1/sessions", token)] == [403, 403]
     assert status("POST", f"{path}/keys/{session['id']}/rotate", None) == 404
     assert status("POST", f"{path}/keys", None, {"name": f"session of key {key['id']}"}) == 400
     assert [(one["id"], one["key_id"]) for one in cluster.api("GET", f"{path}/sessions", key=token)] == [(session["id"], key["id"])]

@@ -137,7 +137,7 @@ fn table(versions: &[Version], all: &[Version], public: &[String], health: &str)
         table.row([
             version.version.to_string(),
             aliases.collect::<Vec<_>>().join(", "),
-            version.by.clone(),
+            version.author(),
             moment(&version.created_at),
             code(version),
             version.spec.commit.as_deref().map(super::up::commit::short).unwrap_or_default(),

@@ -9,8 +9,11 @@ use axum::response::Response;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue};
 use muster_api as api;
+use muster_core::Rejection;
 use muster_core::accounts::{Caller as By, Right};
 use muster_core::audit::AuditEntry;
+use muster_core::ids::FunctionName;
+use muster_core::teams::MemberRole;
 use muster_core::units::Timestamp;
 use muster_problem::ApiError;
 use muster_util::time::{parse_time, time};
@@ -20,7 +23,7 @@ use utoipa_axum::router::OpenApiRouter;
 use super::app::App;
 use super::endpoints::routes;
 use super::extract::{Caller, Consistency};
-use super::paging::{PageParams, Paged};
+use super::paging::{Page, PageParams, Paged, Paging};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(read_audit))
@@ -36,14 +39,19 @@ struct AuditParams {
     /// Only changes before this time.
     #[param(format = DateTime)]
     to: Option<String>,
+    /// Only records about functions with this name, and about their volumes, code and grants.
+    function: Option<String>,
+    /// Lists the newest records first.
+    reverse: bool,
     /// `linearizable` confirms the read with a quorum; `local` returns this node's state, which may be stale.
     #[param(inline)]
     consistency: Consistency,
 }
 
-/// Who changed functions, permissions, billing and members, when, and from where.
+/// Who changed functions, permissions, billing and members, or read data or secrets, when, and from where.
 ///
-/// For admins and auditors. With `Accept: application/x-ndjson`, the response has one record per line.
+/// Admins and auditors get all records. Any other account, or a manager who acts as it, gets those about its own functions,
+/// secrets, volumes, keys and members. With `Accept: application/x-ndjson`, the response has one record per line.
 #[utoipa::path(
     get,
     path = "/v1/audit",
@@ -56,7 +64,8 @@ async fn read_audit(
     Paged(params, paging): Paged<AuditParams>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    caller.must_have(Right::ReadAudit)?;
+    caller.actor().must_be_at_least(MemberRole::Manager)?;
+    let function = params.function.as_deref().map(FunctionName::new).transpose()?;
     let time = |field, text: &Option<String>| {
         text.as_deref().map(|text| parse_time(field, text)).transpose().map_err(ApiError::invalid_query)
     };
@@ -64,10 +73,22 @@ async fn read_audit(
     let to = time("to", &params.to)?.unwrap_or(Timestamp(u64::MAX));
     params.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
+    // The account may have been deleted meanwhile, and its name taken by another one.
+    if !caller.is_valid(&published.state) {
+        return Err(Rejection::KeyRevoked.into());
+    }
+    let owner = (!caller.has(Right::ReadAudit)).then(|| published.state.as_owner(&caller.account));
+    let is_reversed = params.reverse;
     let as_lines = headers.get(ACCEPT).is_some_and(|accepted| accepted == api::NDJSON);
     // Up to 100,000 records, which would block a thread of the async runtime for too long.
     let answering = app.pools.scans.take(&caller.account).await.spawn_blocking(move || {
-        let page = paging.by_key(published.state.audit.list(from, to), Position::of)?;
+        let mut entries = published.state.audit.list(from, to);
+        entries.retain(|entry| entry.record.is_about(owner.as_ref(), function.as_ref()));
+        let page = if is_reversed {
+            newest_first(&paging, entries)?
+        } else {
+            paging.by_key(entries, Position::of)?
+        };
         let text = match as_lines {
             true => lines(&page.items),
             false => {
@@ -83,6 +104,12 @@ async fn read_audit(
     *response.headers_mut() = link;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     Ok(response)
+}
+
+fn newest_first(paging: &Paging, entries: Vec<AuditEntry>) -> Result<Page<AuditEntry>, ApiError> {
+    let after = paging.after::<Position>()?;
+    let is_listed = |entry: &AuditEntry| after.as_ref().is_some_and(|after| Position::of(entry) >= *after);
+    Ok(paging.first_of(entries.into_iter().rev().skip_while(is_listed), Position::of))
 }
 
 /// Where a record is in the list: its time, its chain and its number.

@@ -10,6 +10,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, header};
 use muster_core::accounts::Right;
+use muster_core::audit::Disclosure;
 use muster_net::while_allowed;
 use muster_problem::{ApiError, limit_error};
 use serde::Deserialize;
@@ -73,6 +74,8 @@ async fn get_backup(
 ) -> Result<Response, ApiError> {
     caller.must_have(Right::ManageCluster)?;
     let permit = app.pools.backups.take(&caller.account).map_err(|full| limit_error("backups", full))?;
+    // A backup is needed most when the cluster cannot commit.
+    caller.disclose(&app, Disclosure::Backup, Consistency::Local).await?;
     let span = Backup::span();
     let read = Backup::read(&app, params.consistency, params.packages).instrument(span.clone()).await;
     let mut backup =

@@ -75,6 +75,8 @@ async fn get_results(
     let wait = parse_wait(query.wait.as_deref()).map_err(|error| invalid(error.to_string()))?;
     let ids = query.ids.iter().map(|id| id.parse::<CallId>()).collect::<Result<BTreeSet<_>, _>>()?;
     let settled = await_settled(&app, &caller, Arc::new(ids), Instant::now() + wait).await?;
+    let calls: Vec<_> = settled.iter().filter_map(|found| found.call.clone()).collect();
+    caller.disclose_bodies(&app, &calls, Consistency::Linearizable).await?;
     let json = app.calls.results_json(settled, &caller.account).await?;
     Ok(([(CONTENT_TYPE, "application/json")], json).into_response())
 }

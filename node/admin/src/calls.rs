@@ -1,5 +1,6 @@
 //! Invocations in the background: their state, their answers, and the secrets that sign callbacks.
 
+use std::slice;
 use std::sync::Arc;
 
 use axum::Json;
@@ -9,6 +10,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use muster_api as api;
 use muster_core::accounts::Right;
+use muster_core::audit::Disclosure;
 use muster_core::calls::{Call, CallId, Command, WebhookSecret};
 use muster_core::ids::{AccountName, FunctionName};
 use muster_core::{ClusterState, Command as Any};
@@ -133,6 +135,7 @@ async fn get_request(
     let (_, call) = find(&app, &caller, &id, read).await?;
     must_read_bodies(&app, &caller, &call)?;
     let (head, body) = app.calls.read_request(&call, &caller.account).await?;
+    caller.disclose_bodies(&app, slice::from_ref(&call), read.consistency).await?;
     let mut response = Response::new(Body::from(body));
     let kind = HeaderMap::from(&head.headers).remove(CONTENT_TYPE);
     let kind = kind.unwrap_or(HeaderValue::from_static("application/octet-stream"));
@@ -176,6 +179,7 @@ async fn get_result(
     let read = Read { consistency: params.consistency };
     let (id, call) = find(&app, &caller, &text, read).await?;
     must_read_bodies(&app, &caller, &call)?;
+    caller.disclose_bodies(&app, slice::from_ref(&call), read.consistency).await?;
     if wait.is_zero() || call.phase.is_ended() {
         return app.calls.result(id, &call, &caller.account).await;
     }
@@ -248,6 +252,7 @@ async fn get_webhook_secret(
     caller.must_be_developer()?;
     read.consistency.wait_for_state(&app).await?;
     let secret = app.calls.webhook_secret(&name).await?;
+    caller.disclose(&app, Disclosure::WebhookSecret { account: name }, read.consistency).await?;
     Ok(Json(api::WebhookSecret { secret: reveal(secret) }))
 }
 

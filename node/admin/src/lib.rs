@@ -20,6 +20,7 @@ mod cluster;
 mod credit;
 mod decisions;
 mod deployment;
+mod disclosure;
 mod domains;
 mod dry_run;
 mod endpoints;

@@ -1,5 +1,6 @@
 //! Downloads of packages.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 
 use axum::body::Body;
@@ -10,6 +11,7 @@ use flate2::write::GzEncoder;
 use http::header;
 use muster_api::ErrorCode;
 use muster_core::accounts::Action;
+use muster_core::audit::Disclosure;
 use muster_core::ids::{FunctionName, PackageDigest};
 use muster_core::{ClusterState, Rejection};
 use muster_net::while_allowed;
@@ -20,10 +22,12 @@ use utoipa_axum::router::OpenApiRouter;
 use super::app::App;
 use super::caller::while_leased;
 use super::endpoints::routes;
-use super::extract::{Caller, NoParams, Params, Path};
+use super::extract::{Caller, Consistency, NoParams, Params, Path};
 use super::openapi::BYTES;
 
 const CHUNK_BYTES: usize = 64 << 10;
+/// The functions or accounts that the audit record of a download concerns. Every node keeps them in memory.
+const CONCERNED_MAX: usize = 16;
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(download_package))
@@ -52,6 +56,8 @@ async fn download_package(
     }
     check_protection(&app.consensus.cluster_state(), &caller, package)?;
     let (held, stored) = app.packages.obtain_whole(package).await.map_err(ApiError::unavailable)?;
+    let download = disclosure(&app.consensus.cluster_state(), &caller, package);
+    caller.disclose(&app, download, Consistency::Linearizable).await?;
     let body = if stored.pieces.is_some() {
         let permit = app
             .pools
@@ -103,4 +109,28 @@ fn managed_users<'a>(
             && state.allows(&caller.account, Action::Manage, name)
     });
     users.map(|(name, _)| name)
+}
+
+/// A download concerns the functions with this code that the caller manages. If there are none, it concerns the uploaders.
+fn disclosure(state: &ClusterState, caller: &Caller, package: PackageDigest) -> Disclosure {
+    let mut owners = BTreeSet::new();
+    let mut functions = Vec::new();
+    let mut further = Vec::new();
+    for name in managed_users(state, caller, package) {
+        if let Some(function) = state.functions.get(name.as_str()) {
+            let list = if owners.insert(&function.owner) { &mut functions } else { &mut further };
+            list.push(name.clone());
+        }
+    }
+    // One function of each owner comes first, so that the limit leaves out as few owners as possible.
+    functions.append(&mut further);
+    functions.truncate(CONCERNED_MAX);
+    let mut uploaders = Vec::new();
+    if functions.is_empty()
+        && let Some(known) = state.packages.get(package)
+    {
+        let readable = known.owners.iter().filter(|owner| caller.admin || **owner == caller.account);
+        uploaders.extend(readable.take(CONCERNED_MAX).cloned());
+    }
+    Disclosure::Package { package, functions, uploaders }
 }

@@ -8,6 +8,7 @@ use http::{HeaderName, StatusCode};
 use muster_api as api;
 use muster_core::Command as Any;
 use muster_core::accounts::Right;
+use muster_core::audit::Disclosure;
 use muster_core::calls::WebhookSecret;
 use muster_core::ledger::export::{Command, Receiver, SecretHeaders};
 use muster_core::ledger::{self, Export};
@@ -59,7 +60,9 @@ async fn get_usage_webhook(
 ) -> Result<Json<api::UsageWebhook>, ApiError> {
     caller.must_have(Right::ManageBilling)?;
     params.consistency.wait_for_state(&app).await?;
-    read(&app)
+    let receiver = read(&app)?;
+    caller.disclose(&app, Disclosure::UsageWebhook, params.consistency).await?;
+    Ok(receiver)
 }
 
 /// Sends usage to a URL from now on.

@@ -169,11 +169,14 @@ fn version(function: &Function, version: &Version, clearance: Option<Clearance>)
     let aliases = function.aliases().iter();
     let aliases = aliases.filter_map(|(name, alias)| Some((name.to_string(), weight(&alias.weights)?)));
     let public = function.settings(&Qualifier::Version(number)).and_then(|own| own.public);
+    let author = version.author.as_deref();
     wire::Version {
         version: number,
         current: number == function.current().number,
         created_at: time(version.created_at),
         by: version.by.to_string(),
+        person: author.map(|author| author.person.clone()).filter(|person| person != version.by.as_str()),
+        team: author.and_then(|author| author.team.as_ref()).map(ToString::to_string),
         restores: version.restores,
         worked: version.has_worked,
         image_id: version.image.map(|image| image.id.to_string()),

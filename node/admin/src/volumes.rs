@@ -13,6 +13,7 @@ use http::{StatusCode, header};
 use muster_agent::volumes::VolumeError;
 use muster_api::{self as api, ErrorCode};
 use muster_core::accounts::{Action, Right};
+use muster_core::audit::Disclosure;
 use muster_core::ids::{ChangeId, FunctionName, PackageDigest, VolumeId};
 use muster_core::rejection::ResourceKind;
 use muster_core::volumes::{Attempt, Command, Content, Origin, Snapshot, Trouble, Volume};
@@ -224,6 +225,7 @@ async fn export_volume(
     let permit = app.pools.downloads.take(&caller.account).map_err(|full| limit_error("downloads", full))?;
     // Once the archive has begun, an error can only cut it short.
     app.volumes.check_readable(content).await.map_err(|error| unreadable(id, number, error))?;
+    caller.disclose(&app, Disclosure::Snapshot { volume: id, number }, Consistency::Linearizable).await?;
     let export =
         app.volumes.export(id, content).await.map_err(|error| refusal(error, ErrorCode::Conflict))?;
     let body = written_by(move |out| {

@@ -1,6 +1,6 @@
 use serde::{Deserialize, Serialize};
 
-/// A record of the audit log: one change of functions, permissions, money or members.
+/// A record of the audit log: one change of functions, permissions, money or members, or one read of data or secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AuditRecord {

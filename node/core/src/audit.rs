@@ -1,8 +1,11 @@
-//! The audit log: who changed functions, permissions, money and the members of the cluster, when, and from where.
+//! The audit log: who changed functions, permissions, money and the members of the cluster, or read data or secrets, when, and
+//! from where.
 //!
 //! The records form two chains, in which each record contains the hash of the one before. So a record that was changed or
 //! removed later is found. Each chain keeps its newest records. Changes by accounts without an administrative role have
 //! their own chain, so that they cannot evict the records about permissions.
+
+mod disclosure;
 
 use std::fmt::{self, Write};
 use std::net::IpAddr;
@@ -13,11 +16,20 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+pub use self::disclosure::Disclosure;
 use crate::accounts::Caller;
+use crate::ids::FunctionName;
+use crate::layout::Since;
+use crate::references::Owner;
 use crate::units::Timestamp;
+use crate::version::Version;
 
-/// Records that each chain keeps. Every node has them in memory: about 300 bytes each, 30 MB for two full chains.
+/// From this cluster version on, the log has reads, records say whom they concern, and versions name the person who made them.
+pub const CONCERNS_SINCE: Version = Version(19);
+/// Records that each chain keeps. Every node has them in memory: about 400 bytes each, 40 MB for two full chains.
 pub const RECORDS_MAX: usize = 50_000;
+/// Records that are searched for an equal one. A request does that, so it must be quick.
+const SEARCHED_MAX: usize = 1_000;
 /// Bytes of a record's detail. A longer detail is truncated.
 const DETAIL_MAX: usize = 500;
 /// The hashed text of most records fits into this many bytes.
@@ -57,6 +69,37 @@ pub struct Record {
     pub change: Change,
     /// See [`hash`].
     pub hash: Hash,
+    /// Who owned its object before and after the change. It is not hashed, because the hashed text is released.
+    #[serde(with = "Since::<19>")]
+    pub concerns: Vec<Concern>,
+}
+
+/// An account that may read a record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Concern {
+    pub owner: Owner,
+    /// The function of that account which the record is about.
+    pub function: Option<FunctionName>,
+}
+
+impl Record {
+    /// Whether it concerns the account and the function. `None` stands for any.
+    pub fn is_about(&self, owner: Option<&Owner>, function: Option<&FunctionName>) -> bool {
+        if owner.is_none() && self.concerns.is_empty() {
+            return function.is_none_or(|function| self.names_function(function));
+        }
+        self.concerns.iter().any(|concern| {
+            owner.is_none_or(|owner| concern.owner == *owner)
+                && (function.is_none() || concern.function.as_ref() == function)
+        })
+    }
+
+    /// For the records from before [`CONCERNS_SINCE`].
+    fn names_function(&self, function: &FunctionName) -> bool {
+        let kinds = ["function.", "alias.", "version.", "schedule."];
+        kinds.iter().any(|kind| self.change.action.starts_with(*kind))
+            && self.change.object.split(':').next() == Some(function.as_str())
+    }
 }
 
 /// A SHA-256 hash.
@@ -99,7 +142,7 @@ impl ChainName {
 /// fields are the hash of the previous record, the chain, the record's number, the time in milliseconds since 1970, the
 /// account, the key, the address, the action, the object and the detail. Fields without a value are empty lines.
 fn hash(previous: Hash, chain: ChainName, number: u64, record: &Record) -> Hash {
-    let Record { at, by, from, change: Change { action, object, detail }, hash: _ } = record;
+    let Record { at, by, from, change: Change { action, object, detail }, hash: _, concerns: _ } = record;
     let mut text = String::with_capacity(TEXT_BYTES);
     write!(text, "{previous}\n{}\n{number}\n{}\n", chain.as_str(), at.0)
         .expect("writing to a String cannot fail");
@@ -163,27 +206,35 @@ pub struct Audit {
 }
 
 impl Audit {
-    pub(crate) fn record(
-        &mut self,
-        chain: ChainName,
-        at: Timestamp,
-        by: Option<&Caller>,
-        from: Option<IpAddr>,
-        change: Change,
-    ) {
-        let record = Record { at, by: by.cloned(), from, change, hash: Hash::default() };
+    /// Appends a record, and sets its hash.
+    pub(crate) fn append(&mut self, chain: ChainName, record: Record) {
         let of = match chain {
             ChainName::Administration => &mut self.administration,
             ChainName::Users => &mut self.users,
         };
-        // The same change again, directly after the first, has no effect. It may be the retry of a client that missed the
-        // answer.
-        let repeats = |last: &Record| (&last.by, &last.change) == (&record.by, &record.change);
-        if self.last == chain && of.newest().is_some_and(repeats) {
-            return;
-        }
         self.last = chain;
         of.push(chain, record, RECORDS_MAX);
+    }
+
+    /// Like [`append`](Self::append), unless the last record is of the same change. That has no effect then, and may be the retry of
+    /// a client that missed the answer.
+    pub(crate) fn append_once(&mut self, chain: ChainName, record: Record) {
+        let repeats = |last: &Record| (&last.by, &last.change) == (&record.by, &record.change);
+        if self.last != chain || !self.chain(chain).newest().is_some_and(repeats) {
+            self.append(chain, record);
+        }
+    }
+
+    /// The last records of a chain, the newest first.
+    pub(crate) fn latest(&self, chain: ChainName) -> impl Iterator<Item = &Arc<Record>> {
+        self.chain(chain).records.values().rev().take(SEARCHED_MAX)
+    }
+
+    fn chain(&self, name: ChainName) -> &Chain {
+        match name {
+            ChainName::Administration => &self.administration,
+            ChainName::Users => &self.users,
+        }
     }
 
     /// The records from `from` on and before `to`, by time.
@@ -212,7 +263,14 @@ mod tests {
 
     fn record(object: u64) -> Record {
         let change = Change::new("function.put", object, "version 1");
-        Record { at: Timestamp(object), by: None, from: None, change, hash: Hash::default() }
+        Record {
+            at: Timestamp(object),
+            by: None,
+            from: None,
+            change,
+            hash: Hash::default(),
+            concerns: Vec::new(),
+        }
     }
 
     #[test]
@@ -243,7 +301,7 @@ mod tests {
             (ChainName::Administration, 1, 4),
             (ChainName::Users, 1, 5),
         ] {
-            audit.record(chain, Timestamp(1), None, None, record(object).change);
+            audit.append_once(chain, Record { at: Timestamp(1), ..record(object) });
             assert_eq!(audit.list(Timestamp(0), Timestamp(2)).len(), count);
         }
     }
@@ -255,6 +313,14 @@ mod tests {
         // printf '%064d\nusers\n1\n7\n\n\n\nfunction.put\n7\nversion 1' 0 | sha256sum
         let hash = chain.records.get_min().unwrap().1.hash;
         assert_eq!(hash.to_string(), "5f0bda216ae9b0d08f6947ba832df72cc660c690f78d393667d4342a35dd2701");
+    }
+
+    #[test]
+    fn a_record_of_an_earlier_release_is_found_by_its_function_but_by_no_account() {
+        let owner = Owner { account: "shop".parse().unwrap(), created_at: Timestamp(0) };
+        let name: FunctionName = "7".parse().unwrap();
+        assert!(record(7).is_about(None, None) && record(7).is_about(None, Some(&name)));
+        assert!(!record(8).is_about(None, Some(&name)) && !record(7).is_about(Some(&owner), None));
     }
 
     #[test]

@@ -5,7 +5,8 @@
 //!
 //! 1. add it to the aggregate's `Command` and write the method that changes the aggregate;
 //! 2. apply it in `state/<aggregate>.rs`, together with the rules that involve other aggregates;
-//! 3. give its cluster version, permission, subjects and audit entry in the aggregate's match in `state/facts/`.
+//! 3. give its cluster version, permission, subjects and audit entry in the aggregate's match in `state/facts/`;
+//! 4. if an account should read that entry, see that `state/concerns.rs` finds the account.
 //!
 //! A new aggregate also needs a variant of [`Command`] and a field of [`ClusterState`]. New fields of any stored type
 //! use [`Since`].
@@ -20,6 +21,7 @@ mod calls;
 mod capacity;
 mod charges;
 mod claims;
+mod concerns;
 mod connectors;
 mod corrections;
 mod credit;
@@ -201,6 +203,8 @@ pub enum Command {
         name: FunctionName,
         is_on: bool,
     },
+    /// Changes nothing but the audit log.
+    Disclose(crate::audit::Disclosure),
 }
 
 /// The result of a command that was accepted.
@@ -397,6 +401,7 @@ impl ClusterState {
                 Ok(Reply::Done)
             }
             Command::Protect { owner, name, is_on } => self.set_protection(owner, name, *is_on),
+            Command::Disclose(_) => Ok(Reply::Done),
             Command::Tickets(command) => Ok(self.tickets_command(command)),
             Command::Teams(command) => self.teams_command(command),
             Command::Notifications(command) => self.notifications_command(command),

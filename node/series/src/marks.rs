@@ -60,7 +60,8 @@ fn of_node(event: &NodeEvent) -> Mark {
 }
 
 fn of_version(name: &FunctionName, version: &Version) -> Mark {
-    let Version { number, by, .. } = version;
+    let Version { number, by, author, .. } = version;
+    let by = author.as_ref().map_or(by.as_str(), |author| author.person.as_str());
     let (kind, text) = match version.restores {
         Some(earlier) => {
             ("rollback", format!("{by} rolled {name} back to version {earlier}, as version {number}"))

@@ -100,8 +100,14 @@ pub struct Version {
     pub current: bool,
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
     pub created_at: String,
-    /// The account that deployed it.
+    /// The account with whose rights it was deployed.
     pub by: String,
+    /// Who made it, if that is not `by`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub person: Option<String>,
+    /// The account that the person acted as, if it is not their own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<String>,
     /// The earlier version that it restores, if it was made by a rollback.
     pub restores: Option<u64>,
     /// Whether an instance of it has been ready. A rollback that names no version prefers such a version.
@@ -113,6 +119,17 @@ pub struct Version {
     pub aliases: BTreeMap<String, u32>,
     /// `public` is that of the version's settings, if they have one.
     pub spec: FunctionSpec,
+}
+
+impl Version {
+    /// Who made it: `dan`, or `dan as shop`.
+    pub fn author(&self) -> String {
+        let person = self.person.as_ref().unwrap_or(&self.by);
+        match &self.team {
+            Some(team) => format!("{person} as {team}"),
+            None => person.clone(),
+        }
+    }
 }
 
 /// `PUT /v1/functions/{name}/routes`.

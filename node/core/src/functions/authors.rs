@@ -1,9 +1,20 @@
-//! The accounts that versions name as their authors.
+//! The people and accounts that versions name as their authors.
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use super::{Function, Functions, Version};
 use crate::ids::{AccountName, FunctionName};
+
+/// Whose request made a version.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Author {
+    /// The account of the key, or the person who has signed in to a shared account.
+    pub person: String,
+    /// The account that the person acted as, if it is not their own.
+    pub team: Option<AccountName>,
+}
 
 impl Function {
     pub(crate) fn was_edited(&self) -> bool {
@@ -12,6 +23,23 @@ impl Function {
 }
 
 impl Functions {
+    /// Names the author of all versions that `before` lacks. One request can make several: for workers, or by changing a secret.
+    pub(crate) fn set_author_since(&mut self, before: &Functions, author: &Arc<Author>) {
+        let mut earlier = before.by_name.iter().peekable();
+        for (name, function) in &self.by_name.clone() {
+            // Both maps are sorted, so one pass finds all pairs.
+            while earlier.next_if(|(old, _)| *old < name).is_some() {}
+            let known = earlier.next_if(|(old, _)| *old == name).map_or(0, |(_, old)| old.current().number);
+            if function.current().number <= known {
+                continue;
+            }
+            let function = Arc::make_mut(&mut self.by_name[name]);
+            for version in function.versions.iter_mut().filter(|version| version.number > known) {
+                version.author = Some(Arc::clone(author));
+            }
+        }
+    }
+
     /// Replaces each `by` and `source_by` for which `renamed` has another name. Returns the changed functions.
     pub(crate) fn rename_authors(
         &mut self,

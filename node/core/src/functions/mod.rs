@@ -40,6 +40,7 @@ use serde::{Deserialize, Serialize};
 pub use alias::*;
 pub use app::*;
 pub use app_hosts::AppHosts;
+pub use authors::Author;
 pub use background::*;
 pub use callee::*;
 pub use canary::{Calls, CanaryCalls};
@@ -210,6 +211,9 @@ pub struct Version {
     pub reuse: ReuseEvidence,
     #[serde(with = "Since::<10>")]
     pub release: Release,
+    /// Unlike `by`, it gives no rights, and stays when the function gets another owner.
+    #[serde(with = "Since::<19>")]
+    pub author: Option<Arc<Author>>,
 }
 
 /// The parts of a deployment besides the spec.
@@ -247,6 +251,7 @@ impl Deployment {
             passed_probe: false,
             reuse: ReuseEvidence::default(),
             release,
+            author: None,
         }
     }
 

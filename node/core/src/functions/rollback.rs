@@ -105,6 +105,7 @@ impl Functions {
             reuse: ReuseEvidence::default(),
             // An old migration may fail on a newer schema, and would block the way back.
             release: if old.release.has_passed() { Release::Passed } else { Release::of(&old.spec) },
+            author: None,
         };
         function.add_version(restored);
         self.fit_and_replace(name, function, limits)?;

@@ -1,12 +1,40 @@
 //! Records accepted commands in the audit log. Their [facts](super::facts) have the entries.
 
-use super::{ClusterState, Command, CommandResult, Reply};
-use crate::audit::{ChainName, Change};
+use std::collections::BTreeMap;
+
+use super::concerns::Topic;
+use super::{Actor, ClusterState, Command, CommandResult, Reply};
+use crate::accounts::Caller;
+use crate::audit::{CONCERNS_SINCE, ChainName, Change, Concern, Disclosure, Hash, Record};
 use crate::functions::PutOutcome;
-use crate::teams;
+use crate::ids::AccountName;
+use crate::teams::MemberRole;
+use crate::units::{Millis, Timestamp};
 use crate::version::{self, ONE_RECORD_SINCE, Version};
+use crate::{accounts, calls, teams};
+
+/// How long the record of a frequent read also stands for its repetitions.
+const LATELY: Millis = Millis::from_secs(300);
+
+/// What is known of a record before its command is executed.
+struct Draft {
+    change: Change,
+    topics: Vec<Topic>,
+    concerns: Vec<Concern>,
+}
 
 impl ClusterState {
+    /// Whether the log has a recent record of the same read, with the same key.
+    pub fn was_disclosed_lately(&self, actor: &Actor, disclosure: &Disclosure, now: Timestamp) -> bool {
+        let by = actor.caller();
+        let change = with_remark(disclosure.describe(self), self.remark(&by, actor.acting()).as_deref());
+        let concerns = self.concerns(&self.topics(&Command::Disclose(disclosure.clone())));
+        let mut recent = self.audit.latest(self.chain_of(&by)).take_while(|record| now < record.at + LATELY);
+        recent.any(|record| {
+            record.by.as_ref() == Some(&by) && record.change == change && record.concerns == concerns
+        })
+    }
+
     /// Executes and records the commands of one entry.
     pub(super) fn execute_all(&mut self, commands: &[Command]) -> Vec<CommandResult> {
         let target = commands.iter().filter_map(raised_version).max();
@@ -31,22 +59,91 @@ impl ClusterState {
             Command::Teams(teams::Command::NoteActing { by, .. }) => (Some(by), None, None, command),
             own => (None, None, None, own),
         };
-        let change = change.facts(by.is_some()).audit.and_then(|describe| describe(self));
-        let Some(change) = change else { return self.execute(command) };
-        let person = by.and_then(|by| self.accounts.person_of(by.key)).map(|person| format!("by {person}"));
-        let remark = person.into_iter().chain(acting.map(|account| format!("as `{account}`")));
-        let remark = remark.reduce(|person, account| format!("{person} {account}"));
-        let is_user = by.is_some_and(|by| {
-            let account = self.accounts.get(by.account.as_str());
-            account.is_none_or(|account| !account.role.administers())
-        });
-        let chain = if is_user { ChainName::Users } else { ChainName::Administration };
+        let drafts = self.drafts(change, by.is_some());
+        if drafts.is_empty() {
+            return self.execute(command);
+        }
+        let remark = by.and_then(|by| self.remark(by, acting));
+        let chain = by.map_or(ChainName::Administration, |by| self.chain_of(by));
+        // Each of these hands out something, so none is a mere retry.
+        let is_disclosure = self.version >= CONCERNS_SINCE
+            && matches!(
+                change,
+                Command::Disclose(_) | Command::Calls(calls::Command::SetWebhookSecret { .. })
+            );
         let reply = self.execute(command)?;
-        if let Some(change) = complete(change, &reply) {
-            self.audit.record(chain, self.clock, by, from, with_remark(change, remark));
+        for Draft { change, topics, mut concerns } in drafts {
+            let Some(change) = complete(change, &reply) else { continue };
+            // The command may have created the object, or given it to another account.
+            for concern in self.concerns(&topics) {
+                if !concerns.contains(&concern) {
+                    concerns.push(concern);
+                }
+            }
+            concerns.shrink_to_fit();
+            let change = with_remark(change, remark.as_deref());
+            let record =
+                Record { at: self.clock, by: by.cloned(), from, change, hash: Hash::default(), concerns };
+            match is_disclosure {
+                true => self.audit.append(chain, record),
+                false => self.audit.append_once(chain, record),
+            }
         }
         Ok(reply)
     }
+
+    fn drafts(&self, command: &Command, is_requested: bool) -> Vec<Draft> {
+        let Some(change) = command.facts(is_requested).audit.and_then(|describe| describe(self)) else {
+            return Vec::new();
+        };
+        let draft =
+            |change: Change, topics: Vec<Topic>| Draft { change, concerns: self.concerns(&topics), topics };
+        match command {
+            _ if self.version < CONCERNS_SINCE => vec![draft(change, Vec::new())],
+            // One record for each team, which must not learn of the others.
+            Command::Teams(teams::Command::Follow { member, teams }) => {
+                let changes = self.changes_by_provider(member, teams).into_iter();
+                let drafts = changes.map(|(team, role)| {
+                    let topics = vec![Topic::Account(team.clone()), Topic::Account(member.clone())];
+                    draft(by_provider(member, &[(team, role)]), topics)
+                });
+                drafts.collect()
+            }
+            // A team learns that the member is gone, but not who the person was.
+            Command::Accounts(accounts::Command::Unlink { name }) => {
+                let mut drafts = vec![draft(change, self.topics(command))];
+                for (team, _) in self.changes_by_provider(name, &BTreeMap::new()) {
+                    let left = Change::new("member.unlink", name, format_args!("leaves `{team}`"));
+                    drafts.push(draft(left, vec![Topic::Account(team)]));
+                }
+                drafts
+            }
+            _ => vec![draft(change, self.topics(command))],
+        }
+    }
+
+    /// The person behind a shared account, and the account that the caller acts as.
+    fn remark(&self, by: &Caller, acting: Option<&AccountName>) -> Option<String> {
+        let person = self.accounts.person_of(by.key).map(|person| format!("by {person}"));
+        let parts = person.into_iter().chain(acting.map(|account| format!("as `{account}`")));
+        parts.reduce(|person, account| format!("{person} {account}"))
+    }
+
+    fn chain_of(&self, by: &Caller) -> ChainName {
+        match self.accounts.get(by.account.as_str()) {
+            Some(account) if account.role.administers() => ChainName::Administration,
+            _ => ChainName::Users,
+        }
+    }
+}
+
+/// The memberships that a sign-in has changed, each with its new role.
+pub(super) fn by_provider(member: &AccountName, changes: &[(AccountName, Option<MemberRole>)]) -> Change {
+    let texts = changes.iter().map(|(team, role)| match role {
+        Some(role) => format!("{role} of `{team}`"),
+        None => format!("leaves `{team}`"),
+    });
+    Change::new("member.sign_in", member, texts.collect::<Vec<_>>().join(", "))
 }
 
 fn raised_version(command: &Command) -> Option<Version> {
@@ -57,7 +154,7 @@ fn raised_version(command: &Command) -> Option<Version> {
 }
 
 /// Puts the remark first, because a long detail is truncated. The released record has no field for it.
-fn with_remark(change: Change, remark: Option<String>) -> Change {
+fn with_remark(change: Change, remark: Option<&str>) -> Change {
     let Some(remark) = remark else { return change };
     let separator = if change.detail.is_empty() { "" } else { ": " };
     Change::new(&change.action, &change.object, format_args!("{remark}{separator}{}", change.detail))

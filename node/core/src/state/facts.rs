@@ -15,7 +15,7 @@ use self::Permission::{Admins, Has, Nobody};
 use self::Subjects::{Listed, Nothing};
 use super::{Actor, ClusterState, Command};
 use crate::accounts::{Action, Right};
-use crate::audit::Change;
+use crate::audit::{CONCERNS_SINCE, Change};
 use crate::functions::Route;
 use crate::ids::{AccountName, FunctionName, PlanName};
 use crate::tickets::{self, Subject, TICKETS_SINCE};
@@ -104,6 +104,9 @@ impl Command {
                         unaudited(TICKETS_SINCE, deployers, Listed(subjects))
                     }
                 }
+            }
+            Command::Disclose(disclosure) => {
+                audited(CONCERNS_SINCE, when(|_, _| true), Nothing, move |state| disclosure.describe(state))
             }
             Command::Bootstrap { cluster, key, .. } => audited(FIRST, Admins, Nothing, move |state| {
                 let detail = format_args!("with the key {key} of `root`");

@@ -2,18 +2,21 @@
 //! revocation has no effect after it.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use super::facts::Permission;
 use super::{Actor, ClusterState, Command, CommandResult};
 use crate::accounts::{self, Action, Caller, Limits, Right};
+use crate::audit::CONCERNS_SINCE;
+use crate::functions::Author;
 use crate::ids::{AccountName, FunctionName};
 use crate::rejection::Rejection;
 use crate::teams::{self, MemberRole, TEAMS_SINCE};
 use crate::tickets::Ticket;
 use crate::{calls, members};
 
-/// An account that has used up its changes per minute can still open the dashboard.
-const EXTRA_SESSIONS_PER_MINUTE: u64 = 10;
+/// An account that has used up its changes per minute can still open the dashboard, and download its data.
+const EXTRA_PER_MINUTE: u64 = 10;
 
 impl Command {
     /// The command as a request of `caller`: applied only if the caller still has the permission then.
@@ -167,7 +170,8 @@ impl ClusterState {
         if self.counts_as_change(command) {
             let signs_in = self.version >= accounts::SESSIONS_SINCE
                 && matches!(command, Command::Accounts(command) if command.creates_session());
-            let extra = if signs_in { EXTRA_SESSIONS_PER_MINUTE } else { 0 };
+            let extra =
+                if signs_in || matches!(command, Command::Disclose(_)) { EXTRA_PER_MINUTE } else { 0 };
             let limit = self.limits_of(&actor.account).changes_per_minute;
             let limit = limit.map(|limit| limit.saturating_add(extra));
             self.accounts.count_change(&actor.account, limit, self.clock)?;
@@ -193,7 +197,22 @@ impl ClusterState {
                 }
                 Ok(reply)
             }
-            command => self.execute_in_order(actor, ticket, command),
+            command => {
+                let before = self.functions.clone();
+                let reply = self.execute_in_order(actor, ticket, command)?;
+                if self.version >= CONCERNS_SINCE && !self.functions.is_clone_of(&before) {
+                    let author = Arc::new(self.author(actor));
+                    self.functions.set_author_since(&before, &author);
+                }
+                Ok(reply)
+            }
+        }
+    }
+
+    fn author(&self, actor: &Actor) -> Author {
+        match self.accounts.person_of(actor.key) {
+            Some(person) => Author { person: person.to_owned(), team: Some(actor.account.clone()) },
+            None => Author { person: actor.caller().account.to_string(), team: actor.acting().cloned() },
         }
     }
 }

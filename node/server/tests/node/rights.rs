@@ -109,7 +109,7 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("GET", "/v1/usage/webhook", "", "billing admin"),
     ("PUT", "/v1/usage/webhook", r#"{"url":"http://127.0.0.1:1"}"#, "billing admin"),
     ("DELETE", "/v1/usage/webhook", "", "billing admin"),
-    ("GET", "/v1/audit", "", "auditor admin"),
+    ("GET", "/v1/audit", "", ALL),
     ("*", "/async-function/f", "", "admin"),
     ("*", "/async-function/f/path", "", "admin"),
     ("POST", "/events", "{}", ALL),

@@ -7,6 +7,7 @@ use super::{FIRST, Facts, Permission, audited, unaudited, when};
 use crate::accounts::{Action, Command as C, LINKS_SINCE, Limits, NO_KEY, Right, Role};
 use crate::audit::Change;
 use crate::notifications;
+use crate::state::audit::by_provider;
 use crate::teams::{self, TEAMS_SINCE};
 use crate::units::Millis;
 
@@ -108,13 +109,8 @@ pub(super) fn team(command: &teams::Command) -> Facts<'_> {
             })
         }
         T::Follow { member, teams } => audited(TEAMS_SINCE, Permission::Nobody, Nothing, move |state| {
-            let changes =
-                state.changes_by_provider(member, teams).into_iter().map(|(team, role)| match role {
-                    Some(role) => format!("{role} of `{team}`"),
-                    None => format!("leaves `{team}`"),
-                });
-            let detail = changes.into_iter().collect::<Vec<_>>().join(", ");
-            (!detail.is_empty()).then(|| Change::new("member.sign_in", member, detail))
+            let changes = state.changes_by_provider(member, teams);
+            (!changes.is_empty()).then(|| by_provider(member, &changes))
         }),
         T::NoteActing { account, .. } => audited(TEAMS_SINCE, Permission::Nobody, Nothing, move |state| {
             // With the time, because the log drops a record that equals the one before it.
