@@ -28,7 +28,7 @@ use super::app::App;
 use super::app_hosts::Origin;
 use super::deployment;
 use super::endpoints::routes;
-use super::extract::{Caller, JsonBody, Params, Path, Read};
+use super::extract::{Caller, Consistency, JsonBody, Params, Path, Read};
 use super::paging::{Page, PageParams, Paged};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
@@ -236,25 +236,45 @@ async fn get_function(
     Ok(Json(function))
 }
 
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields, default)]
+#[into_params(parameter_in = Query)]
+struct ListParams {
+    /// Only this app, its environments and previews, and the workers of each.
+    app: Option<String>,
+    /// `linearizable` confirms the read with a quorum; `local` returns this node's state, which may be stale.
+    #[param(inline)]
+    consistency: Consistency,
+}
+
 /// The functions that the caller may invoke or manage; all of them for operators and auditors.
 #[utoipa::path(
     get,
     path = "/v1/functions",
-    params(Read, PageParams),
+    params(ListParams, PageParams),
     responses((status = 200, description = "The functions, by name.", body = [wire::Function]))
 )]
 async fn list_functions(
     State(app): State<App>,
     caller: Caller,
-    Paged(read, paging): Paged<Read>,
+    Paged(params, paging): Paged<ListParams>,
 ) -> Result<Page<wire::Function>, ApiError> {
-    read.consistency.wait_for_state(&app).await?;
+    let only = params.app.as_deref().map(FunctionName::new).transpose()?;
+    params.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let state = &published.state;
-    let visible = state.functions.iter().filter(|(name, _)| may_see(state, &caller, name));
+    let visible = state.functions.iter().filter(|(name, _)| {
+        only.as_ref().is_none_or(|only| is_part_of(state, name, only)) && may_see(state, &caller, name)
+    });
     let now = app.consensus.now();
     let page = paging.by_name(visible, |(name, _)| name.as_str());
     Ok(page.map(|(name, found)| function(state, &caller, name, found, now)))
+}
+
+fn is_part_of(state: &ClusterState, name: &FunctionName, app: &FunctionName) -> bool {
+    let served = state.functions.app_of(name);
+    let served = served.as_ref().unwrap_or(name);
+    served == app || state.functions.environment(served).is_some_and(|environment| environment.app == *app)
 }
 
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]

@@ -42,8 +42,8 @@ async fn list_grants(
     read.consistency.wait_for_state(&app).await?;
     let turn = app.pools.scans.take(&caller.account).await;
     let state = app.consensus.cluster_state();
-    let listing =
-        turn.spawn_blocking(move || page(&state, &paging, state.grants_readable_by(&caller.account)));
+    let listing = turn
+        .spawn_blocking(move || page(&state, &caller, &paging, state.grants_readable_by(&caller.account)));
     listing.await.map_err(ApiError::unavailable)?
 }
 
@@ -75,7 +75,7 @@ async fn list_function_grants(
         return Err(ApiError::Forbidden(detail));
     }
     let listing = turn.spawn_blocking(move || {
-        page(&state, &paging, |holder, pattern| state.grant_covers(holder, pattern, &name))
+        page(&state, &caller, &paging, |holder, pattern| state.grant_covers(holder, pattern, &name))
     });
     listing.await.map_err(ApiError::unavailable)?
 }
@@ -83,6 +83,7 @@ async fn list_function_grants(
 /// A position in the list is `ACCOUNT/PATTERN`.
 fn page(
     state: &ClusterState,
+    caller: &Caller,
     paging: &Paging,
     is_listed: impl Fn(&AccountName, &Pattern) -> bool,
 ) -> Result<Page<api::AccountGrant>, ApiError> {
@@ -98,7 +99,13 @@ fn page(
     });
     let later = all.filter(|&(name, pattern, _)| Some((name, pattern)) > after && is_listed(name, pattern));
     let page = paging.first_of(later, |(name, pattern, _)| format!("{name}/{pattern}"));
-    Ok(page.map(|(name, pattern, actions)| api::AccountGrant::new(name.as_str(), grant(pattern, actions))))
+    let actor = caller.actor();
+    Ok(page.map(|(name, pattern, actions)| {
+        let revoke = Command::Revoke { account: name.clone(), pattern: pattern.clone() };
+        let mut shown = api::AccountGrant::new(name.as_str(), grant(pattern, actions));
+        shown.may_revoke = state.check_rights(&actor, &Any::Accounts(revoke)).is_ok();
+        shown
+    }))
 }
 
 /// Grants actions on functions.

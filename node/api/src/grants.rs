@@ -15,10 +15,18 @@ pub struct AccountGrant {
     pub pattern: String,
     /// What the account may do, as far as its role allows it.
     pub actions: Vec<Action>,
+    /// Whether the caller may remove it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_revoke: bool,
 }
 
 impl AccountGrant {
     pub fn new(account: impl Into<String>, grant: Grant) -> Self {
-        AccountGrant { account: account.into(), pattern: grant.pattern, actions: grant.actions }
+        AccountGrant {
+            account: account.into(),
+            pattern: grant.pattern,
+            actions: grant.actions,
+            may_revoke: false,
+        }
     }
 }

@@ -7,12 +7,14 @@ use axum::extract::{Path, Query};
 use axum::response::Redirect;
 use http::{Method, Request, Response, StatusCode};
 use maud::{Markup, html};
-use muster_api::{CallState, InvocationStatus};
+use muster_api::{CallState, InvocationStatus, MemberRole};
+use muster_wire::Function;
 use serde::Deserialize;
 
 use crate::failure::Failure;
 use crate::format::duration;
-use crate::forms::button;
+use crate::forms::{button, button_with_question};
+use crate::functions::mentioned::Mentioned;
 use crate::layout::{badge, live, page, table, time};
 use crate::visitor::{VerifiedForm, Visitor, name, read};
 
@@ -46,7 +48,9 @@ pub(crate) async fn list(visitor: Visitor, Query(filter): Query<Filter>) -> Resu
     }
     let calls: Vec<InvocationStatus> = visitor.get(&path).await?;
     let last = if calls.len() == 100 { calls.last().map(|call| call.id.clone()) } else { None };
-    let rows = calls.iter().map(|call| row(&visitor, call)).collect();
+    let names = calls.iter().map(|call| call.function.clone()).collect();
+    let functions = Mentioned::read(&visitor, names).await;
+    let rows = calls.iter().map(|call| row(&visitor, call, &functions)).collect();
     let columns = ["Invocation", "Function", "State", "Attempts", "Accepted", "Problem", "Actions"];
     let content = html! {
         h1 { "Async invocations" }
@@ -71,15 +75,25 @@ pub(crate) async fn list(visitor: Visitor, Query(filter): Query<Filter>) -> Resu
     Ok(page(&visitor, "/ui/calls", "Async invocations", content).await)
 }
 
-fn row(visitor: &Visitor, call: &InvocationStatus) -> Markup {
+/// Whether the visitor may read and change a job that `sender` sends to the function. Protection leaves people their own jobs,
+/// but not those of the owner.
+pub(crate) fn may_handle(visitor: &Visitor, function: Option<&Function>, sender: &str) -> bool {
+    let is_withheld = |function: &Function| {
+        let is_personal = sender == visitor.caller.account && sender != function.owner;
+        function.protected && !function.may.change && !is_personal
+    };
+    visitor.acts_at_least_as(MemberRole::Developer) && !function.is_some_and(is_withheld)
+}
+
+fn row(visitor: &Visitor, call: &InvocationStatus, functions: &Mentioned) -> Markup {
     html! {
         th scope="row" { a href={ "/ui/calls/" (call.id) } { code { (call.id.get(..12).unwrap_or(&call.id)) "…" } } }
-        td { a href={ "/ui/functions/" (call.function) } { (call.function) } }
+        td { (functions.link(&call.function)) }
         td { (badge(&call.state.to_string())) }
         td.number { (call.attempts) }
         td { (time(&call.accepted_at)) }
         td { (problem(call)) }
-        td { (actions(visitor, call)) }
+        td { (actions(visitor, call, functions)) }
     }
 }
 
@@ -91,16 +105,21 @@ fn problem(call: &InvocationStatus) -> String {
     }
 }
 
-fn actions(visitor: &Visitor, call: &InvocationStatus) -> Markup {
+fn actions(visitor: &Visitor, call: &InvocationStatus, functions: &Mentioned) -> Markup {
+    if !may_handle(visitor, functions.get(&call.function), &call.account) {
+        return html! {};
+    }
+    let can_run =
+        !functions.is_deleted(&call.function) || matches!(call.cause.as_str(), "callback" | "destination");
     let path = format!("/ui/calls/{}", call.id);
     html! {
         @match call.state {
             CallState::Queued | CallState::Running | CallState::Retrying => {
-                (button(visitor, &path, &[("action", "cancel")], "Cancel"))
+                (button_with_question(visitor, &path, &[("action", "cancel")], "Cancel", "Cancel this invocation?"))
             }
             CallState::Failed => {}
             CallState::Dead | CallState::Succeeded | CallState::Cancelled => {
-                (button(visitor, &path, &[("action", "redrive")], "Redrive"))
+                @if can_run { (button(visitor, &path, &[("action", "redrive")], "Redrive")) }
             }
         }
     }
@@ -109,19 +128,30 @@ fn actions(visitor: &Visitor, call: &InvocationStatus) -> Markup {
 pub(crate) async fn show(visitor: Visitor, Path(id): Path<String>) -> Result<Markup, Failure> {
     let path = format!("/v1/invocations/{}", name(&id)?);
     let call: InvocationStatus = visitor.get(&path).await?;
-    let request = text(visitor.open(&format!("{path}/request?consistency=local")).await).await;
-    let has_ended = call.ended_at.is_some();
-    let answer = if has_ended {
+    let functions = Mentioned::read(&visitor, [call.function.clone()].into()).await;
+    let function = functions.get(&call.function);
+    let may_read = may_handle(&visitor, function, &call.account);
+    let request = if may_read {
+        text(visitor.open(&format!("{path}/request?consistency=local")).await).await
+    } else {
+        None
+    };
+    let answer = if may_read && call.ended_at.is_some() {
         text(Ok(visitor.client.forward(get(&format!("{path}/result?consistency=local"))?).await)).await
     } else {
         None
     };
     let content = html! {
-        h1 { "Invocation of " a href={ "/ui/functions/" (call.function) } { (call.function) } }
+        h1 { "Invocation of " (functions.link(&call.function)) }
         (live("call", html! {
             p { (badge(&call.state.to_string())) " " (problem(&call)) }
             dl.facts {
-                dt { "Id" } dd { code { (call.id) } " " a href={ "/ui/functions/" (call.function) "/logs?invocation=" (call.id) } { "Its log" } }
+                dt { "Id" } dd {
+                    code { (call.id) }
+                    @if function.is_some_and(|function| function.may.observe) {
+                        " " a href={ "/ui/functions/" (call.function) "/logs?invocation=" (call.id) } { "Its log" }
+                    }
+                }
                 dt { "Request" } dd { code { (call.method.as_deref().unwrap_or_default()) " " (call.path.as_deref().unwrap_or_default()) } }
                 dt { "Account" } dd { (call.account) }
                 dt { "Accepted" } dd { (time(&call.accepted_at)) }
@@ -136,7 +166,7 @@ pub(crate) async fn show(visitor: Visitor, Path(id): Path<String>) -> Result<Mar
             @if let Some(answer) = &answer { h2 { "Response" } pre { (answer) } }
         }))
         @if let Some(request) = request.filter(|text| !text.is_empty()) { h2 { "Request" } pre { (request) } }
-        (live("actions", actions(&visitor, &call)))
+        (live("actions", actions(&visitor, &call, &functions)))
     };
     Ok(page(&visitor, "/ui/calls", "Async invocation", content).await)
 }

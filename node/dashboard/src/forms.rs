@@ -73,13 +73,13 @@ pub(crate) fn encoded(text: &str) -> String {
     byte_serialize(text.as_bytes()).collect::<String>().replace('+', "%20")
 }
 
-/// A form with fields. If it is refused, the script shows why, and keeps what was typed. A viewer can only read it.
+/// A form with fields. If it is refused, the script shows why, and keeps what was typed. A viewer gets none.
 pub(crate) fn form(visitor: &Visitor, path: &str, content: Markup) -> Markup {
     html! {
         @if visitor.acts_at_least_as(MemberRole::Developer) {
             form.fields.panel method="post" action=(path) autocomplete="off" { (token_field(visitor)) (content) }
         } @else {
-            fieldset.fields.panel disabled { (content) p.wide.quiet { "This needs a developer of the team." } }
+            p.empty { "This needs a developer of the team." }
         }
     }
 }

@@ -1,7 +1,9 @@
 //! What all pages share: the menu, tables and labels.
 
 use maud::{Markup, PreEscaped, Render, html};
+use muster_api::MemberRole;
 
+use crate::audit;
 use crate::forms::inline;
 use crate::frame::frame;
 use crate::status::banner;
@@ -18,6 +20,7 @@ pub(crate) async fn page(visitor: &Visitor, path: &str, title: &str, content: Ma
         ("/ui/usage", "Usage", true),
         ("/ui/statements", "Statements", true),
         ("/ui/accounts", "Accounts", !visitor.is_customer()),
+        (audit::PATH, "Audit log", !visitor.is_customer() && visitor.acts_at_least_as(MemberRole::Manager)),
     ];
     let menu = html! {
         nav aria-label="Pages" {
@@ -80,7 +83,7 @@ pub(crate) fn badge(state: &str) -> Markup {
         "ready" | "ok" | "current" | "succeeded" | "leader" | "closed" => "good",
         "dead" | "failed" | "failing" | "down" | "silent" | "blocked" | "stranded" => "bad",
         "crash_loop" | "release_failed" | "jobs_failing" => "bad",
-        "degraded" | "draining" | "retrying" | "slower" => "warn",
+        "degraded" | "draining" | "retrying" | "slower" | "public" | "partly_public" => "warn",
         _ => "plain",
     };
     html! { span.badge.(kind) { (state.replace('_', " ")) } }

@@ -12,6 +12,7 @@
 
 mod accounts;
 mod assets;
+mod audit;
 mod calls;
 mod charts;
 mod failure;
@@ -77,6 +78,7 @@ fn pages() -> Router<Dashboard> {
         .route("/ui", get(|| async { Redirect::temporary("/ui/") }))
         .route("/ui/", get(overview::show))
         .route("/ui/status", get(status::show))
+        .route(audit::PATH, get(audit::show))
         .route("/ui/calls", get(calls::list))
         .route("/ui/calls/{id}", get(calls::show).merge(post(calls::change)))
         .route("/ui/nodes", get(nodes::show))

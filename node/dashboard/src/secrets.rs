@@ -30,14 +30,18 @@ async fn show(visitor: Visitor, Query(position): Query<Position>) -> Result<Mark
             th scope="row" { (secret.name) }
             td { (time(&secret.changed_at)) }
             td { @for function in &secret.functions { a href={ "/ui/functions/" (function) } { (function) } " " } }
-            td { (button_with_question(&visitor, &format!("{PATH}/{}/delete", secret.name), &[], "Delete", &question)) }
+            td {
+                @if secret.functions.is_empty() {
+                    (button_with_question(&visitor, &format!("{PATH}/{}/delete", secret.name), &[], "Delete", &question))
+                }
+            }
         }
     };
     let rows = secrets.items.iter().map(row).collect();
     let content = html! {
         h1 { "Secrets" }
         (crate::teams::whose(&visitor, "These belong to"))
-        p.quiet { "Only the functions that this account owns can use them. A value is never shown again." }
+        p.quiet { "Only the functions that this account owns can use them. A value is never shown again. A secret that is in use cannot be deleted." }
         (table("Secrets", &["Secret", "Changed", "Used by", "Actions"], rows, "It has no secrets."))
         (position.links(PATH, &secrets))
         h2 { "Set a secret" }
@@ -46,7 +50,7 @@ async fn show(visitor: Visitor, Query(position): Query<Position>) -> Result<Mark
             label.wide { "Value" (textarea("value", 3, "")) }
             div.actions {
                 button.primary { "Set secret" }
-                small { "It replaces a secret of the same name, and the functions that use it get a new version." }
+                small { "It replaces a secret of the same name, and the functions that use it get a new version. For a protected app, that needs a manager." }
             }
         }))
     };

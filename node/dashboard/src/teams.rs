@@ -28,6 +28,15 @@ pub(crate) fn switcher(visitor: &Visitor) -> Markup {
     }
 }
 
+/// For a member who acts as no team, and so sees little of what the team has.
+pub(crate) fn hint(visitor: &Visitor) -> Markup {
+    html! {
+        @if visitor.caller.person.is_none() && !visitor.caller.teams.is_empty() {
+            " To see all that your team has, switch to it in the menu."
+        }
+    }
+}
+
 /// Says whose something is, so that a member does not make it their own by mistake.
 pub(crate) fn whose(visitor: &Visitor, beginning: &str) -> Markup {
     let Caller { account, person, teams, .. } = &visitor.caller;

@@ -168,6 +168,7 @@ async fn the_sign_in_returns_to_the_link() {
 async fn every_change_needs_the_token() {
     let function = ["invoke", "rollback", "code", "settings", "spec", "delete", "routes", "routes/delete"];
     let function = function.into_iter().chain(["aliases", "aliases/b/delete", "schedules/b"]);
+    let function = function.chain(["promote", "share", "unshare", "protection"]);
     let account =
         ["", "/delete", "/keys", "/keys/1/revoke", "/sessions/1/revoke", "/grants", "/grants/delete"];
     let account =
@@ -176,6 +177,7 @@ async fn every_change_needs_the_token() {
     let others =
         ["new", "accounts", "secrets", "secrets/a/delete", "nodes/1", "sign-out", "act-as", "notifications"]
             .map(String::from);
+    let others = others.into_iter().chain(["snapshots", "restore"].map(|end| format!("volumes/a/{end}")));
     let paths = function.map(|end| format!("functions/a/{end}"));
     for path in paths.chain(account.map(|end| format!("accounts/a{end}"))).chain(others) {
         let request = signed_in(&format!("/ui/{path}")).method("POST");

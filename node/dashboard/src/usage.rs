@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use axum::extract::Query;
 use jiff::civil::Date;
 use maud::{Markup, html};
-use muster_api::{FullStatement, FullUsage, Usage};
+use muster_api::{FullStatement, FullUsage, Role, Usage};
 use serde::Deserialize;
 
 use crate::failure::Failure;
 use crate::format::{duration, hours_ago, number, percent};
+use crate::functions::mentioned::Mentioned;
 use crate::layout::{bars, meter, page, table};
 use crate::paging::{BATCH, Page, ROWS, links};
 use crate::statements::sheet;
@@ -64,10 +65,19 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<UsageFilter>) ->
     users.sort_by_key(|row| std::cmp::Reverse(row.busy_ms));
     let total: u64 = users.iter().map(|row| row.busy_ms).sum();
     let has_units = usage.iter().any(|row| !row.units.is_empty());
+    let names = users.iter().skip(filter.skip).take(ROWS).map(|row| row.function.clone()).collect();
+    let functions = Mentioned::read(&visitor, names).await;
+    let reads_all = matches!(visitor.role(), Role::Admin | Role::Billing | Role::Auditor);
     let row = |row: &&FullUsage| {
         html! {
-            th scope="row" { a href={ "/ui/statements?month=" (from.strftime("%Y-%m").to_string()) "&account=" (row.account) } { (row.account) } }
-            td { a href={ "/ui/functions/" (row.function) } { (row.function) } }
+            th scope="row" {
+                @if reads_all || row.account == visitor.caller.account {
+                    a href={ "/ui/statements?month=" (from.strftime("%Y-%m").to_string()) "&account=" (row.account) } { (row.account) }
+                } @else {
+                    (row.account)
+                }
+            }
+            td { (functions.link(&row.function)) }
             td.number { (number(row.invocations)) }
             td.number { (percent(row.failures + row.errors, row.invocations)) }
             td { (meter("Share of busy time", row.busy_ms, total)) " " (duration(row.busy_ms)) }

@@ -36,6 +36,7 @@ pub(crate) struct Visitor {
     key: String,
     /// Decides what pages offer. The API checks the rights itself.
     pub(crate) caller: Caller,
+    is_customer: bool,
     /// Whether a program has sent the key with this request.
     is_program: bool,
     pub(crate) is_https: bool,
@@ -47,11 +48,39 @@ impl Visitor {
         // Without a key that fits into a header, the API returns 401.
         let bearer = if key.is_empty() { None } else { HeaderValue::try_from(format!("Bearer {key}")).ok() };
         client.credentials.extend(bearer.map(|bearer| (AUTHORIZATION, bearer)));
-        Visitor { client, key, caller: Caller::default(), is_program: false, is_https: false }
+        Visitor {
+            client,
+            key,
+            caller: Caller::default(),
+            is_customer: false,
+            is_program: false,
+            is_https: false,
+        }
     }
 
     /// Asks the API who the visitor is when acting as this account.
     pub(crate) async fn acting_as(&self, account: Option<&str>) -> Result<Self, Failure> {
+        let mut visitor = self.identified_as(account).await?;
+        visitor.is_customer =
+            matches!(visitor.role(), Role::User | Role::Invoker) && !visitor.is_staff().await;
+        Ok(visitor)
+    }
+
+    /// Whether the account may deploy, or is a member of a team that may, even as a viewer.
+    async fn is_staff(&self) -> bool {
+        if self.caller.may_deploy || self.caller.person.is_some() {
+            return self.caller.may_deploy;
+        }
+        for membership in &self.caller.teams {
+            let team = self.identified_as(Some(&membership.team)).await;
+            if team.is_ok_and(|team| team.caller.may_deploy) {
+                return true;
+            }
+        }
+        false
+    }
+
+    async fn identified_as(&self, account: Option<&str>) -> Result<Self, Failure> {
         let mut visitor = self.in_person();
         if let Some(account) = account {
             visitor
@@ -106,11 +135,7 @@ impl Visitor {
 
     /// Whether the visitor only invokes functions, and so has no use for pages about running them.
     pub(crate) fn is_customer(&self) -> bool {
-        let Caller { role, may_deploy, person, teams, .. } = &self.caller;
-        let develops = person.is_none()
-            && *role == Role::User
-            && teams.iter().any(|own| own.role >= MemberRole::Developer);
-        matches!(role, Role::User | Role::Invoker) && !may_deploy && !develops
+        self.is_customer
     }
 
     /// Reads what this node knows, so that the dashboard also works without a majority.

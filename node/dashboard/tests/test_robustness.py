@@ -39,7 +39,7 @@ def test_every_page_fits_a_phone(cluster, page):
     assert cluster.http("POST", f"/async-function/{name}", data=b"").status_code == 202
     page.set_viewport_size({"width": 360, "height": 740})
     of_function = [f"functions/{name}{tab}" for tab in ["", "/requests", "/logs", "/code", "/settings", "/routing"]]
-    for path in ["", "calls", "nodes", "secrets", "usage", "statements", "accounts", "accounts/root", "new", *of_function]:
+    for path in ["", "calls", "nodes", "secrets", "usage", "statements", "accounts", "accounts/root", "audit", "new", *of_function]:
         assert page.goto(dashboard(f"/ui/{path}")).ok
         assert page.evaluate(OVERFLOWING) == [], path
 

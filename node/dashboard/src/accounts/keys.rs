@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::{PATH, manages, path_of, serves};
 use crate::failure::Failure;
+use crate::format::unix_seconds;
 use crate::forms::{button_with_question, done, form, select};
 use crate::layout::{copyable, page, table, time};
 use crate::visitor::{VerifiedForm, Visitor, name, parse};
@@ -17,10 +18,14 @@ const DAY_MS: u64 = 86_400_000;
 const LIFETIMES: [(&str, &str); 5] =
     [("1", "in a day"), ("30", "in 30 days"), ("90", "in 90 days"), ("365", "in a year"), ("", "never")];
 
-pub(crate) fn section(visitor: &Visitor, account: &Account) -> Markup {
+pub(crate) async fn section(visitor: &Visitor, account: &Account) -> Markup {
     let path = format!("{}/keys", path_of(&account.name));
     let may_create = serves(visitor, account) || manages(visitor, account) && visitor.caller.person.is_some();
+    let own = if may_create { None } else { key_of_session(visitor, account).await };
+    let end = |key: &Key| key.expires_at.as_deref().map_or(u64::MAX, unix_seconds);
     let key = |key: &Key| {
+        // The API lets no key replace one that outlasts it.
+        let may_rotate = own.is_none_or(|own| end(own) >= end(key));
         let rotation = format!("Replace the key {}? It still works for 24 hours.", key.id);
         html! {
             th scope="row" { code { (key.id) } }
@@ -30,7 +35,7 @@ pub(crate) fn section(visitor: &Visitor, account: &Account) -> Markup {
             td { (or_never(key.last_used_at.as_deref())) }
             td {
                 @if may_create || manages(visitor, account) {
-                    (button_with_question(visitor, &format!("{path}/{}/rotate", key.id), &[], "Rotate", &rotation)) " "
+                    @if may_rotate { (button_with_question(visitor, &format!("{path}/{}/rotate", key.id), &[], "Rotate", &rotation)) " " }
                     (revoke_button(visitor, account, "key", &key.id))
                 }
             }
@@ -48,6 +53,12 @@ pub(crate) fn section(visitor: &Visitor, account: &Account) -> Markup {
             }))
         }
     }
+}
+
+/// The key with which the visitor has signed in, if it is one of this account.
+async fn key_of_session<'a>(visitor: &Visitor, account: &'a Account) -> Option<&'a Key> {
+    let id = visitor.get::<Session>("/v1/sessions/current").await.ok()?.key_id?;
+    account.keys.iter().find(|key| key.id == id)
 }
 
 pub(super) async fn sessions(visitor: &Visitor, account: &Account) -> Result<Markup, Failure> {

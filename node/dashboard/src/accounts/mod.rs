@@ -92,6 +92,7 @@ async fn show(visitor: Visitor, Path(account): Path<String>) -> Result<Markup, F
     let role = visitor.role();
     let name = &account.name;
     let path = path_of(&account.name);
+    let keys = keys::section(&visitor, &account).await;
     let sessions = keys::sessions(&visitor, &account).await?;
     let members = members::section(&visitor, &account).await?;
     let is_own = visitor.caller.account == *name;
@@ -107,14 +108,15 @@ async fn show(visitor: Visitor, Path(account): Path<String>) -> Result<Markup, F
         }
         @if role == Role::Admin && !is_own { (button(&visitor, ACT_AS, &[("account", name)], "Act as this account")) }
         (members)
-        (keys::section(&visitor, &account))
+        (keys)
         (sessions)
         (grants::section(&visitor, &account))
         @if is_own { (notifications::section(&visitor).await?) }
         (plan)
         (budget)
         (credit)
-        @if role == Role::Admin {
+        // The last admin must stay one.
+        @if role == Role::Admin && !is_own {
             h2 { "Role" }
             (form(&visitor, &path, html! { (role_field(account.role)) div.actions { button { "Change role" } } }))
             h2 { "Delete" }

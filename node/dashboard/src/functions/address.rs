@@ -16,10 +16,10 @@ async fn origin(dashboard: &Dashboard, visitor: &Visitor, request: &Parts) -> Re
         return Ok(origin);
     }
     let cluster: Cluster = visitor.get("/v1/cluster").await?;
-    // A customer gets no addresses.
     let node = cluster.nodes.iter().filter(|node| !node.address.is_empty()).min_by_key(|node| node.silent);
     let scheme = if dashboard.settings.is_https { "https" } else { "http" };
-    Ok(format!("{scheme}://{}", node.map_or("NODE", |node| &node.address)))
+    // A customer is not told the addresses, and has got its URL with its key.
+    Ok(node.map_or_else(|| "$MUSTER_URL".to_owned(), |node| format!("{scheme}://{}", node.address)))
 }
 
 /// The function's own host name if it has one, or else its path.
@@ -40,8 +40,7 @@ pub(super) fn section(url: &str, function: &Function) -> Markup {
         return html! { p { "This is a worker. It gets no requests." } };
     }
 
-    let is_open = function.spec.public && function.spec.webhook.is_none();
-    let key = if is_open { "" } else { "-H \"Authorization: Bearer $MUSTER_KEY\" " };
+    let key = if function.spec.is_open() { "" } else { "-H \"Authorization: Bearer $MUSTER_KEY\" " };
     html! {
         div.panel.addresses {
             (copyable("URL", url))

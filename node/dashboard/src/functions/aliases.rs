@@ -7,7 +7,7 @@ use axum::response::Response;
 use http::Method;
 use maud::{Markup, html};
 use muster_api::Alias;
-use muster_wire::Version;
+use muster_wire::{Function, Version};
 use serde_json::json;
 
 use super::routing::PAGE;
@@ -18,25 +18,32 @@ use crate::forms::{button_with_question, done, form, select};
 use crate::layout::table;
 use crate::visitor::{VerifiedForm, Visitor, name};
 
-pub(super) fn section(visitor: &Visitor, function: &str, aliases: &[Alias], versions: &[Version]) -> Markup {
-    let path = format!("{}/aliases", path_of(function));
+pub(super) fn section(
+    visitor: &Visitor,
+    function: &Function,
+    aliases: &[Alias],
+    versions: &[Version],
+) -> Markup {
+    let path = format!("{}/aliases", path_of(&function.name));
     let row = |alias: &Alias| {
         let sum = alias.weights.values().map(|weight| u64::from(*weight)).sum();
         let question = format!("Delete the alias {}? Requests for it will fail.", alias.name);
         html! {
             th scope="row" { (alias.name) }
-            td { code { "/function/" (function) ":" (alias.name) } }
+            td { code { "/function/" (function.name) ":" (alias.name) } }
             td { @for (version, weight) in &alias.weights { div { (percent(u64::from(*weight), sum)) " to version " (version) } } }
-            td { (button_with_question(visitor, &format!("{path}/{}/delete", alias.name), &[], "Delete", &question)) }
+            td { @if function.may.change { (button_with_question(visitor, &format!("{path}/{}/delete", alias.name), &[], "Delete", &question)) } }
         }
     };
     html! {
         h2 { "Aliases" }
         (table("Aliases", &["Alias", "Path", "Requests", "Actions"], aliases.iter().map(row).collect(), "It has no aliases."))
-        @for alias in aliases {
-            details { summary { "Change " (alias.name) } (form(visitor, &path, fields(Some(alias), versions))) }
+        @if function.may.change {
+            @for alias in aliases {
+                details { summary { "Change " (alias.name) } (form(visitor, &path, fields(Some(alias), versions))) }
+            }
+            details open[aliases.is_empty()] { summary { "New alias" } (form(visitor, &path, fields(None, versions))) }
         }
-        details open[aliases.is_empty()] { summary { "New alias" } (form(visitor, &path, fields(None, versions))) }
     }
 }
 

@@ -11,11 +11,11 @@ use serde::Deserialize;
 use tokio::task::spawn_blocking;
 
 use super::archive::{Archive, PACKED_BYTES_MAX, TEXT_BYTES_MAX};
-use super::deployment::{put, revision_field, unchanged, upload};
-use super::{api_path, function_page, managed, path_of, rollout};
+use super::deployment::{adopt, put, revision_field, unchanged, upload};
+use super::{api_path, changeable, function_page, path_of, rollout};
 use crate::failure::Failure;
 use crate::forms::{done, encoded, form, textarea};
-use crate::visitor::{VerifiedForm, Visitor, name};
+use crate::visitor::{VerifiedForm, Visitor};
 
 const FILES_SHOWN: usize = 200;
 
@@ -30,7 +30,7 @@ pub(super) async fn show(
     Path(function): Path<String>,
     Query(Params { file }): Query<Params>,
 ) -> Result<Markup, Failure> {
-    let (function, versions) = managed(&visitor, &function).await?;
+    let (function, versions) = changeable(&visitor, &function).await?;
     let content = match open(&visitor, &function.spec).await {
         Ok(archive) => editor(&visitor, &function, &archive, &file),
         Err(failure) => html! {
@@ -39,7 +39,7 @@ pub(super) async fn show(
     };
     let state = rollout::section(&visitor, &function, &versions).await;
     let content = html! { (state) (content) };
-    Ok(function_page(&visitor, &function, "/code", true, content).await)
+    Ok(function_page(&visitor, &function, "/code", content).await)
 }
 
 fn editor(visitor: &Visitor, function: &Function, archive: &Archive, chosen: &str) -> Markup {
@@ -93,11 +93,8 @@ pub(super) async fn deploy(
     if before.replace("\r\n", "\n") == text {
         return Ok(done(&visitor, &format!("{}{page}", path_of(&function)), "Nothing has changed."));
     }
-    // An account can only name dependencies that it has uploaded itself. If it has, the API does not read the body.
     if let Some(digest) = archive.dependencies() {
-        let path = format!("/v1/packages/{}", name(digest)?);
-        let content = visitor.open(&format!("{path}/content")).await?.into_body();
-        visitor.send_body(Method::PUT, &path, content).await?;
+        adopt(&visitor, digest).await?;
     }
     let package =
         spawn_blocking(move || archive.with_text(&file, &text)).await.map_err(Failure::unexpected)?;

@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use super::{api_path, path_of};
 use crate::failure::Failure;
 use crate::forms::{Fields, done};
-use crate::visitor::{Visitor, parse};
+use crate::visitor::{Visitor, name, parse};
 
 /// The version alone is not enough: some settings can be changed in place, and a function that is deleted and created again
 /// counts anew.
@@ -68,6 +68,16 @@ pub(super) fn deployed(visitor: &Visitor, response: &[u8], page: &str) -> Result
         &format!("{}{page}", path_of(&name)),
         &format!("Version {version} is created.{warning}"),
     ))
+}
+
+/// An account can only name packages that it has uploaded itself, so this uploads one that a colleague has deployed.
+pub(super) async fn adopt(visitor: &Visitor, digest: &str) -> Result<(), Failure> {
+    let path = format!("/v1/packages/{}", name(digest)?);
+    if visitor.open(&path).await.is_err() {
+        let content = visitor.open(&format!("{path}/content")).await?.into_body();
+        visitor.send_body(Method::PUT, &path, content).await?;
+    }
+    Ok(())
 }
 
 /// Returns the package's digest.

@@ -46,10 +46,16 @@ pub(super) fn speed(function: &Function, usage: &[Usage], instances: &[Instance]
     }
 }
 
-pub(super) fn instances_table(instances: &[&Instance]) -> Markup {
+pub(super) fn instances_table(instances: &[&Instance], may_read_logs: bool) -> Markup {
     let row = |instance: &Instance| {
         html! {
-            th scope="row" { a href={ "/ui/functions/" (instance.function) "/logs?instance=" (instance.id) } { code { (instance.id) } } }
+            th scope="row" {
+                @if may_read_logs {
+                    a href={ "/ui/functions/" (instance.function) "/logs?instance=" (instance.id) } { code { (instance.id) } }
+                } @else {
+                    code { (instance.id) }
+                }
+            }
             td { (badge(if instance.sleeping { "sleeping" } else { &instance.phase })) }
             td.number { (instance.node) }
             td.number { (instance.version) }

@@ -9,16 +9,22 @@ use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Request};
 use maud::{Markup, html};
 use muster_api::ScheduleStatus;
+use muster_wire::Function;
 use serde::Deserialize;
 
+use crate::calls::may_handle;
 use crate::failure::Failure;
 use crate::forms::{button, form};
 use crate::layout::{badge, table, time};
 use crate::visitor::{VerifiedForm, Visitor, name};
 
-pub(super) fn schedules_table(visitor: &Visitor, function: &str, schedules: &[ScheduleStatus]) -> Markup {
+pub(super) fn schedules_table(
+    visitor: &Visitor,
+    function: &Function,
+    schedules: &[ScheduleStatus],
+) -> Markup {
     let row = |schedule: &ScheduleStatus| {
-        let path = format!("/ui/functions/{function}/schedules/{}", schedule.name);
+        let path = format!("/ui/functions/{}/schedules/{}", function.name, schedule.name);
         let (action, text) = if schedule.paused { ("resume", "Resume") } else { ("pause", "Pause") };
         let last = schedule.runs.first();
         html! {
@@ -32,8 +38,10 @@ pub(super) fn schedules_table(visitor: &Visitor, function: &str, schedules: &[Sc
                 }
             }
             td {
-                (button(visitor, &path, &[("action", "run")], "Run now"))
-                (button(visitor, &path, &[("action", action)], text))
+                @if function.may.change {
+                    (button(visitor, &path, &[("action", "run")], "Run now"))
+                    (button(visitor, &path, &[("action", action)], text))
+                }
             }
         }
     };
@@ -41,20 +49,29 @@ pub(super) fn schedules_table(visitor: &Visitor, function: &str, schedules: &[Sc
     table("Schedules", &["Schedule", "When", "Next", "Last run", "Actions"], rows, "")
 }
 
-pub(super) fn invoke_form(visitor: &Visitor, function: &str) -> Markup {
-    // A viewer of a team may invoke, but cannot read the responses to the team's jobs.
-    form(
-        visitor,
-        &format!("/ui/functions/{function}/invoke"),
-        html! {
-            label { "Path" input name="path" value="/" required; }
-            label.wide { "Body" textarea.code name="body" rows="3" {} }
-            div.actions {
-                button.primary { "Send" }
-                small { "It runs asynchronously, and the next page shows the response." }
-            }
-        },
-    )
+/// The form is only for those who can read the response afterwards.
+pub(super) fn section(visitor: &Visitor, function: &Function) -> Markup {
+    if function.spec.is_worker() {
+        return html! {};
+    }
+    let name = &function.name;
+    html! {
+        div.heading { h2 { "Invoke" } a href={ "/ui/calls?function=" (name) } { "Async invocations of this function" } }
+        @if function.may.invoke && may_handle(visitor, Some(function), &visitor.caller.account) {
+            (form(visitor, &format!("/ui/functions/{name}/invoke"), html! {
+                label { "Path" input name="path" value="/" required; }
+                label.wide { "Body" textarea.code name="body" rows="3" {} }
+                div.actions {
+                    button.primary { "Send" }
+                    small { "It runs asynchronously, and the next page shows the response." }
+                }
+            }))
+        } @else if function.may.invoke {
+            p.empty { "You may not read the jobs of " (visitor.caller.account) ". Switch to your own account to invoke it here." }
+        } @else {
+            p.empty { "You may not invoke it." }
+        }
+    }
 }
 
 #[derive(Deserialize)]

@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use muster_api::NDJSON;
 use serde::Deserialize;
 
-use super::{api_path, function_page, managed, path_of};
+use super::{api_path, function_page, observed, path_of};
 use crate::failure::Failure;
 use crate::forms::{encoded, select};
 use crate::visitor::Visitor;
@@ -37,9 +37,9 @@ pub(super) async fn show(
     Path(function): Path<String>,
     Query(filter): Query<Filter>,
 ) -> Result<Markup, Failure> {
-    let (function, _) = managed(&visitor, &function).await?;
+    let (function, _) = observed(&visitor, &function).await?;
     let content = html! { div.tall { (view(&function.name, &filter)) } };
-    Ok(function_page(&visitor, &function, "/logs", true, content).await)
+    Ok(function_page(&visitor, &function, "/logs", content).await)
 }
 
 pub(super) fn view(function: &str, filter: &Filter) -> Markup {

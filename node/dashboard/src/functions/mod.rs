@@ -1,8 +1,9 @@
 //! The pages of a function. This file has the first one, which says how the function is doing.
 
-mod access;
+pub(crate) mod access;
 mod address;
 mod aliases;
+pub(crate) mod app;
 mod archive;
 mod code;
 mod create;
@@ -11,10 +12,12 @@ mod impact;
 mod instances;
 mod invoke;
 mod log;
+pub(crate) mod mentioned;
 pub(crate) mod requests;
 mod rollout;
 mod routing;
 mod settings;
+mod snapshots;
 mod versions;
 mod volumes;
 
@@ -32,19 +35,9 @@ use crate::failure::Failure;
 use crate::format::{ago, hours_ago};
 use crate::layout::{DOT, badge, live, page};
 use crate::paging::Position;
-use crate::problems;
 use crate::state::Dashboard;
 use crate::visitor::{Visitor, name};
-
-/// The end of each page's path, and its name. All but the first are for those who manage the function.
-const TABS: [(&str, &str); 6] = [
-    ("", "Monitor"),
-    ("/requests", "Requests"),
-    ("/logs", "Logs"),
-    ("/code", "Code"),
-    ("/settings", "Settings"),
-    ("/routing", "Routing"),
-];
+use crate::{audit, problems, teams};
 
 pub(crate) fn routes() -> Router<Dashboard> {
     Router::new()
@@ -66,6 +59,13 @@ pub(crate) fn routes() -> Router<Dashboard> {
         .route("/ui/functions/{name}/routes/delete", post(routing::remove))
         .route("/ui/functions/{name}/aliases", post(aliases::put))
         .route("/ui/functions/{name}/aliases/{alias}/delete", post(aliases::delete))
+        .route("/ui/functions/{name}/promote", post(app::promote))
+        .route("/ui/functions/{name}/share", post(access::share))
+        .route("/ui/functions/{name}/unshare", post(access::unshare))
+        .route("/ui/functions/{name}/protection", post(access::set_protection))
+        .route("/ui/volumes/{id}", get(snapshots::show))
+        .route("/ui/volumes/{id}/snapshots", post(snapshots::take))
+        .route("/ui/volumes/{id}/restore", post(snapshots::restore))
 }
 
 #[derive(Default, Deserialize)]
@@ -87,9 +87,10 @@ async fn show(
     let function: Function = visitor.get(&path).await?;
     let name = &function.name;
     let url = address::url(&dashboard, &visitor, &request, &function).await?;
+    let invoke = invoke::section(&visitor, &function);
     if visitor.is_customer() {
-        let content = html! { (address::section(&url, &function)) h2 { "Invoke" } (invoke::invoke_form(&visitor, name)) };
-        return Ok(function_page(&visitor, &function, "", false, content).await);
+        let content = html! { (address::section(&url, &function)) (invoke) };
+        return Ok(function_page(&visitor, &function, "", content).await);
     }
     let traffic = charts::read(&visitor, Some(name), range).await?;
     let status: Option<ClusterStatus> = visitor.get_if_allowed("/v1/cluster").await?;
@@ -103,10 +104,17 @@ async fn show(
         visitor.get_if_allowed(&format!("/v1/decisions?function={name}")).await?;
     let versions: Option<Vec<Version>> = visitor.get_if_allowed(&format!("{path}/versions")).await?;
     let schedules: Option<Vec<ScheduleStatus>> = visitor.get_if_allowed(&format!("{path}/schedules")).await?;
-    let grants = access::section(&visitor, name).await?;
+    let access = access::section(&visitor, &function).await?;
+    let app = app::section(&visitor, &function).await?;
     let volumes = volumes::section(&visitor, name).await?;
-    let unsaved = volumes::unsaved(&visitor, name).await?;
-    let may_manage = versions.is_some();
+    let unsaved = if function.may.change {
+        volumes::unsaved(&visitor, name).await?
+    } else {
+        html! {}
+    };
+    let may_observe = function.may.observe;
+    let manages_owner =
+        visitor.caller.account == function.owner && visitor.acts_at_least_as(MemberRole::Manager);
     let instances = instances.unwrap_or_default();
     let versions = versions.unwrap_or_default();
     let impacts = impact::of_versions(&versions, traffic.as_ref().ok());
@@ -127,47 +135,57 @@ async fn show(
             (versions::suspect(&impacts))
             (address::section(&url, &function))
         }))
-        (charts::section(&traffic, range, false, may_manage.then_some(name.as_str())))
-        h2 #versions { "Versions" }
-        (live("version-list", versions::list(&visitor, name, &impacts, range)))
+        @if !may_observe { p.quiet { "Its logs and versions are for those who manage it." (teams::hint(&visitor)) } }
+        (live("app-parts", app))
+        (live("volumes", volumes))
+        (charts::section(&traffic, range, false, may_observe.then_some(name.as_str())))
+        div.heading {
+            h2 #versions { "Versions" }
+            @if manages_owner || audit::reads_all(&visitor) { a href={ (audit::PATH) "?function=" (name) } { "Who did what" } }
+        }
+        (live("version-list", versions::list(&visitor, &function, &impacts, range)))
         (live("speed", instances::speed(&function, &usage, &instances)))
         h2 { "Instances" }
-        (live("instances", instances::instances_table(&shown.items)))
+        (live("instances", instances::instances_table(&shown.items, may_observe)))
         (position.links(&path_of(name), &shown))
-        (live("volumes", volumes))
         h2 { "Scaling" }
         (live("decisions", instances::decisions_table(&decisions.unwrap_or_default())))
         @if let Some(schedules) = schedules.filter(|schedules| !schedules.is_empty()) {
             h2 { "Schedules" }
-            (live("schedules", invoke::schedules_table(&visitor, name, &schedules)))
+            (live("schedules", invoke::schedules_table(&visitor, &function, &schedules)))
         }
-        (live("grant-list", grants))
-        div.heading { h2 { "Invoke" } a href={ "/ui/calls?function=" (name) } { "Async invocations of this function" } }
-        (invoke::invoke_form(&visitor, name))
-        @if may_manage { h2 { "Log" } (log::view(name, &log::Filter::default())) }
+        (access)
+        (invoke)
+        @if may_observe { h2 { "Log" } (log::view(name, &log::Filter::default())) }
     };
-    Ok(function_page(&visitor, &function, "", may_manage, content).await)
+    Ok(function_page(&visitor, &function, "", content).await)
 }
 
-async fn function_page(
-    visitor: &Visitor,
-    function: &Function,
-    tab: &str,
-    may_manage: bool,
-    content: Markup,
-) -> Markup {
-    let about = html! { "version " (function.version) ", " (ago(&function.changed_at)) (DOT) "owned by " (function.owner) };
+/// `tab`: the end of the page's path.
+async fn function_page(visitor: &Visitor, function: &Function, tab: &str, content: Markup) -> Markup {
+    let about = html! {
+        (access::exposure(&function.spec)) " "
+        @if function.protected { (badge("protected")) " " }
+        @if let Some(part) = app::part(function.environment.as_ref(), function.spec.worker_of.as_deref()) { (part) (DOT) }
+        "version " (function.version) ", " (ago(&function.changed_at)) (DOT) "owned by " (function.owner)
+    };
+    let tabs = [
+        ("", "Monitor", true),
+        ("/requests", "Requests", function.may.observe),
+        ("/logs", "Logs", function.may.observe),
+        ("/code", "Code", function.may.change),
+        ("/settings", "Settings", function.may.change),
+        ("/routing", "Routing", function.may.observe),
+    ];
     let content = html! {
         div.title {
             h1 { (function.name) }
             // The other pages keep showing the version on which their forms are based.
             div.quiet { @if tab.is_empty() { (live("about", about)) } @else { (about) } }
         }
-        @if may_manage {
+        @if function.may.observe || !tab.is_empty() {
             nav.tabs aria-label="Function" {
-                // A viewer may read neither the code nor the whole spec.
-                @let is_offered = |end| visitor.acts_at_least_as(MemberRole::Developer) || !matches!(end, "/code" | "/settings");
-                @for (end, text) in TABS.into_iter().filter(|(end, _)| is_offered(*end)) {
+                @for (end, text, _) in tabs.into_iter().filter(|(.., is_offered)| *is_offered) {
                     a href={ (path_of(&function.name)) (end) } aria-current=[(end == tab).then_some("page")] { (text) }
                 }
             }
@@ -177,11 +195,24 @@ async fn function_page(
     page(visitor, "", &function.name, content).await
 }
 
-/// A function and its versions, newest first. Fails unless the person manages it: others get only a part of the spec.
-async fn managed(visitor: &Visitor, function: &str) -> Result<(Function, Vec<Version>), Failure> {
+/// A function and its versions, newest first. Fails unless the person may observe it.
+async fn observed(visitor: &Visitor, function: &str) -> Result<(Function, Vec<Version>), Failure> {
     let path = api_path(function)?;
     let versions = visitor.get(&format!("{path}/versions")).await?;
     Ok((visitor.get(&path).await?, versions))
+}
+
+/// The same for a page that changes the function. Others get only a part of the spec.
+async fn changeable(visitor: &Visitor, function: &str) -> Result<(Function, Vec<Version>), Failure> {
+    let (function, versions) = observed(visitor, function).await?;
+    if !function.may.change {
+        let needed = if function.protected { "manager" } else { "developer" };
+        let Function { name, owner, .. } = &function;
+        return Err(Failure::forbidden(format!(
+            "the code and settings of `{name}` need a {needed} of `{owner}`"
+        )));
+    }
+    Ok((function, versions))
 }
 
 fn api_path(function: &str) -> Result<String, Failure> {

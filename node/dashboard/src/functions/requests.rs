@@ -77,7 +77,7 @@ pub(super) async fn show(
             ", and a sample of the others, until it restarts. The newest " (REQUESTS_LIMIT_DEFAULT) " are shown."
         }
     };
-    Ok(function_page(&visitor, &function, "/requests", true, content).await)
+    Ok(function_page(&visitor, &function, "/requests", content).await)
 }
 
 fn row(function: &str, request: &RecentRequest) -> Markup {

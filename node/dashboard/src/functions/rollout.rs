@@ -8,7 +8,7 @@ use muster_api::{Instance, LogLine, without_escapes};
 use muster_wire::{Function, Version};
 use tokio::time::timeout;
 
-use super::{api_path, function_page, managed, path_of};
+use super::{api_path, function_page, observed, path_of};
 use crate::failure::Failure;
 use crate::layout::{DOT, live};
 use crate::visitor::{Visitor, parse, read};
@@ -20,9 +20,9 @@ const OUTPUT_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The editor polls this page, because its own unpacks the whole package.
 pub(super) async fn show(visitor: Visitor, Path(function): Path<String>) -> Result<Markup, Failure> {
-    let (function, versions) = managed(&visitor, &function).await?;
+    let (function, versions) = observed(&visitor, &function).await?;
     let content = section(&visitor, &function, &versions).await;
-    Ok(function_page(&visitor, &function, "/code", true, content).await)
+    Ok(function_page(&visitor, &function, "/code", content).await)
 }
 
 pub(super) async fn section(visitor: &Visitor, function: &Function, versions: &[Version]) -> Markup {

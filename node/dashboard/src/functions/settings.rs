@@ -9,7 +9,7 @@ use muster_wire::{Function, FunctionSpec, KeepAlive};
 use serde_json::{Value, json};
 
 use super::deployment::{put, revision_field, unchanged};
-use super::{api_path, function_page, managed, path_of};
+use super::{api_path, changeable, function_page, path_of};
 use crate::failure::Failure;
 use crate::forms::{Fields, delete_form, done, form, textarea};
 use crate::visitor::{VerifiedForm, Visitor};
@@ -31,7 +31,7 @@ const NUMBERS: [(&str, &str, &str); 10] = [
 const EMPTY_VARIABLES: usize = 2;
 
 pub(super) async fn show(visitor: Visitor, Path(function): Path<String>) -> Result<Markup, Failure> {
-    let (function, _) = managed(&visitor, &function).await?;
+    let (function, _) = changeable(&visitor, &function).await?;
     let path = path_of(&function.name);
     let whole = serde_json::to_string_pretty(&function.spec).map_err(Failure::unexpected)?;
     let effect = "Its versions, aliases, routes and logs are deleted too, and its instances are drained. Its volumes are kept.";
@@ -48,7 +48,7 @@ pub(super) async fn show(visitor: Visitor, Path(function): Path<String>) -> Resu
         h2 { "Delete" }
         (delete_form(&visitor, &format!("{path}/delete"), "function", &function.name, effect))
     };
-    Ok(function_page(&visitor, &function, PAGE, true, content).await)
+    Ok(function_page(&visitor, &function, PAGE, content).await)
 }
 
 fn common_fields(function: &Function) -> Markup {

@@ -5,6 +5,7 @@ use axum::response::Response;
 use http::Method;
 use maud::{Markup, html};
 use muster_api::Rollback;
+use muster_wire::Function;
 
 use super::deployment::deployed;
 use super::impact::{Impact, culprit};
@@ -27,7 +28,7 @@ pub(super) fn suspect(impacts: &[Impact<'_>]) -> Markup {
     html! {
         p.banner.warn #suspect {
             strong { "Slower since version " (version.version) }
-            ", which " (version.by) " deployed " (ago(&version.created_at)) ": p95 is " (latency(impact.p95_ms))
+            ", which " (version.author()) " deployed " (ago(&version.created_at)) ": p95 is " (latency(impact.p95_ms))
             ", and was " (latency(Some(before_ms))) " with version " (earlier) ". "
             @if !impact.changes.is_empty() { "Changed: " (changes(impact)) ". " }
             a href="#versions" { "Compare and roll back" }
@@ -35,15 +36,15 @@ pub(super) fn suspect(impacts: &[Impact<'_>]) -> Markup {
     }
 }
 
-pub(super) fn list(visitor: &Visitor, function: &str, impacts: &[Impact<'_>], range: Range) -> Markup {
-    let back = format!("{}/rollback", path_of(function));
+pub(super) fn list(visitor: &Visitor, function: &Function, impacts: &[Impact<'_>], range: Range) -> Markup {
+    let back = format!("{}/rollback", path_of(&function.name));
     let restored = impacts.first().and_then(|current| current.version.restores);
     let row = |impact: &Impact<'_>| {
         let version = impact.version;
         let to = version.version.to_string();
         html! {
             th scope="row" { (to) }
-            td { (time(&version.created_at)) " " small { "by " (version.by) } }
+            td { (time(&version.created_at)) " " small { "by " (version.author()) } }
             td { @if let Some(earlier) = version.restores { "restores version " (earlier) } @else { (changes(impact)) } }
             td.number { (number(impact.requests)) }
             td.number.bad[impact.failures > 0] { (percent(impact.failures, impact.requests)) }
@@ -53,7 +54,7 @@ pub(super) fn list(visitor: &Visitor, function: &str, impacts: &[Impact<'_>], ra
                 @for alias in version.aliases.keys() { " " span.badge.plain { (alias) } }
             }
             td {
-                @if !version.current && restored != Some(version.version) {
+                @if function.may.change && !version.current && restored != Some(version.version) {
                     (button(visitor, &back, &[("to", &to)], &format!("Roll back to {to}")))
                 }
             }

@@ -16,16 +16,24 @@ pub(super) async fn section(visitor: &Visitor, function: &str) -> Result<Markup,
     Ok(html! {
         @if !volumes.is_empty() {
             h2 { "Volumes" }
-            @for problem in volumes.iter().flat_map(|volume| volume.problem.iter().chain(&volume.not_replaced)) { p.problem { (problem) } }
+            @for volume in &volumes { (problems(volume)) }
             (table("Volumes", &columns, volumes.iter().map(row).collect(), ""))
         }
     })
 }
 
+pub(super) fn problems(volume: &Volume) -> Markup {
+    html! { @for problem in volume.problem.iter().chain(&volume.not_replaced) { p.problem { (problem) } } }
+}
+
+pub(super) fn page_of(id: &str) -> String {
+    format!("/ui/volumes/{id}")
+}
+
 fn row(volume: &Volume) -> Markup {
     let latest = volume.snapshots.iter().find(|snapshot| snapshot.cause != "set_aside");
     html! {
-        th scope="row" { (volume.name) }
+        th scope="row" { a href=(page_of(&volume.id)) title="Show its snapshots" { (volume.name) } }
         td { @if let Some(path) = &volume.path { code { (path) } } @else { "not in use" } }
         td { (badge(&volume.state)) }
         td.number { @if let Some(node) = volume.node { (node) } @else { "–" } }

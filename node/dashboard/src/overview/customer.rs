@@ -41,6 +41,7 @@ pub(super) async fn show(
     });
     let unused = unused.map(|function| html! { th scope="row" { (link(&function.name)) } td.number { "0" } td.number { "–" } td.number { "–" } });
     let columns = ["Function", "Invocations", "Failed", "Busy time"];
+    let keys = keys::section(visitor, &account).await;
     let content = html! {
         h1 { "Overview" }
         (problems)
@@ -57,7 +58,7 @@ pub(super) async fn show(
             div.heading { h2 { "Statement" } a href={ "/ui/statements/" (name) } { "Open the statement" } }
             (sheet::lines(&statement, covered.as_ref()))
         }))
-        (keys::section(visitor, &account))
+        (keys)
     };
     Ok(page(visitor, "/ui/", "Overview", content).await)
 }

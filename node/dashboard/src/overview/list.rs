@@ -10,6 +10,8 @@ use super::{Row, Summary};
 use crate::charts::Range;
 use crate::format::{latency, number};
 use crate::forms::{encoded, select};
+use crate::functions::access::exposure;
+use crate::functions::app::part;
 use crate::functions::requests::failed_share;
 use crate::layout::{DOT, badge, table};
 
@@ -59,7 +61,8 @@ pub(super) fn show(mut rows: Vec<Row<'_>>, filter: &Filter, range: Range) -> Mar
         let [q, order, after] = [&filter.q, &filter.order, &filter.after].map(|value| encoded(value));
         format!("/ui/?q={q}&order={order}&range={}&after={after}&skip={skip}#list", range.value)
     };
-    let columns = ["Function", "State", "Requests", "Failed", "p95", "Cold starts", "Instances", "Owner"];
+    let columns =
+        ["Function", "State", "Access", "Requests", "Failed", "p95", "Cold starts", "Instances", "Owner"];
     html! {
         (table("Functions", &columns, rows[skip..end].iter().map(row).collect(), if_empty))
         @if !rows.is_empty() {
@@ -93,10 +96,14 @@ fn row(row: &Row<'_>) -> Markup {
     let is_known = row.is_complete || row.traffic.is_some();
     let count = |count: u64| html! { @if is_known { (number(count)) } @else { "–" } };
     html! {
-        th scope="row" { a href={ "/ui/functions/" (function.name) } { (function.name) } }
+        th scope="row" {
+            a href={ "/ui/functions/" (function.name) } { (function.name) }
+            @if let Some(part) = part(function.environment.as_ref(), function.spec.worker_of.as_deref()) { " " small { (part) } }
+        }
         td { (badge(row.state)) }
+        td { (exposure(&function.spec.access())) @if function.protected { " " (badge("protected")) } }
         td.number { (count(totals.requests)) }
-        td.number { (failed_share(row.may_manage.then_some(function.name.as_str()), totals.failures, totals.requests)) }
+        td.number { (failed_share(function.may.observe.then_some(function.name.as_str()), totals.failures, totals.requests)) }
         td.number { (latency(totals.p95_ms)) }
         td.number { (count(totals.cold_starts)) }
         td {

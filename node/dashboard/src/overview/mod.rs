@@ -8,17 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::extract::Query;
 use futures_util::future::join;
 use maud::{Markup, html};
-use muster_api::{ClusterStatus, FunctionTotals, MemberRole, RecentTotals, Role};
-use muster_wire::InstanceCounts;
+use muster_api::{Account, Action, ClusterStatus, FunctionTotals, Grant, MemberRole, RecentTotals, Role};
+use muster_wire::{Environment, FunctionSpec, InstanceCounts, Permitted, Protocol, Webhook};
 use serde::Deserialize;
 
 use self::list::Filter;
 use crate::charts::{self, Range};
 use crate::failure::Failure;
 use crate::layout::{live, page};
-use crate::problems;
 use crate::topology::topology;
 use crate::visitor::Visitor;
+use crate::{problems, teams};
 
 /// Functions in one response of the API, which must stay below the limit even if each has the largest spec.
 const BATCH: usize = 400;
@@ -30,13 +30,36 @@ struct Summary {
     owner: String,
     health: String,
     instances: InstanceCounts,
-    spec: Labels,
+    environment: Option<Environment>,
+    #[serde(default)]
+    protected: bool,
+    #[serde(default)]
+    may: Permitted,
+    spec: SpecSummary,
 }
 
-#[derive(Deserialize)]
-struct Labels {
-    #[serde(default)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct SpecSummary {
     labels: BTreeMap<String, String>,
+    worker_of: Option<String>,
+    protocol: Protocol,
+    public: bool,
+    public_paths: Vec<String>,
+    webhook: Option<Webhook>,
+}
+
+impl SpecSummary {
+    /// A spec that admits the same callers.
+    fn access(&self) -> FunctionSpec {
+        FunctionSpec {
+            protocol: self.protocol,
+            public: self.public,
+            public_paths: self.public_paths.clone(),
+            webhook: self.webhook.clone(),
+            ..FunctionSpec::default()
+        }
+    }
 }
 
 struct Row<'a> {
@@ -46,8 +69,6 @@ struct Row<'a> {
     traffic: Option<&'a FunctionTotals>,
     /// Whether absent traffic means that there was none. Otherwise it may be hidden from this account, or unreadable.
     is_complete: bool,
-    /// Whether the visitor certainly manages it, given that they see its traffic.
-    may_manage: bool,
 }
 
 pub(crate) async fn show(visitor: Visitor, Query(filter): Query<Filter>) -> Result<Markup, Failure> {
@@ -64,18 +85,18 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<Filter>) -> Resu
     let in_range_of = by_name(in_range.as_ref());
     let sees_all = visitor.sees_all();
     let is_complete = sees_all && in_range.is_some();
-    let may_manage = visitor.role() == Role::Admin || !sees_all;
+    let may_create = may_create(&visitor, &functions).await;
     let listed = cluster.as_ref().map(|status| status.problems.as_slice()).unwrap_or_default();
     let unwell: BTreeSet<&str> = listed.iter().filter_map(|problem| problem.function.as_deref()).collect();
     let mut rows = Vec::new();
     for function in &functions {
         let state = problems::state_of(&function.health, unwell.contains(function.name.as_str()));
         let traffic = in_range_of.get(function.name.as_str()).copied();
-        rows.push(Row { function, state, traffic, is_complete, may_manage });
+        rows.push(Row { function, state, traffic, is_complete });
     }
     let content = html! {
-        div.heading { h1 { "Overview" } @if visitor.caller.may_deploy && visitor.acts_at_least_as(MemberRole::Developer) { a.button.primary href="/ui/new" { "New function" } } }
-        @if !sees_all { p.quiet { "Requests and failures are shown only for the functions that you manage." } }
+        div.heading { h1 { "Overview" } @if may_create { a.button.primary href="/ui/new" { "New function" } } }
+        @if !sees_all { p.quiet { "Requests and failures are shown only for the functions that you manage." (teams::hint(&visitor)) } }
         div.status {
             (problem_list)
             (live("topology", html! { @if let Some(status) = &cluster { (topology(&status.cluster)) } }))
@@ -85,6 +106,21 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<Filter>) -> Resu
         (live("functions", list::show(rows, &filter, range)))
     };
     Ok(page(&visitor, "/ui/", "Overview", content).await)
+}
+
+/// By the role, or by a grant to manage a name that is free.
+async fn may_create(visitor: &Visitor, functions: &[Summary]) -> bool {
+    if !visitor.caller.may_deploy || !visitor.acts_at_least_as(MemberRole::Developer) {
+        return false;
+    }
+    if matches!(visitor.role(), Role::Admin | Role::Developer) {
+        return true;
+    }
+    let covers_free_name = |grant: &Grant| {
+        grant.actions.contains(&Action::Manage) && functions.iter().all(|known| known.name != grant.pattern)
+    };
+    let account = visitor.get::<Account>(&format!("/v1/accounts/{}", visitor.caller.account)).await;
+    account.is_ok_and(|account| account.grants.iter().any(covers_free_name))
 }
 
 /// `None` if they cannot be read. The page is still of use without them.
