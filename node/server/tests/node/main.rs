@@ -5,6 +5,7 @@ mod admin_api;
 mod common;
 mod dry_runs;
 mod listeners;
+mod offers;
 mod oidc;
 mod openfaas;
 mod owners_grants;
