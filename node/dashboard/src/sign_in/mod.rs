@@ -69,7 +69,7 @@ async fn form(dashboard: &Dashboard, extensions: Extensions, link: &Link, proble
             @if let Some(problem) = problem { p.problem role="alert" { (problem) } }
             @if has_provider {
                 p {
-                    a.button href=(link.through("/ui/sign-in/provider")) data-fragment-max=(link.room(dashboard.settings.has_proxy)) {
+                    a.button data-fragment-max=(link.room(dashboard.settings.has_proxy)) href=(link.through("/ui/sign-in/provider")) {
                         "Sign in with your organization"
                     }
                 }
