@@ -30,35 +30,35 @@ def test_a_manager_protects_promotes_and_shares_and_the_log_names_her(cluster: C
     for name, role in [("meg", "manager"), ("dov", "developer"), ("vera", "viewer")]:
         cluster.cli("members", "add", "deli", name, "--role", role)
     workers = {"mail": {"command": ["sleep", "600"]}}
-    deploy_edition(cluster, "till", "first", team, env={"MODE": "live"}, workers=workers, public_paths=["/health"])
-    link = {"muster/environment-of": "till", "muster/environment": "staging"}
-    deploy_edition(cluster, "till-staging", "second", team, env={"MODE": "test"}, annotations=link)
+    deploy_edition(cluster, "menu", "first", team, env={"MODE": "live"}, workers=workers, public_paths=["/health"])
+    link = {"muster/environment-of": "menu", "muster/environment": "staging"}
+    deploy_edition(cluster, "menu-staging", "second", team, env={"MODE": "test"}, annotations=link)
 
     act_as(page, keys["meg"], "deli")
-    page.goto(dashboard("/ui/functions/till"))
-    expect(page.locator("#app-parts tbody th")).to_have_text(["till", "till-mail", "till-staging"])
+    page.goto(dashboard("/ui/functions/menu"))
+    expect(page.locator("#app-parts tbody th")).to_have_text(["menu", "menu-mail", "menu-staging"])
     expect(page.locator("#access-rules")).to_contain_text("private, except that anyone may request /health")
     page.on("dialog", lambda question: question.accept())
-    press(page, "Protect", "till is protected")
+    press(page, "Protect", "menu is protected")
     for name in ("dov", "vera"):
         act_as(page, keys[name], "deli")
-        page.goto(dashboard("/ui/functions/till"))
+        page.goto(dashboard("/ui/functions/menu"))
         expect(page.locator("#app-parts")).to_contain_text("protected")
         expect(page.locator("main form[method=post]")).to_have_count(0)
-        assert page.goto(dashboard("/ui/functions/till/settings")).status == 403
+        assert page.goto(dashboard("/ui/functions/menu/settings")).status == 403
 
     act_as(page, keys["meg"], "deli")
-    page.goto(dashboard("/ui/functions/till"))
+    page.goto(dashboard("/ui/functions/menu"))
     press(page, "Promote", "Version 2 is created")
-    until(lambda: cluster.invoke("till") == (200, "live second\n"))
+    until(lambda: cluster.invoke("menu") == (200, "live second\n"))
     expect(page.locator("#version-list")).to_contain_text("by meg as deli")
     expect(page.locator("#app-parts")).to_contain_text("Production has this code")
 
     page.get_by_label("Share with").fill("carol")
     press(page, "Share", "is shared with carol")
-    assert cluster.invoke("till", key=keys["carol"])[0] == 200
+    assert cluster.invoke("menu", key=keys["carol"])[0] == 200
     press(page, "Remove", "is removed")
-    assert cluster.invoke("till", key=keys["carol"])[0] == 403
+    assert cluster.invoke("menu", key=keys["carol"])[0] == 403
     page.get_by_role("link", name="Who did what").click()
     expect(page.get_by_role("row", name="function.protect")).to_contain_text("meg")
 
