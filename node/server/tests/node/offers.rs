@@ -100,7 +100,7 @@ async fn deploy(root: &Person, is_protected: bool) {
     team.api("PUT", "/v1/secrets/db", json!("x")).await;
     team.api("PUT", "/v1/secrets/unused", json!("x")).await;
     let plain = json!({"command": ["/bin/false"], "placement": {"on": "no-node"}});
-    team.api("PUT", "/v1/functions/shop", plain.clone()).await;
+    let without_volume = team.api("PUT", "/v1/functions/shop", plain.clone()).await;
     let mut production = plain.clone();
     production["routes"] = json!([{"host": "shop.test", "path": "/"}]);
     production["secret_env"] = json!({"DB": "db"});
@@ -108,8 +108,8 @@ async fn deploy(root: &Person, is_protected: bool) {
     production["workers"] = json!({"mail": {"command": ["/bin/false"]}});
     production["schedules"] = json!([{"name": "yearly", "cron": "@yearly"}]);
     production["env"] = json!({"NOTE": MARKUP});
-    let deployed = root.api("PUT", "/v1/functions/shop", production).await;
-    let weights = BTreeMap::from([(deployed["version"].to_string(), 1)]);
+    root.api("PUT", "/v1/functions/shop", production).await;
+    let weights = BTreeMap::from([(without_volume["version"].to_string(), 1)]);
     team.api("PUT", "/v1/functions/shop/aliases/live", json!({"weights": weights})).await;
     let mut staging = plain;
     staging["annotations"] = json!({"muster/environment-of": "shop", "muster/environment": "staging"});
