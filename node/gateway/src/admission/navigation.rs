@@ -3,6 +3,8 @@
 use http::header::{ACCEPT, UPGRADE_INSECURE_REQUESTS};
 use http::{HeaderMap, HeaderName};
 
+use crate::headers::api_key::api_key;
+
 pub(super) const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 const FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
 /// Java's `HttpURLConnection` asks for HTML unless it is told otherwise.
@@ -32,6 +34,10 @@ impl Navigation {
         }
         let accept = header(headers, ACCEPT)?;
         if !accept.starts_with("text/html") || accept.starts_with(JAVA_ACCEPTS) || accept.contains("json") {
+            return None;
+        }
+        // A program may ask for HTML too, and it reads errors as JSON.
+        if matches!(api_key(headers), Ok(Some(_))) {
             return None;
         }
         match mode {
@@ -73,6 +79,7 @@ mod tests {
             (&[page, ("x-requested-with", "XMLHttpRequest")], None),
             (&[("accept", "text/html, image/gif, image/jpeg, *; q=.2, */*; q=.2")], None),
             (&[("accept", "text/html, application/json")], None),
+            (&[page, ("authorization", "Bearer mk_1_secret")], None),
             (&[("accept", "*/*")], None),
             (&[], None),
         ] {
