@@ -49,7 +49,12 @@ impl List<()> {
 
     /// `from` (inclusive) and `to` (exclusive) are RFC 3339.
     pub fn audit(from: Option<&str>, to: Option<&str>) -> List<api::AuditRecord> {
-        list(&["audit"], &[("from", from), ("to", to)])
+        List::audit_of(None, from, to)
+    }
+
+    /// Like [`audit`](Self::audit). With `function`, only the records about that function.
+    pub fn audit_of(function: Option<&str>, from: Option<&str>, to: Option<&str>) -> List<api::AuditRecord> {
+        list(&["audit"], &[("function", function), ("from", from), ("to", to)])
     }
 
     pub fn decisions(function: Option<&str>) -> List<api::Decision> {

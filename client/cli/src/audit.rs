@@ -6,17 +6,20 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use muster_client::List;
-use muster_client::api::AuditRecord;
+use muster_client::api::{AuditRecord, MemberRole, Role};
 use sha2::{Digest, Sha256};
 
+use super::completion;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{moment, parse_time};
 use super::output::{Table, note};
 use super::paging::Paging;
+use super::permission_hint::options;
 
-/// Show who changed functions, permissions, money and members
+/// Show who changed functions, permissions, money and members, or read data or secrets
 ///
+/// Admins and auditors see all records, and other accounts those about their own things. A team's manager adds --as TEAM.
 /// The cluster keeps the newest records. To keep them for longer, save them regularly with `muster audit export`.
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -30,19 +33,28 @@ pub(super) struct Arguments {
 #[derive(clap::Args)]
 struct ListArguments {
     #[command(flatten)]
-    span: TimeRangeArguments,
+    selection: Selection,
     #[command(flatten)]
     paging: Paging,
 }
 
 #[derive(clap::Args)]
-struct TimeRangeArguments {
+struct Selection {
+    /// Only the records about this function, with its volumes, code and grants
+    #[arg(long, value_name = "NAME", add = completion::functions())]
+    function: Option<String>,
     /// Start of the changes: 2026-11-23T10:00:00Z, a date, or a time before now such as 24h
     #[arg(long, value_parser = parse_time, value_name = "TIME")]
     from: Option<String>,
     /// End of the changes (exclusive), in the same form
     #[arg(long, value_parser = parse_time, value_name = "TIME")]
     to: Option<String>,
+}
+
+impl Selection {
+    fn list(&self) -> List<AuditRecord> {
+        List::audit_of(self.function.as_deref(), self.from.as_deref(), self.to.as_deref())
+    }
 }
 
 #[derive(Subcommand)]
@@ -53,7 +65,7 @@ enum Command {
     /// Print the records as JSON, one per line
     Export {
         #[command(flatten)]
-        span: TimeRangeArguments,
+        selection: Selection,
     },
     /// Check that no record was changed or removed, and name the first one that was
     Verify {
@@ -63,20 +75,40 @@ enum Command {
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
-    let read = async |span: TimeRangeArguments| {
-        let records = context.client.audit(span.from.as_deref(), span.to.as_deref()).await;
-        records.doing("read the audit log")
+    let Context { client, output, .. } = context;
+    // The caller, if it sees only its own records. Nodes of early releases cannot say who it is, and refuse such callers.
+    let limited_caller = async || {
+        client.caller().await.ok().filter(|caller| !matches!(caller.role, Role::Admin | Role::Auditor))
     };
     match arguments.command.unwrap_or(Command::List(arguments.list)) {
-        Command::List(ListArguments { span, paging }) => {
-            let list = List::audit(span.from.as_deref(), span.to.as_deref());
-            let records = paging.read(&context.client, list).await.doing("read the audit log")?;
-            context.output.list(&records, "changes", || table(&records))
+        Command::List(ListArguments { selection, paging }) => {
+            let records = paging.read(client, selection.list()).await.doing("read the audit log")?;
+            if context.acting.is_none()
+                && let Some(caller) = limited_caller().await
+            {
+                let managed = caller.teams.iter().filter(|own| own.role == MemberRole::Manager);
+                let teams = options(managed.map(|own| own.team.as_str()));
+                if !teams.is_empty() {
+                    note(&format!(
+                        "these are the records of `{}`: for those of a team, add {teams}",
+                        caller.account
+                    ));
+                }
+            }
+            output.list(&records, "changes", || table(&records))
         }
-        Command::Export { span } => export(&read(span).await?),
+        Command::Export { selection } => {
+            export(&client.page(&selection.list(), None, None).await.doing("read the audit log")?.items)
+        }
         Command::Verify { file } => {
             let saved = file.as_deref().map(load).transpose()?.unwrap_or_default();
-            let present = read(TimeRangeArguments { from: None, to: None }).await?;
+            if let Some(caller) = limited_caller().await {
+                return Err(Failure::failed(format!(
+                    "`{}` sees only its own records: an admin or auditor can verify the whole log",
+                    caller.account
+                )));
+            }
+            let present = client.audit(None, None).await.doing("read the audit log")?;
             let count = verify(&saved, &present).map_err(Failure::failed)?;
             note(&format!("{count} records are intact"));
             Ok(())

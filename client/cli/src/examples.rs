@@ -126,7 +126,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
         ],
     ),
     ("credit", &["muster credit dave", "muster credit add dave 50 --reference payment-17"]),
-    ("audit", &["muster audit", "muster audit verify"]),
+    ("audit", &["muster audit", "muster audit --as shop --function cart", "muster audit verify"]),
     ("completion", &["source <(muster completion bash)", "muster completion fish | source"]),
 ];
 

@@ -1,6 +1,7 @@
 //! `muster members`: who may act as an account.
 
 use clap::{Subcommand, ValueEnum};
+use muster_client::Client;
 use muster_client::api::{Member, MemberRole};
 
 use super::context::Context;
@@ -101,6 +102,8 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             let before = present(&pair).await?;
             let Pair { team, account } = &pair;
             let members = client.members(team).await.unwrap_or_default();
+            // A manager who removes itself could not read it afterwards.
+            let receiver = notification_url(context, team).await;
             client
                 .remove_member(team, account)
                 .await
@@ -120,6 +123,11 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
                     kept.pattern
                 ));
             }
+            if let Some(url) = receiver {
+                note(&format!(
+                    "the notifications of `{team}` still go to {url}: if `{account}` receives them, run `muster notify set URL --as {team}`"
+                ));
+            }
             if before.is_some_and(|known| known.from_provider) {
                 note(
                     "warning: the next sign-in restores this membership, unless you also change the groups at the identity provider",
@@ -128,6 +136,13 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             Ok(())
         }
     }
+}
+
+/// `None` also if the caller may not read it.
+async fn notification_url(context: &Context, team: &str) -> Option<String> {
+    let key = context.key.clone()?.acting_as(team).ok()?;
+    let client = Client::with_options(&context.urls, Some(key), context.options.clone()).ok()?;
+    Some(client.notifications().await.ok()?.url)
 }
 
 fn note_revoked(Member { team, account, keys, .. }: &Member) {
