@@ -104,6 +104,38 @@ async fn members_work_as_their_team_until_they_are_removed() {
 }
 
 #[test]
+async fn a_manager_learns_who_has_deployed_and_downloaded() {
+    let desk = company(Settings::default().patient().nodes(1).set("callbacks.allow_private", true)).await;
+    desk.write_script("wiki", "cat >data/text", "[[volumes]]\nname = 'data'\npath = 'data'\nsize_mb = 16\n");
+    desk.by("root", "muster members add shop ann --role manager; muster members add shop dan");
+    desk.by("dan", "export MUSTER_AS=shop; muster up wiki; muster invoke wiki -d kept");
+    desk.by("dan", "export MUSTER_AS=shop; muster volume snapshot wiki; muster volume export wiki wiki.tar");
+    let shown: Value = serde_json::from_str(&desk.by("root", "muster function show wiki -o json").0).unwrap();
+    let path = format!("/v1/packages/{}/content", shown["spec"]["package"].as_str().unwrap());
+    let key = std::fs::read_to_string(desk.dir.path().join("dan.key")).unwrap();
+    let download = desk.cluster.request(1, Method::GET, &path, Some(key.trim()));
+    assert_eq!(send(download).await.unwrap().status, 200);
+
+    let records = desk.by("ann", "muster audit --as shop --function wiki").0;
+    for action in ["function.put", "volume.export", "package.download"] {
+        assert!(
+            records.lines().any(|line| line.contains(action) && line.contains("dan")),
+            "{action}: {records}"
+        );
+    }
+    desk.is_refused("dan", "muster audit --as shop", "needs a manager");
+    desk.is_refused("ann", "muster audit verify --as shop", "only its own records");
+    desk.by("ann", "muster deploy wiki --restart --as shop");
+    let versions = desk.by("ann", "muster versions wiki").0;
+    assert!(versions.contains("dan as shop") && versions.contains("ann as shop"), "{versions}");
+
+    assert!(!desk.by("ann", "muster members remove shop dan").1.contains("notifications"));
+    desk.by("ann", "muster notify set http://127.0.0.1:1/token --as shop");
+    let said = desk.by("root", "muster members remove shop ann").1;
+    assert!(said.contains("still go to http://127.0.0.1:1") && !said.contains("token"), "{said}");
+}
+
+#[test]
 async fn a_leavers_app_moves_with_its_secrets_data_and_jobs() {
     let desk = company(Settings::default().patient().nodes(1)).await;
     let settings = "secret_env = { DB = 'db', TOKEN = 'token' }\nservices = ['pg']\nworkers.idle = ['sleep', '600']\n\

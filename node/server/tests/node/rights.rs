@@ -2,6 +2,7 @@
 //! fails the test.
 
 mod protection;
+mod records;
 
 use std::path::Path;
 

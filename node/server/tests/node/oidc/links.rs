@@ -214,3 +214,22 @@ async fn a_link_names_one_person_of_one_issuer() {
     assert_eq!(ann.caller().await.unwrap().account, "ann");
     company.node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_team_reads_how_its_members_come_and_go_but_not_their_links() {
+    let company = Company::start("").await;
+    company.link("ann", json!({ "subject": "idp|1" })).await.unwrap();
+    company.gets(&person("idp|1", "ann"), "ann").await;
+    company.gets(&person("2", "bob"), "bob").await;
+    company.root.unlink_account("ann").await.unwrap();
+    let read_by = async |account: &str| {
+        let key = company.root.create_key(account, &CreateKey::default()).await.unwrap().key;
+        format!("{:?}", company.client(&key).audit(None, None).await.unwrap())
+    };
+    let of_ann = read_by("ann").await;
+    assert!(of_ann.contains("account.link") && of_ann.contains("account.unlink"), "{of_ann}");
+    let of_wiki = read_by("wiki").await;
+    assert!(of_wiki.contains("member.sign_in") && of_wiki.contains("member.unlink"), "{of_wiki}");
+    assert!(!of_wiki.contains("idp|1") && !of_wiki.contains("shop"), "{of_wiki}");
+    company.node.stop().await;
+}

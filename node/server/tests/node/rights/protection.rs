@@ -8,7 +8,7 @@ use muster_node::Node;
 use reqwest::RequestBuilder;
 use serde_json::{Value, json};
 
-use super::{FUNCTION, INVOCATION, TABLE, start};
+use super::{FUNCTION, INVOCATION, TABLE, start_with};
 
 /// The beginnings of the paths that concern an app.
 const OF_AN_APP: [&str; 5] =
@@ -31,23 +31,23 @@ const OPEN: &[&str] = &[
     VOLUME,
 ];
 const ONLY_FOR_ADMINS: [&str; 2] = ["/v1/functions/f/restore", "/v1/functions/f/owner"];
-const DEVELOPER: &str = "dan as store";
-const MANAGER: &str = "ann as store";
+pub(super) const DEVELOPER: &str = "dan as store";
+pub(super) const MANAGER: &str = "ann as store";
 
 /// The team `store` has the manager `ann` and the developer `dan`, and `ci` is a key that `ann` has made for it. `guest` is granted
 /// to manage every function. The app `f` is protected.
-struct Company {
-    node: Node,
+pub(super) struct Company {
+    pub(super) node: Node,
     url: String,
     http: reqwest::Client,
     keys: BTreeMap<&'static str, String>,
     /// The paths of the app's volume, and of a job that the team has sent.
     volume: String,
-    job: String,
+    pub(super) job: String,
 }
 
 /// No node fits it, so that nothing runs.
-fn spec(mut fields: Value) -> Value {
+pub(super) fn spec(mut fields: Value) -> Value {
     fields["command"] = json!(["/bin/false"]);
     fields["placement"] = json!({"on": "no-node"});
     fields
@@ -64,8 +64,8 @@ fn production() -> Value {
 }
 
 impl Company {
-    async fn new(dir: &Path) -> Company {
-        let (node, url, _, http) = start(dir).await;
+    pub(super) async fn new(dir: &Path) -> Company {
+        let (node, url, _, http) = start_with(dir, "[callbacks]\nallow_private = true").await;
         let root = std::fs::read_to_string(dir.join("root.key")).unwrap().trim().to_owned();
         let keys = [("root", root)].into();
         let mut company = Company { node, url, http, keys, volume: String::new(), job: String::new() };
@@ -101,12 +101,12 @@ impl Company {
         }
     }
 
-    async fn send(&self, by: &str, line: &str, body: String) -> (u16, String) {
+    pub(super) async fn send(&self, by: &str, line: &str, body: String) -> (u16, String) {
         let response = self.request(by, line).body(body).send().await.unwrap();
         (response.status().as_u16(), response.text().await.unwrap())
     }
 
-    async fn ok(&self, by: &str, line: &str, body: Value) -> Value {
+    pub(super) async fn ok(&self, by: &str, line: &str, body: Value) -> Value {
         let (status, text) = self.send(by, line, text_of(&body)).await;
         assert!(status < 300, "{line} by {by}: {text}");
         serde_json::from_str(&text).unwrap_or_default()
@@ -118,7 +118,7 @@ impl Company {
         assert!(status >= 400 && explains, "{line} by {by}: {status} {text}");
     }
 
-    async fn get(&self, by: &str, path: &str) -> Value {
+    pub(super) async fn get(&self, by: &str, path: &str) -> Value {
         self.ok(by, &format!("GET {path}"), Value::Null).await
     }
 
