@@ -93,21 +93,24 @@ impl ClusterState {
     }
 
     /// # Errors
-    /// If a protected app of `owner` uses a secret that the actor would read or change.
+    /// If a protected app of `owner`, or a worker of one, uses a secret that the actor would read or change.
     pub fn check_protection_of_secrets(
         &self,
         actor: &Actor,
         owner: &AccountName,
         is_touched: impl Fn(&SecretName) -> bool,
     ) -> Result<(), Rejection> {
-        for name in self.protections.of(owner) {
-            let app = self.functions.get(name.as_str()).filter(|app| app.owner == *owner);
-            if let Some(secret) = app.and_then(|app| secrets_in_use(app).find(|secret| is_touched(secret))) {
-                return self.check_app(actor, owner, name).map_err(|refusal| {
+        if self.protections.of(owner).next().is_none() || self.is_trusted_by(actor, owner) {
+            return Ok(());
+        }
+        // A worker may have any name, and secrets of its own.
+        for (name, function) in self.functions.iter().filter(|(_, function)| function.owner == *owner) {
+            if let Some(secret) = secrets_in_use(function).find(|secret| is_touched(secret)) {
+                self.check_app(actor, owner, name).map_err(|refusal| {
                     Rejection::Forbidden(format!(
                         "`{name}` uses the secret `{secret}`, and {refusal}. Use a secret with another name"
                     ))
-                });
+                })?;
             }
         }
         Ok(())

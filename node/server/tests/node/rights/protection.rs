@@ -177,6 +177,9 @@ async fn developers_do_not_reach_it_indirectly_and_keep_staging() {
     company.refused(DEVELOPER, "POST /v1/functions/staging/exec", exec.clone()).await;
     company.ok(DEVELOPER, "PUT /v1/functions/staging", spec(json!({"secrets": ["test"]}))).await;
     company.ok(DEVELOPER, "PUT /v1/secrets/test", json!("new")).await;
+    company.ok(MANAGER, "PUT /v1/secrets/broker", json!("live")).await;
+    let queue = json!({"protocol": "none", "scaling": {"min": 1}, "worker_of": "f", "secrets": ["broker"]});
+    company.ok(MANAGER, "PUT /v1/functions/queue", spec(queue)).await;
 
     let invoke = json!({"actions": ["invoke"]});
     let volumes = production()["volumes"].clone();
@@ -191,6 +194,7 @@ async fn developers_do_not_reach_it_indirectly_and_keep_staging() {
         // The response would confirm a right guess.
         ("PATCH /v1/secrets", json!({"s": "live"})),
         ("PUT /v1/functions/other", spec(json!({"secrets": ["s"]}))),
+        ("PUT /v1/functions/other", spec(json!({"secrets": ["broker"]}))),
         ("PUT /v1/functions/staging", spec(json!({"secret_env": {"S": "s"}}))),
         ("POST /v1/functions/staging/rollback", json!({"to": 1})),
         ("PUT /v1/functions/other", spec(worker)),
