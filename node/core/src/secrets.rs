@@ -34,6 +34,8 @@ pub const IMPORT_SECRETS_MAX: usize = 256;
 pub const IMPORT_BYTES_MAX: usize = 256 * 1024;
 /// Characters in a name, which is also the name of a file.
 const NAME_MAX: usize = 64;
+/// Follows the name of a secret in that of its value from a backup.
+pub const BACKUP_MARK: &str = ".backup-";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
@@ -86,6 +88,11 @@ pub struct SecretName(Arc<str>);
 impl SecretName {
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// The secret in whose place a restored app uses this one, until its next deployment.
+    pub(crate) fn original(&self) -> Option<SecretName> {
+        self.0.split_once(BACKUP_MARK)?.0.parse().ok()
     }
 }
 

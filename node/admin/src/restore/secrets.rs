@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use muster_core::ids::{AccountName, ChangeId};
-use muster_core::secrets::{Command, PART_MAX, Sealed, SecretName};
+use muster_core::secrets::{BACKUP_MARK, Command, PART_MAX, Sealed, SecretName};
 use muster_core::{ClusterState, Command as Any};
 use muster_engine::SecretValue;
 use muster_problem::ApiError;
@@ -42,7 +42,7 @@ impl Plan {
             }
             // A repetition finds the same name. The digest reveals nothing, because it is that of the encrypted value.
             let digest = muster_pieces::digest_of(&secret.value.0).hex();
-            let other: SecretName = format!("{:.48}.backup-{digest:.8}", name.as_str()).parse()?;
+            let other: SecretName = format!("{:.48}{BACKUP_MARK}{digest:.8}", name.as_str()).parse()?;
             if !self.provide(app, &other, &value).await? {
                 return Err(ApiError::Conflict(format!("the secret `{other}` was changed: delete it first")));
             }

@@ -105,7 +105,7 @@ impl ClusterState {
         }
         // A worker may have any name, and secrets of its own.
         for (name, function) in self.functions.iter().filter(|(_, function)| function.owner == *owner) {
-            if let Some(secret) = secrets_in_use(function).find(|secret| is_touched(secret)) {
+            if let Some(secret) = secrets_in_use(function).find(&is_touched) {
                 self.check_app(actor, owner, name).map_err(|refusal| {
                     Rejection::Forbidden(format!(
                         "`{name}` uses the secret `{secret}`, and {refusal}. Use a secret with another name"
@@ -147,7 +147,7 @@ impl ClusterState {
     /// Names a function that is not protected, and has a version that gets a secret of the protected app `name`.
     pub fn protection_warning(&self, name: &FunctionName) -> Option<String> {
         let app = self.functions.get(name.as_str()).filter(|app| self.protections.has(&app.owner, name))?;
-        let secrets: Vec<_> = secrets_in_use(app).collect();
+        let secrets: Vec<SecretName> = secrets_in_use(app).collect();
         let mut others = self.functions.iter().filter(|(_, other)| other.owner == app.owner);
         others.find_map(|(other, function)| {
             let mut revealed = function.versions().iter().flat_map(|version| version.spec.revealed_secrets());
@@ -303,7 +303,9 @@ impl ClusterState {
     }
 }
 
-/// With repetitions.
-fn secrets_in_use(app: &Function) -> impl Iterator<Item = &SecretName> {
-    app.served_versions().chain(app.in_service()).flat_map(|version| version.spec.needed_secrets())
+/// With repetitions, and with those to which a restored app returns at its next deployment.
+fn secrets_in_use(app: &Function) -> impl Iterator<Item = SecretName> {
+    let versions = app.served_versions().chain(app.in_service());
+    let needed = versions.flat_map(|version| version.spec.needed_secrets());
+    needed.flat_map(|secret| std::iter::once(secret.clone()).chain(secret.original()))
 }

@@ -235,6 +235,26 @@ async fn developers_do_not_reach_it_indirectly_and_keep_staging() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_leaves_the_present_value_of_a_secret_protected() {
+    let dir = tempfile::tempdir().unwrap();
+    let company = Company::new(dir.path()).await;
+    let user = spec(json!({"secret_env": {"DB": "db"}}));
+    company.ok(MANAGER, "PUT /v1/secrets/db", json!("old")).await;
+    company.ok(MANAGER, "PUT /v1/functions/f", user.clone()).await;
+    let backup = company.request("root", "GET /v1/cluster/backup").send().await.unwrap();
+    let backup = backup.bytes().await.unwrap();
+    company.ok(MANAGER, "PUT /v1/secrets/db", json!("new")).await;
+    let restore = company.request("root", "POST /v1/functions/f/restore?app=f");
+    let report = restore.body(backup).send().await.unwrap().text().await.unwrap();
+    assert!(report.contains("db.backup-"), "{report}");
+
+    company.refused(DEVELOPER, "PUT /v1/functions/other", user).await;
+    company.refused(DEVELOPER, "PUT /v1/secrets/db", json!("known")).await;
+    company.ok(DEVELOPER, "PUT /v1/secrets/db-test", json!("known")).await;
+    company.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn it_lasts_until_a_manager_ends_it() {
     let dir = tempfile::tempdir().unwrap();
     let company = Company::new(dir.path()).await;
