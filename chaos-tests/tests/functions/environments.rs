@@ -115,7 +115,9 @@ async fn a_login_remembers_its_team() {
         ("c", "export MUSTER_URL=$url MUSTER_KEY=$(cat ann.key)", "ann"),
         ("d", "muster login --as dan; MUSTER_AS=shop muster login", "dan"),
         ("e", "muster login --as shop", "shop"),
-        ("f", "muster login $url <ann.key", "ann"),
+        ("f", "muster login $url,$url <dan.key", "shop"),
+        ("g", "muster login $url --name own <dan.key; export MUSTER_URL=$url", "dan"),
+        ("h", "muster login $url <ann.key 2>said; grep 'no longer act as' said || exit 1", "ann"),
     ] {
         desk.write_script(name, "true", "");
         logged_in(&format!("{before}; muster up {name}"));

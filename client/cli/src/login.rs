@@ -106,11 +106,12 @@ pub(super) async fn login(global: GlobalOptions, arguments: LoginArguments) -> R
     let functions = client.wire().functions().await.doing("log in")?;
     let name = name.unwrap_or_else(|| DEFAULT.to_owned());
     let mut login = Login { urls, key, ca_file, team: None };
+    let earlier = logins.clusters.get(&name);
     if let Some(account) = acting {
         login.team = team_for(&global, &login, account).await?;
-    } else if let Some(earlier) = logins.clusters.get(&name)
+    } else if let Some(earlier) = earlier
         && let Some(team) = &earlier.team
-        && earlier.urls == login.urls
+        && login.urls.iter().any(|url| earlier.has_url(url))
     {
         // A key from a sign-in is replaced every day.
         let teams = client.caller().await.doing("look up your teams")?.teams;
@@ -124,6 +125,8 @@ pub(super) async fn login(global: GlobalOptions, arguments: LoginArguments) -> R
     note(&format!("logged in: the key may use {} functions; saved in {}", functions.len(), file.display()));
     if let Some(team) = team {
         note(&format!("commands act as `{team}`"));
+    } else if let Some(team) = earlier.and_then(|earlier| earlier.team.as_ref()) {
+        note(&format!("commands no longer act as `{team}`: `muster login --as TEAM` chooses a team"));
     }
     note_variables();
     Ok(())

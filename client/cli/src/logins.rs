@@ -39,6 +39,14 @@ pub(super) struct Login {
     pub(super) team: Option<String>,
 }
 
+impl Login {
+    pub(super) fn has_url(&self, url: &str) -> bool {
+        // As the client reads them: `http://` may be left out.
+        let plain = |url: &str| url.trim_end_matches('/').trim_start_matches("http://").to_owned();
+        self.urls.iter().any(|known| plain(known) == plain(url))
+    }
+}
+
 impl Logins {
     /// The saved logins; none if there is no file.
     pub(super) fn load() -> Result<Self, Failure> {
@@ -88,13 +96,11 @@ impl Logins {
         self.clusters.get(name).map(Some).ok_or_else(|| Failure::Usage(missing()))
     }
 
-    /// A login for one of these addresses. A key is never sent to another address than the one it was saved for.
+    /// A login for these addresses, preferably the current one. A key is never sent to another address than the one it was saved for.
     pub(super) fn of_urls(&self, urls: &[String]) -> Option<&Login> {
-        // As the client reads them: `http://` may be left out.
-        let plain = |url: &str| url.trim_end_matches('/').trim_start_matches("http://").to_owned();
-        let same = |one: &str, other: &str| plain(one) == plain(other);
-        let covers = |login: &&Login| urls.iter().all(|url| login.urls.iter().any(|known| same(known, url)));
-        self.clusters.values().find(covers)
+        let current = self.current.as_ref().and_then(|name| self.clusters.get(name));
+        let mut logins = current.into_iter().chain(self.clusters.values());
+        logins.find(|login| urls.iter().all(|url| login.has_url(url)))
     }
 }
 
