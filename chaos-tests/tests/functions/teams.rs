@@ -231,3 +231,13 @@ async fn billing_onboards_a_customer_who_rotates_its_own_key() {
     desk.is_refused("acme", "muster invoke api", "expired");
     desk.is_refused("ann", "muster notify set http://127.0.0.1:1/", "callbacks.allow_private");
 }
+
+#[test]
+async fn the_versions_of_a_worker_name_who_deployed_its_app() {
+    let desk = company(Settings::default().patient()).await;
+    desk.by("root", "muster members add shop dan");
+    desk.write_script("till", "true", "workers.idle = ['sleep', '600']");
+    desk.by("dan", "export MUSTER_AS=shop; muster up till && muster up till --env EDITION=2");
+    let versions = desk.by("root", "COLUMNS=200 muster versions till-idle").0;
+    assert_eq!(versions.matches("dan as shop").count(), 2, "{versions}");
+}

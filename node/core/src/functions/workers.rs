@@ -182,6 +182,7 @@ impl Functions {
             && outcome != PutOutcome::Unchanged
         {
             (new.by, new.source_by) = (of.by.clone(), of.source_by.clone());
+            new.author.clone_from(&of.author);
         }
         Ok(())
     }
