@@ -64,7 +64,12 @@ pub(super) async fn pack(
         .map_err(|why| Failure::failed(format!("nothing was changed: `{from}` {why}")))?;
     crate::deploy::resolved::keep(&ran.spec, &mut spec);
     let commit = spec.commit.as_deref().map(|commit| format!(", commit {}", commit::short(commit)));
-    note(&format!("promoting the code of `{from}`, version {}{}", ran.version, commit.unwrap_or_default()));
+    let commit = commit.unwrap_or_default();
+    note(&format!(
+        "promoting the code of `{from}`, version {}{commit}, deployed by {}",
+        ran.version,
+        ran.author()
+    ));
     let commands = |spec: &FunctionSpec| (spec.command.clone(), spec.release.clone(), spec.workers.clone());
     if fields.knows_apps() && commands(&source.spec) != commands(&ran.spec) {
         note(&format!("warning: function.toml has other commands than `{from}` has run with"));
