@@ -193,13 +193,15 @@ def test_an_admin_links_accounts_with_the_cli(tmp_path):
         accounts("create", "ann")
         advice = "muster accounts link ACCOUNT --subject root"
         assert advice in log_in(node)
-        assert advice in press_the_button(requests.Session(), node).text
+        browser = requests.Session()
+        refusal = press_the_button(browser, node, "/ui/usage")
+        assert advice in refusal.text
         assert "ann@acme.example" in accounts("link", "ann", "--email", "ann@acme.example")
         assert "signed in as `ann`" in log_in(node), "only UserInfo has the address"
         assert json.loads(accounts("links", "-o", "json")) == [{"account": "ann", "issuer": provider.issuer, "subject": "root"}]
-        browser = requests.Session()
-        page = press_the_button(browser, node)
+        page = press_the_button(browser, node, refusal.request.path_url)
         assert "Sign out" in page.text
+        assert page.url.endswith("/ui/usage"), "a reload of the refusal keeps the link"
         accounts("unlink", "ann")
         assert urlsplit(browser.get(page.url, timeout=30).url).path == "/ui/sign-in"
         accounts("link", "ann", "--subject", "-AbC")

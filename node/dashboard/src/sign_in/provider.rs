@@ -104,22 +104,26 @@ pub(super) async fn from_provider(
     let state = params.state.clone().unwrap_or_default();
     let pending = Pending { dashboard: &dashboard, headers: &headers, state: &state };
     let value = pending.value();
-    let (verifier, link) = value.split_once('.').unwrap_or_default();
-    let next = BASE64URL_NOPAD.decode(link.trim_start_matches(UNASKED).as_bytes()).unwrap_or_default();
+    let (verifier, stored) = value.split_once('.').unwrap_or_default();
+    let next = BASE64URL_NOPAD.decode(stored.trim_start_matches(UNASKED).as_bytes()).unwrap_or_default();
     let link =
-        Link { next: String::from_utf8(next).unwrap_or_default(), is_unasked: link.starts_with(UNASKED) };
+        Link { next: String::from_utf8(next).unwrap_or_default(), is_unasked: stored.starts_with(UNASKED) };
     let redirect_uri = return_address(&dashboard, &uri, &headers);
+    let mut cookies = pending.remove();
     let mut response = match redeem(&dashboard, extensions.clone(), params, verifier, redirect_uri).await {
         Ok(signed) => signed_in(&dashboard, &headers, (&signed.key.key, SESSION_S), &link),
-        // The next attempt still returns to the link.
+        // The next attempt still returns to the link, also after a reload. Only the secret is forgotten.
         Err(Failure::Problem(problem)) => {
+            if !stored.is_empty() {
+                cookies.extend(pending.store(&format!(".{stored}")));
+            }
             let page = form(&dashboard, extensions, &link, Some(&problem.detail)).await;
             problem.respond_with(page)
         }
         Err(failure) => return Err(failure),
     };
-    for (header, removal) in pending.remove() {
-        response.headers_mut().append(header, removal.try_into().map_err(Failure::unexpected)?);
+    for (header, cookie) in cookies {
+        response.headers_mut().append(header, cookie.try_into().map_err(Failure::unexpected)?);
     }
     Ok(response)
 }
@@ -134,7 +138,7 @@ async fn redeem(
 ) -> Result<SignedIn, Failure> {
     if verifier.is_empty() || params.state != Some(state_of(verifier)) {
         return Err(Failure::forbidden(
-            "this sign-in did not begin in this browser, or took too long. Allow cookies, and begin again",
+            "this sign-in has ended, or did not begin in this browser. Begin again, with cookies allowed",
         ));
     }
     let Some(code) = params.code else {
