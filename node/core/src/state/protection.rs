@@ -105,7 +105,7 @@ impl ClusterState {
         }
         // A worker may have any name, and secrets of its own.
         for (name, function) in self.functions.iter().filter(|(_, function)| function.owner == *owner) {
-            if let Some(secret) = secrets_in_use(function).find(&is_touched) {
+            if let Some(secret) = self.protected_secrets(name, function).find(&is_touched) {
                 self.check_app(actor, owner, name).map_err(|refusal| {
                     Rejection::Forbidden(format!(
                         "`{name}` uses the secret `{secret}`, and {refusal}. Use a secret with another name"
@@ -147,7 +147,7 @@ impl ClusterState {
     /// Names a function that is not protected, and has a version that gets a secret of the protected app `name`.
     pub fn protection_warning(&self, name: &FunctionName) -> Option<String> {
         let app = self.functions.get(name.as_str()).filter(|app| self.protections.has(&app.owner, name))?;
-        let secrets: Vec<SecretName> = secrets_in_use(app).collect();
+        let secrets: Vec<SecretName> = self.protected_secrets(name, app).collect();
         let mut others = self.functions.iter().filter(|(_, other)| other.owner == app.owner);
         others.find_map(|(other, function)| {
             let mut revealed = function.versions().iter().flat_map(|version| version.spec.revealed_secrets());
@@ -301,11 +301,20 @@ impl ClusterState {
     fn owner_or_creator<'a>(&'a self, actor: &'a Actor, name: &FunctionName) -> &'a AccountName {
         self.functions.get(name.as_str()).map_or(&actor.account, |function| &function.owner)
     }
-}
 
-/// With repetitions, and with those to which a restored app returns at its next deployment.
-fn secrets_in_use(app: &Function) -> impl Iterator<Item = SecretName> {
-    let versions = app.served_versions().chain(app.in_service());
-    let needed = versions.flat_map(|version| version.spec.needed_secrets());
-    needed.flat_map(|secret| std::iter::once(secret.clone()).chain(secret.original()))
+    /// The secrets of the versions that serve, and of those made under protection, to which a function may return after a rollback
+    /// or a restore. With repetitions, and with the originals of restored secrets.
+    fn protected_secrets<'a>(
+        &self,
+        name: &FunctionName,
+        function: &'a Function,
+    ) -> impl Iterator<Item = SecretName> + use<'a> {
+        let app = self.protected_app(&function.owner, name);
+        let since = app.and_then(|app| self.protections.since(&function.owner, &app));
+        let later =
+            function.versions().iter().filter(move |it| since.is_some_and(|since| it.created_at > since));
+        let versions = function.served_versions().chain(function.in_service()).chain(later);
+        let needed = versions.flat_map(|version| version.spec.needed_secrets());
+        needed.flat_map(|secret| std::iter::once(secret.clone()).chain(secret.original()))
+    }
 }

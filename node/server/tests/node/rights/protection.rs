@@ -244,12 +244,15 @@ async fn a_restore_leaves_the_present_value_of_a_secret_protected() {
     let backup = company.request("root", "GET /v1/cluster/backup").send().await.unwrap();
     let backup = backup.bytes().await.unwrap();
     company.ok(MANAGER, "PUT /v1/secrets/db", json!("new")).await;
+    company.ok(MANAGER, "PUT /v1/secrets/later", json!("live")).await;
+    company.ok(MANAGER, "PUT /v1/functions/f", spec(json!({"secrets": ["later"]}))).await;
     let restore = company.request("root", "POST /v1/functions/f/restore?app=f");
     let report = restore.body(backup).send().await.unwrap().text().await.unwrap();
     assert!(report.contains("db.backup-"), "{report}");
 
     company.refused(DEVELOPER, "PUT /v1/functions/other", user).await;
     company.refused(DEVELOPER, "PUT /v1/secrets/db", json!("known")).await;
+    company.refused(DEVELOPER, "PUT /v1/secrets/later", json!("known")).await;
     company.ok(DEVELOPER, "PUT /v1/secrets/db-test", json!("known")).await;
     company.node.stop().await;
 }
