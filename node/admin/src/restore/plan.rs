@@ -80,6 +80,10 @@ impl Plan {
         plan.choose_access(app, &state);
         plan.add_volumes(&state, saved, original)?;
         plan.add_secrets(app, saved, &function.owner).await?;
+        // After the secrets, so that the webhook also keeps the present value of its own.
+        if let Some(present) = state.functions.get(name.as_str()) {
+            plan.restore.spec.webhook.clone_from(&present.current().spec.webhook);
+        }
         plan.describe_rest(saved, original);
         Ok(plan)
     }
@@ -146,13 +150,16 @@ impl Plan {
         Ok(())
     }
 
-    /// A function that exists keeps its routes, and is not opened to anyone. A route of the backup returns if it is free.
+    /// A function that exists keeps its routes and its webhook, and is not opened to anyone. A route of the backup returns if it is free.
     fn choose_access(&mut self, app: &App, state: &ClusterState) {
         let Restore { name, spec, by, .. } = &mut self.restore;
         let saved_routes = take(&mut spec.routes);
         if let Some(function) = state.functions.get(name.as_str()) {
             let present = &function.current().spec;
             spec.routes.clone_from(&present.routes);
+            if spec.webhook.take() != present.webhook {
+                self.report.omitted.push(format!("`webhook`, because that of `{name}` has changed since"));
+            }
             spec.close_old_versions |= present.close_old_versions;
             if present.traffic.allowed_paths.is_some() {
                 spec.traffic.allowed_paths.clone_from(&present.traffic.allowed_paths);

@@ -258,6 +258,28 @@ async fn a_restore_leaves_the_present_value_of_a_secret_protected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_keeps_the_present_webhook() {
+    let dir = tempfile::tempdir().unwrap();
+    let company = Company::new(dir.path()).await;
+    company.ok(MANAGER, "PUT /v1/secrets/hook", json!("signs")).await;
+    let signed = json!({"webhook": {"scheme": "github", "secret": "hook"}});
+    for (saved, present) in
+        [(json!({}), signed.clone()), (signed.clone(), json!({})), (signed.clone(), signed)]
+    {
+        company.ok(MANAGER, "PUT /v1/functions/f", spec(saved)).await;
+        let backup = company.request("root", "GET /v1/cluster/backup").send().await.unwrap();
+        let backup = backup.bytes().await.unwrap();
+        company.ok(MANAGER, "PUT /v1/functions/f", spec(present.clone())).await;
+        let restore = company.request("root", "POST /v1/functions/f/restore?app=f");
+        restore.body(backup).send().await.unwrap().error_for_status().unwrap();
+        let restored = company.request("root", "GET /v1/functions/f").send().await.unwrap();
+        let restored: Value = restored.json().await.unwrap();
+        assert_eq!(restored["spec"]["webhook"], present["webhook"]);
+    }
+    company.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn it_lasts_until_a_manager_ends_it() {
     let dir = tempfile::tempdir().unwrap();
     let company = Company::new(dir.path()).await;
