@@ -188,6 +188,7 @@ def test_a_manager_acts_as_the_team_and_a_viewer_changes_nothing(cluster, strang
         tab.get_by_label("Value").fill("x")
         tab.get_by_role("button", name="Set secret").click()
     expect(stale.locator("main").get_by_role("alert")).to_contain_text("act as another account now")
+    expect(page.locator("#notice")).to_contain_text("db")
     until(lambda: cluster.api("GET", "/v1/secrets", key=keys["crew"]))
     assert cluster.api("GET", "/v1/secrets", key=keys["mia"]) == []
 
