@@ -38,7 +38,7 @@ pub(super) async fn run(output: &Output, arguments: Arguments) -> Result<(), Fai
         return Err(Failure::Usage("the function has an `image` already: `muster up` deploys it".into()));
     };
     let command = match spec.protocol {
-        Protocol::Http | Protocol::H2c | Protocol::None => {
+        Protocol::Http | Protocol::H2c | Protocol::None | Protocol::Tcp => {
             muster_image::start::expand(&command, ([0; 4], spec.port).into())
         }
         _ => command,
@@ -52,7 +52,7 @@ pub(super) async fn run(output: &Output, arguments: Arguments) -> Result<(), Fai
         }
         Protocol::Stdio => Some("stdio"),
         Protocol::Lines => Some("lines"),
-        Protocol::Http | Protocol::H2c | Protocol::Lambda | Protocol::None => None,
+        Protocol::Http | Protocol::H2c | Protocol::Lambda | Protocol::None | Protocol::Tcp => None,
     };
     if protocol.is_some() {
         // The adapter is in the image, so the cluster sees a server.

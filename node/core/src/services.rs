@@ -1,4 +1,5 @@
-//! Services: addresses that an admin has named, so that functions may reach them even on a node's own host.
+//! Services: addresses that an admin has named, so that functions may reach them even on a node's own host, and functions
+//! that serve TCP.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,9 +10,12 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use crate::functions::{InvalidSpec, check, within};
-use crate::ids::AccountName;
+use crate::ids::{AccountName, FunctionName};
 use crate::rejection::{Rejection, ResourceKind};
+use crate::version::Version;
 
+/// The cluster version from which a function may serve TCP.
+pub const TCP_SINCE: Version = Version(19);
 /// Services in one cluster.
 pub const SERVICES_MAX: usize = 1_000;
 /// Accounts of one service, so that it fits a log record.

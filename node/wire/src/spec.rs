@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::printed::{Printed, printed};
 use crate::scaling::ABSENT_MAX;
@@ -10,6 +10,9 @@ use crate::{
     Affinity, Background, Connector, Cors, EventFilter, Queue, Rate, Retry, ReuseConnections, Route, Scaling,
     Schedule, VolumeSpec, Webhook, Worker,
 };
+
+/// The pools of all callers keep their connections open, and each takes a slot.
+const TCP_CONCURRENCY: u32 = 1_000;
 
 /// The specification of a function. It must have either `image` or `command`. All of its strings together may take at
 /// most 24 KiB.
@@ -42,7 +45,7 @@ pub struct FunctionSpec {
     pub port: u16,
     /// The path of the readiness probe, starting with `/`. An instance is ready once a GET returns 2xx. Later, one that
     /// returns 5xx is avoided, and replaced if it keeps doing so while another does not. If absent, an instance is ready once it accepts a TCP connection and, in a new version,
-    /// has responded to the `startup_probe`. Only for the protocol `http`.
+    /// has responded to the `startup_probe`. Only for the protocols `http` and `tcp`.
     #[serde(default)]
     pub readiness_path: Option<String>,
     /// The memory reserved for each instance on its host, in MiB: 4 to 1,048,576.
@@ -54,8 +57,9 @@ pub struct FunctionSpec {
     #[serde(default = "defaults::cpu_millis")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::cpu_millis))]
     pub cpu_millis: u32,
-    /// How many requests an instance serves at the same time: 1 to 10,000.
-    #[serde(default = "defaults::concurrency")]
+    /// How many requests an instance serves at the same time: 1 to 10,000. With the protocol `tcp`, it counts
+    /// connections, and the default is 1,000.
+    #[serde(default = "defaults::absent", deserialize_with = "given_concurrency")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::concurrency))]
     pub concurrency: u32,
     /// The time limit of an invocation, including the queue and a cold start, in milliseconds: 1 to 86,400,000, so an
@@ -151,7 +155,8 @@ pub struct FunctionSpec {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub serve_without_quorum: bool,
     /// The services that instances may reach, at most 32: `db` as `db.internal`, at the service's port. The variable
-    /// `MUSTER_SERVICE_DB` holds both. The owner must be allowed to use them. Not for the Docker engine.
+    /// `MUSTER_SERVICE_DB` holds both. A name means an accessory of the app, else a service of an admin that the owner may use,
+    /// else a function with the protocol `tcp` that the owner may invoke. Not for the Docker engine.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<String>,
     /// If set, instances reach only these destinations, their `services` and `calls`, and the name servers. At most 64 host
@@ -264,6 +269,10 @@ impl FunctionSpec {
         self.protocol == Protocol::None
     }
 
+    pub fn is_tcp(&self) -> bool {
+        self.protocol == Protocol::Tcp
+    }
+
     /// Whether callers need neither a key nor a signature, except on `webhook.paths`.
     pub fn is_open(&self) -> bool {
         self.public && self.webhook.as_ref().is_none_or(|webhook| webhook.paths.is_some())
@@ -274,12 +283,20 @@ impl FunctionSpec {
     }
 
     /// For a spec that was made by editing `before`. If the edit adds the first local volume, and `scaling.max` has stayed at the
-    /// default for functions without one, it becomes the default for this spec.
+    /// default for functions without one, it becomes the default for this spec. So does a default `concurrency` if the edit changes the
+    /// protocol.
     pub fn update_default_max(&mut self, before: &FunctionSpec) {
         let is_untouched = self.scaling.max == before.scaling.max;
         if is_untouched && !before.has_local_volumes() && before.scaling.max == before.default_max() {
             self.scaling.max = self.default_max();
         }
+        if self.concurrency == before.concurrency && before.concurrency == before.default_concurrency() {
+            self.concurrency = self.default_concurrency();
+        }
+    }
+
+    fn default_concurrency(&self) -> u32 {
+        if self.is_tcp() { TCP_CONCURRENCY } else { defaults::concurrency() }
     }
 
     /// Most programs that keep files assume that no other copy of them writes there.
@@ -294,15 +311,26 @@ impl Serialize for FunctionSpec {
     }
 }
 
-/// Fills in an absent `scaling.max`. The derived `FunctionSpec::deserialize` does not, so other code must name the trait.
+/// Fills in an absent `scaling.max` and `concurrency`. The derived `FunctionSpec::deserialize` does not, so other code must name the trait.
 impl<'de> Deserialize<'de> for FunctionSpec {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut spec = FunctionSpec::deserialize(deserializer)?;
         if spec.scaling.max == ABSENT_MAX {
             spec.scaling.max = spec.default_max();
         }
+        if spec.concurrency == defaults::absent() {
+            spec.concurrency = spec.default_concurrency();
+        }
         Ok(spec)
     }
+}
+
+fn given_concurrency<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
+    let given = u32::deserialize(from)?;
+    if given == defaults::absent() {
+        return Err(de::Error::invalid_value(de::Unexpected::Unsigned(given.into()), &"1 to 10,000"));
+    }
+    Ok(given)
 }
 
 /// Overrides settings of the function's `image`, with at most 256 strings in all.
@@ -339,6 +367,9 @@ pub enum Protocol {
     Lambda,
     /// The function is a worker without a port. `scaling.min` instances run, and at least one.
     None,
+    /// The function is a private TCP server at `port`, such as a database. Other functions list it in `services`, and people
+    /// use `muster tunnel`. Each connection takes a slot, and `timeout_ms` limits only its wait for one.
+    Tcp,
 }
 
 impl Printed for Protocol {}
@@ -374,6 +405,10 @@ pub enum UsageDurability {
 impl Printed for UsageDurability {}
 
 mod defaults {
+    /// Stands for an absent `concurrency` while a spec is parsed, because its default depends on the protocol.
+    pub(super) fn absent() -> u32 {
+        u32::MAX
+    }
     pub(super) fn startup_probe() -> bool {
         true
     }
@@ -430,6 +465,27 @@ mod tests {
             assert_eq!(from_value::<FunctionSpec>(json!(spec)).unwrap(), spec);
         }
         assert!(from_value::<FunctionSpec>(json!({"scaling": {"max": ABSENT_MAX}})).is_err());
+    }
+
+    #[test]
+    fn a_tcp_service_takes_many_connections_unless_the_spec_sets_a_number() {
+        for (given, concurrency) in [
+            (json!({}), 1),
+            (json!({"protocol": "tcp"}), 1_000),
+            (json!({"protocol": "tcp", "concurrency": 1}), 1),
+            (json!({"protocol": "tcp", "concurrency": 0}), 0),
+        ] {
+            let spec: FunctionSpec = from_value(given.clone()).unwrap();
+            assert_eq!(spec.concurrency, concurrency, "{given}");
+            assert_eq!(from_value::<FunctionSpec>(json!(spec)).unwrap(), spec);
+        }
+        assert!(from_value::<FunctionSpec>(json!({"concurrency": u32::MAX})).is_err());
+        for (concurrency, after_edit) in [(1, 1_000), (5, 5)] {
+            let before = FunctionSpec { concurrency, ..FunctionSpec::default() };
+            let mut edited = FunctionSpec { protocol: Protocol::Tcp, ..before.clone() };
+            edited.update_default_max(&before);
+            assert_eq!(edited.concurrency, after_edit);
+        }
     }
 
     #[test]

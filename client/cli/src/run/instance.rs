@@ -140,7 +140,8 @@ fn command(project: &Project, folder: &Path, address: SocketAddr) -> Result<Comm
     let Project { name, spec, .. } = project;
     let mut command = match (&spec.command, &spec.image) {
         (Some(words), _) => {
-            let is_server = matches!(spec.protocol, Protocol::Http | Protocol::H2c | Protocol::None);
+            let is_server =
+                matches!(spec.protocol, Protocol::Http | Protocol::H2c | Protocol::None | Protocol::Tcp);
             let words = if is_server { start::expand(words, address) } else { words.clone() };
             let (program, arguments) = words.split_first().ok_or_else(|| {
                 Failure::Usage("in function.toml: field `command`: it must begin with an executable".into())
@@ -179,7 +180,9 @@ fn command(project: &Project, folder: &Path, address: SocketAddr) -> Result<Comm
 fn behind_adapter(spec: &FunctionSpec, program: &Path) -> Result<Command, Failure> {
     let protocol = match spec.protocol {
         Protocol::Http if program == FILE_SERVER => "static",
-        Protocol::Http | Protocol::H2c | Protocol::None => return Ok(without_variables(program)),
+        Protocol::Http | Protocol::H2c | Protocol::None | Protocol::Tcp => {
+            return Ok(without_variables(program));
+        }
         Protocol::Stdio => "stdio",
         Protocol::Lines => "lines",
         Protocol::Lambda => "lambda",

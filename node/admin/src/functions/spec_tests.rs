@@ -43,6 +43,7 @@ fn a_converted_spec_converts_back() {
         r#"{"image":"a:b","public_paths":["/up/"],"webhook":{"scheme":"slack","secret":"a","paths":["/b"]}}"#,
         r#"{"command":["sh","a.sh"],"protocol":"stdio"}"#,
         r#"{"command":["a"],"protocol":"lines"}"#,
+        r#"{"image":"a","protocol":"tcp","port":5432,"payer":"callers","readiness_path":"/up"}"#,
         r#"{"command":["a"],"protocol":"none","scaling":{"min":1},"worker_of":"b"}"#,
         r#"{"image":"a","sends_events_to":"b","connector":{"from":"mqtt://c","alias":"d"}}"#,
         r#"{"image":"a","secret_env":{"A":"b"},"release":"c","release_timeout_ms":5}"#,
@@ -67,8 +68,13 @@ fn a_converted_spec_converts_back() {
 }
 
 #[test]
-fn only_the_settings_for_apps_need_cluster_version_10() {
-    for (setting, version) in [(r#""port":1"#, 7), (r#""protocol":"none""#, 10), (r#""release":"a""#, 10)] {
+fn a_spec_needs_the_cluster_version_of_its_settings() {
+    for (setting, version) in [
+        (r#""port":1"#, 7),
+        (r#""protocol":"none""#, 10),
+        (r#""release":"a""#, 10),
+        (r#""protocol":"tcp""#, 19),
+    ] {
         let spec = from_api(serde_json::from_str(&format!(r#"{{"image":"a",{setting}}}"#)).unwrap()).unwrap();
         let spec = Some(functions::SpecEdit::Deploy { spec: Box::new(spec), image: None });
         let edit = functions::Command::Edit {
@@ -95,6 +101,12 @@ fn errors_name_the_invalid_field() {
         (r#"{"image":"a","secret_env":{"MUSTER_KEY":"a"}}"#, "secret_env.MUSTER_KEY"),
         (r#"{"image":"a","release":" "}"#, "release"),
         (r#"{"image":"a","release_timeout_ms":1}"#, "release_timeout_ms"),
+        (r#"{"image":"a","protocol":"tcp","public":true}"#, "public"),
+        (r#"{"image":"a","protocol":"tcp","public_paths":["/a"]}"#, "public_paths"),
+        (r#"{"image":"a","protocol":"tcp","routes":[{"host":"a.example"}]}"#, "routes"),
+        (r#"{"image":"a","protocol":"tcp","webhook":{"scheme":"slack","secret":"a"}}"#, "webhook"),
+        (r#"{"image":"a","protocol":"tcp","cors":{"origins":["*"]}}"#, "cors"),
+        (r#"{"image":"a","protocol":"tcp","events":[{"type":"a"}]}"#, "events"),
         (r#"{"image":"a","protocol":"none","readiness_path":"/"}"#, "readiness_path"),
         (r#"{"image":"a","protocol":"none","events":[{"type":"a"}]}"#, "events"),
         (r#"{"image":"a","protocol":"none","public_paths":["/a"]}"#, "public_paths"),

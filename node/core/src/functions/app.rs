@@ -67,11 +67,12 @@ pub fn check_secret_variable(name: &str) -> Result<(), InvalidSpec> {
 }
 
 impl Command {
-    pub(crate) fn has_worker(&self) -> bool {
+    /// Whether it deploys a spec with this protocol.
+    pub(crate) fn has_protocol(&self, protocol: Protocol) -> bool {
         match self {
-            Command::Put { spec, .. } => spec.is_worker(),
+            Command::Put { spec, .. } => spec.protocol == protocol,
             Command::Edit { edit, .. } => {
-                matches!(&edit.spec, Some(SpecEdit::Deploy { spec, .. } | SpecEdit::Amend { spec }) if spec.is_worker())
+                matches!(&edit.spec, Some(SpecEdit::Deploy { spec, .. } | SpecEdit::Amend { spec }) if spec.protocol == protocol)
             }
             _ => false,
         }
@@ -126,9 +127,14 @@ impl Spec {
         if self.is_worker() { self.validate_worker() } else { Ok(()) }
     }
 
-    /// Refuses the settings that depend on invocations.
     fn validate_worker(&self) -> Result<(), InvalidSpec> {
         let problem = "a worker (`protocol = \"none\"`) gets no requests: leave this out";
+        self.refuse_request_settings(problem)?;
+        check(self.payer == Payer::Owner, "payer", problem)
+    }
+
+    /// Refuses the settings that depend on HTTP requests.
+    pub(super) fn refuse_request_settings(&self, problem: &str) -> Result<(), InvalidSpec> {
         check(self.routes.is_empty(), "routes", problem)?;
         check(self.webhook.is_none(), "webhook", problem)?;
         check(
@@ -141,7 +147,6 @@ impl Spec {
         check(self.background.on_failure.is_none(), "on_failure", problem)?;
         check(self.traffic.units.is_empty(), "units", problem)?;
         check(self.traffic.allowed_paths.is_none(), "allowed_paths", problem)?;
-        check(self.traffic.public_paths.is_empty(), "public_paths", problem)?;
-        check(self.payer == Payer::Owner, "payer", problem)
+        check(self.traffic.public_paths.is_empty(), "public_paths", problem)
     }
 }

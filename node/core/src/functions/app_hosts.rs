@@ -46,10 +46,13 @@ impl AppHosts {
             .then_some(label)
     }
 
-    /// Where a function is served. `None` for a worker.
+    /// Where a function is served. `None` for a worker or a TCP service.
     pub fn host_of(&self, state: &ClusterState, name: &FunctionName) -> Option<String> {
         let name = name.as_str();
-        state.functions.get(name).filter(|function| function.current().spec.protocol != Protocol::None)?;
+        state
+            .functions
+            .get(name)
+            .filter(|function| !matches!(function.current().spec.protocol, Protocol::None | Protocol::Tcp))?;
         let if_free = |label: &str| {
             let host = [label, &self.suffix].concat();
             (self.label_in(state, &host).is_some() && state.functions.leave_host_to(name, &host))

@@ -252,19 +252,25 @@ pub enum Protocol {
     Lambda,
     /// The program is a worker: it has no port and gets no requests.
     None,
+    /// The program is a server of any protocol. It gets connections instead of requests.
+    Tcp,
 }
 
 /// In place of a program, it selects the adapter's server for static sites.
 pub const FILE_SERVER: &str = "muster_static";
 
 impl Spec {
+    pub fn is_tcp(&self) -> bool {
+        self.protocol == Protocol::Tcp
+    }
+
     /// The mode in which the adapter runs the program. `None`: the program needs no adapter.
     pub fn adapted(&self) -> Option<&'static str> {
         match self.protocol {
             Protocol::Http1 if matches!(self.source.command(), Some([program, ..]) if program == FILE_SERVER) => {
                 Some("static")
             }
-            Protocol::Http1 | Protocol::H2c | Protocol::None => None,
+            Protocol::Http1 | Protocol::H2c | Protocol::None | Protocol::Tcp => None,
             Protocol::Stdio => Some("stdio"),
             Protocol::Lines => Some("lines"),
             Protocol::Lambda => Some("lambda"),
@@ -297,6 +303,8 @@ pub(super) const SPEC_OVERHEAD: u64 = 512;
 pub const MEMORY_MB_MAX: u32 = 1024 * 1024;
 pub const CPU_MILLIS_MAX: u32 = 1_024_000;
 pub const CONCURRENCY_MAX: u32 = 10_000;
+/// The default for [`Protocol::Tcp`]: the pools of all callers keep their connections open, and each takes a slot.
+pub const TCP_CONCURRENCY: u32 = 1_000;
 pub const INSTANCES_MAX: u32 = 1_000;
 /// More calls than a cluster can serve.
 pub const CALL_RATE_MAX: u64 = 1_000_000_000;
@@ -375,10 +383,13 @@ impl Spec {
         self.webhook.iter().try_for_each(|webhook| webhook.validate(&self.traffic.public_paths))?;
         self.validate_app()?;
         self.validate_volumes()?;
+        if self.is_tcp() {
+            self.validate_tcp()?;
+        }
         within("labels", self.labels.len() as u64, 0, LABELS_MAX as u64)?;
         within("annotations", self.annotations.len() as u64, 0, LABELS_MAX as u64)?;
         check(
-            self.protocol == Protocol::Http1 || self.readiness_path.is_none(),
+            matches!(self.protocol, Protocol::Http1 | Protocol::Tcp) || self.readiness_path.is_none(),
             "readiness_path",
             "is probed with HTTP/1: leave it out if `protocol` is not \"http\"",
         )?;
@@ -419,6 +430,18 @@ impl Spec {
                 check(!words.iter().any(|w| w.contains('\0')), "command", "must not contain a NUL character")
             }
         }
+    }
+
+    fn validate_tcp(&self) -> Result<(), InvalidSpec> {
+        check(
+            !self.public,
+            "public",
+            "a TCP service is private: list it in the `services` of its callers, or use `muster tunnel`",
+        )?;
+        let problem = "a TCP service (`protocol = \"tcp\"`) gets no HTTP requests: leave this out";
+        check(!self.cors.is_enabled(), "cors", problem)?;
+        check(self.traffic.affinity.is_none(), "affinity", problem)?;
+        self.refuse_request_settings(problem)
     }
 
     fn validate_routes(&self) -> Result<(), InvalidSpec> {

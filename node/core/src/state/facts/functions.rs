@@ -6,9 +6,10 @@ use super::Permission::{Admins, Manages, Nobody};
 use super::Subjects::{Function, Nothing, Routes};
 use super::{FIRST, Facts, audited, manager, unaudited, when};
 use crate::audit::Change;
-use crate::functions::{self, Alias, Edit, Program, Spec, SpecEdit, WORKERS_SINCE};
+use crate::functions::{self, Alias, Edit, Program, Protocol, Spec, SpecEdit, WORKERS_SINCE};
 use crate::ids::{FunctionName, VolumeId};
 use crate::references::{self, REFERENCES_SINCE};
+use crate::services::TCP_SINCE;
 use crate::teams::TEAMS_SINCE;
 use crate::tickets::TICKETS_SINCE;
 use crate::version::Version;
@@ -17,7 +18,11 @@ use crate::{packages, secrets};
 
 pub(super) fn function(command: &functions::Command) -> Facts<'_> {
     use functions::Command as C;
-    let with_spec = |since| if command.has_worker() { WORKERS_SINCE } else { since };
+    let with_spec = |since| {
+        let protocols = [(Protocol::None, WORKERS_SINCE), (Protocol::Tcp, TCP_SINCE)];
+        let found = protocols.into_iter().find(|(protocol, _)| command.has_protocol(*protocol));
+        found.map_or(since, |(_, needed)| needed)
+    };
     match command {
         C::Put { name, spec, owner, .. } => {
             let permission = when(|state, caller| caller.account == *owner && state.may_put(owner, name));
