@@ -43,6 +43,23 @@ impl Service {
     }
 }
 
+/// Where the name of a service leads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// A service that an admin has named.
+    Address(Endpoint),
+    /// A function that serves TCP.
+    Function { name: FunctionName, port: u16 },
+}
+
+impl Target {
+    pub fn port(&self) -> u16 {
+        match self {
+            Target::Address(Endpoint { port, .. }) | Target::Function { port, .. } => *port,
+        }
+    }
+}
+
 /// A TCP port, as the host of an instance sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {

@@ -8,6 +8,7 @@ use crate::functions::{Function, LaunchHealth};
 use crate::ids::{AccountName, FunctionName};
 use crate::references::{Command, GrantMark, Owner, REFERENCES_SINCE};
 use crate::rejection::{Rejection, ResourceKind};
+use crate::services::TCP_SINCE;
 use crate::teams::TEAMS_SINCE;
 
 impl ClusterState {
@@ -54,7 +55,8 @@ impl ClusterState {
     pub fn first_target_problem(&self, sender: &FunctionName) -> Option<String> {
         let function = self.functions.get(sender.as_str())?;
         let targets = function.targets_in(function.served_versions());
-        targets.into_iter().find_map(|target| self.target_problem(sender, target))
+        let services = self.listed_functions(sender, function.served_versions());
+        targets.into_iter().chain(&services).find_map(|target| self.target_problem(sender, target))
     }
 
     /// Whether an account's grant on exactly this name has no effect, because it was for another owner's function.
@@ -139,7 +141,9 @@ impl ClusterState {
             Command::Retarget { function, target, owner } => {
                 let sender = self.functions.get(function.as_str());
                 let sender = sender.ok_or_else(|| Rejection::missing(ResourceKind::Function, function))?;
-                if !sender.targets_in(sender.versions()).contains(target) {
+                if !sender.targets_in(sender.versions()).contains(target)
+                    && !self.listed_functions(function, sender.versions()).contains(target)
+                {
                     return Err(Rejection::Conflict(format!(
                         "`{function}` has `{target}` in none of `calls`, `sends_events_to`, `on_success` and `on_failure`"
                     )));
@@ -185,16 +189,21 @@ impl ClusterState {
             return;
         }
         let known = before.map(|before| before.targets_in(before.versions())).unwrap_or_default();
+        let targets = function.targets_in([function.current()]);
+        // A name that has meant another service is not new: a stranger's function must not take its place.
+        let mut services = self.listed_functions(name, [function.current()]);
+        services.retain(|service| !known.contains(service) && !before.is_some_and(|it| lists(it, service)));
         let mut chosen = self.references.targets.remove(name).unwrap_or_default();
-        for &added in function.targets_in([function.current()]).difference(&known) {
+        for added in targets.difference(&known).copied().chain(&services) {
             match self.owner_of(added).filter(|owner| owner.account != function.owner) {
                 Some(owner) => chosen.insert(added.clone(), owner),
                 None => chosen.remove(added),
             };
         }
         if !chosen.is_empty() {
+            let has_tcp = self.version >= TCP_SINCE;
             let kept = function.targets_in(function.versions());
-            chosen.retain(|target, _| kept.contains(target));
+            chosen.retain(|target, _| kept.contains(target) || has_tcp && lists(function, target));
             self.references.targets.insert(name.clone(), chosen);
         }
     }
@@ -267,4 +276,9 @@ impl ClusterState {
             self.references.marks.remove(&grant);
         }
     }
+}
+
+/// Whether a version of a function has this name in `services`.
+fn lists(function: &Function, name: &FunctionName) -> bool {
+    function.versions().iter().any(|version| version.spec.hosting.services.contains(name.as_str()))
 }

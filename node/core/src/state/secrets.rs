@@ -226,7 +226,7 @@ impl ClusterState {
                  `muster secret set {missing}{acting}`"
             )));
         }
-        self.check_services(spec, owner)?;
+        self.check_services(name, spec, owner)?;
         self.ungranted_target(name, spec, owner).map_or(Ok(()), |ungranted| Err(ungranted.rejection()))
     }
 

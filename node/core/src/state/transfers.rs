@@ -119,9 +119,9 @@ impl ClusterState {
                 obstacles.note(self.services.allow(service, owner));
             }
         }
-        for target in
-            function.targets_in(function.versions()).into_iter().filter(|target| !parts.contains(target))
-        {
+        let services = before.listed_functions(name, function.versions());
+        let targets = function.targets_in(function.versions()).into_iter().chain(&services);
+        for target in targets.filter(|target| !parts.contains(target)) {
             if before.may_invoke(&former.owner, target) && !before.may_invoke(owner, target) {
                 obstacles.add(format!(
                     "the app sends to `{target}`, which `{owner}` may not invoke: run `muster grant {owner} {target}`"

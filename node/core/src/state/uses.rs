@@ -8,13 +8,15 @@ use crate::rejection::{Rejection, ResourceKind};
 use crate::teams::TEAMS_SINCE;
 
 impl ClusterState {
-    /// The other functions that send it requests, events or results. With each, whether it does so from settings, or an earlier version that
+    /// The other functions that send it requests, connections, events or results. With each, whether it does so from settings, or an earlier version that
     /// is published or has an alias, which a deployment leaves as it is.
     pub fn calling_functions(&self, name: &FunctionName) -> impl Iterator<Item = (&FunctionName, bool)> {
         let others = self.functions.iter().filter(move |(other, _)| *other != name);
         others.filter_map(move |(other, function)| {
             let is_pinned = has_pinned_call(function, name) || function.targets_in([]).contains(name);
-            let calls = is_pinned || function.targets_in([function.current()]).contains(name);
+            let calls = is_pinned
+                || function.targets_in([function.current()]).contains(name)
+                || self.listed_functions(other, [function.current()]).contains(name);
             (calls && self.target_problem(other, name).is_none()).then_some((other, is_pinned))
         })
     }

@@ -21,6 +21,7 @@ mod releases;
 mod rollbacks;
 mod rollup;
 mod scheduled;
+mod services;
 mod statements;
 mod teams;
 mod transfers;
