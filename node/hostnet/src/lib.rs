@@ -13,4 +13,4 @@ mod reach;
 pub mod tools;
 
 pub use finding::Finding;
-pub use reach::Reach;
+pub use reach::{Connector, Reach, Stream};

@@ -1,11 +1,12 @@
 //! The `services` and `egress` of one sandbox. Both are `rules` in its own network namespace, so they end with it, and the
 //! host's firewall still applies.
 //!
-//! Each service gets an address that exists only in the sandbox's `/etc/hosts`, and the rules send its connections to a `relay` of
+//! Each service gets an address that exists only in the sandbox, and the rules send its connections to a `relay` of
 //! the node, which notices open `transactions`. The node looks up the `addresses` of each host name, allows them, and has the
-//! sandbox's resolver respond with exactly these.
+//! sandbox's resolver respond with exactly these. An instance in the host's network has a [`Loopback`] instead.
 
 mod addresses;
+mod loopback;
 mod relay;
 mod rules;
 mod transactions;
@@ -13,7 +14,8 @@ mod transactions;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, TcpListener};
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
@@ -24,7 +26,9 @@ use muster_sandbox::Names;
 
 use self::addresses::Recent;
 pub use self::addresses::resolve;
-use self::relay::{Log, Relay};
+pub use self::loopback::Loopback;
+pub use self::relay::{Log, log_to_pipe};
+use self::relay::{Relay, Route};
 use self::rules::Rules;
 use crate::firewall::{Tool, iptables_restore, nft_apply};
 use crate::names::{HostNames, Pinned, Resolver};
@@ -35,12 +39,14 @@ use crate::tools::{block_on, in_network};
 /// The addresses after the host's that no sandbox has, because names get them.
 pub(super) const NAMED_MAX: u32 = 254;
 const _: () = assert!(USED_SERVICES_MAX + EGRESS_MAX < NAMED_MAX as usize);
-/// Relays listen from this port on. Linux gives none of them to a program that asks for any port.
-const FIRST_RELAY_PORT: u16 = 61_900;
+/// Relays listen at these ports of a sandbox's loopback. Linux gives none of them to a program that asks for any port.
+pub const RELAY_PORTS: RangeInclusive<u16> = 61_900..=62_155;
+/// The owner's other services that get an address. The remaining addresses are for accessories that an app gets later.
+const UNLISTED_MAX: usize = 64;
 
-/// The addresses of names. Those of the spec's own come first, so they stay the same while an instance lives. Only
-/// sandboxes that an older release has started use those of hosts.
-pub fn names(reach: &Reach, host: Ipv4Addr) -> Names {
+/// The addresses of names. `services` are those that the sandbox has been given before. They never change their meaning, because
+/// clients cache them. Only sandboxes that an older release has started use the addresses of hosts.
+pub fn names(reach: &Reach, host: Ipv4Addr, mut services: BTreeMap<Ipv4Addr, String>) -> Names {
     let mut free = (1..=NAMED_MAX).map(|number| Ipv4Addr::from_bits(host.to_bits() + number));
     let mut hosts: Vec<&String> = Vec::new();
     for rule in reach.egress.iter().flatten() {
@@ -51,7 +57,11 @@ pub fn names(reach: &Reach, host: Ipv4Addr) -> Names {
         }
     }
     let hosts = hosts.into_iter().zip(&mut free).map(|(name, address)| (address, name.clone())).collect();
-    let services = free.zip(reach.services.keys().chain(&reach.unlisted).cloned()).collect();
+    let unlisted = reach.unlisted.iter().take(if services.is_empty() { UNLISTED_MAX } else { 0 });
+    let is_new = |name: &&String| services.values().all(|known| known != *name);
+    let new: Vec<_> = reach.services.keys().chain(unlisted).filter(is_new).cloned().collect();
+    let given = services.len();
+    services.extend(free.skip(given).zip(new));
     Names { services, hosts }
 }
 
@@ -83,29 +93,33 @@ impl Gate {
         }
     }
 
-    pub async fn set(&mut self, reach: &Reach) -> io::Result<()> {
+    /// `names` come from [`names`].
+    pub async fn set(&mut self, reach: &Reach, names: &Names) -> io::Result<()> {
         // This ends the connections to a service that has moved or was taken away.
         let is_kept = |name: &String, relay: &Relay| reach.allowed().any(|it| it == (name, &relay.to));
         for (_, relay) in self.relays.extract_if(.., |name, relay| !is_kept(name, relay)).collect::<Vec<_>>()
         {
             relay.close().await;
         }
-        for (port, (name, to)) in (FIRST_RELAY_PORT..).zip(&reach.services) {
-            if let Some(to) = to.as_ref()
+        for (address, name) in &names.services {
+            if let Some(Some(to)) = reach.services.get(name)
                 && !self.relays.contains_key(name)
             {
-                let log = Log { pipe: self.stderr.clone(), service: name.clone() };
-                self.relays.insert(name.clone(), Relay::start(&self.namespace, port, to.clone(), log).await?);
+                // The last bytes of these addresses all differ.
+                let port = RELAY_PORTS.start() + u16::from(address.octets()[3]);
+                let bind = move || TcpListener::bind((Ipv4Addr::LOCALHOST, port));
+                let listener = in_network(&self.namespace, bind).await?;
+                let route = Route::new(name, to, reach, log_to_pipe(self.stderr.clone()));
+                self.relays.insert(name.clone(), Relay::start(listener, route)?);
             }
         }
-        let names = names(reach, self.host);
         for (name, found) in
             names.hosts.values().zip(join_all(names.hosts.values().map(|it| resolve(it))).await)
         {
             self.resolved.entry(name.clone()).or_default().record(&found, Instant::now());
         }
         let relays = names.services.iter().filter_map(|(address, name)| {
-            self.relays.get(name).map(|relay| (*address, relay.to.port, relay.port))
+            self.relays.get(name).map(|relay| (*address, relay.to.port(), relay.port))
         });
         let rules = Rules {
             host: self.host,
@@ -139,6 +153,12 @@ impl Gate {
                 .or_default()
                 .push(IpAddr::V4(address));
         }
+        for (address, service) in names.services.iter().filter(|(_, name)| self.relays.contains_key(*name)) {
+            for name in reach.host_names(service) {
+                // With the dot, the service `db` does not hide `db.example.com` on a host with that search domain.
+                pinned.insert(format!("{}.", name.to_ascii_lowercase()), vec![IpAddr::V4(*address)]);
+            }
+        }
         Ok(())
     }
 
@@ -152,5 +172,25 @@ impl Gate {
     /// Whether a service is known to be in a transaction of this sandbox.
     pub fn has_open_transaction(&self) -> bool {
         self.relays.values().any(|relay| relay.transactions.any())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_keeps_its_meaning_as_services_come_and_go() {
+        let mut given = BTreeMap::new();
+        for (listed, in_order) in [
+            (&["db"][..], &["db", "other"][..]),
+            (&["cache", "db"], &["db", "other", "cache"]),
+            (&["broker", "cache", "other"], &["db", "other", "cache", "broker"]),
+        ] {
+            let services = listed.iter().map(|name| ((*name).to_owned(), None)).collect();
+            let reach = Reach { services, unlisted: vec!["other".into()], ..Reach::default() };
+            given = names(&reach, Ipv4Addr::new(198, 18, 0, 1), given).services;
+            assert_eq!(given.values().map(String::as_str).collect::<Vec<_>>(), in_order);
+        }
     }
 }

@@ -1,29 +1,34 @@
-//! Listens in a sandbox, and passes each connection on to a service from the host's own network. So a service may be on the
-//! host's loopback, and the host's firewall needs no exception.
+//! Passes each connection of an instance on to a service. An address is reached from the host's own network, so it may be on the
+//! host's loopback, and the host's firewall needs no exception. A function is reached through the instance's [`Connector`].
 
 use std::fs::File;
-use std::io::{self, Write};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::io::{self, ErrorKind, Write};
+use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use muster_core::services::Endpoint;
+use muster_core::functions::TCP_CONCURRENCY;
+use muster_core::ids::FunctionName;
+use muster_core::services::{Endpoint, Target};
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use tokio_util::io::InspectReader;
+use tokio_util::io::{InspectReader, InspectWriter};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::addresses::look_up;
 use super::transactions::{Session, Transactions};
-use crate::tools::in_network;
+use crate::reach::{Connector, Reach};
 
-/// Connections of one instance to one service. Each takes two files of the node; more wait.
-const CONNECTIONS_MAX: usize = 128;
+/// Connections of one instance to one address. Each takes two files of the node; more wait.
+const ADDRESS_CONNECTIONS_MAX: usize = 128;
+/// The same for a function, whose slots limit all of its callers together.
+const FUNCTION_CONNECTIONS_MAX: usize = TCP_CONCURRENCY as usize;
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 /// After this time without a connection, the service's next address is tried as well (RFC 8305).
 const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
@@ -37,43 +42,50 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The pause between lines about a service that cannot be reached.
 const LINE_PAUSE: Duration = Duration::from_secs(10);
 
-/// Where a relay tells the function that it cannot connect. The function itself only sees a reset.
-#[derive(Debug)]
-pub(super) struct Log {
-    /// The pipe of the function's stderr.
-    pub(super) pipe: PathBuf,
-    pub(super) service: String,
-}
+/// Takes the lines in which a relay tells the function that it cannot connect. The function itself only sees a reset.
+pub type Log = Arc<dyn Fn(String) + Send + Sync>;
 
-impl Log {
-    fn write(&self, error: &io::Error) -> io::Result<()> {
-        let line = format!("muster: the node cannot connect to the service `{}`: {error}\n", self.service);
-        File::options()
-            .write(true)
-            .custom_flags(nix::libc::O_NONBLOCK)
-            .open(&self.pipe)?
-            .write_all(line.as_bytes())
-    }
+/// `pipe` is the function's stderr.
+pub fn log_to_pipe(pipe: PathBuf) -> Log {
+    Arc::new(move |text: String| {
+        let opened = File::options().write(true).custom_flags(nix::libc::O_NONBLOCK).open(&pipe);
+        let _pipe_is_full =
+            opened.and_then(|mut file| file.write_all(format!("muster: {text}\n").as_bytes()));
+    })
 }
 
 /// Its connections end when it is dropped.
 #[derive(Debug)]
 pub(super) struct Relay {
-    pub(super) to: Endpoint,
-    /// On the sandbox's loopback.
+    pub(super) to: Target,
+    /// On the instance's loopback.
     pub(super) port: u16,
     pub(super) transactions: Transactions,
     task: AbortOnDropHandle<()>,
 }
 
+/// The service behind a relay.
+pub(super) struct Route {
+    name: String,
+    to: Target,
+    connector: Option<Arc<dyn Connector>>,
+    log: Log,
+}
+
+impl Route {
+    pub(super) fn new(name: &str, to: &Target, reach: &Reach, log: Log) -> Route {
+        Route { name: name.to_owned(), to: to.clone(), connector: reach.connector.clone(), log }
+    }
+}
+
 impl Relay {
-    pub(super) async fn start(namespace: &File, port: u16, to: Endpoint, log: Log) -> io::Result<Relay> {
-        let listener =
-            in_network(namespace, move || std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port))).await?;
+    pub(super) fn start(listener: std::net::TcpListener, route: Route) -> io::Result<Relay> {
         listener.set_nonblocking(true)?;
+        let port = listener.local_addr()?.port();
+        let to = route.to.clone();
         let transactions = Transactions::default();
         let task =
-            tokio::spawn(serve(TcpListener::from_std(listener)?, to.clone(), log, transactions.clone()));
+            tokio::spawn(serve(TcpListener::from_std(listener)?, Arc::new(route), transactions.clone()));
         Ok(Relay { to, port, transactions, task: AbortOnDropHandle::new(task) })
     }
 
@@ -84,7 +96,11 @@ impl Relay {
     }
 }
 
-async fn serve(listener: TcpListener, to: Endpoint, log: Log, transactions: Transactions) {
+async fn serve(listener: TcpListener, route: Arc<Route>, transactions: Transactions) {
+    let connections_max = match route.to {
+        Target::Address(_) => ADDRESS_CONNECTIONS_MAX,
+        Target::Function { .. } => FUNCTION_CONNECTIONS_MAX,
+    };
     let mut connections = JoinSet::new();
     let mut next_line = Instant::now();
     loop {
@@ -92,19 +108,50 @@ async fn serve(listener: TcpListener, to: Endpoint, log: Log, transactions: Tran
             Some(ended) = connections.join_next() => {
                 if let Ok(Err(error)) = ended && Instant::now() >= next_line {
                     next_line = Instant::now() + LINE_PAUSE;
-                    let _pipe_is_full = log.write(&error);
+                    (route.log)(format!("the node cannot connect to the service `{}`: {error}", route.name));
                 }
             }
-            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
-                Ok((instance, _)) => drop(connections.spawn(pass_on(instance, to.clone(), transactions.session()))),
+            accepted = listener.accept(), if connections.len() < connections_max => match accepted {
+                Ok((instance, _)) => drop(connections.spawn(pass_on(instance, Arc::clone(&route), transactions.session()))),
                 Err(_) => sleep(ACCEPT_PAUSE).await,
             },
         }
     }
 }
 
-/// Fails only if the service cannot be reached.
-async fn pass_on(mut instance: TcpStream, to: Endpoint, mut session: Session) -> io::Result<()> {
+/// Fails only if the service cannot be reached, or may not be.
+async fn pass_on(instance: TcpStream, route: Arc<Route>, session: Session) -> io::Result<()> {
+    match (&route.to, &route.connector) {
+        (Target::Address(to), _) => to_address(instance, to, session).await,
+        (Target::Function { name, .. }, Some(connector)) => {
+            to_function(instance, name, connector.as_ref(), session).await
+        }
+        (Target::Function { .. }, None) => Err(ErrorKind::Unsupported.into()),
+    }
+}
+
+async fn to_function(
+    mut instance: TcpStream,
+    function: &FunctionName,
+    connector: &dyn Connector,
+    mut session: Session,
+) -> io::Result<()> {
+    let _works_without = instance.set_nodelay(true);
+    let carried = {
+        let (from, to) = instance.split();
+        let mut observed =
+            tokio::io::join(from, InspectWriter::new(to, |bytes: &[u8]| session.observe(bytes)));
+        connector.carry(function, &mut observed).await
+    };
+    let Err(error) = carried else { return Ok(()) };
+    let _closed = instance.set_zero_linger();
+    match error.kind() {
+        ErrorKind::ConnectionRefused | ErrorKind::PermissionDenied => Err(error),
+        _ => Ok(()),
+    }
+}
+
+async fn to_address(mut instance: TcpStream, to: &Endpoint, mut session: Session) -> io::Result<()> {
     // After a failure the instance gets a reset, and does not take the end for an orderly one.
     let connecting = async {
         let addresses = look_up(&to.host).await?.into_iter().map(|ip| SocketAddr::new(ip, to.port)).collect();
@@ -124,7 +171,7 @@ async fn pass_on(mut instance: TcpStream, to: Endpoint, mut session: Session) ->
 async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let mut untried = addresses.into_iter();
     let mut attempts = FuturesUnordered::new();
-    let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
+    let mut failure = io::Error::from(ErrorKind::AddrNotAvailable);
     loop {
         attempts.extend(untried.next().map(TcpStream::connect));
         match timeout(NEXT_ADDRESS_AFTER, attempts.next()).await {

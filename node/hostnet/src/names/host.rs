@@ -103,7 +103,9 @@ impl HostNames {
         name: &str,
     ) -> Option<&'t [IpAddr]> {
         let short = self.domains.iter().filter_map(|domain| name.strip_suffix(domain)?.strip_suffix('.'));
-        std::iter::once(name).chain(short).find_map(|name| table.get(name)).map(Vec::as_slice)
+        let found = std::iter::once(name).chain(short).find_map(|name| table.get(name));
+        // An entry that ends in a dot is found only without a search domain.
+        found.or_else(|| table.get(&format!("{name}."))).map(Vec::as_slice)
     }
 
     /// Long enough for one query to reach the last server, if the others are down.
@@ -135,6 +137,15 @@ fn server(text: &str) -> Option<SocketAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_service_does_not_hide_a_name_in_a_search_domain() {
+        let host = HostNames::parse("search example.com", "");
+        let table = ["db.", "api"].map(|name| (name.to_owned(), Vec::new())).into();
+        for (name, is_found) in [("db", true), ("db.example.com", false), ("api.example.com", true)] {
+            assert_eq!(host.find(&table, name).is_some(), is_found, "{name}");
+        }
+    }
 
     #[test]
     fn the_files_of_a_host_are_read() {

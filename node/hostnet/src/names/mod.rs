@@ -29,6 +29,7 @@ pub(crate) const LOOKUPS_PER_SEC: u32 = 300;
 pub(crate) const LOOKUPS_AT_ONCE: u32 = 3_000;
 
 /// The host names in a sandbox's `egress`, each with the addresses that its rules allow. A name server might name others.
+/// Also the names of its services, for clients that do not read `/etc/hosts`.
 pub(crate) type Pinned = Arc<Mutex<HashMap<String, Vec<IpAddr>>>>;
 
 /// The response to a message. `None` if it is not a query.
