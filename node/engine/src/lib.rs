@@ -55,7 +55,7 @@ pub use instance::{CallCredentials, Exit, Launch, LocalInstance, Progress, RunSt
 pub use logs::{LogRead, LogStream, Origin};
 pub use muster_hostnet::firewall::restore_host;
 pub use muster_hostnet::network::{SandboxNetwork, host_addresses};
-pub use muster_hostnet::{Finding, Reach};
+pub use muster_hostnet::{Connector, Finding, Reach, Stream};
 pub use muster_image::build_image;
 pub use muster_util::disk;
 pub use process::ProcessEngine;

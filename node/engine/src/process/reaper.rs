@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use muster_core::ids::PackageDigest;
+use muster_hostnet::gate::Loopback;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
@@ -53,10 +54,12 @@ pub(super) struct Child {
     is_late: AtomicBool,
     output: Mutex<Tail>,
     exit: watch::Sender<Option<Exit>>,
+    /// To the functions among its services.
+    _relays: Loopback,
 }
 
 impl Child {
-    pub(super) fn new(launch: &Launch, addr: SocketAddr, pid: Pid, mark: Mark) -> Self {
+    pub(super) fn new(launch: &Launch, addr: SocketAddr, pid: Pid, mark: Mark, relays: Loopback) -> Self {
         Child {
             origin: Origin::from(launch),
             addr,
@@ -72,6 +75,7 @@ impl Child {
             is_late: AtomicBool::new(false),
             output: Mutex::new(Tail::new(OUTPUT_MAX)),
             exit: watch::Sender::new(None),
+            _relays: relays,
         }
     }
 

@@ -1,6 +1,7 @@
 //! Starts processes. The kernel kills them when the *thread* that forked them ends (parent-death signal). So a single
 //! thread forks all of them and runs as long as the engine. This also ensures that no instance is started twice.
 
+use std::collections::BTreeMap;
 use std::io::{self, PipeReader};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
@@ -11,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use muster_core::functions::EngineKind;
+use muster_hostnet::gate::{Log, Loopback};
 use muster_sandbox::OomScore;
 use nix::errno::Errno;
 use nix::libc::{PR_CAPBSET_DROP, c_ulong, prctl};
@@ -33,6 +35,7 @@ use crate::adapter;
 use crate::engine::OPEN_FILES_MAX;
 use crate::error::EngineError;
 use crate::instance::Launch;
+use crate::logs::Origin;
 use crate::secrets;
 
 /// The PATH of instances if the node has none.
@@ -143,6 +146,7 @@ fn spawn(
     // The runtime must listen for SIGCHLD before the child is started.
     let ends = signal(SignalKind::child())?;
 
+    let relays = start_relays(table, launch)?;
     // A name such as `python3` may be a program of the package, or one of the host.
     let packaged = package.map(|folder| folder.join(program));
     let packaged = packaged.filter(|path| program.contains('/') || path.is_file());
@@ -157,7 +161,7 @@ fn spawn(
         .env("PATH", std::env::var_os("PATH").unwrap_or_else(|| PATH_DEFAULT.into()))
         .env("HOME", &folder)
         .envs(launch.default_variables())
-        .envs(launch.reach.variables(|_, address| address.to_string()))
+        .envs(launch.reach.variables(|name, target| Some(relays.address(name, target)?.to_string())))
         .envs(launch.environment(addr.port()))
         .envs(launch.secret_env.reveal())
         .envs(secrets.map(|folder| (secrets::VARIABLE, folder)))
@@ -182,11 +186,18 @@ fn spawn(
         let _ = std::fs::remove_dir_all(&folder);
     }
     let pid = Pid::from_raw(i32::try_from(spawned?.id()).expect("Linux process ids fit an i32"));
-    let child = Arc::new(Child::new(launch, addr, pid, mark));
+    let child = Arc::new(Child::new(launch, addr, pid, mark, relays));
     let writer = table.logs.begin(child.origin.clone());
     let ended = table.ended.clone();
     tokio::spawn(reaper::follow(child.clone(), outputs, writer, ends, (table.changes.clone(), ended)));
     Ok(child)
+}
+
+fn start_relays(table: &Table, launch: &Launch) -> io::Result<Loopback> {
+    let logs = table.logs.clone();
+    let origin = Origin::from(launch);
+    let log: Log = Arc::new(move |text: String| logs.remark(origin.clone(), text));
+    Loopback::start(&launch.reach, &BTreeMap::new(), &log)
 }
 
 /// A program that was just unpacked may still be open for writing: child processes that other threads fork meanwhile

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use muster_hostnet::Reach;
-use muster_hostnet::gate::Gate;
 use muster_hostnet::names::Resolver;
 use muster_hostnet::network::Network;
 use muster_sandbox::{ExitRecord, Request};
@@ -17,6 +16,7 @@ use tokio::time::timeout;
 
 use super::folder::{Folder, Occupant, Outputs};
 use super::freezer;
+use super::outlet::Outlet;
 use super::steps::{STEP_LIMIT, blocking, refused};
 use crate::activity::Activity;
 use crate::engine::OUTPUT_MAX;
@@ -40,7 +40,7 @@ pub(super) struct Instance {
     tail: Mutex<Tail>,
     exit: watch::Sender<Option<Exit>>,
     /// `None` if it needs none, and until it is first set after a restart of the node.
-    gate: tokio::sync::Mutex<Option<Gate>>,
+    gate: tokio::sync::Mutex<Option<Outlet>>,
     /// `None` in the host's network.
     resolver: Option<Resolver>,
 }
@@ -49,7 +49,7 @@ impl Instance {
     pub(super) fn new(
         folder: Folder,
         occupant: Occupant,
-        gate: Option<Gate>,
+        gate: Option<Outlet>,
         resolver: Option<Resolver>,
     ) -> Self {
         Instance {
@@ -110,13 +110,14 @@ impl Instance {
         self.exit.borrow().clone().map_or(Ok(self.occupant.address), |exit| Err(EngineError::Exited { exit }))
     }
 
-    pub(super) async fn set_reach(&self, reach: &Reach, network: &Network) -> io::Result<()> {
+    pub(super) async fn set_reach(&self, reach: &Reach, network: Option<&Network>) -> io::Result<()> {
         let mut gate = self.gate.lock().await;
-        match &mut *gate {
-            _ if self.exit.borrow().is_some() => Ok(()),
-            Some(gate) => gate.set(reach).await,
-            None => gate.insert(self.folder.gate(network, self.resolver.as_ref()).await?).set(reach).await,
-        }
+        let outlet = match &mut *gate {
+            _ if self.exit.borrow().is_some() => return Ok(()),
+            Some(outlet) => outlet,
+            none => none.insert(Outlet::resume(&self.folder, self.resolver.as_ref(), reach, network).await?),
+        };
+        outlet.set(&self.folder, reach, network).await
     }
 
     pub(super) fn output(&self) -> Vec<u8> {
@@ -171,7 +172,7 @@ impl Instance {
     }
 
     pub(super) async fn activity(&self) -> Option<Activity> {
-        let has_open_transaction = self.gate.lock().await.as_ref().is_some_and(Gate::has_open_transaction);
+        let has_open_transaction = self.gate.lock().await.as_ref().is_some_and(Outlet::has_open_transaction);
         Some(Activity { has_open_transaction, ..Activity::of(self.search_processes().await?).await? })
     }
 

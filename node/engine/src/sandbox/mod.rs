@@ -2,7 +2,7 @@
 //!
 //! [`host`] finds out what this host allows, and prepares sandboxes with [`cgroups`] and a [`network`]. A launch takes one and
 //! gives it a [`plan`]. From then on it is an [`instance`]. All that a restarted node needs is in the sandbox's [`folder`].
-//! [`store`] keeps images and packages as unpacked [`layer`]s, and [`registry`] pulls images. A [`gate`] has the
+//! [`store`] keeps images and packages as unpacked [`layer`]s, and [`registry`] pulls images. An [`outlet`] has the
 //! `services` and `egress` of an instance, and [`scratch`] its `disk_mb`. [`diagnosis`] checks a host by a [`trial`].
 
 mod cgroup_home;
@@ -14,6 +14,7 @@ mod host;
 mod instance;
 mod layer;
 mod node_share;
+mod outlet;
 mod plan;
 mod registry;
 mod remedies;
@@ -38,13 +39,11 @@ use futures_util::future::OptionFuture;
 use muster_core::functions::{EngineKind, ImageDigest, PinnedImage, Source, Spec};
 use muster_core::ids::{FunctionName, InstanceId, PackageDigest};
 use muster_core::load::cpu::CpuTimes;
-use muster_core::services::DOMAIN;
 use muster_core::units::{Millis, Timestamp};
 use muster_hostnet::Reach;
-use muster_hostnet::gate::{self, Gate};
 use muster_hostnet::names::Resolver;
 use muster_hostnet::network;
-use muster_sandbox::{Names, Request};
+use muster_sandbox::Request;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -52,8 +51,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 pub use self::diagnosis::{Diagnosis, Probes};
 use self::folder::{Folder, Occupant};
 pub(crate) use self::freezer::freeze_without_node;
-use self::host::{PreparedSandbox, SandboxHost};
+use self::host::SandboxHost;
 use self::instance::Instance;
+use self::outlet::Outlet;
 use self::plan::Planner;
 pub use self::settings::SandboxSettings;
 use self::steps::{blocking, refused};
@@ -197,7 +197,7 @@ impl Inner {
         let image = self.store.for_launch(&launch)?;
         let mut plan = self.planner.program(&launch, image.as_deref(), &self.store, &self.host).await?;
         let watchdog = Watchdog::find(&plan.env, &launch.spec);
-        let launch = watchdog.as_ref().map(|watchdog| watchdog.with_free_port(&launch)).unwrap_or(launch);
+        let mut launch = watchdog.as_ref().map(|watchdog| watchdog.with_free_port(&launch)).unwrap_or(launch);
         let disk = launch
             .spec
             .hosting
@@ -212,7 +212,7 @@ impl Inner {
                 Some(own) => SocketAddr::from((own, launch.spec.port)),
                 None => self.free_port().map_err(refused("find a free port"))?,
             };
-            let connected = self.connect(&sandbox, &launch.reach).await;
+            let connected = Outlet::connect(&sandbox, &mut launch.reach, self.host.network.as_ref()).await;
             let (gate, names) = connected.map_err(refused("apply `services` and `egress`"))?;
             plan::complete(&mut plan, &launch, address, &sandbox.folder.cgroups, &names);
             if let Some(network) = &self.host.network {
@@ -259,43 +259,6 @@ impl Inner {
                 Err(error)
             }
         }
-    }
-
-    /// Sets up what a new sandbox may reach. Also returns the names that it must know.
-    async fn connect(
-        &self,
-        PreparedSandbox { folder, resolver, .. }: &PreparedSandbox,
-        reach: &Reach,
-    ) -> io::Result<(Option<Gate>, Vec<(Ipv4Addr, String)>)> {
-        let Some(network) = &self.host.network else {
-            if reach.egress.is_some() {
-                return Err(io::Error::other(
-                    "sandboxes share the host's network, because the node is not root",
-                ));
-            }
-            let mut lines = Vec::new();
-            for (name, service) in reach.allowed() {
-                lines.extend(
-                    gate::resolve(&service.host)
-                        .await
-                        .iter()
-                        .map(|address| (*address, format!("{name}{DOMAIN}"))),
-                );
-            }
-            return Ok((None, lines));
-        };
-        let host = network.host_address();
-        let mut gate = None;
-        if !reach.is_usual() {
-            gate.insert(folder.gate(network, resolver.as_ref()).await?).set(reach).await?;
-        }
-        let names = Names { hosts: gate.iter().flat_map(Gate::hosts).collect(), ..gate::names(reach, host) };
-        let services = names.services.iter().map(|(address, name)| (*address, format!("{name}{DOMAIN}")));
-        let lines = services.collect();
-        if names != Names::default() {
-            folder.ask(Request::Names(names)).await?;
-        }
-        Ok((gate, lines))
     }
 
     /// A port for an instance in the host's network. Instances that are starting have not bound theirs yet.
@@ -535,9 +498,8 @@ impl Engine for SandboxEngine {
     }
 
     async fn set_reach(&self, instance: InstanceId, reach: &Reach) -> Result<(), EngineError> {
-        let Some((instance, network)) = self.inner.get(instance).zip(self.inner.host.network.as_ref()) else {
-            return Ok(());
-        };
+        let Some(instance) = self.inner.get(instance) else { return Ok(()) };
+        let network = self.inner.host.network.as_ref();
         instance.set_reach(reach, network).await.map_err(refused("apply `services` and `egress`"))
     }
 

@@ -346,7 +346,8 @@ pub(super) fn complete(
     let cores = launch.spec.cpu_millis.div_ceil(1000).max(1);
     let limits = format!("-XX:MaxRAM={memory}m -XX:MaxRAMPercentage=75 -XX:ActiveProcessorCount={cores}");
     plan.env.entry("JAVA_TOOL_OPTIONS".into()).or_insert(limits);
-    plan.env.extend(launch.reach.variables(|name, service| format!("{name}{DOMAIN}:{}", service.port)));
+    plan.env
+        .extend(launch.reach.variables(|name, service| Some(format!("{name}{DOMAIN}:{}", service.port()))));
     let mut variables = launch.environment(address.port());
     variables.extend(launch.secret_env.reveal());
     if launch.spec.source.command().is_some() {

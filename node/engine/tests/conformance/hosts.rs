@@ -159,7 +159,8 @@ fn assert_works_behind(tools: &str, firewall: &str) {
         shell(&format!("nft flush ruleset\n{firewall}"));
         until("the rules are back", async || (reached().await == expected).then_some(())).await;
 
-        let services = [("db".to_owned(), format!("127.0.0.1:{}", private.port()).parse().ok())].into();
+        let address = format!("127.0.0.1:{}", private.port()).parse().unwrap();
+        let services = [("db".to_owned(), Some(muster_core::services::Target::Address(address)))].into();
         let egress = Some(vec![format!("{}:1", remote.address.ip()).parse().unwrap()]);
         let launch =
             Launch { reach: Reach { services, egress, ..Reach::default() }, ..bench.launch("serve") };

@@ -2,10 +2,15 @@
 
 use std::io::Read;
 use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
 
-use muster_engine::{Launch, Reach};
+use futures_util::future::BoxFuture;
+use muster_core::ids::FunctionName;
+use muster_core::services::Target;
+use muster_engine::{Connector, Launch, Reach, Stream};
 use muster_testing::wait::{DEADLINE, done};
 use tokio::io::AsyncWriteExt;
+use tokio::sync::mpsc;
 
 use crate::bench::{Bench, get, sandbox_engine, until};
 use crate::needs::{NETNS, SANDBOX};
@@ -28,8 +33,8 @@ async fn a_service_on_the_hosts_loopback_is_reached_until_it_is_taken_away() {
     let database = TcpListener::bind("127.0.0.1:0").unwrap();
     let at = database.local_addr().unwrap();
     let port = at.port();
-    let services = [("db".to_owned(), at.to_string().parse().ok())].into();
-    let mut reach = Reach { services, unlisted: vec!["cache".into()], egress: None };
+    let services = [("db".to_owned(), at.to_string().parse().ok().map(Target::Address))].into();
+    let mut reach = Reach { services, unlisted: vec!["cache".into()], ..Reach::default() };
     let launch = Launch { reach: reach.clone(), ..bench.launch("serve") };
     let own = serve(&bench, &launch).await;
     let (other_launch, other) = bench.serving("serve").await;
@@ -64,6 +69,52 @@ async fn a_service_on_the_hosts_loopback_is_reached_until_it_is_taken_away() {
     let ending = tokio::task::spawn_blocking(move || connection.read_to_end(&mut Vec::new()));
     done(ending).await.unwrap().ok();
     assert!(!connects(own, format!("db.internal:{port}")).await);
+}
+
+/// Reports the function of each connection, and keeps the connection until the instance closes it.
+#[derive(Debug)]
+struct Functions(mpsc::Sender<String>);
+
+impl Connector for Functions {
+    fn carry<'a>(
+        &'a self,
+        to: &'a FunctionName,
+        mut client: &'a mut dyn Stream,
+    ) -> BoxFuture<'a, std::io::Result<()>> {
+        Box::pin(async move {
+            self.0.send(to.to_string()).await.unwrap();
+            tokio::io::copy(&mut client, &mut tokio::io::sink()).await.map(drop)
+        })
+    }
+}
+
+#[test(needs(SANDBOX))]
+async fn functions_are_reached_by_name_beside_egress_also_if_they_come_later() {
+    let mut bench = Bench::sandbox().await;
+    let function = |name: &str| Some(Target::Function { name: name.parse().unwrap(), port: 5432 });
+    let (reports, mut reached) = mpsc::channel(8);
+    let mut reach = Reach {
+        services: [("db".to_owned(), function("shop-db"))].into(),
+        egress: Some(Vec::new()),
+        connector: Some(Arc::new(Functions(reports))),
+        ..Reach::default()
+    };
+    let launch = Launch { reach: reach.clone(), ..bench.launch("serve") };
+    let own = serve(&bench, &launch).await;
+    assert!(get(own, "/env").await.contains("MUSTER_SERVICE_DB=db.internal:5432\n"));
+    assert!(connects(own, "db:5432").await);
+    assert_eq!(done(reached.recv()).await.unwrap(), "shop-db");
+
+    // The node restarts, and the app gets an accessory whose name sorts first. Only the name server knows it.
+    bench.engine = sandbox_engine(&bench.folder().join("other"), |_| ()).await;
+    bench.engine = sandbox_engine(&bench.folder().join("own"), |_| ()).await;
+    reach.services.insert("cache".into(), function("shop-cache"));
+    until("the new relays", async || bench.engine.set_reach(launch.instance, &reach).await.ok()).await;
+    for (name, expected) in [("db", "shop-db"), ("db.internal", "shop-db"), ("cache.", "shop-cache")] {
+        until(name, async || connects(own, format!("{name}:5432")).await.then_some(())).await;
+        assert_eq!(done(reached.recv()).await.unwrap(), expected);
+    }
+    assert!(!connects(own, "db:5433").await);
 }
 
 #[test(needs(SANDBOX, NETNS))]
@@ -115,7 +166,8 @@ fn a_service_is_reached_at_the_address_that_responds_and_is_kept_alive() {
             let bench = Bench::sandbox().await;
             let database = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let port = database.local_addr().unwrap().port();
-            let services = [("db".to_owned(), format!("db.test:{port}").parse().ok())].into();
+            let services =
+                [("db".to_owned(), format!("db.test:{port}").parse().ok().map(Target::Address))].into();
             let launch = Launch { reach: Reach { services, ..Reach::default() }, ..bench.launch("serve") };
             get(serve(&bench, &launch).await, &format!("/stream/db.internal:{port}")).await;
             let (mut connection, _) = done(database.accept()).await.unwrap();
