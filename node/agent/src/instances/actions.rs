@@ -180,7 +180,8 @@ async fn start(
                     tracing::warn!(instance = %id, "an instance cannot invoke functions: {}", failure.reason);
                 }
                 if let Some(spec) = &spec {
-                    let reach = context.consensus.with_state(|state| reach::of(state, instance, spec));
+                    let reach =
+                        context.consensus.with_state(|state| reach::of(context, state, id, instance, spec));
                     reach::apply(context, id, instance, &reach).await;
                 }
                 found.addr
@@ -328,7 +329,7 @@ async fn prepare(
     let version = function.and_then(|function| function.version(instance.version));
     let by_admin = version.is_some_and(|version| state.accounts.is_admin(&version.source_by));
     let file_time = function.map_or(0, |function| function.file_time(instance.version));
-    let reach = reach::of(&state, instance, &spec);
+    let reach = reach::of(context, &state, id, instance, &spec);
     let spec = crate::host_names::add_to(spec, context, &instance.function);
     Ok(Launch {
         cluster: context.cluster,
