@@ -8,7 +8,7 @@ use super::routes::{address, wanted};
 use super::steps::{Kind, Step};
 
 /// Plans, accounts, functions and connectors, then the deletions in the opposite order. A function comes after the new
-/// functions that it invokes, and after those that take over its routes, which its new code may not serve. A cycle is broken
+/// functions that it invokes or connects to, and after those that take over its routes, which its new code may not serve. A cycle is broken
 /// anywhere, and the dry run decides whether that works.
 pub(super) fn sorted(mut steps: Vec<Step>, present: &[Function]) -> Vec<Step> {
     steps.sort_by(|a, b| match (a.file.is_none(), b.file.is_none()) {
@@ -24,8 +24,8 @@ pub(super) fn sorted(mut steps: Vec<Step>, present: &[Function]) -> Vec<Step> {
         .collect();
     let needs = |step: &Step| -> Vec<usize> {
         let Some(spec) = step.spec() else { return Vec::new() };
-        let new =
-            invoked(spec).filter(|name| !existing.contains_key(name)).filter_map(|name| places.get(name));
+        let used = invoked(spec).chain(spec.services.iter().map(String::as_str));
+        let new = used.filter(|name| !existing.contains_key(name)).filter_map(|name| places.get(name));
         let held = existing.get(step.name.as_str()).copied().into_iter().flatten();
         let app = step.worker_of.as_deref().and_then(|app| places.get(app));
         new.chain(app).chain(held.filter_map(|route| takers.get(&address(route)))).copied().collect()
