@@ -10,7 +10,7 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use muster_core::functions::ImageRef;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::json;
 use tar::{Builder, Entry, EntryType, Header};
 
@@ -27,6 +27,8 @@ const IMAGES_MAX: usize = 64;
 pub const TEXT_MAX: u64 = 1 << 20;
 /// The most files in all layers of an image. Each takes an inode on every host. Large images have 200,000.
 pub const FILES_MAX: u64 = 500_000;
+/// The most exposed ports that are kept. `EXPOSE` with a range names each port of it.
+const PORTS_MAX: usize = 256;
 /// The most links to follow. `docker save` only makes links to files.
 const LINKS_MAX: usize = 4;
 /// The memory for reading a Zstandard layer, as a power of two: 16 MiB.
@@ -79,6 +81,16 @@ pub struct Settings {
     pub working_dir: Option<String>,
     /// Folders that the program may write to.
     pub volumes: Option<BTreeMap<String, Volume>>,
+    /// With keys such as `80/tcp`.
+    #[serde(default, deserialize_with = "first_ports", skip_serializing_if = "Option::is_none")]
+    pub exposed_ports: Option<BTreeMap<String, Volume>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stop_signal: Option<String>,
+}
+
+fn first_ports<'de, D: Deserializer<'de>>(from: D) -> Result<Option<BTreeMap<String, Volume>>, D::Error> {
+    let all = Option::<BTreeMap<String, Volume>>::deserialize(from)?;
+    Ok(all.map(|all| all.into_iter().take(PORTS_MAX).collect()))
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -96,7 +96,7 @@ fn the_new_archive_contains_only_the_wanted_image() {
             let config: Value = serde_json::from_slice(&files[1].1).unwrap();
             let settings = json!({
                 "User": "7", "Env": ["A=b"], "Entrypoint": ["/p"], "Cmd": null, "WorkingDir": "/w",
-                "Volumes": {"/v": {}},
+                "Volumes": {"/v": {}}, "ExposedPorts": {"1/tcp": {}}, "StopSignal": "9",
             });
             assert_eq!(config["config"], settings);
             assert_eq!(config["history"], Value::Null);
