@@ -125,7 +125,7 @@ pub trait Engine: Send + Sync + Debug {
     /// All instances of this cluster and node on this host, running or exited.
     async fn list(&self) -> Result<Vec<LocalInstance>, EngineError>;
 
-    /// Sends SIGTERM, resumes the instance if it is paused, sends SIGKILL after `grace`, and removes the instance. Without
+    /// Sends SIGTERM or the image's signal, resumes the instance if it is paused, sends SIGKILL after `grace`, and removes the instance. Without
     /// `grace`, a paused instance never runs again. Does nothing if it does not exist.
     async fn stop(&self, instance: InstanceId, grace: Millis) -> Result<(), EngineError>;
 

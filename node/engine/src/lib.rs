@@ -40,6 +40,7 @@ mod reuse_probe;
 mod sandbox;
 mod secret_env;
 mod secrets;
+mod stop_signal;
 mod volumes;
 mod waking;
 pub mod watchdog;

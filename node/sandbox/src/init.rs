@@ -56,6 +56,7 @@ pub(crate) struct Init {
     pub(crate) refusals: Option<Refusals>,
     pub(crate) is_paused: bool,
     pub(crate) is_stopping: bool,
+    pub(crate) stop_signal: Signal,
     /// See [`Request::TimeToSave`]. `None`: the other processes are killed at once.
     pub(crate) time_to_save: Option<Duration>,
     /// Keeps the function's user ids reserved.
@@ -123,10 +124,11 @@ impl Init {
         match receive(&node)? {
             Request::Terminate => {
                 self.is_stopping = true;
-                let _has_exited = kill(self.function, Signal::SIGTERM);
+                let _has_exited = kill(self.function, self.stop_signal);
                 kill(ALL, Signal::SIGCONT)?
             }
             Request::TimeToSave(ms) => self.time_to_save = Some(Duration::from_millis(ms)),
+            Request::StopSignal(number) => self.stop_signal = Signal::try_from(number)?,
             Request::Kill => kill(ALL, Signal::SIGKILL)?,
             request @ (Request::Pause | Request::Resume) => {
                 self.is_paused = matches!(request, Request::Pause);

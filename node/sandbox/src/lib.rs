@@ -34,6 +34,7 @@ use std::os::unix::net::UnixStream;
 
 use anyhow::Context;
 use nix::sched::{CloneFlags, unshare};
+use nix::sys::signal::Signal;
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::setsid;
 use seccompiler::BpfProgram;
@@ -52,6 +53,7 @@ pub fn run_if_asked() {
         return;
     }
     sys::close_inherited_files();
+    sys::heed_stop_signals();
     OomScore::for_instances().apply();
     let last_filter = seccomp::prepare().context("cannot filter system calls");
     let Ok(node) = spawner::serve() else { exit(1) };
@@ -107,6 +109,7 @@ fn build(node: &UnixStream, last_filter: &BpfProgram) -> anyhow::Result<Option<i
                 refusals,
                 is_paused: false,
                 is_stopping: false,
+                stop_signal: Signal::SIGTERM,
                 time_to_save: None,
                 _ranges: ranges,
             }))

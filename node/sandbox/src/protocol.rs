@@ -129,7 +129,7 @@ pub struct Names {
 /// The connection is closed when it is done.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// Sends SIGTERM to the function's first process, and resumes all.
+    /// Sends the stop signal to the function's first process, and resumes all.
     Terminate,
     Kill,
     Pause,
@@ -140,6 +140,8 @@ pub enum Request {
     Names(Names),
     /// If the function's first process exits without `Terminate`, the others get SIGTERM and this many milliseconds.
     TimeToSave(u64),
+    /// Replaces SIGTERM as the stop signal.
+    StopSignal(i32),
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

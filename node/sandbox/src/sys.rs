@@ -41,6 +41,15 @@ pub(crate) fn reap_automatically(is_on: bool) -> Result<()> {
     unsafe { signal(Signal::SIGCHLD, if is_on { SigHandler::SigIgn } else { SigHandler::SigDfl }) }.map(drop)
 }
 
+/// A node that a shell has started in the background ignores these signals. Functions would inherit that, and scripts could not
+/// even trap them.
+pub(crate) fn heed_stop_signals() {
+    for ignored in [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT] {
+        // SAFETY: the default disposition runs no handler.
+        let _always_allowed = unsafe { signal(ignored, SigHandler::SigDfl) };
+    }
+}
+
 /// Waits for a byte that comes with three files. `None` at the end of the stream.
 pub(crate) fn receive_files(socket: BorrowedFd<'_>) -> Result<Option<[OwnedFd; 3]>> {
     let mut byte = [0];

@@ -29,8 +29,8 @@ use crate::error::{Cause, EngineError};
 use crate::instance::{Exit, Launch, RunState};
 use crate::listening::{ListeningPorts, sockets};
 use crate::logs::Origin;
-use crate::secrets;
 use crate::watchdog::{self, Watchdog};
+use crate::{secrets, stop_signal};
 
 pub(super) const CLUSTER: &str = "muster.cluster";
 const NODE: &str = "muster.node";
@@ -53,8 +53,6 @@ const JOINED: &str = "container:";
 pub(super) const USER: &str = "65534:65534";
 /// Processes and threads in one container. It limits fork bombs.
 const PIDS_MAX: i64 = 512;
-/// The signal that asks a container to stop. An image could name one that a program cannot handle.
-const STOP_SIGNAL: &str = "SIGTERM";
 /// The size of each of the two files in which Docker keeps a container's output. Same as in `logs::Limits`.
 const LOG_FILE_SIZE: &str = "4m";
 /// Docker rejects smaller limits.
@@ -222,6 +220,7 @@ pub(super) fn body(
         user: (!inherited.has_user).then(|| USER.to_owned()),
         labels: Some(labels),
         host_config: Some(host_config),
+        stop_signal: Some(stop_signal::choose(inherited.stop_signal.as_deref(), &launch.spec).to_string()),
         ..common()
     }
 }
@@ -275,7 +274,6 @@ fn common() -> ContainerCreateBody {
     ContainerCreateBody {
         // Docker runs health checks with the host's CPU, as often as the image says.
         healthcheck: Some(HealthConfig { test: Some(vec!["NONE".to_owned()]), ..HealthConfig::default() }),
-        stop_signal: Some(STOP_SIGNAL.to_owned()),
         ..ContainerCreateBody::default()
     }
 }

@@ -19,7 +19,7 @@ const VARIABLES_MAX: usize = 256;
 const LABELS_MAX: usize = 256;
 /// Volumes that an image declares. Each becomes a file system in memory.
 const VOLUMES_MAX: usize = 8;
-/// Ports that an image declares. They have no effect, but Docker sends them with each list.
+/// Ports that an image declares. Docker sends them with each list.
 const PORTS_MAX: usize = 256;
 /// Volumes must not cover the file systems of the kernel.
 const RESERVED: [&str; 3] = ["/proc", "/sys", "/dev"];
@@ -32,6 +32,7 @@ pub(super) struct InheritedSettings {
     /// The environment variables that the image sets.
     pub variables: BTreeMap<String, String>,
     pub labels: BTreeSet<String>,
+    pub stop_signal: Option<String>,
     /// Folders that the program may write to: absolute paths without a trailing slash.
     pub volumes: BTreeSet<String>,
     /// In the same form. `None` for the root.
@@ -79,7 +80,14 @@ fn check(mut config: ImageConfig) -> Result<InheritedSettings, String> {
     let volumes = declared.iter().map(|path| volume(path)).collect::<Result<_, _>>()?;
     let has_user = config.user.is_some_and(|user| !user.is_empty());
     let working_dir = config.working_dir.and_then(|path| volume(&path).ok());
-    Ok(InheritedSettings { has_user, variables, labels, volumes, working_dir })
+    Ok(InheritedSettings {
+        has_user,
+        variables,
+        labels,
+        stop_signal: config.stop_signal,
+        volumes,
+        working_dir,
+    })
 }
 
 /// The path of a volume in Docker's form. Docker only replaces a volume by a file system in memory if both have the

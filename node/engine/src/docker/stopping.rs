@@ -1,4 +1,4 @@
-//! Stopping an instance: SIGTERM, SIGKILL after the grace period, then its output is saved and the container removed.
+//! Stopping an instance: its stop signal, SIGKILL after the grace period, then its output is saved and the container removed.
 
 use std::time::Duration;
 
@@ -32,7 +32,8 @@ impl DockerEngine {
         let id = found.id.unwrap_or_default();
         let earlier_exit = self.exits.known(&id);
         let paused = found.state.and_then(|state| state.paused).unwrap_or_default();
-        let labels = found.config.and_then(|config| config.labels).unwrap_or_default();
+        let config = found.config.unwrap_or_default();
+        let labels = config.labels.unwrap_or_default();
         // Docker resumes a container that it signals, and signals only its first process.
         if paused
             && grace == Millis::ZERO
@@ -42,9 +43,11 @@ impl DockerEngine {
                 let _runs_for_a_moment = kill(Pid::from_raw(pid), Signal::SIGKILL);
             }
         }
-        let sigterm = KillContainerOptionsBuilder::new().signal("SIGTERM").build();
+        let signal = KillContainerOptionsBuilder::new()
+            .signal(config.stop_signal.as_deref().unwrap_or("SIGTERM"))
+            .build();
         let signalled =
-            within("signal the container", READ_DEADLINE, self.docker.kill_container(&name, Some(sigterm)));
+            within("signal the container", READ_DEADLINE, self.docker.kill_container(&name, Some(signal)));
         let signalled = signalled.await;
         drop(permit);
         match signalled {

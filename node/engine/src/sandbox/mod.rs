@@ -240,6 +240,11 @@ impl Inner {
                 let request = Request::TimeToSave(occupant.time_to_save.0);
                 sandbox.folder.ask(request).await.map_err(refused("set the grace period of the sandbox"))?;
             }
+            if let Some(named) = image.as_ref().and_then(|image| image.settings.stop_signal.as_deref()) {
+                let request =
+                    Request::StopSignal(crate::stop_signal::choose(Some(named), &launch.spec) as i32);
+                sandbox.folder.ask(request).await.map_err(refused("set the stop signal of the sandbox"))?;
+            }
             sandbox.folder.occupy(&occupant).map_err(refused("record the instance"))?;
             sandbox.run(&plan).await.map(|()| (occupant, gate))
         };

@@ -19,6 +19,7 @@ mod hostile;
 mod hosts;
 mod huge_pages;
 mod image;
+mod image_servers;
 mod images;
 mod leases;
 mod needs;

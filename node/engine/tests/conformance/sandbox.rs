@@ -55,7 +55,7 @@ fn layer(entries: &[(&str, EntryType, &str)]) -> Vec<u8> {
 }
 
 /// Loads an image in the OCI layout: the fixture, and more layers. `change` gets its configuration.
-async fn load(
+pub(crate) async fn load(
     bench: &Bench,
     more: &[Vec<u8>],
     change: impl FnOnce(&mut Value),
