@@ -80,7 +80,7 @@ pub struct Plan {
     pub layers: Vec<PathBuf>,
     /// Whether the image has a range of user ids. Otherwise it has only `user`.
     pub has_many_users: bool,
-    /// Folders in the writable layer to which every user may write.
+    /// Folders in the writable layer to which the function may write.
     pub folders: Vec<PathBuf>,
     /// A block device with an empty ext4 file system, for the writable layer and the volumes. `None`: they are in memory.
     pub disk: Option<PathBuf>,

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -72,8 +72,7 @@ pub(crate) fn run(
         many.enter().context("cannot enter the user namespace")?;
         // With the rights of the function's own root, because the image decides where these paths lead.
         for folder in &plan.folders {
-            let _not_a_folder = fs::create_dir_all(folder)
-                .and_then(|()| fs::set_permissions(folder, Permissions::from_mode(0o777)));
+            let _not_a_folder = make_writable(folder, account.user);
         }
         account.assume()?;
     } else {
@@ -93,4 +92,15 @@ pub(crate) fn run(
     let error = Command::new(program).args(arguments).env_clear().env("HOME", home).envs(&plan.env).exec();
     let problem = if program.contains('/') { muster_files::program::problem(program.as_ref()) } else { None };
     Err(problem.map_or(error, io::Error::other)).context(NoProgram)
+}
+
+/// A directory keeps its mode if it belongs to `user`, or to a user whom root may become. PostgreSQL refuses one that others can
+/// write to.
+fn make_writable(directory: &Path, user: u32) -> io::Result<()> {
+    fs::create_dir_all(directory)?;
+    let owner = directory.metadata()?.uid();
+    if owner != 0 && (user == owner || user == 0) {
+        return Ok(());
+    }
+    fs::set_permissions(directory, Permissions::from_mode(0o777))
 }
