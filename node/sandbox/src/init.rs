@@ -21,7 +21,7 @@ use crate::refusals::{REST_MS, Refusals};
 use crate::sys;
 use crate::users::Ranges;
 
-const CAP_KILL: u32 = 1 << 5;
+pub(crate) const CAP_KILL: u32 = 1 << 5;
 /// All processes of the namespace but this one.
 const ALL: Pid = Pid::from_raw(-1);
 /// How often to check whether the node's data was deleted, in which case no node would ever stop the sandbox.

@@ -107,6 +107,8 @@ pub struct Plan {
     pub working_dir: PathBuf,
     /// Empty for a trial, which writes a file to the working directory instead of starting a program.
     pub command: Vec<String>,
+    /// Whether the program must be process 1.
+    pub is_init: bool,
     /// Without `HOME`, that of the user is added.
     pub env: BTreeMap<String, String>,
     pub open_files_max: u64,

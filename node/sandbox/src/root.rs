@@ -63,14 +63,7 @@ pub(crate) fn prepare() -> anyhow::Result<()> {
     for folder in [ROOT, EMPTY, SCRATCH, "proc", "dev/pts", "dev/shm", "top/proc", "top/dev", "top/sys"] {
         fs::create_dir_all(folder)?;
     }
-    mount(Some("proc"), "proc", Some("proc"), PLAIN | MsFlags::MS_NOEXEC, Some("hidepid=ptraceable"))?;
-    let present = |names: &'static [&str]| {
-        names.iter().map(|name| Path::new("proc").join(name)).filter(|path| path.exists())
-    };
-    for path in present(&HIDDEN) {
-        if path.is_dir() { share(Path::new(EMPTY), &path)? } else { bind(Path::new("/dev/null"), &path)? }
-    }
-    present(&READ_ONLY).try_for_each(|path| share(&path, &path))?;
+    mount_proc()?;
     for device in DEVICES.map(|name| Path::new("dev").join(name)) {
         File::create(&device)?;
         bind(&Path::new("/").join(&device), &device)?;
@@ -81,6 +74,23 @@ pub(crate) fn prepare() -> anyhow::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
     mount(Some("devpts"), "dev/pts", Some("devpts"), flags, Some("newinstance,ptmxmode=0666,max=16"))?;
     Ok(symlink("pts/ptmx", "dev/ptmx")?)
+}
+
+/// For a process in another PID namespace than that of [`prepare`].
+pub(crate) fn replace_proc() -> anyhow::Result<()> {
+    umount2("proc", MntFlags::MNT_DETACH)?;
+    mount_proc()
+}
+
+fn mount_proc() -> anyhow::Result<()> {
+    mount(Some("proc"), "proc", Some("proc"), PLAIN | MsFlags::MS_NOEXEC, Some("hidepid=ptraceable"))?;
+    let present = |names: &'static [&str]| {
+        names.iter().map(|name| Path::new("proc").join(name)).filter(|path| path.exists())
+    };
+    for path in present(&HIDDEN) {
+        if path.is_dir() { share(Path::new(EMPTY), &path)? } else { bind(Path::new("/dev/null"), &path)? }
+    }
+    Ok(present(&READ_ONLY).try_for_each(|path| share(&path, &path))?)
 }
 
 /// Builds the root, and leaves the host's file system. `owner`: the only user of a package, if the node is root.

@@ -15,8 +15,8 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::unistd::sethostname;
 
 use crate::protocol::{Plan, Setup, receive};
-use crate::root;
 use crate::users::{self, Account, Ranges, Users};
+use crate::{nested, root};
 
 /// Marks the error of `exec`.
 #[derive(Debug)]
@@ -53,6 +53,9 @@ pub(crate) fn run(
     writeln!(node)?;
 
     let plan: Plan = receive(node)?;
+    if plan.is_init {
+        nested::enter().context("cannot make the program process 1")?;
+    }
     sethostname(&plan.host_name)?;
     let shared_user = if plan.has_shared_users { setup.host_user.map(|_| crate::SHARED_ROOT) } else { None };
     let owner = shared_user.map(|user| Users::mapped(user, 1)).transpose()?.or(owner);

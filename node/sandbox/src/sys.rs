@@ -64,7 +64,8 @@ pub(crate) fn receive_files(socket: BorrowedFd<'_>) -> Result<Option<[OwnedFd; 3
 
 /// Closes all but the three standard streams. An open folder of the host would lead out of the sandbox.
 pub(crate) fn close_inherited_files() {
-    // SAFETY: no value owns a file yet. Kernels without this call also lack `mount_setattr`, so they build no sandbox.
+    // SAFETY: callers never use or drop a file that they had before. Kernels without this call also lack `mount_setattr`, so they
+    // build no sandbox.
     unsafe { libc::syscall(libc::SYS_close_range, 3_u32, u32::MAX, 0_u32) };
 }
 

@@ -121,7 +121,8 @@ impl Planner {
             image.iter().flat_map(|image| &image.layers).map(|layer| store.path(*layer)).collect();
         let mut plan = match (launch.spec.source.command(), image) {
             (None, Some(image)) => {
-                let plan = Plan { layers, ..of_image(image, &launch.spec, host.has_many_users)? };
+                let mut plan = Plan { layers, ..of_image(image, &launch.spec, host.has_many_users)? };
+                plan.is_init = is_init(&plan, &launch.spec);
                 match image.settings.volumes.clone() {
                     Some(volumes) if host.has_writable_images() => {
                         Plan { folders: volumes.into_keys().map(PathBuf::from).collect(), ..plan }
@@ -290,6 +291,13 @@ fn of_image(image: &Image, spec: &Spec, has_many_users: bool) -> Result<Plan, En
     let variables = settings.env.iter().flatten().filter_map(|variable| variable.split_once('='));
     plan.env.extend(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
     Ok(plan)
+}
+
+/// Whether an image starts an init system. Some start that of s6-overlay from a script of their own.
+fn is_init(plan: &Plan, spec: &Spec) -> bool {
+    let has_s6 = || plan.layers.iter().any(|layer| layer.join("etc/s6-overlay").symlink_metadata().is_ok());
+    spec.adapted().is_none()
+        && (plan.command[0] == "/init" || spec.container.entrypoint.is_none() && has_s6())
 }
 
 fn mount(volume: &crate::Mount, working_dir: &Path) -> muster_sandbox::Mount {

@@ -1,5 +1,6 @@
 //! Opens the files of a sandbox, through its processes. Nothing else leads to its writable layer and its `/tmp`.
 
+use std::fs;
 use std::path::PathBuf;
 
 use muster_core::functions::Spec;
@@ -15,10 +16,6 @@ impl Inner {
     pub(super) async fn files(&self, id: InstanceId, spec: &Spec) -> Option<InstanceFiles> {
         let instance = self.get(id)?;
         let mut processes = instance.search_processes().await?;
-        if !processes.is_lasting() {
-            // Without a cgroup they begin with process 1, which is outside of the function's user namespace.
-            processes.pids.remove(0);
-        }
         // A program may have left the directory in which it began, but the paths of its volumes are relative to that.
         let working_dir = PathBuf::from(match (spec.source.command(), &instance.occupant.image) {
             (None, Some(key)) => {
@@ -33,6 +30,9 @@ impl Inner {
             // A sandbox is prepared ahead, so its processes are older than its program.
             let record = record.metadata()?;
             let launched = record.created().or_else(|_| record.modified())?;
+            // Muster's own processes are outside of the function's user namespace.
+            let name = |pid: &i32| fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
+            processes.pids.retain(|pid| name(pid).trim_end() != muster_sandbox::PROGRAM);
             InstanceFiles::of_container(&processes, &working_dir, Some(launched))
         };
         blocking(open).await.ok()
