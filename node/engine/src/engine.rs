@@ -112,6 +112,11 @@ pub trait Engine: Send + Sync + Debug {
         None
     }
 
+    /// Makes one listener on an instance's loopback reachable, and returns the address for it. `None` if the engine cannot.
+    async fn reach_loopback(&self, _instance: InstanceId, _listener: SocketAddr) -> Option<SocketAddr> {
+        None
+    }
+
     /// The port of the server behind an instance's OpenFaaS [watchdog](crate::watchdog). `None` if it has none.
     async fn upstream_port(&self, _instance: InstanceId) -> Option<u16> {
         None

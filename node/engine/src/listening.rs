@@ -1,4 +1,5 @@
-//! Finds the ports at which an instance listens, to explain why it does not become ready.
+//! Finds the ports at which an instance listens, to [search](crate::server_search) for its server, and to explain why it is
+//! not ready.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -29,14 +30,17 @@ pub(crate) struct Socket {
 }
 
 impl ListeningPorts {
+    pub(crate) fn accepts(&self, wanted: SocketAddr) -> bool {
+        self.addresses.iter().any(|found| {
+            let any = found.ip().is_unspecified() && (found.is_ipv6() || wanted.is_ipv4());
+            found.port() == wanted.port() && (any || found.ip().to_canonical() == wanted.ip())
+        })
+    }
+
     /// Why a connection to `wanted` fails. `None` if the instance listens there.
     pub fn problem(&self, wanted: SocketAddr) -> Option<String> {
         let port = wanted.port();
-        let reaches = |found: &&SocketAddr| {
-            let any = found.ip().is_unspecified() && (found.is_ipv6() || wanted.is_ipv4());
-            found.port() == port && (any || found.ip().to_canonical() == wanted.ip())
-        };
-        if self.addresses.iter().any(|found| reaches(&found)) {
+        if self.accepts(wanted) {
             return None;
         }
         if let Some(found) = self.addresses.iter().find(|found| found.port() == port) {
@@ -56,6 +60,11 @@ impl ListeningPorts {
         }
         Some(text)
     }
+}
+
+/// Reads the ports that an image exposes, such as `80/tcp`.
+pub(crate) fn tcp_ports<'a>(exposed: impl Iterator<Item = &'a String>) -> BTreeSet<u16> {
+    exposed.filter_map(|text| text.trim_end_matches("/tcp").parse().ok()).collect()
 }
 
 fn ports(all: &BTreeSet<u16>) -> String {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use http_body_util::Empty;
 use hyper::{Method, Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -70,6 +70,20 @@ pub async fn first_response(addr: SocketAddr, deadline: Instant) -> Result<u16, 
     };
     let status = timeout_at(deadline, probing).await;
     status.map_err(|_elapsed| NotReady { addr, waited: began.elapsed(), source: last })
+}
+
+/// Sends the startup probe once, to learn whether a port speaks HTTP. `None` if it has sent nothing within `limit`.
+pub(crate) async fn speaks_http(addr: SocketAddr, limit: Duration) -> Option<bool> {
+    let request = format!("OPTIONS {PROBE_PATH} HTTP/1.1\r\nhost: {addr}\r\nconnection: close\r\n\r\n");
+    let mut response = Vec::new();
+    let exchange = async {
+        let mut stream = TcpStream::connect(addr).await?;
+        stream.write_all(request.as_bytes()).await?;
+        // All of it, because a simple server may die of SIGPIPE.
+        stream.take(ANSWER_MAX_BYTES).read_to_end(&mut response).await
+    };
+    let _judged_by_what_has_arrived = timeout(limit, exchange).await;
+    response.first_chunk::<4>().map(|start| start == b"HTTP")
 }
 
 /// Waits until `addr` accepts a connection and, if there is a `path`, answers GET with 2xx.

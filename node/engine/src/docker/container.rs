@@ -27,7 +27,7 @@ use crate::adapter::MountedAdapter;
 use crate::engine::OPEN_FILES_MAX;
 use crate::error::{Cause, EngineError};
 use crate::instance::{Exit, Launch, RunState};
-use crate::listening::{ListeningPorts, sockets};
+use crate::listening::{ListeningPorts, sockets, tcp_ports};
 use crate::logs::Origin;
 use crate::watchdog::{self, Watchdog};
 use crate::{secrets, stop_signal};
@@ -354,10 +354,9 @@ pub(super) fn listening(found: &ContainerInspectResponse) -> Option<ListeningPor
         return None;
     }
     let exposed = found.config.as_ref().and_then(|config| config.exposed_ports.as_ref());
-    let port = |text: &String| text.strip_suffix("/tcp").unwrap_or(text).parse().ok();
     Some(ListeningPorts {
         addresses: sockets(pid).into_iter().map(|socket| socket.address).collect(),
-        exposed: exposed.into_iter().flatten().filter_map(port).collect(),
+        exposed: tcp_ports(exposed.into_iter().flatten()),
     })
 }
 

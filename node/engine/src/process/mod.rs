@@ -242,6 +242,10 @@ impl Engine for ProcessEngine {
         tokio::task::spawn_blocking(open).await.ok()?.ok()
     }
 
+    async fn reach_loopback(&self, _instance: InstanceId, listener: SocketAddr) -> Option<SocketAddr> {
+        Some(listener)
+    }
+
     async fn listening(&self, instance: InstanceId) -> Option<ListeningPorts> {
         let child = self.table.get(instance)?;
         // It reads many small files.

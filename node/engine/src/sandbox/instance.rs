@@ -1,5 +1,6 @@
 //! A sandbox in which a function runs, or has run.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -7,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use muster_hostnet::Reach;
+use muster_hostnet::inlet::Inlet;
 use muster_hostnet::names::Resolver;
 use muster_hostnet::network::Network;
 use muster_sandbox::{ExitRecord, Request};
@@ -22,7 +24,7 @@ use crate::activity::Activity;
 use crate::engine::OUTPUT_MAX;
 use crate::error::EngineError;
 use crate::instance::{Exit, Launch, LocalInstance, RunState};
-use crate::listening::{self, ListeningPorts};
+use crate::listening;
 use crate::logs::{Origin, Writer};
 use crate::output::{Copier, Tail};
 use crate::paging::Processes;
@@ -38,6 +40,7 @@ pub(super) struct Instance {
     /// Whether a stop has killed it after a grace period.
     is_late: AtomicBool,
     tail: Mutex<Tail>,
+    inlet: Mutex<Option<Inlet>>,
     exit: watch::Sender<Option<Exit>>,
     /// `None` if it needs none, and until it is first set after a restart of the node.
     gate: tokio::sync::Mutex<Option<Outlet>>,
@@ -59,6 +62,7 @@ impl Instance {
             folder,
             occupant,
             tail: Mutex::new(Tail::new(OUTPUT_MAX)),
+            inlet: Mutex::default(),
             exit: watch::Sender::new(None),
             gate: gate.into(),
             resolver,
@@ -125,13 +129,26 @@ impl Instance {
     }
 
     /// `None` in the host's network, whose ports belong to others.
-    pub(super) async fn listening(&self) -> Option<ListeningPorts> {
+    pub(super) async fn listeners(&self) -> Option<BTreeSet<SocketAddr>> {
         let tables = self.folder.ask(Request::Sockets).await.ok()?;
         if self.occupant.address.ip().is_loopback() {
             return None;
         }
-        let addresses = listening::parse(&tables).iter().map(|socket| socket.address).collect();
-        Some(ListeningPorts { addresses, ..ListeningPorts::default() })
+        let is_relay =
+            |at: &SocketAddr| at.ip().is_loopback() && muster_hostnet::gate::RELAY_PORTS.contains(&at.port());
+        Some(
+            listening::parse(&tables)
+                .iter()
+                .map(|socket| socket.address)
+                .filter(|at| !is_relay(at))
+                .collect(),
+        )
+    }
+
+    /// Replaces an earlier one.
+    pub(super) async fn open_inlet(&self, listener: SocketAddr) -> io::Result<SocketAddr> {
+        let inlet = Inlet::start(self.folder.network().await?, listener).await?;
+        Ok(self.inlet.lock().insert(inlet).address)
     }
 
     pub(super) async fn set_paused(&self, is_paused: bool) -> Result<(), EngineError> {

@@ -66,7 +66,7 @@ use crate::error::EngineError;
 use crate::guard::{self, Guard, Site};
 use crate::images::{ImageRules, WantedImage};
 use crate::instance::{Launch, LocalInstance, Progress};
-use crate::listening::ListeningPorts;
+use crate::listening::{self, ListeningPorts};
 use crate::logs::{LogRead, LogStream, Origin, Store};
 use crate::package::StoredPackage;
 use crate::paging::Processes;
@@ -349,7 +349,15 @@ impl Engine for SandboxEngine {
     }
 
     async fn listening(&self, instance: InstanceId) -> Option<ListeningPorts> {
-        self.inner.get(instance)?.listening().await
+        let instance = self.inner.get(instance)?;
+        let image = instance.occupant.image.as_ref().and_then(|key| self.inner.store.get(key));
+        let exposed = image.as_ref().and_then(|image| image.settings.exposed_ports.as_ref());
+        let exposed = listening::tcp_ports(exposed.into_iter().flat_map(BTreeMap::keys));
+        Some(ListeningPorts { addresses: instance.listeners().await?, exposed })
+    }
+
+    async fn reach_loopback(&self, instance: InstanceId, listener: SocketAddr) -> Option<SocketAddr> {
+        self.inner.get(instance)?.open_inlet(listener).await.ok()
     }
 
     async fn upstream_port(&self, instance: InstanceId) -> Option<u16> {

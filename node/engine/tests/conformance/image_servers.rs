@@ -1,8 +1,10 @@
 //! What the servers of other people's images need of a sandbox.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_core::units::Millis;
+use muster_engine::server_search::Search;
 use muster_testing::wait::DEADLINE;
 use serde_json::json;
 use tokio::time::timeout;
@@ -71,5 +73,46 @@ async fn only_an_init_system_is_process_one() {
 
         let _no_response = try_get(serve(&bench, &exiting).await, "/exit").await;
         assert_eq!(ended(&bench, &exiting).await.code, Some(7));
+    }
+}
+
+#[test(needs(SANDBOX))]
+async fn the_server_is_found_where_it_listens() {
+    let bench = Bench::sandbox().await;
+    // The exposed ports, the variables of the fixture, the start-up timeout in seconds, and the port that is found.
+    for (exposed, variables, limit, expected) in [
+        ("7700/tcp", "LISTEN=0.0.0.0:7700", 3600, 7700),
+        ("2222/tcp 7700/tcp", "LISTEN=0.0.0.0:7700 SSH=0.0.0.0:2222", 3600, 7700),
+        ("7700/tcp", "LISTEN=0.0.0.0:7700 METRICS=0.0.0.0:3000 DELAY_MS=300", 3600, 7700),
+        ("80/tcp", "LISTEN=0.0.0.0:7700 SSH=0.0.0.0:2222 METRICS=127.0.0.1:3000 DELAY_MS=300", 0, 7700),
+        ("", "LISTEN=127.0.0.1:8080 METRICS=127.0.0.1:3000", 3600, 8080),
+    ] {
+        let ports: serde_json::Map<_, _> =
+            exposed.split(' ').map(|port| (port.to_owned(), json!({}))).collect();
+        let image = load(&bench, &[], |image| {
+            image["config"]["ExposedPorts"] = json!(ports);
+            image["config"]["Env"] = json!(variables.split(' ').collect::<Vec<_>>());
+        });
+        let mut launch = image.await.unwrap();
+        Arc::make_mut(&mut launch.spec).startup_timeout = Millis::from_secs(limit);
+        let addr = bench.engine.launch(&launch).await.unwrap();
+        let mut search = Search {
+            engine: &*bench.engine,
+            instance: launch.instance,
+            spec: &launch.spec,
+            addr,
+            known: None,
+        };
+        let server = timeout(DEADLINE, search.find()).await.expect(variables);
+        assert_eq!(server.listener.port(), expected, "{variables}");
+        let boot = get(server.addr, "/boot").await;
+        assert_ne!(boot, "0", "{variables}");
+
+        // As after a restart of the node, while the instance sleeps.
+        bench.engine.freeze(launch.instance).await.unwrap();
+        search.known = Some(expected);
+        let recalled = search.recall().await.unwrap();
+        bench.engine.resume(launch.instance).await.unwrap();
+        assert_eq!(get(recalled.addr, "/boot").await, boot);
     }
 }
