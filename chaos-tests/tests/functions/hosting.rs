@@ -205,3 +205,34 @@ async fn an_image_in_the_oci_layout_is_deployed() {
     let (response, _) = desk.shell(line);
     assert!(response.contains("from a layout"), "{response}");
 }
+
+/// It responds with a number that is new at each start.
+const ON_LOCALHOST: &str = "import os, socket, time
+from wsgiref.simple_server import WSGIServer, make_server
+started = str(time.time_ns()).encode()
+def serve(request, respond):
+    respond('200 OK', [])
+    return [started]
+class Server(WSGIServer):
+    address_family = socket.AF_INET6 if ':' in os.environ['AT'] else socket.AF_INET
+make_server(os.environ['AT'], int(os.environ['PORT']), serve, Server).serve_forever()
+";
+
+#[test(needs(SANDBOX, PYTHON))]
+async fn a_server_on_localhost_is_reached_also_after_a_restart_of_its_node() {
+    let desk = Desk::new(Engine::Sandbox).await;
+    let mut servers = vec![("a", "0.0.0.0"), ("b", "127.0.0.1")];
+    if TcpListener::bind("[::1]:0").is_ok() {
+        servers.push(("c", "::1"));
+    }
+    let mut responses = Vec::new();
+    for (name, address) in servers {
+        let settings = format!("{SERVER_SETTINGS}env.AT = '{address}'\nscaling.min = 1");
+        responses.push((name, desk.up(name, &[("function.toml", &settings), ("server.py", ON_LOCALHOST)]).0));
+    }
+    desk.cluster.kill(1).unwrap();
+    desk.cluster.restart(1).await.unwrap();
+    for (name, response) in responses {
+        assert_eq!(desk.shell(&format!("muster invoke {name}")).0.trim(), response, "{name}");
+    }
+}

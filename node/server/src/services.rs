@@ -479,6 +479,7 @@ async fn host_instances(
         stopping: services.stopping.clone(),
         sleepers: Sleepers::new(config.sleep),
         launches: Launches::default(),
+        data_dir: config.data_dir.clone(),
         settings: config.agent.clone(),
         apps: config.app_hosts(),
     };

@@ -197,10 +197,7 @@ async fn start(
             return Ok(addr);
         }
         startup.launched_at(addr);
-        if !sleeps {
-            startup.loading(startup.ready(addr)).await?;
-        }
-        Ok(addr)
+        if sleeps { Ok(startup.recall(addr).await) } else { startup.loading(startup.ready(addr)).await }
     };
     let starting = async {
         if let Some(spec) = &spec

@@ -24,6 +24,7 @@ pub struct Context {
     pub cluster: ClusterId,
     /// From `http.apps_domain`.
     pub apps: Option<muster_core::functions::AppHosts>,
+    pub data_dir: std::path::PathBuf,
     pub engines: Engines,
     pub consensus: Consensus,
     pub controller: Controller,

@@ -10,6 +10,7 @@ mod actions;
 mod context;
 mod cpu;
 mod firewall;
+mod found_ports;
 mod idle_pause;
 mod interpreters;
 mod lambda;

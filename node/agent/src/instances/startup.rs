@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_core::functions::Spec;
@@ -12,12 +12,14 @@ use muster_core::instances::{self, Instance};
 use muster_core::load::cpu::CpuTimes;
 use muster_core::units::Millis;
 use muster_core::with_causes;
+use muster_engine::server_search::Search;
 use muster_engine::{CpuSource, watchdog};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::actions::{engine, engine_of, mark};
 use super::context::Context;
-use super::{millis_since, probe};
+use super::{found_ports, millis_since, probe};
 
 /// When a starting instance is first observed. Most instances are ready before that.
 const FIRST_AFTER: Duration = Duration::from_secs(1);
@@ -59,8 +61,8 @@ pub(super) struct Startup<'c> {
     spec: Option<Arc<Spec>>,
     began: Instant,
     limit: Millis,
-    /// Where the instance should listen, once it was launched.
-    addr: OnceLock<SocketAddr>,
+    /// Where the instance should listen, once it was launched, or where its server was found.
+    addr: Mutex<Option<SocketAddr>>,
 }
 
 /// Ends a starting instance's claim on the CPU when it is dropped.
@@ -80,7 +82,7 @@ impl<'c> Startup<'c> {
         spec: Option<Arc<Spec>>,
     ) -> Self {
         let limit = spec.as_ref().map_or(Millis::from_secs(60), |spec| spec.startup_timeout);
-        Startup { context, id, instance, spec, began: Instant::now(), limit, addr: OnceLock::new() }
+        Startup { context, id, instance, spec, began: Instant::now(), limit, addr: Mutex::default() }
     }
 
     /// The end of the start-up timeout. It moves while the instance waits for its code, its turn or a core.
@@ -113,23 +115,61 @@ impl<'c> Startup<'c> {
         }
     }
 
-    /// Waits until the program serves.
-    pub(super) async fn ready(&self, addr: SocketAddr) -> Result<(), Failure> {
+    /// Waits until the program serves, and returns where.
+    pub(super) async fn ready(&self, launched: SocketAddr) -> Result<SocketAddr, Failure> {
         let Startup { context, id, instance, ref spec, .. } = *self;
         let path = spec.as_ref().and_then(|spec| spec.readiness_path.as_deref());
         let engine = engine_of(context, instance)?.as_ref();
-        let listening = self.until_deadline(|deadline| engine.wait_ready(addr, path, deadline));
-        let mut ready = listening.await.map_err(|error| with_causes(&error));
+        let wait_at = |addr| self.until_deadline(move |deadline| engine.wait_ready(addr, path, deadline));
+        let (addr, ready) = tokio::select! {
+            biased;
+            ready = wait_at(launched) => (launched, ready),
+            Some(found) = Box::pin(self.find(launched)) => (found, wait_at(found).await),
+        };
+        let mut ready = ready.map_err(|error| with_causes(&error));
         if ready.is_ok() && spec.as_ref().is_some_and(|spec| spec.source.image().is_some()) {
             ready = self.until_deadline(|deadline| watchdog::wait_for_server(engine, id, deadline)).await;
         }
         match ready {
-            Ok(()) if instance.is_one_off() => Ok(()),
+            Ok(()) if instance.is_one_off() => Ok(addr),
             Ok(()) => {
-                self.until_deadline(|deadline| probe::run(context, engine, instance, addr, deadline)).await
+                self.until_deadline(|deadline| probe::run(context, engine, instance, addr, deadline)).await?;
+                Ok(addr)
             }
             Err(why) => Err(self.too_late(Some(why)).await),
         }
+    }
+
+    /// Where a sleeping instance serves.
+    pub(super) async fn recall(&self, launched: SocketAddr) -> SocketAddr {
+        let Some(search) = self.search(launched) else { return launched };
+        search.recall().await.map_or(launched, |server| server.addr)
+    }
+
+    /// Waits for a server that listens elsewhere than it was told to.
+    async fn find(&self, launched: SocketAddr) -> Option<SocketAddr> {
+        let search = self.search(launched)?;
+        let server = search.find().await;
+        self.launched_at(server.listener);
+        let port = server.listener.port();
+        if search.known != Some(port) {
+            found_ports::set(self.context, self.instance, port).await;
+        }
+        if port != launched.port() {
+            let text = format!("the server listens at port {port}; set `port` to choose another");
+            search.engine.remark(self.id, text);
+        }
+        Some(server.addr)
+    }
+
+    fn search(&self, addr: SocketAddr) -> Option<Search<'_>> {
+        Some(Search {
+            engine: engine(self.context, self.instance.engine)?.as_ref(),
+            instance: self.id,
+            spec: self.spec.as_deref()?,
+            addr,
+            known: found_ports::get(self.context, self.instance),
+        })
     }
 
     /// Repeats an attempt that has failed at the deadline, if the deadline has moved meanwhile.
@@ -192,7 +232,7 @@ impl<'c> Startup<'c> {
     }
 
     pub(super) fn launched_at(&self, addr: SocketAddr) {
-        let _first = self.addr.set(addr);
+        *self.addr.lock() = Some(addr);
     }
 
     /// Tells the cluster why the instance is not ready yet, until the future is dropped.
@@ -223,7 +263,8 @@ impl<'c> Startup<'c> {
 
     async fn observe(&self) -> Option<String> {
         let spec = self.spec.as_ref()?;
-        let Some(addr) = self.addr.get() else {
+        let addr = *self.addr.lock();
+        let Some(addr) = addr else {
             if self.context.launches.is_waiting(self.id) {
                 return Some("it was queued behind other launches on its node".to_owned());
             }
@@ -236,7 +277,7 @@ impl<'c> Startup<'c> {
             return lacks_package.then(|| "its node does not have its package yet".to_owned());
         };
         let listening = engine(self.context, self.instance.engine)?.listening(self.id).await?;
-        listening.problem(*addr).or_else(|| {
+        listening.problem(addr).or_else(|| {
             // Anonymous callers read this, and the query may hold a token.
             let path = spec.readiness_path.as_ref()?.split('?').next()?;
             Some(format!("it accepts connections, but GET {path} does not return 2xx (its `Host` is the instance's address)"))
