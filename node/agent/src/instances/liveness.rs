@@ -1,6 +1,7 @@
 //! Probes the instances on this host. The rule is in `muster_core::load::probes`.
 //!
 //! A probe is a GET of the `readiness_path`. Without one it is only a connection, unless requests pile up without a response.
+//! A TCP service only has to listen, because MySQL blocks a host whose connections keep ending without a login.
 //! An instance that is idle and does not respond fails like one that has crashed. About the others, the leader decides.
 
 use std::collections::BTreeMap;
@@ -132,14 +133,24 @@ impl Watch {
         let spec = context.consensus.with_state(|state| actions::spec_of(state, instance));
         let path = spec.as_ref().and_then(|spec| spec.readiness_path.clone());
         let has_turn = vitals.in_flight < if path.is_some() { instance.concurrency } else { 1 };
-        let takes_options =
-            spec.is_some_and(|spec| spec.protocol != Protocol::H2c && !spec.hosting.skips_probe);
+        let tcp_port = spec.as_ref().filter(|spec| spec.protocol == Protocol::Tcp).map(|spec| spec.port);
+        let takes_options = spec.is_some_and(|spec| {
+            !matches!(spec.protocol, Protocol::H2c | Protocol::Tcp) && !spec.hosting.skips_probe
+        });
+        let id = vitals.instance;
         let engine =
             if has_turn || is_silent { actions::engine(context, instance.engine).cloned() } else { None };
         let Some((engine, addr)) = engine.zip(context.gateway.instances().address(vitals.instance)) else {
             return;
         };
         let task = tokio::spawn(async move {
+            if let (Some(port), None) = (tcp_port, &path)
+                && let Some(listening) = engine.listening(id).await
+                // A process gets a free port in place of its function's.
+                && listening.addresses.iter().any(|at| [port, addr.port()].contains(&at.port()))
+            {
+                return Ok(());
+            }
             if path.is_some() || !is_silent || !takes_options {
                 return engine.probe(addr, path.as_deref()).await;
             }
