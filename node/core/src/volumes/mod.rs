@@ -195,6 +195,9 @@ pub struct Volume {
     /// What `requests` was at the latest report of trouble.
     #[serde(with = "Since::<19>")]
     pub failed_requests: u64,
+    /// If `app` is an accessory, the app of that. It stays when the accessory is removed.
+    #[serde(with = "Since::<19>")]
+    pub accessory_of: Option<FunctionName>,
 }
 
 impl Volume {
@@ -226,6 +229,7 @@ impl Volume {
             snapshot_every: None,
             active_at: Timestamp(0),
             failed_requests: 0,
+            accessory_of: None,
         }
     }
 
@@ -384,6 +388,15 @@ impl Volumes {
         if let Some(volume) = self.by_id.get_mut(&id) {
             change(Arc::make_mut(volume));
         }
+    }
+
+    /// Undoes [`detach`](Self::detach), unless its app has another volume with its name.
+    pub(crate) fn attach(&mut self, id: VolumeId) {
+        let Some(volume) = self.get(id).filter(|it| self.find(&it.app, &it.name).is_none()).cloned() else {
+            return;
+        };
+        self.update(id, |volume| volume.is_detached = false);
+        self.by_app.entry(volume.app.clone()).or_default().insert(volume.name.clone(), id);
     }
 
     pub(crate) fn detach(&mut self, id: VolumeId) {
