@@ -142,7 +142,7 @@ impl Node {
 
     /// Whether that engine also offers what the spec needs.
     pub fn has_engine_for(&self, spec: &Spec) -> bool {
-        self.engine_for(&spec.source).is_some_and(|engine| spec.hosting.is_offered_by(engine))
+        self.engine_for(&spec.source).is_some_and(|engine| spec.is_offered_by(engine))
     }
 
     /// The first of these interpreters that its host is known to lack.

@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Command, InvalidSpec, Payer, Protocol, Purpose, Spec, SpecEdit, TIMEOUT_MAX, WorkerSpec, check, within,
+    AccessorySpec, Command, InvalidSpec, Payer, Protocol, Purpose, Spec, SpecEdit, TIMEOUT_MAX, WorkerSpec,
+    check, within,
 };
+use crate::ids::FunctionName;
 use crate::layout::Since;
 use crate::secrets::SecretName;
 use crate::units::Millis;
@@ -41,6 +43,12 @@ pub struct App {
     /// The Git commit from which the version was deployed.
     #[serde(with = "Since::<16>")]
     pub commit: Option<String>,
+    /// By the ends of their names, which are also their host names.
+    #[serde(with = "Since::<19>")]
+    pub accessories: BTreeMap<String, AccessorySpec>,
+    /// Only the state sets it, in the specs that it derives.
+    #[serde(with = "Since::<19>")]
+    pub accessory_of: Option<FunctionName>,
 }
 
 impl App {
@@ -52,7 +60,9 @@ impl App {
     pub(super) fn texts(&self) -> impl Iterator<Item = &String> {
         let workers = self.workers.iter().flat_map(|(key, worker)| worker.command.iter().chain([key]));
         let purpose = self.purpose.iter().flat_map(Purpose::texts);
-        self.secret_env.keys().chain(&self.release).chain(&self.commit).chain(purpose).chain(workers)
+        let accessories = self.accessories.iter().flat_map(|(key, accessory)| accessory.texts().chain([key]));
+        let own = self.secret_env.keys().chain(&self.release).chain(&self.commit);
+        own.chain(purpose).chain(workers).chain(accessories)
     }
 }
 
@@ -94,8 +104,7 @@ impl Spec {
     }
 
     pub(super) fn validate_app(&self) -> Result<(), InvalidSpec> {
-        let App { secret_env, release, release_timeout, purpose, stop_grace, commit, workers: _ } =
-            &*self.app;
+        let App { secret_env, release, release_timeout, purpose, stop_grace, commit, .. } = &*self.app;
         if let Some(digits) = commit.as_ref().map(|commit| commit.strip_suffix("-dirty").unwrap_or(commit)) {
             let is_hash =
                 (7..=64).contains(&digits.len()) && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
@@ -103,6 +112,7 @@ impl Spec {
         }
         within("stop_grace_ms", stop_grace.map_or(0, |grace| grace.0), 0, STOP_GRACE_MAX.0)?;
         self.validate_workers()?;
+        self.validate_accessories()?;
         match purpose {
             Some(Purpose::Worker(_)) => check(self.is_worker(), "worker_of", "needs `protocol = \"none\"`")?,
             Some(Purpose::Connector { .. }) => {

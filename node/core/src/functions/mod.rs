@@ -1,5 +1,6 @@
 //! The registered functions: owners, numbered versions with their specs, and launch health.
 
+mod accessories;
 mod alias;
 mod app;
 mod app_hosts;
@@ -37,6 +38,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+pub use accessories::AccessorySpec;
 pub use alias::*;
 pub use app::*;
 pub use app_hosts::AppHosts;
@@ -279,7 +281,7 @@ pub struct Function {
     /// `None` until the first [`Edit`].
     #[serde(with = "Since::<7>")]
     qualified: Option<Arc<settings::Qualified>>,
-    /// Whether it is a worker that the state has derived from an app, and deletes with it.
+    /// Whether it is a worker or accessory that the state has derived from an app, and deletes with it.
     #[serde(with = "Since::<16>")]
     follows_app: bool,
 }

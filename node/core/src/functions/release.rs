@@ -1,4 +1,5 @@
-//! Whether the `release` command of a version has passed. Until then, no instance of the version serves.
+//! Whether the accessories of a version have been ready, and its `release` command has passed. Until then, no instance of the
+//! version serves.
 
 use std::sync::Arc;
 
@@ -23,12 +24,27 @@ pub enum Release {
         /// See [`Instance::observed`](crate::instances::Instance::observed).
         observed: Option<String>,
     },
+    /// An accessory has not been ready yet. `is_due`: whether the command must run afterwards.
+    Waiting { is_due: bool },
 }
 
 impl Release {
     /// For a spec that is being deployed.
     pub(super) fn of(spec: &Spec) -> Release {
-        if spec.app.release.is_some() { Release::Due { interruptions: 0 } } else { Release::Passed }
+        Release::after_accessories(spec, spec.app.release.is_some())
+    }
+
+    /// For a new version whose command, if it has one, may have passed earlier.
+    pub(super) fn after_accessories(spec: &Spec, is_due: bool) -> Release {
+        if spec.app.accessories.is_empty() { Release::due_if(is_due) } else { Release::Waiting { is_due } }
+    }
+
+    pub(crate) fn due_if(is_due: bool) -> Release {
+        if is_due { Release::Due { interruptions: 0 } } else { Release::Passed }
+    }
+
+    pub fn is_waiting(&self) -> bool {
+        matches!(self, Release::Waiting { .. })
     }
 
     pub fn has_passed(&self) -> bool {
@@ -45,6 +61,11 @@ impl Release {
 }
 
 impl Function {
+    /// Whether the current version fails to start, so that nobody should wait for it any longer.
+    pub fn has_failed_for_good(&self) -> bool {
+        self.health.is_crash_loop() || self.has_given_way()
+    }
+
     /// The version that worked last. If none was ever launched, a release still must not take the function out of service.
     pub(super) fn last_good(&self) -> Option<&Version> {
         let released = || self.versions.iter().rfind(|version| version.release.has_passed());

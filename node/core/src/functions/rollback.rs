@@ -104,7 +104,10 @@ impl Functions {
             passed_probe: false,
             reuse: ReuseEvidence::default(),
             // An old migration may fail on a newer schema, and would block the way back.
-            release: if old.release.has_passed() { Release::Passed } else { Release::of(&old.spec) },
+            release: Release::after_accessories(
+                &old.spec,
+                old.spec.app.release.is_some() && !old.release.has_passed(),
+            ),
             author: None,
         };
         function.add_version(restored);

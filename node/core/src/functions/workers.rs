@@ -1,9 +1,11 @@
-//! The workers of an app. Each is a function of its own, which the state derives from the app's version in service.
+//! The workers of an app. Each is a function of its own, which the state derives from the app's version in service. Workers and
+//! [accessories](super::accessories) are the app's *parts*.
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::accessories::REACHES_ACCESSORIES;
 use super::{
     App, Background, Container, Deployment, Function, Functions, Hosting, InvalidSpec, Program, Protocol,
     Purpose, PutOutcome, ScalingPolicy, Source, Spec, Version, check, within,
@@ -38,14 +40,15 @@ impl Spec {
     /// If one of them is invalid.
     pub fn workers(&self, app: &FunctionName) -> Result<Vec<(FunctionName, Spec)>, InvalidSpec> {
         let wanted = self.app.workers.iter().filter(|(_, worker)| worker.count > 0);
-        let derived = wanted.map(|(key, worker)| {
-            let invalid = |problem: String| InvalidSpec { field: format!("workers.{key}"), problem };
-            let name = FunctionName::new(&format!("{app}-{key}")).map_err(|why| invalid(why.to_string()))?;
-            let spec = self.of_worker(app, worker);
-            spec.validate().map_err(|why| invalid(why.to_string()))?;
-            Ok((name, spec))
-        });
-        derived.collect()
+        wanted.map(|(key, worker)| derive_part(app, "workers", key, self.of_worker(app, worker))).collect()
+    }
+
+    /// The app whose worker or accessory it claims to be. [`Functions::app_of`] decides whether that counts.
+    pub(crate) fn followed_app(&self) -> Option<FunctionName> {
+        match self.purpose() {
+            Some(Purpose::Worker(app)) => Some(app),
+            _ => self.app.accessory_of.clone(),
+        }
     }
 
     /// The app's code, environment and access, and nothing that concerns requests.
@@ -58,6 +61,9 @@ impl Spec {
         };
         let mut annotations = self.annotations.clone();
         annotations.retain(|key, _| !key.starts_with(OWN_ANNOTATIONS));
+        if !self.app.accessories.is_empty() {
+            annotations.insert(REACHES_ACCESSORIES.to_owned(), String::new());
+        }
         Spec {
             protocol: Protocol::None,
             container: Box::new(container),
@@ -101,9 +107,12 @@ impl Spec {
         })
     }
 
-    /// Whether something runs beside its instances.
+    /// Whether something runs beside its instances, or they run beside an app.
     fn has_parts(&self) -> bool {
-        !self.app.workers.is_empty() || self.background.schedules.iter().any(|it| it.command.is_some())
+        !self.app.workers.is_empty()
+            || !self.app.accessories.is_empty()
+            || self.app.accessory_of.is_some()
+            || self.background.schedules.iter().any(|it| it.command.is_some())
     }
 }
 
@@ -125,7 +134,7 @@ impl Function {
         current.schedules.iter().filter(|schedule| schedule.command.is_none()).chain(commands)
     }
 
-    /// Whether workers or commands wait to see that the current version starts, which may take long if no request comes.
+    /// Whether parts, commands or an app wait to see that the current version starts, which may take long if no request comes.
     pub(super) fn awaits_proof(&self) -> bool {
         let current = self.current();
         !current.has_worked
@@ -135,16 +144,16 @@ impl Function {
 }
 
 impl Functions {
-    /// The app that a function follows as its worker.
-    pub fn app_of(&self, worker: &FunctionName) -> Option<FunctionName> {
-        let function = self.by_name.get(worker).filter(|function| function.follows_app)?;
-        let Purpose::Worker(app) = function.current().spec.purpose()? else { return None };
+    /// The app that a function follows as its worker or accessory.
+    pub fn app_of(&self, part: &FunctionName) -> Option<FunctionName> {
+        let function = self.by_name.get(part).filter(|function| function.follows_app)?;
+        let app = function.current().spec.followed_app()?;
         // A worker's spec may be edited, but two functions never follow each other.
-        (is_below(worker, &app) && self.by_name.get(&app)?.owner == function.owner).then_some(app)
+        (is_below(part, &app) && self.by_name.get(&app)?.owner == function.owner).then_some(app)
     }
 
     /// The functions that follow an app.
-    pub(crate) fn workers_of(&self, app: &FunctionName) -> Vec<FunctionName> {
+    pub(crate) fn parts_of(&self, app: &FunctionName) -> Vec<FunctionName> {
         // No character of a name sorts before `-`.
         let later = self.by_name.range(app.clone()..).map(|(name, _)| name).skip(1);
         let below = later.take_while(|name| is_below(name, app));
@@ -162,8 +171,8 @@ impl Functions {
         name[..name.match_indices('-').map(|(at, _)| at).find(declares)?].parse().ok()
     }
 
-    /// Gives a worker the spec that follows from a version of its app, with that version's image and authors.
-    pub(crate) fn put_worker(
+    /// Gives a part the spec that follows from a version of its app, with that version's image and authors.
+    pub(crate) fn put_part(
         &mut self,
         name: &FunctionName,
         spec: &Spec,
@@ -186,6 +195,19 @@ impl Functions {
         }
         Ok(())
     }
+}
+
+/// The name of the part `key` of an app's `table`, and its spec if that is valid.
+pub(super) fn derive_part(
+    app: &FunctionName,
+    table: &str,
+    key: &str,
+    spec: Spec,
+) -> Result<(FunctionName, Spec), InvalidSpec> {
+    let invalid = |problem: String| InvalidSpec { field: format!("{table}.{key}"), problem };
+    let name = FunctionName::new(&format!("{app}-{key}")).map_err(|why| invalid(why.to_string()))?;
+    spec.validate().map_err(|why| invalid(why.to_string()))?;
+    Ok((name, spec))
 }
 
 fn is_below(worker: &FunctionName, app: &FunctionName) -> bool {
