@@ -219,7 +219,7 @@ pub struct Container {
 }
 
 impl Container {
-    fn texts(&self) -> impl Iterator<Item = &String> {
+    pub(super) fn texts(&self) -> impl Iterator<Item = &String> {
         self.entrypoint.iter().chain(&self.args).flatten().chain(&self.working_dir)
     }
 }
@@ -504,16 +504,14 @@ impl Spec {
         SPEC_OVERHEAD + self.text_bytes() as u64 + words as u64 * TEXT_OVERHEAD
     }
 
-    /// The owner's secrets that the function needs.
+    /// The owner's secrets that the function and its accessories need.
     pub fn needed_secrets(&self) -> impl Iterator<Item = &SecretName> {
-        self.revealed_secrets().chain(self.webhook.as_ref().map(|webhook| &webhook.secret))
+        self.readable_secrets().chain(self.webhook.as_ref().map(|webhook| &webhook.secret))
     }
 
     /// The engine that is meant for it.
     pub fn engine(&self) -> EngineKind {
-        Some(self.source.engine())
-            .filter(|engine| self.hosting.is_offered_by(*engine))
-            .unwrap_or(EngineKind::Sandbox)
+        Some(self.source.engine()).filter(|engine| self.is_offered_by(*engine)).unwrap_or(EngineKind::Sandbox)
     }
 
     /// The resources that one instance reserves.
