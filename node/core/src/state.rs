@@ -12,6 +12,7 @@
 //! use [`Since`].
 
 mod abandoned;
+mod accessories;
 mod accounts;
 mod attempts;
 mod audit;

@@ -11,10 +11,21 @@ impl ClusterState {
     pub(super) fn functions_command(&mut self, command: &Command) -> CommandResult {
         match command {
             Command::Delete { name, .. } | Command::SetOwner { name, .. } => {
-                self.change_with_workers(name, command)
+                self.check_not_accessory(name, None)?;
+                self.change_with_parts(name, command)
             }
-            Command::RollBack { name, .. } => {
-                self.change_functions(command).inspect(|_| self.settle_workers(name))
+            Command::RollBack { name, .. } => self.change_with_accessories(name, |state| {
+                state.change_functions(command).inspect(|_| state.settle_workers(name))
+            }),
+            Command::Put { name, .. } | Command::Edit { name, .. } | Command::SetAlias { name, .. } => {
+                self.change_with_accessories(name, |state| state.change_one_function(command))
+            }
+            Command::DeleteVersion { name, .. } => {
+                self.check_not_accessory(name, None)?;
+                self.change_with_accessories(name, |state| state.change_one_function(command))
+            }
+            Command::DeleteAlias { name, .. } => {
+                self.change_one_function(command).inspect(|_| self.remove_unused_accessories(name))
             }
             _ => self.change_one_function(command),
         }
@@ -135,8 +146,7 @@ impl ClusterState {
         caller: &AccountName,
     ) -> Result<(), Rejection> {
         // An account that may manage the function may change its settings and keep the owner's package.
-        if let Some(package) = spec.source.package.filter(|package| !self.packages_of(name).contains(package))
-        {
+        for package in spec.packages().filter(|package| !self.packages_of(name).contains(package)) {
             self.packages.check_usable(package, caller, self.accounts.is_admin(caller))?;
         }
         self.check_workers(name, spec, caller)?;
@@ -242,6 +252,6 @@ impl ClusterState {
     pub(super) fn packages_of(&self, name: &FunctionName) -> Vec<PackageDigest> {
         let function = self.functions.get(name.as_str());
         let versions = function.into_iter().flat_map(|function| function.needed_versions());
-        versions.filter_map(|version| version.spec.source.package).collect()
+        versions.flat_map(|version| version.spec.packages()).collect()
     }
 }

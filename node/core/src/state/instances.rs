@@ -234,6 +234,10 @@ impl ClusterState {
             self.packages.replace_uses(&before, &self.packages_of(&name), self.clock);
             if is_first {
                 self.settle_workers(&name);
+                self.remove_unused_accessories(&name);
+                if let Some(app) = self.functions.app_of(&name) {
+                    self.end_wait_for_accessories(&app);
+                }
             }
         }
         Ok(Reply::Done)
@@ -388,6 +392,10 @@ impl ClusterState {
             ended_at: now,
         };
         self.ledger.close(ended.generation, interval);
+        if self.functions.get(ended.function.as_str()).is_some_and(|it| it.current().number != ended.version)
+        {
+            self.remove_unused_accessories(&ended.function);
+        }
         Ok(ended)
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::facts::Permission;
 use super::{Actor, ClusterState, Command, CommandResult};
-use crate::accounts::{self, Action, Caller, Limits, Right};
+use crate::accounts::{self, Action, Caller, Limits, Pattern, Right};
 use crate::audit::CONCERNS_SINCE;
 use crate::functions::Author;
 use crate::ids::{AccountName, FunctionName};
@@ -74,7 +74,7 @@ impl ClusterState {
                 && may_borrow()
     }
 
-    /// By its role, as the owner or by a grant. Who manages an app manages its workers.
+    /// By its role, as the owner or by a grant. Who manages an app manages its workers and accessories.
     pub(super) fn allows_itself(
         &self,
         account: &AccountName,
@@ -84,6 +84,15 @@ impl ClusterState {
         let Some(known) = self.accounts.get(account.as_str()) else { return false };
         let owns = || self.functions.get(function.as_str()).is_some_and(|f| f.owner == *account);
         let is_suspended = || self.is_grant_suspended(account, function);
+        // A pattern that lets an account invoke an app may also match the name of its database.
+        if action == Action::Invoke && self.functions.is_accessory(function) {
+            let has_exact_grant =
+                known.grants.get(&Pattern::exact(function)).is_some_and(|it| it.contains(action));
+            return known.role.may_be_granted(action)
+                && (owns()
+                    || has_exact_grant && !is_suspended()
+                    || self.allows_itself(account, Action::Manage, function));
+        }
         let manages_its_app = || {
             action == Action::Manage
                 && self

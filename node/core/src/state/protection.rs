@@ -27,7 +27,7 @@ impl ClusterState {
         }
     }
 
-    /// Whether a function is a protected app, or a worker of one.
+    /// Whether a function is a protected app, or a worker or accessory of one.
     pub fn is_protected(&self, name: &FunctionName) -> bool {
         let function = self.functions.get(name.as_str());
         function.is_some_and(|function| self.protected_app(&function.owner, name).is_some())
@@ -119,7 +119,7 @@ impl ClusterState {
     /// # Errors
     /// If protection keeps the actor from the files of a volume, whose app may be deleted.
     pub fn check_protection_of_volume(&self, actor: &Actor, volume: &Volume) -> Result<(), Rejection> {
-        self.check_app(actor, &volume.owner, &volume.app)
+        self.check_app(actor, &volume.owner, volume.accessory_of.as_ref().unwrap_or(&volume.app))
     }
 
     /// # Errors
@@ -183,6 +183,7 @@ impl ClusterState {
         let function = self.functions.get(name.as_str()).filter(|function| function.owner == *owner);
         if !was_on {
             let function = function.ok_or_else(|| Rejection::missing(ResourceKind::Function, name))?;
+            self.check_not_accessory(name, None)?;
             let app = function.current().spec.app_of_volumes(name);
             if app != *name {
                 return Err(Rejection::Conflict(format!(
@@ -246,11 +247,18 @@ impl ClusterState {
         }
     }
 
-    /// Another function gets the volumes of an app by calling itself its worker, and its secrets by naming them.
+    /// Another function gets the volumes of an app by calling itself its worker, and its secrets and accessories by naming
+    /// them.
     fn check_spec(&self, actor: &Actor, name: &FunctionName, spec: &Spec) -> Result<(), Rejection> {
         let owner = self.owner_or_creator(actor, name);
         self.check_app(actor, owner, &spec.app_of_volumes(name))?;
-        self.check_protection_of_secrets(actor, owner, |secret| spec.reveals(secret))
+        let services = spec.hosting.services.iter().filter_map(|service| FunctionName::new(service).ok());
+        for accessory in services.filter(|service| self.functions.is_accessory(service)) {
+            self.check_app(actor, owner, &accessory)?;
+        }
+        self.check_protection_of_secrets(actor, owner, |secret| {
+            spec.readable_secrets().any(|own| own == secret)
+        })
     }
 
     /// A route at or below that of an app takes its requests. Those who do not manage the app are refused without its name.
@@ -288,13 +296,13 @@ impl ClusterState {
         Err(Rejection::Forbidden(refusal))
     }
 
-    /// `name` if it is protected, or else the protected app whose worker it is.
+    /// `name` if it is protected, or else the protected app whose worker or accessory it is.
     fn protected_app(&self, owner: &AccountName, name: &FunctionName) -> Option<FunctionName> {
         if self.protections.has(owner, name) {
             return Some(name.clone());
         }
         let function = self.functions.get(name.as_str()).filter(|function| function.owner == *owner)?;
-        let app = function.current().spec.app_of_volumes(name);
+        let app = function.current().spec.followed_app()?;
         self.protections.has(owner, &app).then_some(app)
     }
 

@@ -173,7 +173,9 @@ impl ClusterState {
                 "`{field}`: only the function's owner `{owner}` and admins may add `{added}`"
             )))
         };
-        if let Some(added) = spec.revealed_secrets().find(|secret| !current.reveals(secret)) {
+        if let Some(added) =
+            spec.readable_secrets().find(|secret| current.readable_secrets().all(|own| own != *secret))
+        {
             return refused(field_with(spec, added), added.as_str());
         }
         if let Some(added) = spec.hosting.services.difference(&current.hosting.services).next() {
@@ -256,6 +258,7 @@ fn field_with(spec: &Spec, secret: &SecretName) -> &'static str {
     match (spec.secrets.contains(secret), spec.reveals(secret)) {
         (true, _) => "secrets",
         (false, true) => "secret_env",
+        (false, false) if spec.readable_secrets().any(|own| own == secret) => "accessories",
         (false, false) => "webhook.secret",
     }
 }

@@ -40,6 +40,7 @@ impl ClusterState {
         let has_other_owner =
             |part: &FunctionName| self.owner_of(part).is_some_and(|it| it.account != *owner);
         if let Some(app) = self.functions.app_of(name).filter(has_other_owner) {
+            self.check_not_accessory(name, None)?;
             return Err(Rejection::Conflict(format!(
                 "`{name}` is a worker of `{app}`, and moves with that app"
             )));
@@ -47,7 +48,7 @@ impl ClusterState {
         let transferred = self.with_environments(name);
         let mut parts = Vec::new();
         for function in &transferred {
-            parts.extend(self.functions.workers_of(function));
+            parts.extend(self.functions.parts_of(function));
             parts.push(function.clone());
         }
         let mut moved = self.clone();
@@ -59,6 +60,7 @@ impl ClusterState {
         obstacles.verdict(transfer)?;
         for function in &transferred {
             moved.settle_workers(function);
+            moved.remove_unused_accessories(function);
         }
         *self = moved;
         // The former owner may have no other permission for it.
@@ -87,7 +89,7 @@ impl ClusterState {
         self.charge_packages();
     }
 
-    /// Moves the app, an environment, or a worker of either.
+    /// Moves the app, an environment, or a part of either.
     fn move_part(
         &mut self,
         before: &ClusterState,

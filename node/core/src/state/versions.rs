@@ -142,7 +142,7 @@ impl ClusterState {
     pub(super) fn after_new_version(&mut self, name: &FunctionName, before: &[PackageDigest]) {
         // This needs no cluster version: earlier releases panic wherever it drops a version.
         self.functions.drop_lost_versions(name, |version| {
-            version.spec.source.package.is_some_and(|package| self.packages.get(package).is_none())
+            version.spec.packages().any(|package| self.packages.get(package).is_none())
         });
         self.packages.replace_uses(before, &self.packages_of(name), self.clock);
         self.drain_dropped_versions(name);
@@ -182,12 +182,12 @@ impl ClusterState {
     /// # Errors
     /// [`Rejection::Conflict`] if its package was removed.
     pub fn check_package(&self, name: &FunctionName, version: &Version) -> Result<(), Rejection> {
-        match version.spec.source.package {
-            Some(package) if self.packages.get(package).is_none() => Err(Rejection::Conflict(format!(
+        match version.spec.packages().find(|package| self.packages.get(*package).is_none()) {
+            Some(package) => Err(Rejection::Conflict(format!(
                 "the package `{package}` of version {} of `{name}` was removed: upload it again and deploy",
                 version.number
             ))),
-            _ => Ok(()),
+            None => Ok(()),
         }
     }
 

@@ -6,14 +6,23 @@ use crate::functions::{Command, Function, Purpose, Spec, Version};
 use crate::ids::{AccountName, FunctionName};
 use crate::rejection::Rejection;
 
+/// A function that the state derives from an app.
+#[derive(Clone, Copy)]
+pub(super) enum Part {
+    Worker,
+    Accessory,
+}
+
 impl ClusterState {
-    /// Refuses a spec whose workers could not be deployed now, or a new function with the name of an app's worker.
+    /// Refuses a spec whose workers could not be deployed now, a new function with the name of an app's worker, and a change of
+    /// an accessory.
     pub(super) fn check_workers(
         &self,
         name: &FunctionName,
         spec: &Spec,
         caller: &AccountName,
     ) -> Result<(), Rejection> {
+        self.check_not_accessory(name, Some(spec))?;
         let function = self.functions.get(name.as_str());
         if let Some(app) = self.functions.app_that_declares(name)
             && function.is_none()
@@ -24,7 +33,7 @@ impl ClusterState {
         let owner = function.map_or(caller, |function| &function.owner);
         let mut added = 0;
         for (worker, _) in spec.workers(name).map_err(Rejection::Invalid)? {
-            self.check_worker_name(name, &worker, owner, caller)?;
+            self.check_part_name(Part::Worker, name, &worker, owner, caller)?;
             added += u64::from(self.functions.get(worker.as_str()).is_none_or(|it| it.owner != *owner));
         }
         let wanted = self.functions.owned(owner).functions + u64::from(function.is_none()) + added;
@@ -33,29 +42,38 @@ impl ClusterState {
     }
 
     /// The CLI of release 1.0 deploys workers itself, so one may belong to an account that only manages the app.
-    fn check_worker_name(
+    pub(super) fn check_part_name(
         &self,
+        part: Part,
         app: &FunctionName,
         name: &FunctionName,
         owner: &AccountName,
         by: &AccountName,
     ) -> Result<(), Rejection> {
+        let (field, kind) = match part {
+            Part::Worker => ("workers", "worker"),
+            Part::Accessory => ("accessories", "accessory"),
+        };
         let Some(known) = self.functions.get(name.as_str()) else {
             return match self.functions.app_that_declares(name).filter(|other| other != app) {
                 Some(other) => {
-                    Err(Rejection::Conflict(format!("`workers`: `{name}` is a worker of `{other}`")))
+                    Err(Rejection::Conflict(format!("`{field}`: `{name}` is a worker of `{other}`")))
                 }
                 None if self.may_put(owner, name) || self.may_put(by, name) => Ok(()),
                 None => Err(Rejection::Forbidden(format!(
-                    "`workers`: the account `{by}` may not create the function `{name}`"
+                    "`{field}`: the account `{by}` may not create the function `{name}`"
                 ))),
             };
         };
         let may_replace = known.owner == *owner || self.allows(by, Action::Manage, name);
-        match may_replace && is_worker_of(&known.current().spec, app) {
+        let is_part = match part {
+            Part::Worker => is_worker_of(&known.current().spec, app),
+            Part::Accessory => known.current().spec.app.accessory_of.as_ref() == Some(app),
+        };
+        match may_replace && is_part {
             true => Ok(()),
             false => Err(Rejection::Conflict(format!(
-                "`workers`: the function `{name}` exists, and is not your worker of `{app}`: rename the worker, or delete \
+                "`{field}`: the function `{name}` exists, and is not your {kind} of `{app}`: rename the {kind}, or delete \
                  that function"
             ))),
         }
@@ -66,9 +84,9 @@ impl ClusterState {
         let Some(function) = self.functions.get(app.as_str()).cloned() else { return };
         let Some(version) = function.in_service() else { return };
         let Ok(wanted) = version.spec.workers(app) else { return };
-        for name in self.functions.workers_of(app) {
-            if wanted.iter().all(|(kept, _)| *kept != name) {
-                self.delete_worker(&name);
+        for name in self.functions.parts_of(app) {
+            if !self.functions.is_accessory(&name) && wanted.iter().all(|(kept, _)| *kept != name) {
+                self.delete_part(&name);
             }
         }
         for (name, spec) in &wanted {
@@ -83,16 +101,13 @@ impl ClusterState {
         name: &FunctionName,
         spec: &Spec,
     ) -> Result<(), Rejection> {
-        self.check_worker_name(app, name, owner, &version.by)?;
+        self.check_part_name(Part::Worker, app, name, owner, &version.by)?;
         self.check_package(app, version)?;
         // Its earlier versions must not get the secrets of the app's owner.
         if self.functions.get(name.as_str()).is_some_and(|known| known.owner != *owner) {
-            self.delete_worker(name);
+            self.delete_part(name);
         }
-        let before = self.packages_of(name);
-        let limits = self.limits_of(owner);
-        self.functions.put_worker(name, spec, (owner, version), &limits, self.clock)?;
-        self.after_new_version(name, &before);
+        self.put_part(name, spec, owner, version)?;
         match self.references.targets.get(app).cloned() {
             Some(chosen) => drop(self.references.targets.insert(name.clone(), chosen)),
             None => drop(self.references.targets.remove(name)),
@@ -100,19 +115,34 @@ impl ClusterState {
         Ok(())
     }
 
-    fn delete_worker(&mut self, name: &FunctionName) {
-        let deleted = self.functions_command(&Command::Delete { name: name.clone(), force: true });
+    /// `origin`: the version whose image and authors it gets.
+    pub(super) fn put_part(
+        &mut self,
+        name: &FunctionName,
+        spec: &Spec,
+        owner: &AccountName,
+        origin: &Version,
+    ) -> Result<(), Rejection> {
+        let before = self.packages_of(name);
+        let limits = self.limits_of(owner);
+        self.functions.put_part(name, spec, (owner, origin), &limits, self.clock)?;
+        self.after_new_version(name, &before);
+        Ok(())
+    }
+
+    pub(super) fn delete_part(&mut self, name: &FunctionName) {
+        let deleted = self.change_with_parts(name, &Command::Delete { name: name.clone(), force: true });
         deleted.expect("a function that exists can be deleted with force");
     }
 
-    /// Deletes or transfers a function and its workers: all of them, or none.
-    pub(super) fn change_with_workers(&mut self, app: &FunctionName, command: &Command) -> CommandResult {
-        let workers = self.functions.workers_of(app);
-        if workers.is_empty() {
+    /// Deletes or transfers a function and its parts: all of them, or none.
+    pub(super) fn change_with_parts(&mut self, app: &FunctionName, command: &Command) -> CommandResult {
+        let parts = self.functions.parts_of(app);
+        if parts.is_empty() {
             return self.change_one_function(command);
         }
         let mut changed = self.clone();
-        for name in workers {
+        for name in parts {
             changed.change_one_function(&match command {
                 Command::SetOwner { owner, .. } => Command::SetOwner { name, owner: owner.clone() },
                 _ => Command::Delete { name, force: true },
