@@ -254,7 +254,10 @@ pub(crate) fn other_version(
     let fails = |version: u64| {
         let callee = Callee { function: function.clone(), version: Some(version) };
         crash_loop(state, &callee, now).is_some()
-            || state.functions.called(&callee).is_some_and(|called| called.version.release.is_due())
+            || state
+                .functions
+                .called(&callee)
+                .is_some_and(|called| called.version.release.is_due() || called.version.release.is_waiting())
     };
     let can_serve =
         |version: u64| alias.weights.get(&version).is_some_and(|weight| *weight > 0) && !fails(version);

@@ -33,13 +33,21 @@ pub(crate) fn takes_no_requests(
     }
     let why = match called.version.release {
         Release::Failed { .. } => "has failed",
-        Release::Due { .. } if called.version.number != called.function.current().number => {
+        Release::Due { .. } | Release::Waiting { .. }
+            if called.version.number != called.function.current().number =>
+        {
             "had not passed when a newer version was deployed"
         }
-        Release::Due { .. } | Release::Passed => return None,
+        Release::Waiting { .. }
+            if state.awaited_accessory(&callee.function).is_some_and(|(_, it)| it.has_failed_for_good()) =>
+        {
+            "waits for an accessory that fails to start"
+        }
+        Release::Due { .. } | Release::Waiting { .. } | Release::Passed => return None,
     };
     (!has_wanted(state, callee) && state.fallback(callee, now).is_none()).then(|| {
-        let detail = format!("the release command of `{callee}` {why}");
+        let what = if called.version.release.is_waiting() { "deployment" } else { "release command" };
+        let detail = format!("the {what} of `{callee}` {why}");
         InvocationError::not_started(ErrorKind::CrashLoop, detail).with_code(ErrorCode::NotReleased)
     })
 }
@@ -143,6 +151,9 @@ fn still_starting(state: &ClusterState, now: Timestamp, callee: &Callee) -> Opti
     let instances = || state.instances.serving(callee).map(|(_, instance)| instance);
     if instances().any(|instance| instance.phase == Phase::Ready) {
         return None;
+    }
+    if let Some((accessory, _)) = state.awaited_accessory(&callee.function) {
+        return Some(format!("function `{callee}` is waiting for its accessory `{accessory}`"));
     }
     if state.functions.called(callee)?.version.release.is_due() && instances().next().is_none() {
         return Some(format!("function `{callee}` is waiting for its release command"));
