@@ -1,5 +1,6 @@
 //! Tests of whole plans in a simulated cluster.
 
+mod accessories;
 mod full;
 mod health;
 mod interpreters;

@@ -1,6 +1,7 @@
 //! Properties of the replicated state for random logs.
 #![expect(clippy::unwrap_used, reason = "a test fails if one of its assumptions is wrong")]
 
+mod accessories;
 mod billing;
 mod calls;
 mod connectors;
