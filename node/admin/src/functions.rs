@@ -1,5 +1,6 @@
 //! Functions: create, change, read, delete.
 
+mod accessories;
 pub(super) mod launchable;
 pub(super) mod spec;
 
@@ -85,6 +86,10 @@ async fn put_function(
     let deploying = async {
         app.disk.room_for_change()?;
         launchable::check_secret_env(&app, &name, &spec, &caller.account).await?;
+        for (_, accessory) in spec.accessories(&name).map_err(Rejection::Invalid)? {
+            launchable::check_secret_env(&app, &name, &accessory, &caller.account).await?;
+            app.packages.examine_before_deployment(&accessory.source, &caller.account).await;
+        }
         let looked_up = app.images.look_up(&name, &spec, &caller.account).await;
         app.packages.examine_before_deployment(&spec.source, &caller.account).await;
         let loss = super::unsaved::Loss::of(&app, &name).await;
@@ -240,7 +245,7 @@ async fn get_function(
 #[serde(deny_unknown_fields, default)]
 #[into_params(parameter_in = Query)]
 struct ListParams {
-    /// Only this app, its environments and previews, and the workers of each.
+    /// Only this app, its environments and previews, and the workers and accessories of each.
     app: Option<String>,
     /// `linearizable` confirms the read with a quorum; `local` returns this node's state, which may be stale.
     #[param(inline)]
@@ -286,7 +291,7 @@ struct DeleteParams {
     force: bool,
 }
 
-/// Deletes a function, and the workers that its versions declare.
+/// Deletes a function, and the workers and accessories that its versions declare. Their volumes are kept.
 ///
 /// For the function's owner, admins, and accounts with a `manage` grant that matches its name.
 #[utoipa::path(
@@ -391,6 +396,9 @@ pub(super) fn find(
 /// Why the leader does not launch an instance that the function needs: the reason of its last decision to hold, unless
 /// it has launched an instance since.
 pub(super) fn blocked(state: &ClusterState, caller: &Caller, name: &FunctionName) -> Option<String> {
+    if let Some(why) = accessories::blocked(state, caller, name) {
+        return Some(why);
+    }
     let changed_at = state.functions.get(name.as_str())?.current().created_at;
     let callee = name.clone().into();
     let mut decisions = state.instances.decisions().iter().rev().filter(|(_, d)| d.is_about(&callee));
@@ -427,7 +435,7 @@ fn function(
     let failing = health.consecutive_failures > 0;
     let current = function.current();
     let dead_jobs = state.calls.records.failing(name, current.number);
-    wire::Function {
+    let mut shown = wire::Function {
         name: name.to_string(),
         owner: function.owner.to_string(),
         version: current.number,
@@ -448,6 +456,7 @@ fn function(
             .or_else(|| super::release::failure(state, caller, name)),
         retry_at: (failing && !function.has_given_way()).then(|| time(health.retry_at())),
         blocked: None,
+        waits_for: None,
         fallback_version: state.serving_fallback(name),
         warning: (state.first_target_problem(name).into_iter())
             .chain(super::function_settings::public_warning(name, function))
@@ -460,7 +469,9 @@ fn function(
         may: super::protection::permitted(state, caller, name, &function.owner),
         environment: (state.functions.environment(name))
             .map(|found| wire::Environment { app: found.app.to_string(), name: found.name }),
-    }
+    };
+    accessories::show_wait(state, caller, name, &mut shown);
+    shown
 }
 
 /// A function that was deleted right after it was put. Made from what the request contained.

@@ -206,7 +206,7 @@ fn functions_by_package(
         let packages: BTreeSet<_> = function
             .versions()
             .iter()
-            .filter_map(|version| version.spec.source.package)
+            .flat_map(|version| version.spec.packages())
             .flat_map(|package| state.packages.with_dependencies(package))
             .collect();
         for package in packages {

@@ -33,6 +33,10 @@ pub struct Function {
     pub retry_at: Option<String>,
     /// Why a needed instance is not launched. Absent in lists of functions.
     pub blocked: Option<String>,
+    /// The accessory that must be ready before the current version starts, such as `shop-db`. If it fails, `health` and
+    /// `last_failure` say so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waits_for: Option<String>,
     /// The earlier version that serves invocations, because the current one cannot start or is not ready yet. Absent if no
     /// other version serves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -47,7 +51,8 @@ pub struct Function {
     /// Absent unless the function is an environment or a preview of an app.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub environment: Option<Environment>,
-    /// Whether only its owner, the owner's managers and admins may change it and read its data. A worker follows its app.
+    /// Whether only its owner, the owner's managers and admins may change it and read its data. Workers and accessories follow
+    /// their app.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub protected: bool,
     #[serde(default)]

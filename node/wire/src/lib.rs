@@ -9,6 +9,7 @@
 //!
 //! The reference of `function.toml` is generated from the doc comments.
 
+mod accessory;
 mod background;
 mod function;
 mod printed;
@@ -20,6 +21,7 @@ mod spec;
 mod volume;
 mod worker;
 
+pub use accessory::*;
 pub use background::*;
 pub use function::*;
 pub use printed::Printing;

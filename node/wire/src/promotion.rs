@@ -16,7 +16,8 @@ pub enum NotPromotable {
 }
 
 impl Version {
-    /// Gives `spec` the package, image and commit of this version, and leaves its settings.
+    /// Gives `spec` the package, image and commit of this version, and leaves its settings. So for the accessories of both that were
+    /// built from the project.
     ///
     /// # Errors
     /// If the result might not be code that has run.
@@ -35,6 +36,42 @@ impl Version {
         spec.package.clone_from(package);
         spec.image.clone_from(image);
         spec.commit.clone_from(commit);
+        for (key, accessory) in &mut spec.accessories {
+            let Some(tested) = self.spec.accessories.get(key) else { continue };
+            if accessory.package.is_some() && tested.package.is_some() {
+                accessory.package.clone_from(&tested.package);
+                accessory.image.clone_from(&tested.image);
+            } else if accessory.runs_code_of_app() && tested.runs_code_of_app() {
+                accessory.revision.clone_from(&tested.revision);
+            }
+        }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    fn spec(code: &str, settings: &str) -> Value {
+        let accessories = json!({
+            "built": {"image": "search", "package": code, "env": {"A": settings}},
+            "own": {"command": ["cache"], "revision": code},
+            "pulled": {"image": settings},
+        });
+        json!({"command": ["web"], "package": code, "accessories": accessories})
+    }
+
+    #[test]
+    fn accessories_that_were_built_from_the_project_are_promoted_with_it() {
+        let tested = json!({
+            "version": 1, "current": true, "created_at": "", "by": "a", "worked": true, "aliases": {},
+            "spec": spec("new", "staging"),
+        });
+        let mut production: FunctionSpec = from_value(spec("old", "production")).unwrap();
+        from_value::<Version>(tested).unwrap().promote_into(&mut production).unwrap();
+        assert_eq!(production, from_value::<FunctionSpec>(spec("new", "production")).unwrap());
     }
 }

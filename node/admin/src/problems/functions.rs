@@ -100,6 +100,8 @@ fn not_running(
     let is_recent = |at: Timestamp| now < at + LAUNCH_WITHIN;
     if current.spec.scaling.min == 0
         || is_recent(current.created_at)
+        // The accessory has the problem.
+        || current.release.is_waiting()
         || state.instances.of_function(name.as_str()).next().is_some()
     {
         return None;

@@ -35,7 +35,7 @@ fn of_packages(lost: &BTreeSet<PackageDigest>, state: &ClusterState) -> Option<C
     lost.first()?;
     let served = state.functions.iter().flat_map(|(_, function)| function.served_versions());
     let needed = served
-        .filter_map(|version| version.spec.source.package)
+        .flat_map(|version| version.spec.packages())
         .flat_map(|package| state.packages.with_dependencies(package))
         .find(|package| lost.contains(package));
     let is_snapshot = |digest: &PackageDigest| state.packages.get(*digest).is_some_and(|it| it.is_snapshot);

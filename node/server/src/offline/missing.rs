@@ -99,7 +99,7 @@ impl Missing {
             // A package is listed once for each function, under the newest version that uses it.
             let mut named = BTreeSet::new();
             let packages = function.versions().iter().rev().flat_map(|version| {
-                let own = version.spec.source.package.into_iter();
+                let own = version.spec.packages();
                 own.flat_map(|own| state.packages.with_dependencies(own)).map(move |digest| (version, digest))
             });
             for (version, digest) in packages {

@@ -1,6 +1,7 @@
 //! What each role may do, at a real node: every operation of the API has a row in [`TABLE`], and a new one without a row
 //! fails the test.
 
+mod accessories;
 mod protection;
 mod records;
 
