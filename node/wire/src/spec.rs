@@ -7,8 +7,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use crate::printed::{Printed, printed};
 use crate::scaling::ABSENT_MAX;
 use crate::{
-    Affinity, Background, Connector, Cors, EventFilter, Queue, Rate, Retry, ReuseConnections, Route, Scaling,
-    Schedule, VolumeSpec, Webhook, Worker,
+    Accessory, Affinity, Background, Connector, Cors, EventFilter, Queue, Rate, Retry, ReuseConnections,
+    Route, Scaling, Schedule, VolumeSpec, Webhook, Worker,
 };
 
 /// The pools of all callers keep their connections open, and each takes a slot.
@@ -235,6 +235,14 @@ pub struct FunctionSpec {
     /// version of `shop` that has been ready.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub workers: BTreeMap<String, Worker>,
+    /// An app may have at most 16 accessories. The cluster runs `accessories.db` of `shop` as the function `shop-db`, which the app
+    /// reaches as `db` and `db.internal`. A new version of `shop` and its `release` wait until each has been ready. Not for the
+    /// Docker engine.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub accessories: BTreeMap<String, Accessory>,
+    /// The app that has this function among its `accessories`. The cluster sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub accessory_of: Option<String>,
     /// The time between SIGTERM and SIGKILL when an instance is stopped, in milliseconds: 0 to 3,600,000. If absent, the node's
     /// `agent.stop_grace_ms`, and for a worker at least 30 seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -253,7 +261,8 @@ printed! {
         labels, serve_without_quorum, services, egress, placement, disk_mb, body_max_bytes, startup_probe,
         reuse_connections, affinity, anonymous_in_flight, anonymous_requests_per_second, sends_events_to,
         secret_env, release_timeout_ms, allowed_paths, stream_idle_ms, public_paths,
-        close_old_versions, worker_of, connector, cancel_on_disconnect, compress, units, volumes, workers, stop_grace_ms, commit;
+        close_old_versions, worker_of, connector, cancel_on_disconnect, compress, units, volumes, workers, stop_grace_ms, commit,
+        accessories, accessory_of;
     hidden: command, env, annotations, release
 }
 

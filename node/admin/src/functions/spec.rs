@@ -15,6 +15,8 @@ use muster_jobs::CronSchedule;
 use muster_wire as wire;
 use serde_json::Value;
 
+use super::accessories;
+
 pub(super) fn from_api(spec: wire::FunctionSpec) -> Result<Spec, InvalidSpec> {
     let mut spec = unchecked_from_api(spec)?;
     if spec.is_worker() {
@@ -49,7 +51,15 @@ fn app_from_api(spec: &wire::FunctionSpec) -> Result<functions::App, InvalidSpec
         let wire::Worker { command, count, memory_mb, stop_grace_ms } = worker;
         (key, functions::WorkerSpec { command, count, memory_mb, stop_grace: stop_grace_ms.map(Millis) })
     });
+    let accessories =
+        spec.accessories.iter().map(|(key, it)| Ok((key.clone(), accessories::from_api(key, it.clone())?)));
+    let accessory_of = spec.accessory_of.as_deref().map(str::parse).transpose();
     Ok(functions::App {
+        accessories: accessories.collect::<Result<_, InvalidSpec>>()?,
+        accessory_of: accessory_of.map_err(|error: InvalidId| InvalidSpec {
+            field: "accessory_of".into(),
+            problem: error.rule.into(),
+        })?,
         workers: workers.collect(),
         commit: spec.commit.clone(),
         stop_grace: spec.stop_grace_ms.map(Millis),
@@ -60,7 +70,7 @@ fn app_from_api(spec: &wire::FunctionSpec) -> Result<functions::App, InvalidSpec
     })
 }
 
-fn unchecked_from_api(spec: wire::FunctionSpec) -> Result<Spec, InvalidSpec> {
+pub(super) fn unchecked_from_api(spec: wire::FunctionSpec) -> Result<Spec, InvalidSpec> {
     let invalid = |field: &str, problem: &str| InvalidSpec { field: field.into(), problem: problem.into() };
     let app = Box::new(app_from_api(&spec)?);
     let traffic = Box::new(traffic_from_api(&spec)?);
@@ -181,7 +191,9 @@ fn volume_from_api((at, volume): (usize, wire::VolumeSpec)) -> Result<VolumeSpec
     Ok(VolumeSpec { name: name.parse().map_err(invalid)?, path, size_mb, failover, shared })
 }
 
-fn volume_to_api(VolumeSpec { name, path, size_mb, failover, shared }: VolumeSpec) -> wire::VolumeSpec {
+pub(super) fn volume_to_api(
+    VolumeSpec { name, path, size_mb, failover, shared }: VolumeSpec,
+) -> wire::VolumeSpec {
     let failover = match failover {
         Failover::Wait => wire::Failover::Wait,
         Failover::Snapshot => wire::Failover::Snapshot,
@@ -371,7 +383,18 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         stream_idle,
         public_paths,
     } = *traffic;
-    let functions::App { secret_env, release, release_timeout, purpose, workers, stop_grace, commit } = *app;
+    let functions::App {
+        secret_env,
+        release,
+        release_timeout,
+        purpose,
+        workers,
+        stop_grace,
+        commit,
+        accessories,
+        accessory_of,
+    } = *app;
+    let accessories = accessories.into_iter().map(|(key, accessory)| (key, accessories::to_api(accessory)));
     let workers = workers.into_iter().map(|(key, worker)| {
         let functions::WorkerSpec { command, count, memory_mb, stop_grace } = worker;
         (key, wire::Worker { command, count, memory_mb, stop_grace_ms: stop_grace.map(|grace| grace.0) })
@@ -402,6 +425,7 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         services: private(clearance, services.into_iter().collect()),
         egress: private(clearance, egress),
         workers: private(clearance, workers.collect()),
+        accessories: private(clearance, accessories.collect()),
         commit: private(clearance, commit),
         // For every account that may see it.
         stop_grace_ms: stop_grace.map(|grace| grace.0),
@@ -464,6 +488,7 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
             Affinity::Cookie(name) => wire::Affinity { header: None, cookie: Some(name) },
         }),
         worker_of,
+        accessory_of: accessory_of.map(|app| app.to_string()),
         connector,
         sends_events_to: events_to.map(|to| to.to_string()),
         anonymous_in_flight,
@@ -486,7 +511,7 @@ pub(crate) fn destination_to_api(to: Option<Destination>, clearance: Option<Clea
     private(clearance, to.map(|to| to.as_str().to_owned()))
 }
 
-fn scaling_to_api(policy: ScalingPolicy) -> wire::Scaling {
+pub(super) fn scaling_to_api(policy: ScalingPolicy) -> wire::Scaling {
     let ScalingPolicy { min, max, step, target_permille, window, keep_alive, sleep_after } = policy;
     wire::Scaling {
         min,

@@ -16,6 +16,7 @@ fn clearance() -> Option<Clearance> {
 fn without_a_clearance_a_spec_has_no_private_setting() {
     let parse = |json: &str| serde_json::from_str::<wire::FunctionSpec>(json).unwrap();
     let private = r#""env":{"A":"b"},"secret_env":{"B":"b"},"release":"b","release_timeout_ms":1,"annotations":{"a":"b"},
+        "accessories":{"db":{"image":"b","port":1}},
         "schedules":[{"name":"b","cron":"@daily"}],"services":["b"],"egress":["b"],"on_success":"b","on_failure":"b""#;
     for (given, shown) in [
         (r#""command":["a","b"],"memory_mb":7"#, r#"{"command":["a"],"memory_mb":7}"#),
@@ -39,6 +40,9 @@ fn a_converted_spec_converts_back() {
         r#"{"image":"a:b","allowed_paths":["/v1/","/health"]}"#,
         r#"{"image":"a:b","allowed_paths":[]}"#,
         r#"{"image":"a:b","stream_idle_ms":60000}"#,
+        r#"{"image":"a","accessories":{"db":{"command":["b"],"port":1,"revision":"c","secrets":["d"],"stop_grace_ms":2}}}"#,
+        r#"{"image":"a","accessories":{"my_db":{"image":"b","port":1,"aliases":["c"],"container":{"args":["d"]},
+            "env":{"E":"f"},"secret_env":{"G":"h"},"scaling":{"min":0},"volumes":[{"name":"i","path":"/j"}]}}}"#,
         r#"{"image":"a:b","webhook":{"scheme":"github","secret":"hook"}}"#,
         r#"{"image":"a:b","public_paths":["/up/"],"webhook":{"scheme":"slack","secret":"a","paths":["/b"]}}"#,
         r#"{"command":["sh","a.sh"],"protocol":"stdio"}"#,
@@ -93,6 +97,18 @@ fn errors_name_the_invalid_field() {
         (r"{}", "image"),
         (r#"{"image":"a","queue":{"max_wait_ms":0}}"#, "queue.max_wait_ms"),
         (r#"{"image":"a","worker_of":"b"}"#, "worker_of"),
+        (r#"{"image":"a","accessories":{"db":{"image":"b"}}}"#, "accessories.db.port"),
+        (r#"{"image":"a","accessories":{"db":{"port":1}}}"#, "accessories.db"),
+        (
+            r#"{"image":"a","accessories":{"db":{"image":"b","port":1,"package":"c"}}}"#,
+            "accessories.db.package",
+        ),
+        (r#"{"image":"a","accessories":{"db":{"image":"b","port":1,"aliases":["DB"]}}}"#, "accessories.db"),
+        (r#"{"image":"a","accessories":{"localhost":{"image":"b","port":1}}}"#, "accessories.localhost"),
+        (
+            r#"{"image":"a","accessories":{"db":{"image":"b","port":1}},"workers":{"db":["c"]}}"#,
+            "accessories.db",
+        ),
         (r#"{"image":"a","connector":{"from":"b"}}"#, "connector"),
         (r#"{"image":"a","secret_env":{"A":"pg://a"}}"#, "secret_env.A"),
         (r#"{"image":"a","secret_env":{"A":"a"},"env":{"A":""}}"#, "secret_env.A"),

@@ -35,6 +35,7 @@ const FUNCTION_TABLES: &str = r#"
     connector = { from = "" }
     volumes = [{ name = "", path = "" }]
     workers.NAME = { command = [] }
+    accessories.NAME = { volumes = [{ name = "", path = "" }] }
 "#;
 
 /// As [`FUNCTION_TABLES`].
