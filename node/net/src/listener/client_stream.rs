@@ -119,7 +119,8 @@ impl ClientStream {
     fn begin_write(&mut self, bytes: &[u8]) -> bool {
         let Some(watch) = &self.watch else { return true };
         let exchange = &watch.client().exchange;
-        if !exchange.is_within_response() && self.io.replace_refusal(bytes) {
+        let is_from_hyper = !exchange.is_within_response() && !self.entry.0.is_upgraded();
+        if is_from_hyper && self.io.replace_refusal(bytes) {
             return false;
         }
         exchange.set_within_response(true);
