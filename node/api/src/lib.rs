@@ -114,6 +114,8 @@ pub mod headers {
     pub const COLD_START: &str = "muster-cold-start";
     /// `true` if the request woke a sleeping instance. Absent otherwise.
     pub const WAKE: &str = "muster-wake";
+    /// The value of `Upgrade` that asks for a connection to a function with `protocol = "tcp"`.
+    pub const TCP_UPGRADE: &str = "muster-tcp";
     /// The caller's account. The function receives it instead of the caller's credentials.
     pub const ACCOUNT: &str = "muster-account";
     /// Makes a request with the rights of another account: a team of the caller, or any account for an admin.
