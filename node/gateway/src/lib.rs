@@ -72,6 +72,7 @@ pub use instance::reuse::Reuse;
 pub use instance::runs::Runs;
 pub use invocation::background::{AttemptResult, BackgroundAdmission};
 pub use invocation::background_request::{BackgroundRequest, MaySend, Waiter};
+pub use invocation::connect::ConnectError;
 pub use metrics::outcomes::{CallerId, OutcomeCounts, Outcomes};
 pub use metrics::recent::{CountedFunction, Recent, RecentCounts};
 pub use metrics::request_log::{RequestLog, RequestRecord};
@@ -79,6 +80,7 @@ pub use metrics::tally::{Durations, Ended, Frequencies, RequestStats};
 pub use metrics::traces::{Trace, Tracer};
 pub use metrics::unreported::UNITS_UNREPORTED;
 pub use metrics::{MetricWriter, Metrics};
+pub use proxy::tcp::TcpConnection;
 pub use queue::instances::{Instances, ReadyInstance};
 pub use refusals::{Refusals, Refused};
 

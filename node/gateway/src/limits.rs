@@ -107,6 +107,11 @@ impl Limits {
         self.ignores_removal = true;
     }
 
+    /// Cancelled by a removal that is not ignored.
+    pub(crate) fn removal(&self) -> CancellationToken {
+        if self.ignores_removal { CancellationToken::new() } else { self.removal.token.clone() }
+    }
+
     pub(crate) fn deadline(&self) -> Instant {
         self.deadline
     }

@@ -3,15 +3,17 @@
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
-use http::header::CONTENT_LENGTH;
+use http::header::{CONTENT_LENGTH, UPGRADE};
 use http::request::Parts;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, Method, Uri};
+use muster_api::headers::TCP_UPGRADE;
 use muster_api::{ErrorCode, OPENFAAS_NAMESPACE, ProblemSubject};
 use muster_core::access::{Denial, Invoker, Via};
 use muster_core::accounts::{Action, Role};
 use muster_core::functions::{Callee, Function, Protocol, Spec, Webhook};
 use muster_core::ids::{AccountName, AliasName, FunctionName, NAME_MAX};
+use muster_core::instance_key::named_instance;
 use muster_core::references::Owner;
 use muster_core::units::Timestamp;
 use muster_core::{ClusterState, Rejection};
@@ -134,7 +136,7 @@ pub(crate) fn admit(
         };
         state.check_package(&callee.function, called.version).map_err(removed)?;
     }
-    check_length(head, config, &called.version.spec)?;
+    check_head(head, config, &callee.function, &called.version.spec)?;
     if is_lambda_event(head, &called.version.spec)
         && let Some(caller) = caller
         && !state.allows(caller, Action::Invoke, &callee.function)
@@ -201,7 +203,17 @@ pub(super) fn target_of(head: &Parts) -> Result<Uri, InvocationError> {
     }))
 }
 
-pub(super) fn check_length(head: &Parts, config: &Config, spec: &Spec) -> Result<(), InvocationError> {
+/// Checks the protocol of a request, and the length of its body.
+pub(super) fn check_head(
+    head: &Parts,
+    config: &Config,
+    function: &FunctionName,
+    spec: &Spec,
+) -> Result<(), InvocationError> {
+    let is_tcp = spec.protocol == Protocol::Tcp;
+    if is_tcp != head.headers.get(UPGRADE).is_some_and(|protocol| protocol == TCP_UPGRADE) {
+        return Err(wrong_protocol(function, is_tcp));
+    }
     let body_max_bytes = config.body_limit(spec);
     let length = head.headers.get(CONTENT_LENGTH).and_then(|v| v.to_str().ok()).and_then(|v| v.parse().ok());
     if length.is_some_and(|length: u64| length > body_max_bytes) {
@@ -210,6 +222,18 @@ pub(super) fn check_length(head: &Parts, config: &Config, spec: &Spec) -> Result
         return Err(InvocationError::not_started(ErrorKind::BodyTooLarge, detail));
     }
     Ok(())
+}
+
+/// The error for a request to a TCP function, or for a connection to another.
+pub(crate) fn wrong_protocol(function: &FunctionName, is_tcp: bool) -> InvocationError {
+    let detail = if is_tcp {
+        format!(
+            "`{function}` is a TCP service and takes no HTTP requests: list it in `services`, or run `muster tunnel {function}`"
+        )
+    } else {
+        format!("`{function}` takes no TCP connections: it lacks `protocol = \"tcp\"`")
+    };
+    InvocationError::not_started(ErrorKind::Malformed, detail)
 }
 
 /// The function of a request that was refused although the caller may invoke the function.
@@ -298,6 +322,10 @@ fn check_calls(
     let instance = state.calling_instance(key);
     if let Some(instance) = instance.ok().filter(|instance| instance.calls.contains(function)) {
         return state.target_problem(instance.function, function).map(owner_changed).map_or(Ok(()), Err);
+    }
+    let instance = named_instance(key).and_then(|id| state.instances.get(id));
+    if instance.is_some_and(|instance| state.may_connect(instance, function)) {
+        return Ok(());
     }
     let detail =
         format!("the instance may not invoke `{function}`: name it in `calls` of the instance's function");

@@ -14,7 +14,7 @@ use muster_core::references::Owner;
 use muster_core::units::{Millis, Timestamp};
 use muster_net::shards::{Local, PerWorker};
 
-use super::admit::{AdmittedRequest, PermissionCheck, called, check_length, target_of};
+use super::admit::{AdmittedRequest, PermissionCheck, called, check_head, target_of};
 use super::credential::Credential;
 use crate::config::Config;
 use crate::deps::ControlPlane;
@@ -68,7 +68,7 @@ impl KeptDecisions {
         if *decision.called != *called || !is_same(kept_key, key) || !kept.checked.holds(control) {
             return None;
         }
-        check_length(head, config, &kept.spec).ok()?;
+        check_head(head, config, &kept.callee.function, &kept.spec).ok()?;
         Some(AdmittedRequest {
             credential: kept.credential.clone(),
             account: kept.account.clone(),

@@ -94,9 +94,12 @@ impl Connections {
     }
 
     pub(crate) async fn connect(&self) -> io::Result<Connection> {
+        self.connect_socket().await.map(Connection::new)
+    }
+
+    pub(crate) async fn connect_socket(&self) -> io::Result<InstanceSocket> {
         let connecting = timeout(self.connect_timeout, self.upstream.connect());
-        let stream = connecting.await.map_err(|_elapsed| io::Error::from(io::ErrorKind::TimedOut))??;
-        Ok(Connection::new(stream))
+        connecting.await.map_err(|_elapsed| io::Error::from(io::ErrorKind::TimedOut))?
     }
 
     pub(crate) fn close_idle(&self) {

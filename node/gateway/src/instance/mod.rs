@@ -51,6 +51,8 @@ pub(crate) struct Instance {
     pub(crate) h2c: Option<H2cClient>,
     /// Beside `connections`, if its protocol is `lines`.
     pub(crate) direct: Option<Direct>,
+    /// Whether it takes connections in place of requests.
+    pub(crate) is_tcp: bool,
     /// Whether the function ends its work when the connection is closed, as with `protocol = "stdio"`.
     pub(crate) cancels_on_disconnect: bool,
     /// `None` if the function declares none.

@@ -24,6 +24,7 @@ use crate::gateway::Gateway;
 use crate::headers;
 use crate::metrics::request_log::summary::Summary;
 use crate::proxy::response_body::ResponseBody;
+use crate::proxy::tcp::right::Right;
 use crate::proxy::timer::InvocationTimer;
 use crate::proxy::tunnel::Upgrade;
 
@@ -136,9 +137,13 @@ async fn invoke(
     let (mut invocation, signature) = stages::admit(gateway, id, head, address, client, timer).await?;
     let mut held =
         stages::limit_caller(&invocation, address).inspect_err(|_| timer.summary.is_over_limit = true)?;
-    invocation.request.upgrade = Upgrade::take(head, held.permit.clone());
-    if let Some(upgrade) = &mut invocation.request.upgrade {
+    if let Some(mut upgrade) = Upgrade::take(head, held.permit.clone()) {
         upgrade.check.clone_from(&held.visit);
+        if upgrade.is_tcp() {
+            let function = invocation.callee.function.clone();
+            upgrade.right = Some(Right::new(Arc::clone(gateway), function, invocation.permission()));
+        }
+        invocation.request.upgrade = Some(upgrade);
     }
     // nginx, for one, takes a 103 for the final response. Other HTTP versions get none.
     let may_misread_hints =

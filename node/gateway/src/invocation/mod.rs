@@ -3,11 +3,13 @@
 //! An [`Invocation`] comes from a client that waits (`entry`, with its `stages`), or from the node on behalf of an account
 //! (`background`). `attempts` then runs it and retries if that is safe, and `routing` finds a slot for each attempt,
 //! through `affinity` if the request belongs to a session. `overtime` decides whether a response may outlast its deadline.
+//! `connect` is the entry for the TCP connections of instances.
 
 mod affinity;
 mod attempts;
 pub(crate) mod background;
 pub(crate) mod background_request;
+pub(crate) mod connect;
 mod entry;
 mod overtime;
 mod payload;

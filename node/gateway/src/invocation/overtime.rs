@@ -17,7 +17,7 @@ impl Invocation<'_> {
     }
 
     /// It does not need the node's permission lease, so that an election cuts no stream.
-    fn permission(&self) -> Permission {
+    pub(super) fn permission(&self) -> Permission {
         let control = self.gateway.local_control.local().clone();
         let account = self.caller.account.clone();
         let recipient = self.caller.recipient.clone();

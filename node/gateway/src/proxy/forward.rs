@@ -11,7 +11,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TE, UPGRADE};
-use http::{HeaderValue, Request, Response, StatusCode, Version};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version};
 use muster_core::ids::AccountName;
 use muster_core::with_causes;
 use muster_http1::Upload;
@@ -39,13 +39,14 @@ use crate::proxy::metering::{AttemptMeter, Outcome};
 use crate::proxy::request_body::{RequestBody, StreamedBody};
 use crate::proxy::response_body::ResponseBody;
 use crate::proxy::sold::SoldRequest;
+use crate::proxy::tcp;
 use crate::proxy::tunnel::Upgrade;
 use crate::proxy::turn;
 use crate::queue::instances::Instances;
 use crate::queue::pool::SlotGuard;
 
 /// How long an instance gets no requests after it refused a connection.
-const AVOID_FOR: Duration = Duration::from_millis(100);
+pub(super) const AVOID_FOR: Duration = Duration::from_millis(100);
 
 /// Sends the request to the slot's instance. The slot is free when the function has finished.
 pub(crate) async fn forward(
@@ -104,6 +105,22 @@ pub(crate) async fn forward(
     let streamed = message.body.streamed().cloned();
     let upgrade = message.upgrade.take();
     let billing = attempt.billing;
+    let note_response = |headers: &mut HeaderMap| {
+        location.write_with(&instance.id_text, headers);
+        headers.insert(INVOCATION_ID, printable(attempt.invocation));
+        if has_woken {
+            headers.insert(WAKE, HeaderValue::from_static("true"));
+        }
+        if cold_start {
+            instances.metrics.cold_starts.fetch_add(1, Relaxed);
+        }
+    };
+    if instance.is_tcp || upgrade.as_ref().is_some_and(Upgrade::is_tcp) {
+        let opened = Box::pin(tcp::open::open(instances, slot, upgrade, billing, cold_start, limits)).await;
+        let mut response = opened.map_err(|error| error.at(location))?;
+        note_response(response.headers_mut());
+        return Ok(response);
+    }
     let caller = billing.caller().cloned();
     // An invocation whose result is kept has retries of its own, or must run only once. A copy that the adapter
     // returned would hide that the first may have started.
@@ -177,9 +194,6 @@ pub(crate) async fn forward(
         body.answer_began();
     }
 
-    if cold_start {
-        instances.metrics.cold_starts.fetch_add(1, Relaxed);
-    }
     let (mut head, mut incoming) = response.into_parts();
     if let Some(session) = attempt.affinity.and_then(|affinity| Session::of_response(affinity, &head.headers))
     {
@@ -198,11 +212,7 @@ pub(crate) async fn forward(
     }
     headers::buffering::mark_stream(&mut head.headers);
     headers::announce_grpc_trailers(&mut head.headers);
-    location.write_with(&instance.id_text, &mut head.headers);
-    head.headers.insert(INVOCATION_ID, printable(attempt.invocation));
-    if has_woken {
-        head.headers.insert(WAKE, HeaderValue::from_static("true"));
-    }
+    note_response(&mut head.headers);
     if is_upgrade
         && let Incoming::Instance(body) = &mut incoming
         && let Some((mut upgraded, upgrade)) = body.upgrade().zip(upgrade)

@@ -2,7 +2,7 @@
 //! function has finished, `metering` records the usage, and `response_body` streams the response to the client.
 //! `progress` limits the pauses of a response.
 //! `direct_call` takes the place of `instance_call` on a handler's direct connection. `tunnel` carries WebSocket and other protocols.
-//! `counted` and `sold` have what a function with units needs in addition.
+//! `counted` and `sold` have what a function with units needs in addition. `tcp` carries the connections of TCP functions.
 
 pub(crate) mod attempt;
 pub(crate) mod coalesce;
@@ -19,6 +19,7 @@ pub(crate) mod read_ahead;
 pub(crate) mod request_body;
 pub(crate) mod response_body;
 pub(crate) mod sold;
+pub(crate) mod tcp;
 pub(crate) mod timer;
 pub(crate) mod tunnel;
 mod turn;

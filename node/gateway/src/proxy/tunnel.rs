@@ -10,10 +10,12 @@ use http::header::{CONNECTION, CONTENT_LENGTH, HeaderMap, HeaderValue, TRANSFER_
 use http::request::Parts;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use muster_api::headers::TCP_UPGRADE;
 use muster_http1::Upgraded;
 use muster_net::http1::{Lease, Socket};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy_bidirectional};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::io::{InspectReader, InspectWriter};
 
@@ -24,6 +26,8 @@ use crate::limits::{Interruption, Limits};
 use crate::proxy::instance_call::InstanceCall;
 use crate::proxy::metering::Outcome;
 use crate::proxy::progress::Progress;
+use crate::proxy::tcp::TcpConnection;
+use crate::proxy::tcp::right::Right;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
@@ -31,19 +35,29 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(crate) struct Upgrade {
     pub(crate) protocol: HeaderValue,
-    /// The client's connection, after the answer.
-    client: OnUpgrade,
+    client: Client,
     /// Of an anonymous caller. Held until the tunnel ends.
     _permit: Option<Arc<Permit>>,
     /// Of a browser's visit. The tunnel ends once it fails.
     pub(crate) check: Option<VisitCheck>,
+    /// Of the caller of a TCP function, on the entry node.
+    pub(crate) right: Option<Arc<Right>>,
+}
+
+/// Who gets the connection after the response.
+#[derive(Clone)]
+pub(crate) enum Client {
+    Http(OnUpgrade),
+    /// An instance on this node that connects to a TCP function. It is an extension of the request.
+    Instance(mpsc::Sender<TcpConnection>),
 }
 
 impl Upgrade {
     /// `None` if the request asks for no other protocol, or its connection cannot change it. Also if it has a body: a
     /// server that leaves the body unread would take it for the next request.
     pub(crate) fn take(head: &mut Parts, permit: Option<Arc<Permit>>) -> Option<Upgrade> {
-        let client = head.extensions.remove::<OnUpgrade>()?;
+        let client =
+            head.extensions.remove::<OnUpgrade>().map(Client::Http).or_else(|| head.extensions.remove())?;
         let length = head.headers.get(CONTENT_LENGTH);
         if head.headers.contains_key(TRANSFER_ENCODING) || length.is_some_and(|length| length != "0") {
             return None;
@@ -52,7 +66,27 @@ impl Upgrade {
         let asks = connection
             .any(|value| value.split(',').any(|word| word.trim().eq_ignore_ascii_case(UPGRADE.as_str())));
         let protocol = head.headers.get(UPGRADE).filter(|protocol| asks && !has_requests(protocol))?.clone();
-        Some(Upgrade { protocol, client, _permit: permit, check: None })
+        Some(Upgrade { protocol, client, _permit: permit, check: None, right: None })
+    }
+
+    pub(crate) fn is_tcp(&self) -> bool {
+        self.protocol == TCP_UPGRADE
+    }
+
+    /// Gives the client a connection to a TCP function.
+    pub(crate) fn connect_tcp(self, mut connection: TcpConnection) {
+        connection.require(self.right);
+        match self.client {
+            // A caller that has left closes it.
+            Client::Instance(caller) => drop(caller.try_send(connection)),
+            Client::Http(upgrading) => {
+                tokio::spawn(async move {
+                    let Ok(client) = upgrading.await else { return };
+                    let ended = connection.carry(TokioIo::new(client)).await;
+                    tracing::debug!(?ended, "a connection to a TCP function ended");
+                });
+            }
+        }
     }
 
     /// Whether the client has asked for this protocol.
@@ -101,6 +135,10 @@ impl Upgrade {
         limits: Limits,
         progress: Option<Box<Progress>>,
     ) {
+        if self.is_tcp() {
+            self.connect_tcp(TcpConnection::new(node.io, node.read, limits.removal()));
+            return;
+        }
         tokio::spawn(async move {
             let ended = self.copy_within(&node.read, node.io, limits, progress).await;
             tracing::debug!(?ended, "a tunnel to another node ended");
@@ -134,7 +172,8 @@ impl Upgrade {
     }
 
     async fn copy(self, first: &[u8], server: impl AsyncRead + AsyncWrite) -> io::Result<()> {
-        let mut client = TokioIo::new(self.client.await.map_err(io::Error::other)?);
+        let Client::Http(upgrading) = self.client else { return Err(io::ErrorKind::Unsupported.into()) };
+        let mut client = TokioIo::new(upgrading.await.map_err(io::Error::other)?);
         client.write_all(first).await?;
         client.flush().await?;
         let mut server = std::pin::pin!(server);

@@ -145,6 +145,7 @@ impl Instances {
             connections: Connections::new(upstream.clone(), reuse, &self.config),
             h2c: (ready.protocol == Protocol::H2c)
                 .then(|| H2cClient::new(upstream, ready.concurrency, &self.config)),
+            is_tcp: ready.protocol == Protocol::Tcp,
             cancels_on_disconnect: is_stdio || ready.traffic.cancel_on_disconnect,
             units: (!units.is_empty()).then(|| {
                 Arc::new(Units::new(units, is_stdio, ready.instance, ready.memory_mb, self.complain.clone()))

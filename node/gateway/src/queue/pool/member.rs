@@ -31,6 +31,8 @@ pub(super) struct Member<'a> {
 #[derive(Default)]
 pub(super) struct Counts {
     pub(super) in_flight: u32,
+    /// The slots of idle TCP connections, which are not in `in_flight`.
+    pub(super) idle_connections: u32,
     pub(super) gauge: Gauge,
     pub(super) failures: Failures,
     pub(super) draining: bool,
@@ -59,7 +61,11 @@ impl Instance {
         counts.queue = Queue::default();
     }
 
-    /// The number of slots that are taken. Zero once it is removed.
+    pub(crate) fn is_draining(&self) -> bool {
+        self.slots.0.lock().draining
+    }
+
+    /// The number of slots that are taken, except by idle connections. Zero once it is removed.
     pub(crate) fn in_flight(&self) -> u32 {
         let counts = self.slots.0.lock();
         if counts.is_removed { 0 } else { counts.in_flight }
@@ -83,13 +89,17 @@ impl<'a> Member<'a> {
         if !self.has_free_slot(now) {
             return None;
         }
+        self.begin_work(now);
+        Some((Arc::clone(self.instance), now))
+    }
+
+    pub(super) fn begin_work(&mut self, now: Instant) {
         self.count(now);
         let Counts { in_flight, taken_at, awaited_since, .. } = &mut **self;
         *in_flight += 1;
         for times in [taken_at, awaited_since] {
             times.insert(times.partition_point(|at| *at <= now), now);
         }
-        Some((Arc::clone(self.instance), now))
     }
 
     /// Like [`take`](Self::take), for a request that must not be sent ahead.
@@ -105,9 +115,13 @@ impl<'a> Member<'a> {
     pub(super) fn has_free_slot(&self, now: Instant) -> bool {
         !self.draining
             && !self.instance.health.is_loading()
-            && (self.running() < self.instance.concurrency || self.takes_one_ahead(now))
+            && (!self.is_full() || self.takes_one_ahead(now))
             && self.avoided_until.is_none_or(|until| until <= now)
             && (self.in_flight > 0 || self.instance.may_wake())
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.in_flight + self.idle_connections >= self.instance.concurrency
     }
 
     fn takes_one_ahead(&self, now: Instant) -> bool {

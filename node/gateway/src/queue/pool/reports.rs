@@ -78,9 +78,11 @@ impl Pool {
             let has_inner_queue = pending > 1 && health.is_blocked()
                 || balance.crowding.has_queue(pending, member.gauge.read(moment));
             let is_avoided = member.health(moment.us).0 != Tier::Awake;
+            // Idle connections are load only if they keep others waiting. The leader launches nothing while it knows of free slots.
+            let is_in_the_way = member.is_full() && !state.queue.is_empty();
             InstanceLoad {
                 instance: member.instance.id,
-                in_flight: member.running(),
+                in_flight: if is_in_the_way { member.instance.concurrency } else { member.running() },
                 busy_ms: whole_ms(member.busy),
                 ready_ms: whole_ms(now.duration_since(member.instance.ready_at)),
                 completed: member.completed,

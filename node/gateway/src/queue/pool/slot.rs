@@ -18,12 +18,13 @@ pub(crate) struct SlotGuard {
     pub(super) taken_at: Instant,
     served: bool,
     is_abandoned: bool,
+    is_idle: bool,
 }
 
 impl SlotGuard {
     pub(super) fn new(pool: Local<Pool>, (instance, taken_at): Taken) -> Self {
         pool.metrics.in_flight.add(1);
-        SlotGuard { pool, instance, taken_at, served: false, is_abandoned: false }
+        SlotGuard { pool, instance, taken_at, served: false, is_abandoned: false, is_idle: false }
     }
 
     /// Counts a served request when the slot is freed.
@@ -35,6 +36,30 @@ impl SlotGuard {
     pub(crate) fn abandon(&mut self) {
         Member::lock(&self.instance).forget_caller(self.taken_at);
         self.is_abandoned = true;
+    }
+
+    /// Keeps the slot for a connection without counting it as a request, so that the instance may sleep.
+    pub(crate) fn set_idle(&mut self) {
+        if !self.is_idle {
+            self.release(true);
+            self.is_idle = true;
+        }
+    }
+
+    /// Ends an idle time, after which the instance must be resumed. Returns false if it has begun to drain meanwhile.
+    pub(crate) fn set_active(&mut self) -> bool {
+        if self.is_idle {
+            let mut member = Member::lock(&self.instance);
+            if member.draining {
+                return false;
+            }
+            self.taken_at = Instant::now();
+            self.is_idle = false;
+            self.pool.metrics.in_flight.add(1);
+            member.idle_connections -= 1;
+            member.begin_work(self.taken_at);
+        }
+        true
     }
 
     /// Sends no requests to the instance for a moment, because it could not be reached.
@@ -53,20 +78,24 @@ impl SlotGuard {
             }
         });
     }
-}
 
-impl Drop for SlotGuard {
-    fn drop(&mut self) {
-        self.pool.metrics.in_flight.subtract(1);
+    /// `is_kept`: an idle connection keeps the slot.
+    fn release(&self, is_kept: bool) {
         let mut member = Member::lock(&self.instance);
-        member.count(Instant::now());
-        member.in_flight -= 1;
-        member.is_promised = false;
-        let index = member.taken_at.partition_point(|at| *at < self.taken_at);
-        member.taken_at.remove(index);
-        member.completed += u64::from(self.served);
-        if !self.is_abandoned {
-            member.forget_caller(self.taken_at);
+        member.idle_connections += u32::from(is_kept);
+        if self.is_idle {
+            member.idle_connections -= 1;
+        } else {
+            self.pool.metrics.in_flight.subtract(1);
+            member.count(Instant::now());
+            member.in_flight -= 1;
+            member.is_promised = false;
+            let index = member.taken_at.partition_point(|at| *at < self.taken_at);
+            member.taken_at.remove(index);
+            member.completed += u64::from(self.served);
+            if !self.is_abandoned {
+                member.forget_caller(self.taken_at);
+            }
         }
         let is_idle = member.in_flight == 0 || member.is_removed;
         drop(member);
@@ -76,6 +105,12 @@ impl Drop for SlotGuard {
         if is_idle {
             self.instance.idle.notify_waiters();
         }
+    }
+}
+
+impl Drop for SlotGuard {
+    fn drop(&mut self) {
+        self.release(false);
     }
 }
 
