@@ -29,6 +29,7 @@ mod request_log;
 mod reuse;
 mod scaling;
 mod streams;
+mod tcp;
 mod units;
 mod unread_data;
 mod usage;

@@ -18,7 +18,7 @@ const AFTER: Duration = Duration::from_millis(20);
 
 /// Records which instances are paused.
 #[derive(Default)]
-struct TestPauser {
+pub(crate) struct TestPauser {
     paused: Mutex<BTreeSet<InstanceId>>,
     pauses: AtomicU64,
     /// Pauses instances, but returns an error.
@@ -70,7 +70,7 @@ impl TestPauser {
         pauser
     }
 
-    fn has_paused(&self, id: InstanceId) -> bool {
+    pub(crate) fn has_paused(&self, id: InstanceId) -> bool {
         self.paused.lock().unwrap().contains(&id)
     }
 }
@@ -164,13 +164,13 @@ async fn an_instance_paused_before_a_node_restart_is_resumed_by_the_first_reques
 }
 
 /// Lets the first node's instances sleep, but does not pause them when they are idle.
-fn sleep_only(cluster: &Cluster) -> Arc<TestPauser> {
+pub(crate) fn sleep_only(cluster: &Cluster) -> Arc<TestPauser> {
     let pauser = Arc::new(TestPauser::default());
     cluster.nodes[0].gateway.instances().set_pauser(Arc::clone(&pauser) as Arc<dyn InstancePauser>);
     pauser
 }
 
-async fn put_to_sleep(cluster: &Cluster, id: InstanceId, if_completed: Option<u64>) -> bool {
+pub(crate) async fn put_to_sleep(cluster: &Cluster, id: InstanceId, if_completed: Option<u64>) -> bool {
     let instances = cluster.nodes[0].gateway.instances();
     instances.prepare_sleep(id);
     instances.put_to_sleep(id, if_completed).await
