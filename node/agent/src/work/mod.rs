@@ -50,6 +50,8 @@ pub(crate) struct Baseline {
     pub ready_at: Instant,
     /// The server is the adapter, which starts handlers as it needs them.
     pub is_adapted: bool,
+    /// The server takes TCP connections. The gateway sees whether a client waits for it, and it may keep a process for each.
+    pub is_tcp: bool,
     /// Whether any recent use of a connection may have begun a transaction.
     pub is_cautious: bool,
     /// Signs that have outlasted their limit.
@@ -120,6 +122,9 @@ impl Watch {
     fn waits(&self, activity: &Activity) -> Vec<Sign> {
         let mut signs: Vec<_> =
             activity.has_open_transaction.then_some(Sign::Transaction).into_iter().collect();
+        if self.baseline.is_tcp {
+            return signs;
+        }
         for (id, thread) in activity.threads.iter().filter(|(_, it)| it.started_at > self.baseline.ready_at) {
             let is_worker = |parent| {
                 activity.servers.contains(id)

@@ -56,6 +56,7 @@ pub(crate) async fn wait(
     let baseline = Baseline {
         ready_at: now.checked_sub(Duration::from_millis(load.ready_ms) + margin).unwrap_or(now),
         is_adapted: spec.is_some_and(|spec| spec.adapted().is_some()),
+        is_tcp: spec.is_some_and(Spec::is_tcp),
         is_cautious: sleep_after == Some(KeepAlive::Adaptive),
         habits: context.sleepers.table.lock().work.entry(id).or_default().habits.clone(),
     };

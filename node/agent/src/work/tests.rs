@@ -38,7 +38,7 @@ impl Scene {
 type Script = fn(&mut Scene);
 
 /// After how many seconds the instance is idle, for two times without requests. 1000: never.
-fn idle_after(is_cautious: bool, script: Script) -> [u32; 2] {
+fn idle_after(edit: fn(&mut Baseline), script: Script) -> [u32; 2] {
     let ready_at = Instant::now();
     let read = |second| {
         let mut scene =
@@ -46,7 +46,9 @@ fn idle_after(is_cautious: bool, script: Script) -> [u32; 2] {
         script(&mut scene);
         scene.activity
     };
-    let mut baseline = Baseline { ready_at, is_adapted: false, is_cautious, habits: BTreeSet::new() };
+    let mut baseline =
+        Baseline { ready_at, is_adapted: false, is_tcp: false, is_cautious: false, habits: BTreeSet::new() };
+    edit(&mut baseline);
     [(); 2].map(|()| {
         let mut watch = Watch::new(baseline.clone(), ready_at, read(0));
         let idle = (1..1000).find(|&second| {
@@ -81,12 +83,18 @@ fn work_is_told_from_the_habits_of_an_idle_server() {
         ("a transaction", |s| s.activity.has_open_transaction = true, [900, 900]),
     ];
     for (name, script, expected) in rows {
-        assert_eq!(idle_after(false, script), expected, "{name}");
+        assert_eq!(idle_after(|_| {}, script), expected, "{name}");
     }
 }
 
 #[test]
 fn adaptive_sleep_allows_for_a_transaction_that_it_cannot_see() {
-    assert_eq!(idle_after(true, |s| s.connection(0, 10_000, 10_000)), [20, 20]);
-    assert_eq!(idle_after(true, |s| s.connection(s.second * 36, 0, 0)), [30, 30]);
+    assert_eq!(idle_after(|it| it.is_cautious = true, |s| s.connection(0, 10_000, 10_000)), [20, 20]);
+    assert_eq!(idle_after(|it| it.is_cautious = true, |s| s.connection(s.second * 36, 0, 0)), [30, 30]);
+}
+
+#[test]
+fn the_processes_of_a_tcp_server_are_work_only_while_they_compute() {
+    assert_eq!(idle_after(|it| it.is_tcp = true, |s| _ = s.thread(Some(1), Waiting)), [1, 1]);
+    assert_eq!(idle_after(|it| it.is_tcp = true, |s| _ = s.thread(Some(1), Active)), [1000, 1000]);
 }
