@@ -19,6 +19,7 @@ mod restore;
 mod reuse;
 mod sleep;
 mod teams;
+mod tunnel;
 mod up;
 mod visits;
 mod volumes;

@@ -166,6 +166,20 @@ impl ResponseBody {
         Ok(ended)
     }
 
+    /// The connection after a response 101.
+    pub(crate) async fn upgrade(self) -> Result<reqwest::Upgraded, Error> {
+        let status = self.rest.as_ref().map(reqwest::Response::status).unwrap_or_default();
+        match self.rest {
+            Some(response) if status == http::StatusCode::SWITCHING_PROTOCOLS => {
+                response.upgrade().await.map_err(|error| Error::after_sending(&self.node, error))
+            }
+            _ => {
+                let what = "the node, or a proxy in front of it, does not pass TCP connections on".to_owned();
+                Err(Error::Malformed { node: self.node, status, what, source: None })
+            }
+        }
+    }
+
     /// What [`fill`](Self::fill) has read.
     pub(crate) fn peek(&self) -> &Bytes {
         &self.prefix

@@ -1,7 +1,8 @@
 //! The requests about functions with the types of `muster-wire`, for the CLI. Not covered by the compatibility promise.
 
-use http::header::HOST;
+use http::header::{CONNECTION, HOST, UPGRADE};
 use http::{HeaderValue, Method, StatusCode};
+use muster_api::headers::TCP_UPGRADE;
 use muster_api::{ChangeOwner, Rollback};
 use muster_wire::{EditFunction, Function, FunctionSettings, FunctionSpec, Version};
 
@@ -77,6 +78,14 @@ impl Wire<'_> {
     pub async fn start_function(self, name: &str) -> Result<Function, Error> {
         let path = route(&["v1", "functions", name, "start"], &[])?;
         self.0.call(Method::POST, path, Body::empty(), RetryRule::Harmless).await?.json()
+    }
+
+    /// Opens a connection to a function with `protocol = "tcp"`.
+    pub async fn connect(self, name: &str) -> Result<reqwest::Upgraded, Error> {
+        let request = Request::get()
+            .header(CONNECTION, HeaderValue::from_static("upgrade"))
+            .header(UPGRADE, HeaderValue::from_static(TCP_UPGRADE));
+        self.0.invoke(name, request).await?.body.upgrade().await
     }
 
     /// Requests a page of an app through the client's node, so that the app's host name need not resolve here.

@@ -33,6 +33,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
         ],
     ),
     ("exec", &["muster exec shop -- python manage.py migrate", "muster exec shop:3 -- ls -l"]),
+    ("tunnel", &["muster tunnel shop-db 5432", "muster tunnel cache"]),
     ("instances", &["muster instances hello", "muster instances --all"]),
     ("logs", &["muster logs hello --tail 20 -f", "muster logs hello --since 10m"]),
     ("requests", &["muster requests hello --failed", "muster requests hello --slow --limit 10"]),

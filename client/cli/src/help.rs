@@ -23,7 +23,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         ],
     ),
     ("Configure", &["secret", "service", "volume", "connect", "retarget", "domains", "packages"]),
-    ("Invoke", &["invoke", "exec", "calls", "result", "redrive", "cancel", "schedule", "bench"]),
+    ("Invoke", &["invoke", "exec", "tunnel", "calls", "result", "redrive", "cancel", "schedule", "bench"]),
     ("Observe", &["status", "top", "requests", "logs", "instances", "decisions", "notify"]),
     (
         "Manage access",

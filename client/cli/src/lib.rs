@@ -79,6 +79,7 @@ mod status;
 mod terminal;
 mod ticket;
 mod top;
+mod tunnel;
 mod unknown;
 mod up;
 mod usage;
@@ -124,6 +125,7 @@ enum Command {
     Alias(alias::Arguments),
     Invoke(invoke::Arguments),
     Exec(exec::Arguments),
+    Tunnel(tunnel::Arguments),
     Calls(calls::ListArguments),
     Result(calls::ResultArguments),
     Redrive(calls::RedriveArguments),
@@ -270,6 +272,7 @@ async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Alias(arguments) => alias::run(context, arguments).await,
         Command::Invoke(arguments) => invoke::run(context, arguments).await,
         Command::Exec(arguments) => exec::run(context, arguments).await,
+        Command::Tunnel(arguments) => tunnel::run(context, arguments).await,
         Command::Calls(arguments) => calls::list(context, arguments).await,
         Command::Result(arguments) => calls::result(context, arguments).await,
         Command::Redrive(arguments) => calls::redrive(context, arguments).await,
