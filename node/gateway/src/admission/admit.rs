@@ -10,13 +10,13 @@ use http::{HeaderMap, HeaderName, Method, Uri};
 use muster_api::headers::TCP_UPGRADE;
 use muster_api::{ErrorCode, OPENFAAS_NAMESPACE, ProblemSubject};
 use muster_core::access::{Denial, Invoker, Via};
-use muster_core::accounts::{Action, Role};
+use muster_core::accounts::{Action, NO_KEY, Role};
 use muster_core::functions::{Callee, Function, Protocol, Spec, Webhook};
 use muster_core::ids::{AccountName, AliasName, FunctionName, NAME_MAX};
 use muster_core::instance_key::named_instance;
 use muster_core::references::Owner;
 use muster_core::units::Timestamp;
-use muster_core::{ClusterState, Rejection};
+use muster_core::{Caller, ClusterState, Rejection};
 use muster_net::shards::Local;
 
 use crate::admission::aliases::{AliasCalls, Sender};
@@ -113,6 +113,7 @@ pub(crate) fn admit(
     };
     check(version).map_err(refused)?;
     check_calls(state, instance_key, &function)?;
+    check_protection(state, now, credential, &function)?;
     let target = target_of(head)?;
     let Some(called) = known.called(version) else {
         return Err(no_version(&function, qualifier.unwrap_or_default()));
@@ -262,6 +263,7 @@ pub(crate) fn still_admitted(
 ) -> Result<(), InvocationError> {
     let caller = credential.map(|credential| credential.account(state, now)).transpose()?;
     permitted_via(state, invoker(caller, is_signed), function, via, Some(path))?;
+    check_protection(state, now, credential, function)?;
     check_calls(state, credential.and_then(Credential::instance_key), function)
 }
 
@@ -330,6 +332,27 @@ fn check_calls(
     let detail =
         format!("the instance may not invoke `{function}`: name it in `calls` of the instance's function");
     Err(InvocationError::not_started(ErrorKind::Forbidden, detail).with_code(ErrorCode::NotDeclared))
+}
+
+/// Refuses a person's connection to an accessory of a protected app, because it opens the app's data.
+fn check_protection(
+    state: &ClusterState,
+    now: Timestamp,
+    credential: Option<&Credential<'_>>,
+    function: &FunctionName,
+) -> Result<(), InvocationError> {
+    let Some(credential) = credential else { return Ok(()) };
+    if credential.instance_key().is_some() || !state.functions.is_accessory(function) {
+        return Ok(());
+    }
+    let account = credential.account(state, now)?;
+    let caller = match credential.acting(state, now) {
+        Some((person, _)) => person,
+        None => Caller { account: account.clone(), key: credential.key_id().unwrap_or(NO_KEY) },
+    };
+    let checked =
+        state.actor(&caller, Some(account)).and_then(|actor| state.check_protection_of(&actor, function));
+    checked.map_err(|refusal| InvocationError::not_started(ErrorKind::Forbidden, refusal.to_string()))
 }
 
 /// Refuses a request that was admitted when the function's name belonged to another account.

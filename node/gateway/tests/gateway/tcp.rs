@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use muster_core::authority::AuthoritySeed;
-use muster_core::functions::{Protocol, Spec};
+use muster_core::functions::{AccessorySpec, Program, Protocol, Spec};
 use muster_core::ids::InstanceId;
 use muster_core::services::TCP_SINCE;
 use muster_core::units::Millis;
@@ -268,4 +268,40 @@ async fn an_instance_connects_to_the_services_that_it_lists_while_it_lives() {
     let node = &cluster.nodes[1];
     let refused = node.gateway.connect(cluster.place(node.id, "other"), &db).await.unwrap_err();
     assert!(refused.to_string().contains("may not invoke `db`"), "{refused}");
+}
+
+#[tokio::test]
+async fn protection_closes_an_accessory_to_all_but_its_managers() {
+    let Scene { cluster, gate, .. } = Scene::start(|_| {}).await;
+    let defaults = Spec::new(Program::Command(Vec::new()).into());
+    let accessory = AccessorySpec {
+        image: None,
+        command: Some(vec!["serve".into()]),
+        package: None,
+        revision: None,
+        container: *defaults.container,
+        port: 5432,
+        aliases: Vec::new(),
+        readiness_path: None,
+        env: defaults.env,
+        secret_env: defaults.app.secret_env,
+        secrets: defaults.secrets,
+        memory_mb: defaults.memory_mb,
+        cpu_millis: defaults.cpu_millis,
+        scaling: defaults.scaling,
+        volumes: Vec::new(),
+        startup_timeout: defaults.startup_timeout,
+        stop_grace: None,
+    };
+    cluster.deploy("shop", |spec| spec.app.accessories = [("data".to_owned(), accessory)].into());
+    cluster.run(0, "shop-data", serve(gate).await);
+    cluster.account("bob", &["shop-data"]);
+    let connect = |account| call(upgrade(account, &cluster.url(1, "shop-data")));
+    let mut stream = greeted(connect("bob").await).await;
+    let owner = "root".parse().unwrap();
+    cluster.apply(vec![Command::Protect { owner, name: function("shop"), is_on: true }]);
+    assert_eq!(rest(&mut stream).await, b"");
+    let (head, problem) = problem(connect("bob").await).await;
+    assert!(head.status == 403 && problem.detail.contains("is protected"), "{problem:?}");
+    greeted(connect("root").await).await;
 }
