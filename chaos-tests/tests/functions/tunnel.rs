@@ -37,7 +37,8 @@ async fn connections_through_each_node_outlast_sleep_and_end_with_their_grant() 
     let cluster = &desk.cluster;
     let [db, account] = cluster.names(["db", "alice"]);
     desk.write(db, &[("function.toml", SETTINGS), ("server.py", SERVER)]);
-    desk.shell(&format!("muster up {db}"));
+    let (next, _) = desk.shell(&format!("muster up {db}"));
+    assert!(next.contains(&format!("tunnel {db}")), "{next}");
     let key = cluster.key_for(account).await.unwrap();
     let tunnel = |n| {
         let mut command = Command::from(shell(desk.dir.path(), &format!("exec muster tunnel {db}")));

@@ -26,6 +26,10 @@ pub(super) async fn announce(client: &Client, deployed: &DeployedFunction) {
     if spec.is_worker() {
         return;
     }
+    if spec.is_tcp() {
+        note("it takes TCP connections from the functions that list it in `services`, and from tunnels");
+        return;
+    }
     if let Some(rest) = app_url.as_ref().and_then(|url| url.strip_prefix("https://"))
         && let Some(why) = missing_certificate(client, rest.split([':', '/']).next().unwrap_or(rest)).await
     {
@@ -65,6 +69,9 @@ pub(super) fn how_to_call(context: &Context, deployed: &DeployedFunction) -> Str
     let DeployedFunction { name, url, app_url, spec, .. } = deployed;
     if spec.is_worker() {
         return context.access.muster(&format!("logs {name}"));
+    }
+    if spec.is_tcp() {
+        return context.access.muster(&format!("tunnel {name}"));
     }
     let ca = context
         .options
