@@ -1,7 +1,7 @@
 //! Applies a [`Restore`]. It is made on a copy of the state, which replaces the state only if nothing was refused.
 
 use super::{ClusterState, CommandResult, Reply};
-use crate::functions::{Deployment, PutOutcome, Restore, RestoredVolume};
+use crate::functions::{Deployment, Restore, RestoredVolume};
 use crate::rejection::{Rejection, ResourceKind};
 use crate::volumes::{self, Origin, VOLUMES_MAX, Volume};
 
@@ -9,16 +9,16 @@ impl ClusterState {
     pub(super) fn restore_app(&mut self, restore: &Restore) -> CommandResult {
         let Restore { name, owner, change, .. } = restore;
         self.accounts.get(owner.as_str()).ok_or_else(|| Rejection::missing(ResourceKind::Account, owner))?;
+        if let Some(reply) = self.reply_to_repetition(name, *change) {
+            return Ok(reply);
+        }
         let before = self.functions.get(name.as_str()).cloned();
-        if let Some(present) = &before {
-            if let Some(repeated) = present.versions().iter().find(|version| version.change == *change) {
-                return Ok(Reply::Put { version: repeated.number, outcome: PutOutcome::Unchanged });
-            }
-            if present.owner != *owner || self.functions.app_of(name).is_some() {
-                return Err(Rejection::Conflict(format!(
-                    "`{name}` exists, and is not an app of `{owner}`: choose another name with `--name`"
-                )));
-            }
+        if before.as_ref().is_some_and(|present| present.owner != *owner)
+            || self.functions.app_of(name).is_some()
+        {
+            return Err(Rejection::Conflict(format!(
+                "`{name}` exists, and is not an app of `{owner}`: choose another name with `--name`"
+            )));
         }
         let mut restored = self.clone();
         let reply = restored.put_restored_version(restore)?;

@@ -1,5 +1,6 @@
 //! Applies the commands of [`volumes`](crate::volumes).
 
+mod seeds;
 mod succession;
 
 use std::sync::Arc;
