@@ -24,6 +24,7 @@ mod reuse_evidence;
 mod rollback;
 mod routes;
 mod scaling;
+mod seeded;
 mod settings;
 mod spec;
 mod take_routes;
@@ -61,6 +62,7 @@ pub use reuse_evidence::ReuseEvidence;
 pub use rollback::ROUTES_KEPT_SINCE;
 pub use routes::*;
 pub use scaling::*;
+pub use seeded::{SEEDS_SINCE, Seed, Seeded};
 pub use settings::{PUBLISHED_MAX, Qualifier, Settings};
 pub use spec::*;
 pub use traffic::*;
@@ -179,6 +181,7 @@ pub enum Command {
     },
     Transfer(Transfer),
     Restore(Box<Restore>),
+    Seeded(Box<Seeded>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -95,6 +95,7 @@ impl ClusterState {
             }
             Command::Transfer(transfer) => self.transfer(transfer),
             Command::Restore(restore) => self.restore_app(restore),
+            Command::Seeded(seeded) => self.put_seeded(seeded),
             Command::Pin { name, change, image } => {
                 self.functions.pin(name, *change, *image)?;
                 Ok(Reply::Done)
@@ -178,7 +179,12 @@ impl ClusterState {
     }
 
     /// Refuses a change that was made for another version than the current one, unless it is a repetition.
-    fn check_version(&self, name: &FunctionName, expected: u64, change: ChangeId) -> Result<(), Rejection> {
+    pub(super) fn check_version(
+        &self,
+        name: &FunctionName,
+        expected: u64,
+        change: ChangeId,
+    ) -> Result<(), Rejection> {
         let versions = self.functions.get(name.as_str()).map_or(&[][..], |function| function.versions());
         match versions.last().map_or(0, |current| current.number) {
             found if found == expected || versions.iter().any(|version| version.change == change) => Ok(()),

@@ -226,6 +226,12 @@ impl ClusterState {
         };
         match command {
             functions::Command::Put { name, spec, .. } => check(name, spec),
+            functions::Command::Seeded(seeded) => {
+                for source in seeded.seeds.iter().filter_map(|seed| self.volumes.get(seed.from)) {
+                    self.check_protection_of_volume(actor, source)?;
+                }
+                check(&seeded.name, &seeded.spec)
+            }
             functions::Command::Edit { name, edit, .. } => match &edit.spec {
                 Some(SpecEdit::Deploy { spec, .. } | SpecEdit::Amend { spec }) => check(name, spec),
                 None => Ok(()),

@@ -22,6 +22,7 @@ mod releases;
 mod rollbacks;
 mod rollup;
 mod scheduled;
+mod seeds;
 mod services;
 mod statements;
 mod teams;

@@ -48,6 +48,18 @@ pub(super) fn function(command: &functions::Command) -> Facts<'_> {
                 Change::new("function.restore", name, format_args!("for `{owner}`, from {origin}"))
             })
         }
+        C::Seeded(seeded) => {
+            let functions::Seeded { name, spec, owner, seeds, .. } = &**seeded;
+            let permission = when(move |state, caller| {
+                let mut sources = seeds.iter().filter_map(|seed| state.volumes.get(seed.from));
+                caller.account == *owner
+                    && state.may_put(owner, name)
+                    && sources.all(|source| state.may_manage_volume(owner, source))
+            });
+            audited(functions::SEEDS_SINCE, permission, Function(name), move |_| {
+                Change::new("function.put", name, format_args!("{}, with cloned data", spec_text(spec)))
+            })
+        }
         C::Pin { .. } => unaudited(FIRST, Admins, Nothing),
         C::RollBack { name, to, by, .. } => audited(FIRST, manager(by, name), Function(name), move |_| {
             let to = to.map_or("the last one that worked".to_owned(), |to| format!("version {to}"));
