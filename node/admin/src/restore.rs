@@ -10,8 +10,8 @@ use axum::Json;
 use axum::extract::{Request, State};
 use muster_api as api;
 use muster_core::functions::{self, Restore};
-use muster_core::ids::{AccountName, FunctionName, Incarnation, NodeId};
-use muster_core::{Applied, ClusterState, Command, Entry, ProposalId, Reply};
+use muster_core::ids::{AccountName, FunctionName};
+use muster_core::{Command, Reply};
 use muster_problem::{ApiError, limit_error};
 use serde::Deserialize;
 use utoipa_axum::router::OpenApiRouter;
@@ -22,6 +22,7 @@ use super::app::App;
 use super::endpoints::routes;
 use super::extract::{Caller, Params, Path};
 use super::functions::was_public;
+use super::rehearsal;
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(restore_app))
@@ -90,15 +91,7 @@ async fn restore_app(
 fn rehearse(app: &App, plan: &Plan) -> Result<(), ApiError> {
     let mut commands = plan.secrets.clone();
     commands.push(command_of(plan.restore.clone()));
-    for command in &commands {
-        app.consensus.check(command)?;
-    }
-    let mut state = app.consensus.with_state(ClusterState::clone);
-    // No node has this id.
-    let proposal = ProposalId { node: NodeId(u64::MAX), incarnation: Incarnation(0), sequence: 1 };
-    let entry = Entry { at: state.clock, proposal, commands: commands.into() };
-    let Applied::Results(results) = state.apply(&entry) else { unreachable!("the proposal is new") };
-    Ok(results.into_iter().try_for_each(|result| result.map(drop))?)
+    rehearsal::rehearse(app, commands).map(drop)
 }
 
 /// The secrets do not fit into one command with the rest. After an interruption they stay, and a repetition finds them.
