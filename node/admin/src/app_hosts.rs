@@ -85,6 +85,7 @@ fn routes_of<'a>(
     use functions::Command as C;
     match command {
         C::Put { name, spec, .. } => Some((name, &spec.routes)),
+        C::Seeded(seeded) => Some((&seeded.name, &seeded.spec.routes)),
         C::TakeRoutes { name, routes, .. } => Some((name, routes)),
         C::Edit {
             name,

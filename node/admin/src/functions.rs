@@ -49,6 +49,12 @@ struct PutParams {
     restart: bool,
     /// Refuse the change unless this is the current version. With 0, refuse it if the function exists.
     if_version: Option<u64>,
+    /// An app that the caller manages. The volumes of the function and of its accessories begin with the latest snapshots of that
+    /// app's, and the `random.` secrets of those accessories get the values that the data expects. Needs cluster version 19.
+    clone_data: Option<String>,
+    /// Let `clone_data` replace the files of volumes that have some. Those files become snapshots.
+    #[param(default = false)]
+    replace_data: bool,
 }
 
 /// Creates or changes a function.
@@ -103,6 +109,12 @@ async fn put_function(
             restart: params.restart,
             if_version: params.if_version,
         };
+        let (command, clone_warnings) = match &params.clone_data {
+            Some(source) => {
+                super::cloning::with_data_of(&app, &caller, command, source, params.replace_data).await?
+            }
+            None => (command, Vec::new()),
+        };
         let reply = caller.change(&app, Any::Functions(command)).await.map_err(|error| {
             let ApiError::Rejected(rejection) = &error else { return error };
             let coded =
@@ -133,6 +145,7 @@ async fn put_function(
             .take()
             .into_iter()
             .chain(warning)
+            .chain(clone_warnings)
             .reduce(|first, next| format!("{first}; {next}"));
         loss.warn(&app, &name, &mut function);
         Ok((status, function))
