@@ -9,6 +9,7 @@ use clap::Subcommand;
 use muster_client::api::{RestoreVolume, SnapshotVolume, Volume};
 use muster_client::{Client, List};
 use muster_core::ids::VolumeId;
+use muster_wire::FunctionSpec;
 
 use super::confirm::Confirmation;
 use super::context::Context;
@@ -215,6 +216,26 @@ async fn restored(client: &Client, begun: Volume, from: &str) -> Result<Volume, 
     Ok(volume)
 }
 
+/// The volumes of an app with this spec and of its accessories, apart from shared ones.
+pub(super) async fn of_app(client: &Client, app: &str, spec: &FunctionSpec) -> Result<Vec<Volume>, Failure> {
+    let accessories = spec.accessories.keys().map(|key| format!("{app}-{key}"));
+    let mut volumes = Vec::new();
+    for function in std::iter::once(app.to_owned()).chain(accessories) {
+        volumes.extend(client.volumes(Some(&function)).await.doing("list the volumes")?);
+    }
+    volumes.retain(|volume| !volume.detached && volume.state != "shared");
+    Ok(volumes)
+}
+
+/// Waits until none of the volumes is being restored. Returns why some have kept their files.
+pub(super) async fn failed_restores(client: &Client, volumes: Vec<Volume>) -> Result<Vec<String>, Failure> {
+    let mut failures = Vec::new();
+    for volume in volumes {
+        failures.extend(wait(client, volume, |it| it.state == "restoring").await?.not_replaced);
+    }
+    Ok(failures)
+}
+
 /// Waits until the volumes of an app have the files of a backup. If none has them, the app returns to its `previous` version,
 /// because the code of the backup may not suit the present files.
 pub(super) async fn wait_until_restored(
@@ -222,13 +243,10 @@ pub(super) async fn wait_until_restored(
     app: &str,
     previous: Option<u64>,
 ) -> Result<(), Failure> {
-    let mut volumes = client.volumes(Some(app)).await.doing("list the volumes")?;
-    volumes.retain(|volume| !volume.detached && volume.state != "shared");
+    let function = client.wire().function(app).await.doing(format_args!("look up function `{app}`"))?;
+    let volumes = of_app(client, app, &function.spec).await?;
     let count = volumes.len();
-    let mut failures = Vec::new();
-    for volume in volumes {
-        failures.extend(wait(client, volume, |it| it.state == "restoring").await?.not_replaced);
-    }
+    let failures = failed_restores(client, volumes).await?;
     if failures.is_empty() {
         return Ok(());
     }
@@ -281,24 +299,29 @@ async fn wait(
     Ok(volume)
 }
 
+/// Makes the latest snapshot of a volume complete, or warns that it cannot be.
+pub(super) async fn with_fresh_snapshot(client: &Client, volume: Volume) -> Result<Volume, Failure> {
+    if let Some(problem) = &volume.problem {
+        note(&format!("warning: this is only the latest snapshot, because {problem}"));
+        return Ok(volume);
+    }
+    match volume.state.as_str() {
+        "restoring" => {
+            Err(Failure::failed(format!("{} is being restored: wait until that has ended", label(&volume))))
+        }
+        "open" => snapshot(client, &volume, true).await,
+        _ => Ok(volume),
+    }
+}
+
 async fn export(
     client: &Client,
     mut volume: Volume,
     number: Option<u64>,
     file: Option<PathBuf>,
 ) -> Result<(), Failure> {
-    match (number, &volume.problem) {
-        (None, Some(problem)) => {
-            note(&format!("warning: this is only the latest snapshot, because {problem}"))
-        }
-        (None, None) if volume.state == "restoring" => {
-            return Err(Failure::failed(format!(
-                "{} is being restored: wait, or name a snapshot",
-                label(&volume)
-            )));
-        }
-        (None, None) if volume.state == "open" => volume = snapshot(client, &volume, true).await?,
-        _ => {}
+    if number.is_none() {
+        volume = with_fresh_snapshot(client, volume).await?;
     }
     let number = number.or(latest(&volume));
     let body =
