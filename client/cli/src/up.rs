@@ -2,6 +2,7 @@
 
 mod address;
 mod checks;
+mod clone;
 pub(super) mod commit;
 mod family;
 mod isolation;
@@ -75,6 +76,8 @@ struct Options {
     preview: Preview,
     #[command(flatten)]
     keep: Keep,
+    #[command(flatten)]
+    clone_data: clone::CloneData,
     #[command(flatten)]
     confirmation: Confirmation,
     /// The environment whose code is deployed, instead of the directory's.
@@ -167,6 +170,7 @@ async fn deploy_with(
     let nodes = platform_for(client, &file.spec.placement).await?;
     targets.find_workers(client, &file, Fields::of(&nodes)).await?;
     targets.check_owners(&ticket, owners, &file).await?;
+    let cloning = options.clone_data.choose(client, &app_name, &file, confirmation).await?;
     let mut kept = keep.choose(client, targets.app.as_ref(), &file.spec).await?;
 
     let Packed { name, mut spec, workers, packages, fields } = match &source {
@@ -180,8 +184,15 @@ async fn deploy_with(
     kept.apply(client, &name, &dir.join(function_file::NAME), environment.as_deref(), &mut spec).await?;
     random_secrets::create_missing(&ticket, &spec, targets.app.as_ref()).await?;
     super::unknown::warn_of_reset(client, targets.app.as_ref(), &spec);
-    let version = targets.put(&ticket, &name, &spec, notice).await?;
+    let query = match &cloning {
+        Some(cloning) => cloning.begin(client).await?,
+        None => Vec::new(),
+    };
+    let version = targets.put(&ticket, &name, &spec, query, notice).await?;
     kept.save()?;
+    if let Some(cloning) = &cloning {
+        cloning.finish(client, &name, &spec).await?;
+    }
     let ready = wait(context, &name, &spec, &version).await;
     let app = ready.inspect_err(|_| volumes::after_failure(&name, &spec, &kept))?;
     notice.follow_up(client, &name).await;
@@ -191,7 +202,11 @@ async fn deploy_with(
     for (key, own) in &workers {
         let worker = workers::name_of(&name, key);
         let spec = fields.fit(workers::spec_of(&name, &spec, own));
-        started.push((targets.put(&ticket, &worker, &spec, Notice::default()).await?, worker, spec));
+        started.push((
+            targets.put(&ticket, &worker, &spec, Vec::new(), Notice::default()).await?,
+            worker,
+            spec,
+        ));
     }
     for worker in workers::declared(&name, &spec) {
         let found = client.wire().function(&worker).await.doing(format_args!("look at worker `{worker}`"))?;

@@ -115,9 +115,10 @@ impl Targets {
         ticket: &Ticket,
         name: &str,
         spec: &FunctionSpec,
+        mut query: Vec<(&str, &str)>,
         notice: Notice,
     ) -> Result<Version, Failure> {
-        let query = self.free.contains(name).then_some(("if_version", "0"));
+        query.extend(self.free.contains(name).then_some(("if_version", "0")));
         let put = ticket.client.wire().put_function(name, spec, query.as_slice()).await;
         let (_, function) = put.changing(format_args!("deploy function `{name}`"))?;
         if let Some(warning) = notice.rest_of(&function) {
