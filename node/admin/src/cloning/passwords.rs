@@ -1,6 +1,6 @@
 //! A cloned database has the password of its source, so the clone's generated password gets that value.
 //!
-//! **Invariant.** Only the variables of a cloned accessory are copied, and only into secrets that no other app uses.
+//! **Invariant.** Only the passwords of a cloned accessory are copied, and only into secrets that no other app uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +15,6 @@ use super::is_part_of;
 use crate::app::App;
 use crate::extract::Caller;
 
-/// Begins the name of a secret that the CLI has generated. No person knows its value, or misses it.
-const GENERATED: &str = "random.";
 /// A shorter password could occur in another secret by chance, as `postgres` does in a URL.
 const DISTINCT_BYTES_MIN: usize = 16;
 
@@ -55,7 +53,9 @@ impl<'a> Passwords<'a> {
             if own == original && accessory.owner == source.owner {
                 continue;
             }
-            if !own.as_str().starts_with(GENERATED) {
+            // What a person has given to the accessory alone may open something else, such as a bucket for its backups.
+            let is_password = is_generated(original) || self.function(self.clone).current().spec.reveals(own);
+            if !is_generated(own) || !is_password {
                 let warning = format!(
                     "`{}` keeps its secret `{own}`, although its data may expect the {variable} of `{source_name}`",
                     seed.function
@@ -129,6 +129,11 @@ impl<'a> Passwords<'a> {
         let values = self.app.secrets.reveal(owner, &names).await;
         Ok(values.map_err(|error| ApiError::Conflict(error.to_string()))?[name].reveal().to_vec())
     }
+}
+
+/// No person knows the value of a secret that the CLI has generated, or misses it.
+fn is_generated(name: &SecretName) -> bool {
+    name.as_str().starts_with("random.")
 }
 
 impl Change {
