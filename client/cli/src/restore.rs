@@ -13,7 +13,7 @@ use super::failure::{ErrorContext, Failure};
 
 const CHUNK_BYTES: u64 = 256 << 10;
 
-/// Bring back one app from a backup, with its secrets and volumes
+/// Bring back one app from a backup, with its secrets, accessories and volumes
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  muster restore nightly.backup --app shop\n  muster restore s3://backups/muster/ --app shop --name shop-copy"

@@ -1,7 +1,9 @@
-//! Restores one app from an uploaded backup. [`upload`] reads the backup, and [`plan`] and [`secrets`] decide what comes back.
+//! Restores one app from an uploaded backup. [`upload`] reads the backup, and [`plan`], [`accessories`] and [`secrets`] decide
+//! what comes back.
 //!
 //! **Invariant.** Nothing is committed before all commands have succeeded on a copy of the state, and all files are on a majority.
 
+mod accessories;
 mod plan;
 mod secrets;
 mod upload;
@@ -41,7 +43,7 @@ struct RestoreParams {
     with_workers: bool,
 }
 
-/// Restores one app from a backup, with its package, secrets and volumes.
+/// Restores one app from a backup, with its package, secrets, accessories and volumes.
 ///
 /// For admins. If the function exists, it gets a new version, and the present files of its volumes become snapshots. Needs cluster
 /// version 19.

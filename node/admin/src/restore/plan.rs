@@ -1,5 +1,6 @@
 //! Decides what a restore brings back, and says so in its report.
 
+use std::collections::BTreeMap;
 use std::mem::take;
 
 use muster_api as api;
@@ -55,6 +56,7 @@ impl Plan {
             by: wanted.by.clone(),
             spec: Spec { routes: function.current().spec.routes.clone(), ..Spec::clone(&version.spec) },
             image: version.image,
+            accessory_images: BTreeMap::new(),
             is_released: version.release.has_passed(),
             is_protected: saved.is_protected(original) || state.is_protected(original),
             packages: Vec::new(),
@@ -78,7 +80,8 @@ impl Plan {
             plan.make_copy(wanted)?;
         }
         plan.choose_access(app, &state);
-        plan.add_volumes(&state, saved, original)?;
+        plan.add_volumes(&state, saved, original, name, &version.spec.hosting.volumes)?;
+        plan.add_accessories(&state, saved, original)?;
         plan.add_secrets(app, saved, &function.owner).await?;
         // After the secrets, so that the webhook also keeps the present value of its own.
         if let Some(present) = state.functions.get(name.as_str()) {
@@ -90,12 +93,26 @@ impl Plan {
 
     /// Refuses a name for a copy on which an account has a grant that it lacks on the original.
     fn check_readers(&self, state: &ClusterState, original: &FunctionName) -> Result<(), ApiError> {
-        let Restore { name, owner, spec, .. } = &self.restore;
-        for (account, _) in state.accounts.iter() {
+        let Restore { name, spec, .. } = &self.restore;
+        self.refuse_readers(state, name, original, |account| {
             let gains =
                 |action| state.allows(account, action, name) && !state.allows(account, action, original);
+            gains(Action::Manage) || !spec.public && gains(Action::Invoke)
+        })
+    }
+
+    /// `gains`: whether an account would get the data of `original` through `name`. The owner and its members may.
+    pub(super) fn refuse_readers(
+        &self,
+        state: &ClusterState,
+        name: &FunctionName,
+        original: &FunctionName,
+        gains: impl Fn(&AccountName) -> bool,
+    ) -> Result<(), ApiError> {
+        let owner = &self.restore.owner;
+        for (account, _) in state.accounts.iter() {
             let is_stranger = account != owner && state.teams.get(owner, account).is_none();
-            if is_stranger && (gains(Action::Manage) || !spec.public && gains(Action::Invoke)) {
+            if is_stranger && gains(account) {
                 return Err(ApiError::Conflict(format!(
                     "`{account}` has a grant on `{name}`, and would get the data of `{original}`: choose another name"
                 )));
@@ -197,17 +214,20 @@ impl Plan {
         }
     }
 
-    fn add_volumes(
+    /// Gives `function`, which is the app or an accessory, the volumes of `original`. `listed`: those in its spec.
+    pub(super) fn add_volumes(
         &mut self,
         state: &ClusterState,
         saved: &ClusterState,
         original: &FunctionName,
+        function: &FunctionName,
+        listed: &[VolumeSpec],
     ) -> Result<(), ApiError> {
-        let Restore { name: app, spec, volumes, .. } = &mut self.restore;
+        let Restore { name: app, volumes, .. } = &mut self.restore;
         for (_, volume) in saved.volumes.of_app(original) {
             let name = &volume.name;
-            let present = state.volumes.find(app, name);
-            let is_listed = spec.hosting.volumes.iter().any(|listed| listed.name == *name);
+            let present = state.volumes.find(function, name);
+            let is_listed = listed.iter().any(|listed| listed.name == *name);
             if volume.is_shared && is_listed && present.is_none() {
                 return Err(ApiError::Conflict(format!(
                     "volume `{name}` is shared, so no backup has its files: deploy `{app}` with it, copy the files with the \
@@ -217,19 +237,21 @@ impl Plan {
             let latest = volume.history.latest().map(|snapshot| snapshot.content);
             let content = volume.restoring.map(|(_, content)| content).or(latest);
             let Some(content) = (if volume.is_shared { None } else { content }) else {
-                self.report
-                    .omitted
-                    .push(format!("the files of volume `{name}`, of which the backup has none"));
+                self.report.omitted.push(format!(
+                    "the files of volume `{name}` of `{function}`, of which the backup has none"
+                ));
                 continue;
             };
             let saved_at = time(if volume.is_open { volume.saved_at } else { saved.clock });
-            self.report.restored.push(format!("volume `{name}`, as it was at {saved_at}"));
+            self.report.restored.push(format!("volume `{name}` of `{function}`, as it was at {saved_at}"));
             if present.is_some_and(|(_, present)| present.history.latest().is_some()) {
-                let note =
-                    format!("  its present files become a snapshot: see `muster volume list {app}/{name}`");
+                let note = format!(
+                    "  its present files become a snapshot: see `muster volume list {function}/{name}`"
+                );
                 self.report.restored.push(note);
             }
             volumes.push(RestoredVolume {
+                function: function.clone(),
                 spec: VolumeSpec {
                     name: name.clone(),
                     path: volume.file.clone().unwrap_or_else(|| name.to_string()),
@@ -270,7 +292,8 @@ impl Plan {
 
 fn find<'a>(saved: &'a ClusterState, name: &FunctionName) -> Result<&'a Function, ApiError> {
     if let Some(app) = saved.functions.app_of(name) {
-        return Err(ApiError::Conflict(format!("`{name}` is a worker of `{app}`: restore that app")));
+        let part = if saved.functions.is_accessory(name) { "an accessory" } else { "a worker" };
+        return Err(ApiError::Conflict(format!("`{name}` is {part} of `{app}`: restore that app")));
     }
     if let Some(function) = saved.functions.get(name.as_str()) {
         return Ok(function);

@@ -90,11 +90,14 @@ impl Plan {
     fn rename_secret(&mut self, name: &SecretName, other: &SecretName) {
         let spec = &mut self.restore.spec;
         let of_webhook = spec.webhook.as_mut().map(|webhook| &mut webhook.secret);
-        for used in spec.app.secret_env.values_mut().chain(of_webhook).filter(|used| **used == *name) {
+        let app = &mut *spec.app;
+        let of_accessories = app.accessories.values_mut().flat_map(|it| it.secret_env.values_mut());
+        let all = app.secret_env.values_mut().chain(of_accessories).chain(of_webhook);
+        for used in all.filter(|used| **used == *name) {
             *used = other.clone();
         }
         self.report.restored.push(format!("secret `{name}` as `{other}`, because it has another value now"));
-        if spec.secrets.contains(name) {
+        if spec.secrets.contains(name) || app.accessories.values().any(|it| it.secrets.contains(name)) {
             self.report.omitted.push(format!("the file of secret `{name}`, which has the present value"));
         }
     }

@@ -61,12 +61,12 @@ impl Upload {
     pub(super) async fn find_files(&self, app: &App, restore: &Restore) -> Result<AppFiles, ApiError> {
         let saved = &self.backup.state().packages;
         let mut listed: Vec<_> = restore.volumes.iter().map(|volume| volume.content.manifest).collect();
-        if let Some(package) = restore.spec.source.package {
-            listed.extend(saved.with_dependencies(package));
-        }
+        listed.extend(restore.spec.packages().flat_map(|package| saved.with_dependencies(package)));
         // Dependencies are stored before their package.
         listed.reverse();
-        let held = self.extract(listed.iter().copied().collect()).await?;
+        let mut distinct = BTreeSet::new();
+        listed.retain(|digest| distinct.insert(*digest));
+        let held = self.extract(distinct).await?;
         let mut files = AppFiles { held, ..AppFiles::default() };
         for digest in listed {
             let known =

@@ -1,5 +1,6 @@
 //! Brings an app back from a backup.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -23,11 +24,13 @@ pub struct Restore {
     pub source_by: AccountName,
     pub spec: Spec,
     pub image: Option<PinnedImage>,
+    /// The images that its accessories ran, by their new names.
+    pub accessory_images: BTreeMap<FunctionName, PinnedImage>,
     /// Whether its release command has passed before the backup, and so does not run again.
     pub is_released: bool,
     /// Whether the original is protected, in the backup or now. A restore never ends a protection.
     pub is_protected: bool,
-    /// Store its dependencies and its package.
+    /// Store its packages and those of its accessories, each after its dependencies.
     pub packages: Vec<packages::Command>,
     pub volumes: Vec<RestoredVolume>,
     /// Names the app and the backup in the audit log.
@@ -37,6 +40,8 @@ pub struct Restore {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoredVolume {
+    /// The app, or one of its accessories.
+    pub function: FunctionName,
     /// The app's spec may ask for a smaller size, or no longer list the volume.
     pub spec: VolumeSpec,
     pub content: Content,
@@ -50,7 +55,7 @@ impl Functions {
         version.by = restore.by.clone();
         version.source_by = restore.source_by.clone();
         if restore.is_released {
-            version.release = Release::Passed;
+            version.release = Release::after_accessories(&restore.spec, false);
         }
     }
 }

@@ -22,6 +22,12 @@ impl ClusterState {
         }
         let mut restored = self.clone();
         let reply = restored.put_restored_version(restore)?;
+        restored.settle_accessories(name)?;
+        for (accessory, image) in &restore.accessory_images {
+            if let Some(change) = restored.functions.get(accessory.as_str()).map(|it| it.current().change) {
+                restored.functions.pin(accessory, change, *image)?;
+            }
+        }
         for volume in &restore.volumes {
             restored.fill_volume(restore, volume)?;
         }
@@ -49,7 +55,7 @@ impl ClusterState {
         for store in &restore.packages {
             self.packages_command(store)?;
         }
-        if let Some(package) = spec.source.package {
+        for package in spec.packages() {
             self.packages.check_usable(package, owner, false)?;
         }
         let packages_before = self.packages_of(name);
@@ -66,9 +72,12 @@ impl ClusterState {
 
     /// As at an import, the volume's present files become a snapshot first.
     fn fill_volume(&mut self, restore: &Restore, saved: &RestoredVolume) -> CommandResult {
-        let Restore { name, owner, change, .. } = restore;
+        let Restore { owner, change, .. } = restore;
+        let name = &saved.function;
         if self.volumes.find(name, &saved.spec.name).is_none() {
-            self.volumes.create(change.0, Volume::new(name, owner, &saved.spec, self.clock));
+            let mut volume = Volume::new(name, owner, &saved.spec, self.clock);
+            volume.accessory_of = self.functions.app_of(name);
+            self.volumes.create(change.0, volume);
         }
         let (id, _) = self.volumes.find(name, &saved.spec.name).expect("it exists or was just created");
         let size_mb = saved.spec.size_in_effect_mb();
