@@ -4,6 +4,7 @@
 
 mod ahead;
 mod apps;
+mod cloning;
 mod commands;
 mod configuration;
 mod environments;
