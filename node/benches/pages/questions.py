@@ -163,6 +163,14 @@ QUESTIONS = (
         [Benchmark("volumes.py", "--trials 1", ("sandbox",), rows.volumes, is_charted=False)],
     ),
     Question(
+        "How fast is a database?",
+        """Debian's PostgreSQL has its default settings, and runs as a [TCP service](../guides/services.md) with a volume. pgbench has
+        eight clients at scale 10, and runs in another sandbox. Both may use all cores. The comparison is the same server in a plain
+        directory, behind HAProxy in TCP mode. From another node, the bytes pass through two nodes and TLS, and through one proxy in the
+        comparison. The first query comes from another node, after the database has been frozen and its volume closed.""",
+        [Benchmark("database.py", QUICK, ("sandbox", "haproxy", "pg_ctlcluster"), rows.database)],
+    ),
+    Question(
         "What does a large model cost?",
         """The [example with two models](../guides/models.md) runs in a sandbox on one node without swap. Its first deployment installs the
         dependencies and is measured once, with the wheels and weights on the local disk. The other figures are medians of three trials.""",

@@ -193,6 +193,16 @@ def volumes(results: Json) -> Iterator[Row]:
     yield Row("An idle app with 100 MB serves again after its host has died", f"{number(results['loss_seconds'], 2)} s")
 
 
+def database(results: Json) -> Iterator[Row]:
+    for name, title in (("reads", "pgbench, read-only"), ("writes", "pgbench with writes")):
+        rates = results[name]
+        yield beside(title, "/s", rates["same host"], "HAProxy", rates["HAProxy"])
+        yield beside("… from another node", "/s", rates["other host"], "HAProxy", rates["HAProxy"])
+    for name, title in (("new", "First query to a sleeping database, with a new connection"), ("pooled", "… with an open connection")):
+        times = results["first query"][name]
+        yield with_trials(Row(title, f"{number(median(times))} ms"), times, " ms")
+
+
 def models(results: Json) -> Iterator[Row]:
     for name, title in (("first deployment", "The first deployment"), ("one line", "A change of one line")):
         found = {measure: number(value, 2) for measure, value in results[name].items()}
