@@ -19,7 +19,7 @@ use crate::activity::Activity;
 use crate::cpu::CpuSource;
 use crate::error::EngineError;
 use crate::guard::Guard;
-use crate::images::WantedImage;
+use crate::images::{Declared, WantedImage};
 use crate::instance::{Launch, LocalInstance, Progress};
 use crate::listening::ListeningPorts;
 use crate::logs::{LogRead, LogStream, Origin};
@@ -206,6 +206,11 @@ pub trait Engine: Send + Sync + Debug {
         _on_progress: &(dyn Fn(Progress) + Send + Sync),
     ) -> Result<PinnedImage, EngineError> {
         Err(EngineError::NoSuchImage { image: wanted.image.to_string() })
+    }
+
+    /// What an image declares that [`Engine::find_image`] or [`Engine::pull`] has returned.
+    async fn declared(&self, _id: ImageDigest) -> Result<Declared, EngineError> {
+        Ok(Declared::default())
     }
 
     /// Removes pulled images, except those with these manifests or ids, and those that an instance uses.

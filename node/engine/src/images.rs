@@ -22,6 +22,15 @@ pub struct WantedImage {
     pub pinned: Option<PinnedImage>,
 }
 
+/// The settings of an image from which a function's defaults follow.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Declared {
+    /// Such as `80/tcp`.
+    pub ports: Vec<String>,
+    pub volumes: Vec<String>,
+    pub working_dir: String,
+}
+
 /// Matches images by name. `*` matches any characters, also none. In the name of a registry it does not match a `/`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]

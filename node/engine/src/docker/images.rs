@@ -12,7 +12,7 @@ use muster_registry::credentials::{self, DockerCredential};
 use super::DockerEngine;
 use super::api::{READ_DEADLINE, docker_status, within};
 use crate::error::EngineError;
-use crate::images::{PullFailure, WantedImage};
+use crate::images::{Declared, PullFailure, WantedImage};
 use crate::instance::Progress;
 
 /// Comes before the manifest's digest in the name of a pulled image.
@@ -110,6 +110,17 @@ impl DockerEngine {
             }
             _ => Ok(found),
         }
+    }
+
+    pub(super) async fn read_declared(&self, id: ImageDigest) -> Result<Declared, EngineError> {
+        let name = id.to_string();
+        let found = within("inspect the image", READ_DEADLINE, self.docker.inspect_image(&name)).await?;
+        let config = found.config.unwrap_or_default();
+        Ok(Declared {
+            ports: config.exposed_ports.unwrap_or_default(),
+            volumes: config.volumes.unwrap_or_default(),
+            working_dir: config.working_dir.unwrap_or_default(),
+        })
     }
 
     /// The manifest that the registry has for a tag now. `None` if the lookup fails. The pull will then return the

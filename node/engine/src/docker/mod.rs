@@ -417,6 +417,10 @@ impl Engine for DockerEngine {
         self.obtain(wanted, on_progress).await
     }
 
+    async fn declared(&self, id: ImageDigest) -> Result<crate::images::Declared, EngineError> {
+        self.read_declared(id).await
+    }
+
     async fn retain_images(&self, images: &BTreeSet<ImageDigest>) -> Result<(), EngineError> {
         self.remove_pulled_but(images).await
     }

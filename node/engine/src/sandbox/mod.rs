@@ -429,6 +429,10 @@ impl Engine for SandboxEngine {
         registry::pull(&self.inner.store, &self.inner.rules, wanted, on_progress).await
     }
 
+    async fn declared(&self, id: ImageDigest) -> Result<crate::images::Declared, EngineError> {
+        registry::declared(&self.inner.store, id)
+    }
+
     async fn retain_images(&self, images: &BTreeSet<ImageDigest>) -> Result<(), EngineError> {
         let kept = images.clone();
         let is_wanted = move |key: &Key| match key {

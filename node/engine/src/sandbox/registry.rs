@@ -17,7 +17,7 @@ use muster_registry::{Arrived, RegistryError, Session, blob};
 use super::steps::{blocking, refused};
 use super::store::{Image, ImageStore, Key};
 use crate::error::EngineError;
-use crate::images::{ImageRules, WantedImage};
+use crate::images::{Declared, ImageRules, WantedImage};
 use crate::instance::Progress;
 
 const OPERATION: &str = "pull the image";
@@ -36,6 +36,17 @@ pub(super) fn find(
     };
     find_in(store, &repository, is_wanted)
         .ok_or_else(|| EngineError::NoSuchImage { image: wanted.image.to_string() })
+}
+
+pub(super) fn declared(store: &ImageStore, wanted: ImageDigest) -> Result<Declared, EngineError> {
+    let found = store.find(|image| matches!(image.key, Key::Pulled { id, .. } if id == wanted));
+    let image = found.ok_or_else(|| EngineError::NoSuchImage { image: wanted.to_string() })?;
+    let settings = image.settings.clone();
+    Ok(Declared {
+        ports: settings.exposed_ports.unwrap_or_default().into_keys().collect(),
+        volumes: settings.volumes.unwrap_or_default().into_keys().collect(),
+        working_dir: settings.working_dir.unwrap_or_default(),
+    })
 }
 
 pub(super) async fn pull(
