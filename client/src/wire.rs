@@ -4,7 +4,9 @@ use http::header::{CONNECTION, HOST, UPGRADE};
 use http::{HeaderValue, Method, StatusCode};
 use muster_api::headers::TCP_UPGRADE;
 use muster_api::{ChangeOwner, Rollback};
-use muster_wire::{EditFunction, Function, FunctionSettings, FunctionSpec, Version};
+use muster_wire::{
+    EditFunction, Function, FunctionSettings, FunctionSpec, ImageInspection, InspectImage, Version,
+};
 
 use crate::client::route;
 use crate::invoke::InvocationPath;
@@ -42,6 +44,11 @@ impl Wire<'_> {
 
     pub async fn versions(self, name: &str) -> Result<Vec<Version>, Error> {
         self.0.get(&["v1", "functions", name, "versions"], &[]).await
+    }
+
+    pub async fn inspect_image(self, function: &str, image: &str) -> Result<ImageInspection, Error> {
+        let asked = InspectImage { image: image.to_owned() };
+        self.0.post(&["v1", "functions", function, "inspect-image"], &asked).await
     }
 
     /// `query`: `restart` or `if_version`.

@@ -362,7 +362,11 @@ pub(super) async fn must_observe(app: &App, caller: &Caller, name: &FunctionName
     must_be_allowed(app, caller, name, |state| state.allows(&caller.account, Action::Manage, name)).await
 }
 
-async fn must_pass_protection(app: &App, caller: &Caller, name: &FunctionName) -> Result<(), ApiError> {
+pub(super) async fn must_pass_protection(
+    app: &App,
+    caller: &Caller,
+    name: &FunctionName,
+) -> Result<(), ApiError> {
     let check = || app.consensus.with_state(|state| state.check_protection_of(&caller.actor(), name));
     if check().is_err() {
         // The protection may have ended through another node a moment ago.
@@ -372,7 +376,7 @@ async fn must_pass_protection(app: &App, caller: &Caller, name: &FunctionName) -
     Ok(())
 }
 
-async fn must_be_allowed(
+pub(super) async fn must_be_allowed(
     app: &App,
     caller: &Caller,
     name: &FunctionName,

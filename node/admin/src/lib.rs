@@ -33,6 +33,7 @@ mod function_settings;
 mod functions;
 mod grants;
 mod health;
+mod images;
 mod in_process;
 mod instances;
 mod invocations;
@@ -122,6 +123,7 @@ const ADMIN: &[Resource] = &[
     function_settings::routes,
     functions::routes,
     grants::routes,
+    images::routes,
     instances::routes,
     keys::routes,
     links::routes,

@@ -5,6 +5,7 @@
 //! and when a launch needs them. After a failure, both wait for the [`backoff`].
 
 mod backoff;
+mod inspect;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +26,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::backoff::{Asker, Backoff, Pause};
+pub use self::inspect::NotInspected;
 
 /// The most images that are pulled at the same time ahead of a launch.
 const PULLS_MAX: usize = 2;

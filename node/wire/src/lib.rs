@@ -12,6 +12,7 @@
 mod accessory;
 mod background;
 mod function;
+mod image;
 mod printed;
 mod promotion;
 mod requests;
@@ -24,6 +25,7 @@ mod worker;
 pub use accessory::*;
 pub use background::*;
 pub use function::*;
+pub use image::*;
 pub use printed::Printing;
 pub use promotion::NotPromotable;
 pub use requests::*;

@@ -75,6 +75,7 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("GET", "/v1/functions/f", "", "operator auditor admin"),
     ("PUT", "/v1/functions/f", FUNCTION, "admin"),
     ("PUT", "/v1/functions/free", FUNCTION, "developer admin"),
+    ("POST", "/v1/functions/f/inspect-image", r#"{"image":"no name"}"#, "admin"),
     ("POST", "/v1/functions/f/restore", "", "admin"),
     ("PUT", "/v1/functions/f/owner", r#"{"account":"root"}"#, "admin"),
     ("PUT", "/v1/functions/f/protection", "", "admin"),
