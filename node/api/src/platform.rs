@@ -44,4 +44,7 @@ pub struct PlatformDetails {
     /// The caller's limit `package_bytes`, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account_package_bytes: Option<u64>,
+    /// The largest `body_max_bytes` that the node allows a function. Nodes of earlier releases omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub body_max_bytes: Option<u64>,
 }

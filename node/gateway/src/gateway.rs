@@ -102,6 +102,11 @@ impl Gateway {
         })
     }
 
+    /// The largest `body_max_bytes` that a function may set.
+    pub fn largest_body_limit(&self) -> u64 {
+        self.config.function_body_max_bytes.max(self.config.body_max_bytes)
+    }
+
     /// # Errors
     /// If the spec's `body_max_bytes` is more than this node allows.
     pub fn check_body_limit(&self, spec: &Spec) -> Result<(), InvalidSpec> {
