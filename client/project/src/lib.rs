@@ -5,7 +5,7 @@
 //! `platform`, if their `inputs` have changed. `files` has an `entry` for what `walk` lists. [`layer`] checks their `sizes` and
 //! packs the dependencies apart, a large [`package`] in `parts`. `warnings` names what is probably a mistake. `interpreters`
 //! chooses Python and Node, and `credentials` keeps the logins of indexes out of the package. `site` checks what a static site
-//! would publish.
+//! would publish. A function that is an [`image`] is built by Docker instead.
 
 pub mod chosen_name;
 mod commands;
@@ -19,6 +19,7 @@ mod failure;
 pub mod file;
 mod files;
 pub mod function_file;
+pub mod image;
 mod inputs;
 mod interpreters;
 pub mod layer;
@@ -75,6 +76,8 @@ pub struct Project {
     pub dir: PathBuf,
     /// The files of the package. `None` if the function is an image.
     pub files: Option<Files>,
+    /// Whether its image was built on this machine. Otherwise an image comes from a registry.
+    pub has_local_image: bool,
     /// Whether a `build` command has run, which may have changed the folder.
     #[cfg(target_os = "linux")]
     pub has_build: bool,
@@ -97,16 +100,15 @@ impl Project {
         if file.spec.image.is_none() {
             volumes::check(dir, &file.spec.volumes)?;
         }
+        let target = Target::new(nodes);
+        let mut has_local_image = false;
         let files = match &file.spec.image {
-            Some(image) => {
-                tools::run_build(dir, &file, &Built::default()).await?;
-                if dir.join("Dockerfile").is_file() {
-                    tools::build_image(dir, image).await?;
-                }
+            Some(name) => {
+                has_local_image = image::build(dir, &file, name, &target).await?;
                 None
             }
             None if detect::helpers::is_static(dir, &file.spec) => Some(build_site(dir, &mut file).await?),
-            None => Some(build_package(dir, &mut file, &Target::new(nodes)).await?),
+            None => Some(build_package(dir, &mut file, &target).await?),
         };
         if let Some(files) = &files
             && let Some(command) = &file.spec.command
@@ -118,6 +120,7 @@ impl Project {
             spec: file.spec,
             dir: dir.to_owned(),
             files,
+            has_local_image,
             #[cfg(target_os = "linux")]
             has_build: file.build.is_some(),
         })

@@ -36,6 +36,8 @@ pub(super) struct Built {
     pub(super) environment: Environment,
     /// The same for the tools that run on this machine.
     pub(super) for_build: Layout,
+    /// The platform of the images that the `build` command makes, unless it names another.
+    pub(super) docker_platform: Option<String>,
     /// Folders of the project that are packed in another form.
     pub(super) left_out: Vec<PathBuf>,
     /// They hold some of `files`.
@@ -138,6 +140,7 @@ pub(super) async fn run_build(dir: &Path, file: &FunctionFile, built: &Built) ->
     command.args([option, line]).current_dir(dir);
     // Settings that the project reads when it is imported must be there. This machine's values, such as HOME, stay.
     command.envs(file.spec.env.iter().filter(|(name, _)| std::env::var_os(name).is_none()));
+    command.envs(built.docker_platform.iter().map(|platform| ("DOCKER_DEFAULT_PLATFORM", platform)));
     let mut layout = built.for_build.clone();
     layout.paths.entry("PATH".to_owned()).or_default().push(dir.join("node_modules/.bin"));
     command.envs(layout.variables(|name| std::env::var(name).ok()));
@@ -204,14 +207,6 @@ pub(super) async fn output_of(command: &mut Command) -> Option<String> {
 pub(super) fn read_toml(path: &Path) -> Result<toml::Table, Failure> {
     let text = if path.is_file() { read(path)? } else { String::new() };
     text.parse().map_err(|why| Failure::Usage(format!("in {}: {why}", path.display())))
-}
-
-/// Builds a container image from the folder's `Dockerfile`.
-pub(super) async fn build_image(dir: &Path, image: &str) -> Result<(), Failure> {
-    note(&format!("building the image `{image}`"));
-    let mut docker = Command::new("docker");
-    docker.args(["build", "--quiet", "--tag", image]).arg(dir);
-    check(docker, "Dockerfile").await
 }
 
 /// Creates the output folder of a tool. Version control ignores the folder above it.

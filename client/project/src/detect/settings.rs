@@ -78,9 +78,7 @@ impl Detected {
     /// `mark`: one more line.
     pub(super) fn to_toml(&self, name: &str, mark: &str) -> String {
         let program = match self.line.is_empty() {
-            true => {
-                format!("image = \"function-{}\"", name.to_lowercase().replace('_', "-").trim_matches('-'))
-            }
+            true => format!("image = \"{}\"", crate::image::default_name(name)),
             false => format!("command = {}", Value::from(shell::words_of(&self.line))),
         };
         let mut text = format!("name = \"{name}\"\n{program}\nmemory_mb = {}\n", self.memory_mb);

@@ -16,7 +16,7 @@ pub(super) const LISTEN_PYTHON: &str = ".muster/helpers/listen.py";
 pub(super) const LISTEN_NODE: &str = ".muster/helpers/listen.cjs";
 /// A handler of Lambda is a module, so this one is at the top of the package.
 pub(super) const LAMBDA_ROUTER: &str = "muster_routes.handle";
-pub(super) const DJANGO_VARIABLE: &str = "MUSTER_DJANGO";
+pub(crate) const DJANGO_VARIABLE: &str = "MUSTER_DJANGO";
 
 const SCRIPTS: [(&str, &str); 4] = [
     (STATIC_SCRIPT, include_str!("static.py")),
@@ -24,8 +24,8 @@ const SCRIPTS: [(&str, &str); 4] = [
     (LISTEN_PYTHON, include_str!("listen.py")),
     (LISTEN_NODE, include_str!("listen.cjs")),
 ];
-const DJANGO_FOLDER: &str = ".muster/django";
-const DJANGO: [(&str, &str); 2] = [
+pub(crate) const DJANGO_FOLDER: &str = ".muster/django";
+pub(crate) const DJANGO: [(&str, &str); 2] = [
     (".muster/django/sitecustomize.py", include_str!("sitecustomize.py")),
     (".muster/django/muster_django.py", include_str!("muster_django.py")),
 ];

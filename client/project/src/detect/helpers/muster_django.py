@@ -4,6 +4,7 @@
 import fcntl
 import logging
 import os
+import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from importlib import import_module
 from pathlib import Path
@@ -43,8 +44,10 @@ def complete(settings: Any) -> None:
 
 def prepare(_: Any) -> None:
     """A middleware only in order to run when a server starts, and not for management commands."""
+    # An image's user may have no home directory.
+    home = Path.home() if os.access(Path.home(), os.W_OK) else Path(tempfile.gettempdir())
     # The lock is for a server with several workers. The thread is for one with an event loop, in which Django refuses queries.
-    with (Path.home() / ".muster-django.lock").open("w") as lock, ThreadPoolExecutor() as pool:
+    with (home / ".muster-django.lock").open("w") as lock, ThreadPoolExecutor() as pool:
         fcntl.flock(lock, fcntl.LOCK_EX)
         pool.submit(prepare_files).result()
     raise django("core.exceptions").MiddlewareNotUsed
