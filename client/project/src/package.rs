@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, BufReader, Read, Seek};
+use std::io::{self, BufRead, BufReader, Read, Seek};
 use std::path::Path;
 
 use flate2::read::GzDecoder;
@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::layer::Pieced;
 
 const PIECE_BYTES: usize = 128 << 10;
-const MANIFEST: &str = "manifest.json";
+pub(crate) const MANIFEST: &str = "manifest.json";
 const MANIFEST_MAX: u64 = 4 << 20;
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
@@ -88,10 +88,7 @@ impl PackageFile {
             names: Option<Vec<String>>,
         }
         let bad = |why: String| Failure::Usage(format!("{} is not an image archive: {why}", self.shown));
-        let mut read = |name| {
-            let found = entry(&mut self.file, name).and_then(|found| self.file.rewind().map(|()| found));
-            found.map_err(|error| bad(error.to_string()))
-        };
+        let mut read = |name| entry(&mut self.file, name).map_err(|error| bad(error.to_string()));
         let manifest = read(MANIFEST)?;
         if manifest.is_none() && read("oci-layout")?.is_some() {
             return Ok(None);
@@ -104,7 +101,7 @@ impl PackageFile {
     }
 }
 
-fn unreadable(shown: &str, error: &io::Error) -> Failure {
+pub(crate) fn unreadable(shown: &str, error: &io::Error) -> Failure {
     Failure::Usage(format!("cannot read {shown}: {error}"))
 }
 
@@ -124,14 +121,18 @@ fn digest_of(file: &mut File) -> io::Result<(String, u64)> {
     Ok((format!("sha256:{digits}"), bytes))
 }
 
-fn entry(file: &mut File, name: &str) -> io::Result<Option<Vec<u8>>> {
-    let mut magic = Vec::new();
-    Read::by_ref(file).take(GZIP_MAGIC.len() as u64).read_to_end(&mut magic)?;
+/// A tar, plain or gzip.
+pub(crate) fn open_tar<'a>(input: impl Read + 'a) -> io::Result<tar::Archive<Box<dyn Read + 'a>>> {
+    let mut input = BufReader::with_capacity(PIECE_BYTES, input);
+    let is_gzip = input.fill_buf()?.starts_with(&GZIP_MAGIC);
+    let plain: Box<dyn Read + 'a> = if is_gzip { Box::new(GzDecoder::new(input)) } else { Box::new(input) };
+    Ok(tar::Archive::new(plain))
+}
+
+/// The content of a small file in an archive.
+pub(crate) fn entry(file: &mut File, name: &str) -> io::Result<Option<Vec<u8>>> {
     file.rewind()?;
-    let file = BufReader::new(file);
-    let plain: Box<dyn Read> =
-        if magic == GZIP_MAGIC { Box::new(GzDecoder::new(file)) } else { Box::new(file) };
-    for entry in tar::Archive::new(plain).entries()? {
+    for entry in open_tar(file)?.entries()? {
         let entry = entry?;
         if [Path::new(name), &Path::new(".").join(name)].contains(&&*entry.path()?) {
             let mut text = Vec::new();
