@@ -1,6 +1,7 @@
 //! Function files: a function's name and spec, as TOML or JSON.
 
 mod environments;
+mod given;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,9 @@ pub struct FunctionFile {
     /// A shell command, such as `npm run build`, that runs in the function's directory after the dependencies are installed
     /// and before the files are packed. Only the file has this key, and `muster deploy` ignores it.
     pub build: Option<String>,
+    /// How `muster up` [builds the image](../guides/functions.md#build-an-image), with the keys `path`, `context`, `target`, `args`
+    /// and `secrets`. `image` may then be omitted. Only the file has this key, and `muster deploy` ignores it.
+    pub dockerfile: Option<crate::image::Dockerfile>,
     /// The Python and Node to run, such as `interpreters.python = "3.13"`: a version, a range, or the directory of an installation.
     /// It overrides what the project's own files declare. With `interpreters.node = "none"`, `package.json` is not installed. Only
     /// the file has this key, and `muster deploy` ignores it.
@@ -146,14 +150,20 @@ impl<'de> Visitor<'de> for FileVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<FunctionFile, A::Error> {
-        let mut name = None;
+        let mut name: Option<String> = None;
         let mut file = FunctionFile::default();
-        let spec = <FunctionSpec as Deserialize>::deserialize(MapAccessDeserializer::new(OnlySpec {
+        let mut spec = <FunctionSpec as Deserialize>::deserialize(MapAccessDeserializer::new(OnlySpec {
             map,
             name: &mut name,
             file: &mut file,
         }))?;
         let name = name.ok_or_else(|| A::Error::missing_field("name"))?;
+        if file.dockerfile.is_some() {
+            if spec.command.is_some() {
+                return Err(A::Error::custom("give `dockerfile` or `command`, not both"));
+            }
+            spec.image.get_or_insert_with(|| crate::image::default_name(&name));
+        }
         Ok(FunctionFile { name, spec, ..file })
     }
 }
@@ -168,6 +178,7 @@ struct OnlySpec<'a, A> {
 enum Key<F> {
     Name,
     Build,
+    Dockerfile,
     Environments,
     Interpreters,
     OfSpec(F),
@@ -184,6 +195,7 @@ impl<'de, K: DeserializeSeed<'de>> DeserializeSeed<'de> for KeySeed<'_, K> {
         Ok(match key.as_str() {
             "name" => Key::Name,
             "build" => Key::Build,
+            "dockerfile" => Key::Dockerfile,
             "environments" => Key::Environments,
             "interpreters" => Key::Interpreters,
             _ => Key::OfSpec(
@@ -202,6 +214,7 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for OnlySpec<'_, A> {
             match key {
                 Key::Name => *self.name = Some(self.map.next_value()?),
                 Key::Build => self.file.build = Some(self.map.next_value()?),
+                Key::Dockerfile => self.file.dockerfile = Some(self.map.next_value()?),
                 Key::Environments => self.file.environments = self.map.next_value()?,
                 Key::Interpreters => self.file.interpreters = self.map.next_value()?,
                 Key::OfSpec(field) => return Ok(Some(field)),

@@ -155,7 +155,7 @@ impl<'a> Page<'a> {
             "f64" => "float".to_owned(),
             "PathBuf" => "path".to_owned(),
             "Value" => "any".to_owned(),
-            "Table" => "table".to_owned(),
+            "Table" | "Dockerfile" => "table".to_owned(),
             "Interpreters" => "table of strings".to_owned(),
             name if STRINGS.contains(&name) => "string".to_owned(),
             _ => match self.sources.nearest_enum(&name, source) {

@@ -63,6 +63,7 @@ fn the_function_toml_page_is_current() {
     let mut page = Page::new(&sources);
     page.add_key("FunctionFile", "name", "required");
     page.add_key("FunctionFile", "build", "unset");
+    page.add_key("FunctionFile", "dockerfile", "unset");
     page.add_key("FunctionFile", "interpreters", "unset");
     page.add_key("FunctionFile", "environments", "unset");
     assert_eq!(FunctionSpec::default().scaling.max, 10, "the page has this default");
