@@ -1,5 +1,6 @@
 //! `muster deploy`: create or change a function from a file.
 
+pub(super) mod image;
 pub(super) mod resolved;
 
 use std::collections::BTreeSet;
@@ -10,7 +11,7 @@ use muster_client::Error;
 use muster_client::detailed;
 use muster_core::functions::ImageRef;
 use muster_core::unsaved::WARNING;
-use muster_wire::{Function, FunctionSpec};
+use muster_wire::{Function, FunctionSpec, ImageFacts};
 
 use super::confirm::Confirmation;
 use super::context::Context;
@@ -70,15 +71,9 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     }
     let mut file = function_file::read(&path, true)?;
     let variables: Vec<_> = arguments.env.iter().map(|text| variable_of(text)).collect::<Result<_, _>>()?;
-    if archive.is_some() {
-        pack(context, &arguments, &file.name, &mut file.spec).await?;
-    }
+    let facts = pack(context, &arguments, &file.name, &mut file.spec).await?;
     let name = &file.name.clone();
-    let before = match context.client.wire().function(name).await {
-        // An account that may not see the function gets the reason from the attempt to change it.
-        Err(error) if matches!(error.status(), Some(403 | 404)) => None,
-        before => Some(before.doing(format_args!("look at function `{name}`"))?),
-    };
+    let before = image::deployed(&context.client, name).await?;
     if archive.is_none()
         && let Some(before) = &before
     {
@@ -92,6 +87,8 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         resolved::keep(&before.spec, &mut file.spec);
     }
     file.check_source()?;
+    let given = image::Given::of(&file);
+    image::complete(&context.client, name, &mut file.spec, given, facts, before.as_ref()).await?;
     if !file.spec.workers.is_empty() || file.spec.stream_idle_ms.is_some() {
         let fields = super::purpose::Fields::of(&super::up::platform(&context.client).await?);
         fields.fit_streams(&mut file.spec);
@@ -191,13 +188,14 @@ pub(super) fn variable_of(text: &str) -> Result<(String, String), Failure> {
     }
 }
 
-/// Uploads the image archive or package, and names it in the spec.
+/// Uploads the image archive or package, if there is one, and names it in the spec. Returns what the image declares.
 async fn pack(
     context: &Context,
     arguments: &Arguments,
     name: &str,
     spec: &mut FunctionSpec,
-) -> Result<(), Failure> {
+) -> Result<Option<ImageFacts>, Failure> {
+    let mut facts = None;
     if let Some(archive) = &arguments.image_archive {
         if spec.command.is_some() {
             return Err(Failure::Usage(
@@ -225,6 +223,8 @@ async fn pack(
                 )));
             }
         }
+        let architecture = super::up::platform(&context.client).await?.platform.architecture;
+        facts = archive.facts(spec.image.as_deref().unwrap_or_default(), &architecture)?;
         spec.package = Some(packages::upload_file(&context.client, archive).await?);
     } else if let Some(package) = &arguments.package {
         if spec.command.is_none() {
@@ -234,7 +234,7 @@ async fn pack(
         }
         spec.package = Some(packages::upload_file(&context.client, PackageFile::open(package)?).await?);
     }
-    Ok(())
+    Ok(facts)
 }
 
 /// As nodes select an image: by its exact name, or else by the only name that adds a host to it, as Podman's `localhost/` does.
