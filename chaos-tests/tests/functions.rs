@@ -7,6 +7,7 @@ mod apps;
 mod cloning;
 mod commands;
 mod configuration;
+mod declared;
 mod environments;
 pub(crate) mod guides;
 mod hosting;

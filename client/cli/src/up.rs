@@ -26,15 +26,15 @@ use muster_client::{Client, Error};
 use muster_core::ids::FunctionName;
 use muster_wire::{Function, FunctionSpec};
 use serde::Serialize;
-use tokio::process::Command;
 
 use super::confirm::Confirmation;
 use super::context::Context;
+use super::deploy::image;
 use super::failure::{ErrorContext, Failure};
 use super::function_file::{self, FunctionFile};
 use super::output::note;
 use super::ownership::Owners;
-use super::project::package::{PackageFile, Upload};
+use super::project::package::Upload;
 use super::project::{self, Project, chosen_name};
 use super::purpose::{Fields, Workers};
 use super::ticket::Ticket;
@@ -171,12 +171,12 @@ async fn deploy_with(
     targets.find_workers(client, &file, Fields::of(&nodes)).await?;
     targets.check_owners(&ticket, owners, &file).await?;
     let cloning = options.clone_data.choose(client, &app_name, &file, confirmation).await?;
-    let mut kept = keep.choose(client, targets.app.as_ref(), &file.spec).await?;
 
     let Packed { name, mut spec, workers, packages, fields } = match &source {
         Some(source) => promote::pack(client, source, file, &nodes).await?,
-        None => pack_file(dir, file, &nodes).await?,
+        None => pack_file(client, dir, file, &nodes).await?,
     };
+    let mut kept = keep.choose(client, targets.app.as_ref(), &spec).await?;
     for package in packages {
         super::packages::upload(client, package).await?;
     }
@@ -298,7 +298,7 @@ async fn wait(
 pub(super) async fn pack(context: &Context, dir: &Path) -> Result<Packed, Failure> {
     let file = function_file::read(&project::ensure_function_file(dir)?, false)?;
     let nodes = platform_for(&context.client, &file.spec.placement).await?;
-    pack_file(dir, file, &nodes).await
+    pack_file(&context.client, dir, file, &nodes).await
 }
 
 pub(super) async fn platform(client: &Client) -> Result<PlatformDetails, Failure> {
@@ -316,7 +316,12 @@ async fn platform_for(
     }
 }
 
-async fn pack_file(dir: &Path, mut file: FunctionFile, nodes: &PlatformDetails) -> Result<Packed, Failure> {
+async fn pack_file(
+    client: &Client,
+    dir: &Path,
+    mut file: FunctionFile,
+    nodes: &PlatformDetails,
+) -> Result<Packed, Failure> {
     volumes::check_support(&file.spec, nodes)?;
     let fields = Fields::of(nodes);
     file.spec = fields.fit(file.spec);
@@ -330,28 +335,27 @@ async fn pack_file(dir: &Path, mut file: FunctionFile, nodes: &PlatformDetails) 
     if fields.knows_apps() && file.spec.commit.is_none() {
         file.spec.commit = commit::of(dir).await;
     }
+    let given = image::Given::of(&file);
     let project = Project::build_file(dir, file, Some(nodes.clone())).await?;
     project.warn();
-    let Project { name, mut spec, files, .. } = project;
+    let Project { name, mut spec, files, has_local_image, .. } = project;
+    let mut facts = None;
     let workers = fields.take_workers(&mut spec);
     let mut packages = match (files, &spec.image) {
         (Some(files), _) => project::layer::pack(files, nodes)?,
-        (None, Some(image)) if dir.join("Dockerfile").is_file() => vec![save_image(dir, image).await?],
+        (None, Some(image)) if has_local_image => {
+            let mut archive = project::image::save(image).await?;
+            facts = archive.facts(image, &nodes.platform.architecture)?;
+            vec![Upload::File(archive)]
+        }
         (None, _) => Vec::new(),
     };
     if let Some(last) = packages.last_mut() {
         spec.package = Some(last.measure()?.0);
     }
-    Ok(Packed { name, spec, workers, packages, fields })
-}
-
-async fn save_image(dir: &Path, image: &str) -> Result<Upload, Failure> {
-    let cannot = |why: std::io::Error| Failure::failed(format!("cannot write a temporary file: {why}"));
-    let archive = tempfile::tempfile().map_err(cannot)?;
-    let mut docker = Command::new("docker");
-    docker.args(["save", image]).stdout(archive.try_clone().map_err(cannot)?).kill_on_drop(true);
-    if !docker.status().await.is_ok_and(|status| status.success()) {
-        return Err(Failure::failed(format!("`docker save {image}` failed")));
+    if spec.image.is_some() {
+        let before = image::deployed(client, &name).await?;
+        image::complete(client, &name, &mut spec, given, facts, before.as_ref()).await?;
     }
-    Ok(Upload::File(PackageFile::new(archive, dir.display().to_string())))
+    Ok(Packed { name, spec, workers, packages, fields })
 }

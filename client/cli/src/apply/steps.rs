@@ -67,6 +67,8 @@ pub(super) struct Builds {
     by_name: BTreeMap<String, Packed>,
     /// The generated projects of connectors, which have their packages.
     generated: Vec<tempfile::TempDir>,
+    /// The specs of the images that are not built, with what each image declares.
+    images: BTreeMap<String, FunctionSpec>,
     /// For the functions that are not built.
     fields: Fields,
 }
@@ -75,6 +77,11 @@ impl Builds {
     pub(super) async fn of(context: &Context, directory: &Directory) -> Result<Builds, Failure> {
         let mut builds = Builds::default();
         for Resource { name, file, content } in &directory.resources {
+            if let Content::Function(function) = content
+                && function.spec.image.is_some()
+            {
+                builds.images.insert(name.clone(), deploy::image::spec_of(context, function).await?);
+            }
             let dir = match content {
                 Content::Project(dir) => dir.clone(),
                 Content::Connector(connector) => {
@@ -131,7 +138,7 @@ pub(super) fn of(
                 (step.changes, step.note) = account.changes(known, &present.scheduled);
             }
             Content::Function(function) => {
-                let mut spec = function.spec.clone();
+                let mut spec = builds.images.get(name).unwrap_or(&function.spec).clone();
                 builds.fields.fit_streams(&mut spec);
                 let workers = builds.fields.take_workers(&mut spec);
                 step.put_function(spec, &mut [], present)?;

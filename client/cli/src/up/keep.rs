@@ -181,7 +181,9 @@ fn add_to_file(
     if !added.iter().all(|volume| wanted.volumes.contains(volume)) {
         return Err(by_hand());
     }
-    spec.volumes = wanted.volumes;
+    // Those of the image are not in the file.
+    spec.volumes.retain(|volume| !wanted.volumes.contains(volume));
+    spec.volumes.splice(..0, wanted.volumes);
     // Its default depends on the volumes.
     spec.scaling.max = wanted.scaling.max;
     Ok(edited.text().to_owned())

@@ -9,6 +9,7 @@ use muster_wire::FunctionSpec;
 use super::{Options, Packed, commit, volumes};
 use crate::confirm::Confirmation;
 use crate::context::Context;
+use crate::deploy::image;
 use crate::failure::{ErrorContext, Failure};
 use crate::function_file::FunctionFile;
 use crate::output::note;
@@ -59,10 +60,16 @@ pub(super) async fn pack(
     volumes::check_support(&file.spec, nodes)?;
     let versions = client.wire().versions(from).await.doing(format_args!("list the versions of `{from}`"))?;
     let ran = versions.first().ok_or_else(|| Failure::failed(format!("`{from}` has no version")))?;
+    let given = image::Given::of(&file);
     let mut spec = fields.fit(file.spec);
     ran.promote_into(&mut spec)
         .map_err(|why| Failure::failed(format!("nothing was changed: `{from}` {why}")))?;
     crate::deploy::resolved::keep(&ran.spec, &mut spec);
+    if spec.image.is_some() {
+        let before = image::deployed(client, &file.name).await?;
+        image::complete(client, &file.name, &mut spec, given, image::recorded(&ran.spec), before.as_ref())
+            .await?;
+    }
     let commit = spec.commit.as_deref().map(|commit| format!(", commit {}", commit::short(commit)));
     let commit = commit.unwrap_or_default();
     note(&format!(
