@@ -1,27 +1,104 @@
 //! A project with a Dockerfile.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::settings::Detected;
-use super::sleep;
-use super::tree::{Tree, capture, matches};
-use crate::platform;
+use super::tree::{Tree, capture, matches, regex};
+use super::{helpers, render, shell, sleep};
 use crate::terminal::note;
+use crate::{platform, volumes};
 
-pub(super) fn detect(tree: &Tree) -> Option<Detected> {
-    let text = tree.has("Dockerfile").then(|| tree.text("Dockerfile").to_uppercase())?;
-    let last_stage = text.rsplit("\nFROM ").next().unwrap_or_default();
+/// `WORKDIR` and its path, or the source and the target of a `COPY` from the context.
+const PLACEMENT: &str =
+    r"^\s*(?i:WORKDIR\s+(\S+)|(?:COPY|ADD)\s+(?:--(?:chown|chmod|link)\S*\s+)*([\w./-]+)\s+(\S+))\s*$";
+
+pub(super) fn detect(tree: &Tree) -> Detected {
     let mut found = Detected::new("a Dockerfile", "", 512, 16);
-    let port = capture(r"^\s*EXPOSE\s+(\d+)", last_stage)
-        .or_else(|| capture(r#"^(?:CMD|ENTRYPOINT).*(?:--PORT[=", ]+|0\.0\.0\.0:)(\d+)"#, last_stage));
-    if let Some(port) = port.and_then(|port| port.parse::<u16>().ok()) {
-        found.set("port", u32::from(port));
-    }
     super::model_routes::of_server(&start(tree.text("Dockerfile")), &mut found);
     found.notes.push(sleep::stays_off(sleep::UNKNOWN));
     super::volumes::apply(tree, &mut found);
-    Some(found)
+    apply_sources(tree, tree.text("Dockerfile"), &mut found);
+    found
+}
+
+/// Adds what an image cannot declare: its migrations, its keys, its hosts, and the files that its code writes. `tree` is the context
+/// of the build, and `dockerfile` the text of its Dockerfile.
+pub(super) fn apply_sources(tree: &Tree, dockerfile: &str, found: &mut Detected) {
+    render::apply(tree, found);
+    let Ok(Some(mut sources)) = super::from_sources(tree) else { return };
+    found.random.append(&mut sources.random);
+    let django = format!("env.{}", helpers::DJANGO_VARIABLE);
+    found.more.extend(sources.more.remove_entry(&django));
+
+    let copies = copies(tree, dockerfile);
+    let in_image = |path: &str| {
+        let mut all = copies.iter().rev();
+        let found =
+            all.find_map(|copy| Some(copy.target.join(Path::new(path).strip_prefix(&copy.source).ok()?)));
+        Some(found?.to_string_lossy().replace('\\', "/").trim_end_matches('/').to_owned())
+    };
+    for volume in sources.volumes.iter().filter(|volume| !volume.path.starts_with('/')) {
+        match in_image(&volume.path) {
+            Some(path) => volumes::add(&mut found.volumes, &path),
+            None => found.notes.push(format!(
+                "warning: the app's files in `{}` end with each instance: add a volume for that path in the image",
+                volume.path
+            )),
+        }
+    }
+    if sources.uses_sqlite && found.volumes.is_empty() {
+        found.single_instance("the project may use SQLite, and each instance would have its own database");
+    }
+
+    let Some(release) = sources.more.get("release").and_then(toml::Value::as_str) else { return };
+    let within = regex(r"\Acd ([\w./-]+) && (.*)").captures(release);
+    let [directory, line] = within.map_or(["", release], |found| found.extract().1);
+    // Other languages often leave their sources and tools behind in an earlier stage.
+    let has_tools =
+        matches(r"\bpython|\bflask\b", line) || regex(r"(?i)^FROM\s").find_iter(dockerfile).count() == 1;
+    match in_image(directory) {
+        Some(directory) if has_tools => {
+            let runner = capture(r#"\b(uv|poetry|pipenv|pdm)[", ]+run\b"#, dockerfile);
+            let runner = runner.map(|tool| format!("{tool} run env ")).unwrap_or_default();
+            found.set("release", shell::within(&format!("{directory}/"), &format!("{runner}{line}")));
+        }
+        _ => found.notes.push(format!(
+            "warning: unless the image migrates its database, set `release`, as in: {release}"
+        )),
+    }
+}
+
+/// A directory of the project that is copied into the image.
+struct Copied {
+    /// Empty for the whole project.
+    source: PathBuf,
+    target: PathBuf,
+}
+
+/// In the order of the Dockerfile. A later stage usually takes a directory over at the same path.
+fn copies(tree: &Tree, dockerfile: &str) -> Vec<Copied> {
+    let mut working_dir = PathBuf::from("/");
+    let mut all = Vec::new();
+    for found in regex(PLACEMENT).captures_iter(dockerfile) {
+        if let Some(path) = found.get(1) {
+            working_dir.push(path.as_str());
+            continue;
+        }
+        let source: PathBuf = found[2].split('/').filter(|name| !["", "."].contains(name)).collect();
+        let target: PathBuf = working_dir.join(&found[3]).components().collect();
+        // Only the build knows the value of a variable.
+        if tree.dir.join(&source).is_dir() && matches(r"\A[\w./\\-]+\z", &target.to_string_lossy()) {
+            all.push(Copied { source, target });
+        }
+    }
+    let stages = regex(r"(?i)^FROM\s");
+    let last_stage = stages.split(dockerfile).last().unwrap_or_default();
+    // What the last stage does not name has stayed in an earlier one.
+    all.retain(|copy| {
+        copy.target.iter().nth(1).is_none_or(|top| last_stage.contains(&*top.to_string_lossy()))
+    });
+    all
 }
 
 /// What names the program of the image: its command, or its base image if the command is at most options for that.

@@ -30,6 +30,7 @@ mod procfile;
 mod python;
 mod python_app;
 mod python_script;
+mod render;
 mod requirements;
 mod ruby;
 mod rust;
@@ -160,10 +161,10 @@ pub fn django_entry(dir: &Path) -> Option<(String, String)> {
 
 /// A Dockerfile says most about a project. If it cannot be built, it counts only if nothing else does.
 fn detect(tree: &Tree, builds: fn(&Path) -> bool) -> Found {
-    match (from_sources(tree), dockerfile::detect(tree)) {
-        (Ok(Some(found)), Some(_)) if !builds(&tree.dir) => Ok(Some(found)),
-        (_, Some(image)) => Ok(Some(image)),
-        (found, None) => found,
+    match from_sources(tree) {
+        found if !tree.has("Dockerfile") => found,
+        Ok(Some(found)) if !builds(&tree.dir) => Ok(Some(found)),
+        _ => Ok(Some(dockerfile::detect(tree))),
     }
 }
 
@@ -187,6 +188,7 @@ fn by_kind(tree: &Tree) -> Found {
     let Some(mut found) = procfile::apply(tree, kind)? else { return Ok(None) };
     app_json::apply(tree, &mut found);
     variables::apply(tree, &mut found);
+    render::apply(tree, &mut found);
     old_pins::apply(tree, &mut found);
     node::skip_if_unused(tree, &mut found);
     servers::fit(tree, &mut found);

@@ -5,8 +5,8 @@ use super::tree::{Tree, matches};
 use super::{node, python};
 
 /// Libraries that run jobs or keep a connection alive in the server's process. To a node, that looks like idleness.
-const LIBRARIES: &str = "@nestjs/schedule agenda aio-pika aiocron aiogram aiokafka amqplib apscheduler bree bull bullmq \
-    confluent-kafka cron croner discord.js discord.py django-apscheduler fastapi-utils flask-apscheduler flask-executor \
+const LIBRARIES: &str = "@dbos-inc/dbos-sdk @nestjs/schedule agenda aio-pika aiocron aiogram aiokafka amqplib apscheduler bree bull bullmq \
+    confluent-kafka cron croner dbos discord.js discord.py django-apscheduler fastapi-utils flask-apscheduler flask-executor \
     flask-mqtt kafka-python kafkajs mqtt nats nats-py node-cron node-schedule node-telegram-bot-api paho-mqtt pg-boss pika \
     python-telegram-bot rocketry schedule telegraf toad-scheduler";
 const IN_PYTHON: &str = r"\b(Thread|Timer|create_task|ensure_future|start_background_task|add_task|call_later)\(|\((threading\.)?Thread\):";

@@ -260,10 +260,62 @@ fn a_dockerfile_wins_if_it_builds_or_is_alone() {
     let files = [("Dockerfile", "FROM a\nEXPOSE 1\nFROM b\nexpose 80/tcp"), ("go.mod", "module a")];
     check(
         &files,
-        &["port = 80", "image = ", "close_old_versions = true", "compress = true", "!sleep_after_ms"],
+        &["!port = ", "image = ", "close_old_versions = true", "compress = true", "!sleep_after_ms"],
     );
     assert_eq!(found(&files, |_| false).unwrap().unwrap().what, "a Go program");
     assert_eq!(found(&files[..1], |_| false).unwrap().unwrap().what, "a Dockerfile");
+}
+
+#[test]
+fn the_sources_still_count_beside_a_dockerfile() {
+    let settings = "'django.db.backends.sqlite3', 'NAME': BASE_DIR / 'db.sqlite3'\nos.environ['SECRET_KEY']";
+    let django = |dockerfile| {
+        [
+            NEEDS,
+            ("w/manage.py", "DJANGO"),
+            ("w/a/wsgi.py", ""),
+            ("w/a/settings.py", settings),
+            ("Dockerfile", dockerfile),
+        ]
+    };
+    for (dockerfile, directory, runner) in [
+        ("FROM a\nWORKDIR /app\nCOPY requirements.txt .\nCOPY . .", "/app/w", ""),
+        ("FROM a\nCOPY --chown=1 ./w/ /code/\nCMD [\"uv\", \"run\", \"b\"]", "/code", "uv run env "),
+        ("FROM a AS b\nWORKDIR /srv\nADD . app\nFROM c\nCOPY --from=b /srv /srv", "/srv/app/w", ""),
+    ] {
+        let release = format!("release = \"cd {directory}/ && {runner}python manage.py migrate");
+        let parts =
+            ["image = ", "MUSTER_DJANGO = \"hosts,static\"", "secret_env.SECRET_KEY", &release, "!command"];
+        check(&django(dockerfile), &parts);
+        keeps(&django(dockerfile), &[&format!("{directory}/db.sqlite3")]);
+    }
+    for unknown in ["FROM a\nWORKDIR $HOME\nCOPY . .", "FROM a\nCOPY . /src\nFROM b\nCOPY --from=0 /out /app"]
+    {
+        let parts =
+            ["!release = ", "set `release`", "`w/db.sqlite3` end with", "scaling.max = 1", "!volumes]]"];
+        check(&django(unknown), &parts);
+    }
+    check(&[NEEDS, FLASK, ("Dockerfile", "FROM a\nCOPY . /app")], &["!release", "!DJANGO", "!scaling.max"]);
+}
+
+#[test]
+fn what_render_generates_is_a_random_secret() {
+    let render = (
+        "render.yaml",
+        "services:\n- envVars: [{key: TOKEN, generateValue: true}, {key: PLAIN, value: a}, {key: 'a b', generateValue: true}]\n\
+         - {image: {url: a}, envVars: [{key: OTHER, generateValue: true}]}\n\
+         envVarGroups: [{envVars: [{key: SHARED, generateValue: true}]}]",
+    );
+    let parts =
+        ["secret_env.TOKEN = \"random.My_App.TOKEN\"", "secret_env.SHARED", "!PLAIN", "!OTHER", "!a b"];
+    check(&[NEEDS, FLASK, render], &parts);
+    check(&[("Dockerfile", "FROM a"), render], &parts);
+}
+
+#[test]
+fn durable_workflows_keep_an_instance_from_sleeping() {
+    check(&[(NEEDS.0, "dbos"), FLASK], &["!sleep_after_ms", "because dbos may work"]);
+    check(&[NEEDS, FLASK], &["sleep_after_ms"]);
 }
 
 #[test]
