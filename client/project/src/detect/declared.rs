@@ -147,6 +147,7 @@ fn of_converted_files(tree: &Tree, spec: &FunctionSpec, set: &BTreeSet<&str>) ->
         if path == "app.json" {
             app_json::take_schedules(usage, spec);
         }
+        super::render::take_generated(usage, |name| set.contains(name));
     });
     if !helpers::routes_lambda(spec) {
         all.extend(of_unconverted_service(tree));
