@@ -1,5 +1,6 @@
 //! Installs the dependencies of a `package.json` with npm, Yarn or pnpm.
 
+mod foreign;
 mod member;
 
 use std::fs;
@@ -30,7 +31,7 @@ pub(crate) const UNUSED: &str = "none";
 pub(crate) const LIFECYCLE: [&str; 4] = ["preinstall", "install", "postinstall", "prepare"];
 /// The ends of the names of other files that decide what is installed.
 const MANIFESTS: [&str; 6] =
-    [PACKAGE, "yarn.lock", "pnpm-lock.yaml", "pnpm-workspace.yaml", ".yarnrc.yml", ".patch"];
+    [PACKAGE, "yarn.lock", "pnpm-lock.yaml", "pnpm-workspace.yaml", foreign::YARN_SETTINGS, ".patch"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Manager {
@@ -233,6 +234,7 @@ async fn install_modules(
             .try_for_each(|path| platform::copy(&dir.join(path), &copy.join(path)))
             .map_err(cannot)?;
         npm.write(&copy).map_err(cannot)?;
+        foreign::configure(manager, target, &copy)?;
         // The managers would ask their registry even about the development dependencies that they leave out.
         let has_work = has_scripts
             || workspace.members.len() > 1
@@ -252,8 +254,16 @@ async fn install_modules(
     }
     // Members have their own folders for the versions that differ from the root's.
     if has_scripts || workspace.members.len() > 1 {
-        let managers_own =
-            [MODULES, "npm-shrinkwrap.json", PACKAGE, "package-lock.json", "yarn.lock", ".npmrc", ".yarn"];
+        let managers_own = [
+            MODULES,
+            "npm-shrinkwrap.json",
+            PACKAGE,
+            "package-lock.json",
+            "yarn.lock",
+            ".npmrc",
+            ".yarn",
+            foreign::YARN_SETTINGS,
+        ];
         let generated =
             walk::files(&copy, |path, _| !managers_own.iter().any(|name| path == Path::new(name)))?;
         built.files.extend(generated.into_iter().map(|path| (path.clone(), copy.join(path))));
@@ -306,7 +316,10 @@ impl Installer<'_> {
             Manager::Pnpm => {
                 command.args(["--config.node-linker=hoisted", "--config.confirm-modules-purge=false"])
             }
-            Manager::Yarn1 => command.arg("--non-interactive"),
+            // It cannot be told of another platform, but it can install the binaries for all.
+            Manager::Yarn1 => {
+                command.arg("--non-interactive").args((!target.is_native()).then_some("--ignore-platform"))
+            }
             Manager::YarnBerry => command.env("YARN_NODE_LINKER", "node-modules"),
         };
         command

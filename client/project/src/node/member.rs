@@ -72,6 +72,7 @@ pub(super) async fn install(
             top.remove("scripts");
             fs::write(tree.join(PACKAGE), serde_json::Value::from(top).to_string()).map_err(cannot)?;
         }
+        super::foreign::configure(installer.manager, installer.target, &tree)?;
         for step in Step::all(runs_scripts) {
             let mut command = installer.for_package(*step, &tree, npm);
             if matches!(installer.manager, Manager::Npm { .. }) {
