@@ -1,7 +1,9 @@
 //! Function files: a function's name and spec, as TOML or JSON.
 
+mod accessories;
 mod environments;
 mod given;
+mod own_keys;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,11 +13,13 @@ use std::path::{Path, PathBuf};
 use muster_core::ids::FunctionName;
 use muster_wire::FunctionSpec;
 use serde::Deserialize;
-use serde::de::value::{MapAccessDeserializer, StringDeserializer};
-use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, Visitor};
+use serde::de::{Deserializer, Error as _, MapAccess, Visitor};
+
+pub use accessories::Source;
 
 use crate::failure::Failure;
 use crate::file::{self, line_of};
+use own_keys::{OwnKeys, split};
 
 /// The function file in a folder.
 pub const NAME: &str = "function.toml";
@@ -39,6 +43,8 @@ pub struct FunctionFile {
     /// deploys one as `NAME-staging`. Only the file has this key.
     environments: BTreeMap<String, toml::Table>,
     pub spec: FunctionSpec,
+    /// For each accessory that has `dockerfile` or `image_archive`.
+    pub sources: BTreeMap<String, Source>,
     /// The one of `environments` whose keys it has.
     pub environment: Option<String>,
     /// The variables of production that were taken from the spec. A `.env` file in the package must not bring them back.
@@ -117,7 +123,8 @@ pub fn parse(text: &str, is_json: bool) -> Result<FunctionFile, String> {
     checked(if is_json { file::from_json(text)? } else { file::from_toml(text, |_| ())? })
 }
 
-fn checked(file: FunctionFile) -> Result<FunctionFile, String> {
+fn checked(mut file: FunctionFile) -> Result<FunctionFile, String> {
+    accessories::complete(&mut file)?;
     for (key, muster_wire::Worker { command, .. }) in &file.spec.workers {
         FunctionName::new(key).map_err(|why| format!(": field `workers`: {why}"))?;
         if command.first().is_none_or(String::is_empty) {
@@ -150,14 +157,14 @@ impl<'de> Visitor<'de> for FileVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<FunctionFile, A::Error> {
-        let mut name: Option<String> = None;
-        let mut file = FunctionFile::default();
-        let mut spec = <FunctionSpec as Deserialize>::deserialize(MapAccessDeserializer::new(OnlySpec {
-            map,
-            name: &mut name,
-            file: &mut file,
-        }))?;
+        let mut keys = FileKeys::default();
+        let mut spec: FunctionSpec = split(map, &mut keys)?;
+        let FileKeys { name, mut file, accessories } = keys;
         let name = name.ok_or_else(|| A::Error::missing_field("name"))?;
+        for (key, table) in accessories {
+            file.sources.extend(table.source.map(|source| (key.clone(), source)));
+            spec.accessories.insert(key, table.accessory);
+        }
         if file.dockerfile.is_some() {
             if spec.command.is_some() {
                 return Err(A::Error::custom("give `dockerfile` or `command`, not both"));
@@ -168,63 +175,27 @@ impl<'de> Visitor<'de> for FileVisitor {
     }
 }
 
-/// Removes the keys that only the file has from a map. The rest is a spec, which refuses unknown fields.
-struct OnlySpec<'a, A> {
-    map: A,
-    name: &'a mut Option<String>,
-    file: &'a mut FunctionFile,
+#[derive(Default)]
+struct FileKeys {
+    name: Option<String>,
+    accessories: BTreeMap<String, accessories::Table>,
+    file: FunctionFile,
 }
 
-enum Key<F> {
-    Name,
-    Build,
-    Dockerfile,
-    Environments,
-    Interpreters,
-    OfSpec(F),
-}
+impl OwnKeys for FileKeys {
+    const KEYS: &'static [&'static str] =
+        &["name", "accessories", "build", "dockerfile", "environments", "interpreters"];
 
-/// Asks the spec while the parser is at the key, so that the error for an unknown one has its place.
-struct KeySeed<'a, K>(&'a mut Option<K>);
-
-impl<'de, K: DeserializeSeed<'de>> DeserializeSeed<'de> for KeySeed<'_, K> {
-    type Value = Key<K::Value>;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
-        let key = String::deserialize(deserializer)?;
-        Ok(match key.as_str() {
-            "name" => Key::Name,
-            "build" => Key::Build,
-            "dockerfile" => Key::Dockerfile,
-            "environments" => Key::Environments,
-            "interpreters" => Key::Interpreters,
-            _ => Key::OfSpec(
-                self.0.take().expect("one key is asked for").deserialize(StringDeserializer::new(key))?,
-            ),
-        })
-    }
-}
-
-impl<'de, A: MapAccess<'de>> MapAccess<'de> for OnlySpec<'_, A> {
-    type Error = A::Error;
-
-    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, A::Error> {
-        let mut seed = Some(seed);
-        while let Some(key) = self.map.next_key_seed(KeySeed(&mut seed))? {
-            match key {
-                Key::Name => *self.name = Some(self.map.next_value()?),
-                Key::Build => self.file.build = Some(self.map.next_value()?),
-                Key::Dockerfile => self.file.dockerfile = Some(self.map.next_value()?),
-                Key::Environments => self.file.environments = self.map.next_value()?,
-                Key::Interpreters => self.file.interpreters = self.map.next_value()?,
-                Key::OfSpec(field) => return Ok(Some(field)),
-            }
+    fn read<'de, A: MapAccess<'de>>(&mut self, key: &str, map: &mut A) -> Result<(), A::Error> {
+        match key {
+            "name" => self.name = Some(map.next_value()?),
+            "accessories" => self.accessories = map.next_value()?,
+            "build" => self.file.build = Some(map.next_value()?),
+            "dockerfile" => self.file.dockerfile = Some(map.next_value()?),
+            "environments" => self.file.environments = map.next_value()?,
+            _ => self.file.interpreters = map.next_value()?,
         }
-        Ok(None)
-    }
-
-    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, A::Error> {
-        self.map.next_value_seed(seed)
+        Ok(())
     }
 }
 

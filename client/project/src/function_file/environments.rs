@@ -37,9 +37,8 @@ impl FunctionFile {
             file.name = format!("{}-{environment}", self.name);
         }
         FunctionName::new(&file.name).map_err(|why| mistake(format!(": `{KEY}.{environment}`: {why}")))?;
-        if file.name == self.name
-            || self.spec.workers.keys().any(|key| file.name == format!("{}-{key}", self.name))
-        {
+        let mut parts = self.spec.workers.keys().chain(self.spec.accessories.keys());
+        if file.name == self.name || parts.any(|key| file.name == format!("{}-{key}", self.name)) {
             return Err(mistake(format!(
                 ": `{KEY}.{environment}` would replace `{}` of production",
                 file.name
@@ -67,7 +66,7 @@ impl FunctionFile {
             .or_else(|| (function == original).then(|| "production".to_owned()))
     }
 
-    /// Whether an environment itself sets a key, or one entry of it.
+    /// Whether an environment itself sets a key, such as `accessories.db.env`, or one entry of it.
     pub fn sets(&self, environment: &str, key: &str, entry: Option<&str>) -> bool {
         self.own(environment, key).is_some_and(|value| entry.is_none_or(|entry| value.get(entry).is_some()))
     }
@@ -82,11 +81,14 @@ impl FunctionFile {
             .flat_map(toml::Table::keys)
     }
 
-    fn own(&self, environment: &str, key: &str) -> Option<&toml::Value> {
+    fn own(&self, environment: &str, path: &str) -> Option<&toml::Value> {
+        let mut steps = path.split('.');
+        let key = steps.next()?;
         let is_key = |name: &str| {
             name.eq_ignore_ascii_case(key) || key == "routes" && name.eq_ignore_ascii_case("route")
         };
-        self.environments.get(environment)?.iter().find(|(name, _)| is_key(name)).map(|(_, value)| value)
+        let (_, top) = self.environments.get(environment)?.iter().find(|(name, _)| is_key(name))?;
+        steps.try_fold(top, |value, step| value.get(step))
     }
 }
 
