@@ -9,14 +9,19 @@ use crate::function_file::FunctionFile;
 /// A larger file is no start script.
 const SCRIPT_BYTES_MAX: u64 = 64 << 10;
 
-/// The words of `command`, `release` and the workers, and of the project's shell scripts that they name.
+/// The words of `command`, `release`, the workers and the accessories that run the app's code, and of the project's shell scripts that they name.
 #[derive(Debug, Default)]
 pub(super) struct Words(BTreeSet<String>);
 
 impl Words {
     pub(super) fn of(dir: &Path, file: &FunctionFile) -> Words {
         let workers = file.spec.workers.values().map(|worker| &worker.command);
-        let lines = file.spec.command.iter().chain(workers).flatten().chain(&file.spec.release);
+        let accessories = file.spec.accessories.values().filter(|accessory| accessory.runs_code_of_app());
+        let commands = file.spec.command.iter().chain(workers).chain(accessories.flat_map(|it| &it.command));
+        Words::of_lines(dir, commands.flatten().chain(&file.spec.release))
+    }
+
+    pub(super) fn of_lines<'a>(dir: &Path, lines: impl Iterator<Item = &'a String>) -> Words {
         let mut words = Words::default();
         lines.for_each(|line| words.add(line));
         for path in words.0.clone().iter().map(|word| dir.join(word)) {

@@ -53,7 +53,9 @@ pub(super) fn remove_variables(files: &mut Files, file: &FunctionFile) -> Result
         let is_dotenv = name.split('.').skip(1).any(|part| part == "env");
         // A file such as `.env.staging` is also in the packages of production and of previews.
         let of_others = name.split('.').flat_map(|part| file.secret_variables_of(part));
-        let names = file.spec.secret_env.keys().chain(&file.withheld).chain(of_others).cloned().collect();
+        let of_accessories = file.spec.accessories.values().flat_map(|accessory| accessory.secret_env.keys());
+        let names = file.spec.secret_env.keys().chain(&file.withheld).chain(of_others).chain(of_accessories);
+        let names = names.cloned().collect();
         let read = is_dotenv.then(|| crate::dotenv::Dotenv::read(&files.dir.join(&path)).ok());
         match read.flatten().and_then(|dotenv| dotenv.without(&names)) {
             None => files.own.push(path),

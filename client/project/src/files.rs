@@ -38,6 +38,13 @@ impl Files {
         own.chain(self.built.files.iter().map(|(path, from)| (path, from.clone())))
     }
 
+    /// Where this machine has what the package has at a path.
+    pub(super) fn origin_of(&self, path: &Path) -> Option<PathBuf> {
+        let single = self.single_files().find(|(packed, _)| packed.as_path() == path).map(|(_, from)| from);
+        let mut folders = self.built.folders.iter();
+        single.or_else(|| folders.find_map(|(name, folder)| Some(folder.join(path.strip_prefix(name).ok()?))))
+    }
+
     /// Refuses a link that would lead nowhere on a node.
     fn check_link(&self, path: &Path) -> Result<(), Failure> {
         let link = self.dir.join(path);

@@ -33,6 +33,7 @@ mod python;
 pub mod random_secrets;
 mod range;
 pub mod redact;
+mod revision;
 mod ruby;
 mod rustflags;
 pub mod similar;
@@ -115,6 +116,7 @@ impl Project {
         {
             site::check(files, command)?;
         }
+        revision::set_all(dir, files.as_ref(), &mut file.spec)?;
         Ok(Project {
             name: file.name,
             spec: file.spec,

@@ -105,7 +105,7 @@ pub(crate) fn unreadable(shown: &str, error: &io::Error) -> Failure {
     Failure::Usage(format!("cannot read {shown}: {error}"))
 }
 
-fn digest_of(file: &mut File) -> io::Result<(String, u64)> {
+pub(super) fn digest_of(file: &mut File) -> io::Result<(String, u64)> {
     let mut hash = Sha256::new();
     let mut bytes = 0;
     let mut piece = vec![0; PIECE_BYTES];

@@ -37,7 +37,7 @@ pub fn line(path: &str, line: &str) -> String {
     let is_nested = given.trim_start().starts_with(['{', '[']) || key.contains('{');
     let has_login = path == "image" && given.replace("@sha256:", "").contains('@');
     // A wrong entry of `secret_env` is probably the value instead of the secret's name.
-    if is_private(path) || path.starts_with("secret_env") || is_nested || has_login {
+    if is_private(path) || path.contains("secret_env") || is_nested || has_login {
         format!("{key}= {HIDDEN}")
     } else {
         tokens(line)
