@@ -28,6 +28,11 @@ pub fn name_for(function: &str, variable: &str) -> String {
     }
 }
 
+/// The secret that an environment or a preview has in place of `secret` of the function `original`.
+pub fn name_in(function: &str, original: &str, secret: &str) -> String {
+    name_for(function, secret.strip_prefix(&name_for(original, "")).unwrap_or(secret))
+}
+
 pub fn is_random(secret: &str) -> bool {
     secret.starts_with(PREFIX)
 }
@@ -42,6 +47,17 @@ mod tests {
     fn a_key_has_the_form_that_its_reader_expects() {
         assert_eq!(value_for("APP_KEY", &[0; 32]), format!("base64:{}=", "A".repeat(43)));
         assert_eq!(value_for("SECRET_KEY", &[0; 32]), "0".repeat(64));
+    }
+
+    #[test]
+    fn an_environment_has_one_name_for_each_secret_of_production() {
+        for (secret, own) in [
+            ("random.a.db", "random.a-test.db"),
+            ("db", "random.a-test.db"),
+            ("random.b", "random.a-test.random.b"),
+        ] {
+            assert_eq!(name_in("a-test", "a", secret), own);
+        }
     }
 
     #[test]

@@ -1,9 +1,11 @@
 //! `--name`: a second function from the same directory, which must not act for the first.
 
+use std::collections::BTreeSet;
+
 use muster_client::Client;
 use muster_core::functions::Environment;
 use muster_wire::{Function, FunctionSpec};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::isolation::{self, REACHING};
 use super::overrides::Given;
@@ -60,7 +62,13 @@ impl Preview {
             )));
         }
         let original = std::mem::replace(&mut file.name, name.clone());
-        isolation::give_own_keys(file, |_| false);
+        let shares = !has_original || self.is_told(file);
+        let had = |secret: &str| deployed.is_some_and(|it| passwords(&it.spec).any(|used| used == secret));
+        isolation::give_own_keys(file, &original, |_, _, secret| {
+            // A database keeps the password with which it was created.
+            let has_own = had(&random_secrets::name_in(name, &original, secret));
+            !random_secrets::is_random(secret) && !has_own && (shares || had(secret))
+        });
         let spec = &mut file.spec;
         spec.annotations.remove(chosen_name::ANNOTATION);
         // Alone, it would make a new version of a preview from an earlier CLI.
@@ -88,18 +96,23 @@ impl Preview {
         Ok(())
     }
 
+    /// Whether it gets the secrets and services of the file. That of an environment has only what it was told.
+    fn is_told(&self, file: &FunctionFile) -> bool {
+        self.share_production || self.with_release || self.with_workers || file.environment.is_some()
+    }
+
     fn keep_apart(&self, file: &mut FunctionFile, original: &str, deployed: Option<&Function>) {
-        let shared = way_to_data(&file.spec);
+        let had_way = way_to_data(&file.spec).is_some();
         let given = Given::of(&file.spec).env;
-        // An environment has only what it was told, and a deployed preview keeps what it works with.
-        let is_told =
-            self.share_production || self.with_release || self.with_workers || file.environment.is_some();
+        let is_told = self.is_told(file);
+        // A deployed preview keeps what it works with.
         let before = json!(deployed.map(|it| &it.spec));
         let wanted = json!(file.spec);
         let withheld = isolation::withhold(file, &REACHING, |key, entry| match entry {
             _ if is_told => true,
-            Some(variable) => given.contains(variable) || before[key][variable] == wanted[key][variable],
-            None => isolation::is_set(&before[key]),
+            Some(variable) if key == "env" && given.contains(variable) => true,
+            Some(variable) => at(&before, key)[variable] == at(&wanted, key)[variable],
+            None => isolation::is_set(at(&before, key)),
         });
         if !withheld.is_empty() {
             note(&format!(
@@ -107,17 +120,20 @@ impl Preview {
                 withheld.join(", ")
             ));
         }
-        if let Some(key) = way_to_data(&file.spec) {
+        let way = way_to_data(&file.spec);
+        if let Some(key) = &way {
             note(&format!("  it shares `{key}` with `{original}`, and so perhaps its data"));
         }
         let spec = &mut file.spec;
-        if shared.is_some() && !self.with_release && spec.release.take().is_some() {
+        // With accessories it has a database of its own, which its release must migrate.
+        let needs_original = way.is_some() || had_way && spec.accessories.is_empty();
+        if needs_original && !self.with_release && spec.release.take().is_some() {
             spec.release_timeout_ms = None;
             note(&format!(
                 "  its `release` does not run: --with-release runs it, with the data of `{original}`"
             ));
         }
-        if shared.is_some() && !self.with_workers && !std::mem::take(&mut spec.workers).is_empty() {
+        if needs_original && !self.with_workers && !std::mem::take(&mut spec.workers).is_empty() {
             note(&format!(
                 "  its `workers` do not run: --with-workers runs them, with the data of `{original}`"
             ));
@@ -126,18 +142,37 @@ impl Preview {
 }
 
 /// A key of the file that may lead to a database or queue.
-fn way_to_data(spec: &FunctionSpec) -> Option<&'static str> {
+fn way_to_data(spec: &FunctionSpec) -> Option<String> {
     let own = Given::of(spec).env;
-    let variable = isolation::ways_to_data(spec).into_iter().find(|(_, name)| !own.contains(name));
+    let variable =
+        isolation::ways_to_data(spec).into_iter().find(|(key, name)| key != "env" || !own.contains(name));
     let others = [("secrets", &spec.secrets), ("services", &spec.services)];
-    variable.map(|(key, _)| key).or(others.into_iter().find(|(_, list)| !list.is_empty()).map(|(key, _)| key))
+    let list = others.into_iter().find(|(_, list)| !list.is_empty());
+    variable.map(|(key, _)| key).or(list.map(|(key, _)| key.to_owned()))
 }
 
-/// The random keys that were created for a function, if it is a preview.
-pub(crate) fn own_secrets(function: &Function) -> impl Iterator<Item = &String> {
+/// The value of a key such as `accessories.db.env`.
+fn at<'a>(spec: &'a Value, key: &str) -> &'a Value {
+    key.split('.').fold(spec, |value, step| &value[step])
+}
+
+/// The secrets in the variables of a spec's accessories.
+fn passwords(spec: &FunctionSpec) -> impl Iterator<Item = &String> {
+    spec.accessories.values().flat_map(|accessory| accessory.secret_env.values())
+}
+
+/// The random keys that were created for a function and its accessories, if it is a preview.
+pub(crate) fn own_secrets(function: &Function) -> BTreeSet<&String> {
     let Function { name, spec, .. } = function;
-    let variables = spec.secret_env.iter().filter(|_| spec.annotations.contains_key(ANNOTATION));
-    variables
-        .filter(|(variable, secret)| **secret == random_secrets::name_for(name, variable))
-        .map(|(_, secret)| secret)
+    if !spec.annotations.contains_key(ANNOTATION) {
+        return BTreeSet::new();
+    }
+    let keys = spec
+        .secret_env
+        .iter()
+        .filter(|(variable, secret)| **secret == random_secrets::name_for(name, variable));
+    let prefix = random_secrets::name_for(name, "");
+    keys.map(|(_, secret)| secret)
+        .chain(passwords(spec).filter(|secret| secret.starts_with(&prefix)))
+        .collect()
 }

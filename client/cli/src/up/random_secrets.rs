@@ -1,7 +1,7 @@
-//! Creates the secrets with random values that a function names.
+//! Creates the secrets with random values that a function or its accessories name.
 
 use muster_project::random_secrets::value_for;
-pub(super) use muster_project::random_secrets::{is_random, name_for};
+pub(super) use muster_project::random_secrets::{is_random, name_for, name_in};
 use muster_wire::{Function, FunctionSpec};
 
 use crate::failure::{ErrorContext, Failure};
@@ -15,7 +15,10 @@ pub(super) async fn create_missing(
     deployed: Option<&Function>,
 ) -> Result<(), Failure> {
     let client = &ticket.client;
-    for (variable, name) in spec.secret_env.iter().filter(|(_, name)| is_random(name)) {
+    let of_accessories = spec.accessories.values().flat_map(|accessory| &accessory.secret_env);
+    let variables: Vec<_> =
+        spec.secret_env.iter().chain(of_accessories).filter(|(_, name)| is_random(name)).collect();
+    for (variable, name) in variables {
         // A function gets the secrets of its owner.
         if let Some(function) = deployed
             && ticket.account().await?.is_some_and(|caller| caller != function.owner)
