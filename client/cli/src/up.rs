@@ -1,5 +1,6 @@
 //! `muster up`: from a function's folder to a running function.
 
+pub(super) mod accessories;
 mod address;
 mod checks;
 mod clone;
@@ -38,6 +39,7 @@ use super::project::package::Upload;
 use super::project::{self, Project, chosen_name};
 use super::purpose::{Fields, Workers};
 use super::ticket::Ticket;
+use accessories::Images;
 use keep::Keep;
 use overrides::Overrides;
 use preview::Preview;
@@ -106,6 +108,8 @@ pub(super) struct DeployedFunction {
     app_url: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     workers: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    accessories: Vec<String>,
     #[serde(skip)]
     spec: FunctionSpec,
 }
@@ -113,7 +117,7 @@ pub(super) struct DeployedFunction {
 /// A project that is built and packed, but not uploaded.
 pub(super) struct Packed {
     pub(super) name: String,
-    /// Names the last of `packages`.
+    /// Names the last of `packages`, if the app has a package.
     pub(super) spec: FunctionSpec,
     /// Those that the cluster does not deploy itself.
     pub(super) workers: Workers,
@@ -170,6 +174,9 @@ async fn deploy_with(
     let nodes = platform_for(client, &file.spec.placement).await?;
     targets.find_workers(client, &file, Fields::of(&nodes)).await?;
     targets.check_owners(&ticket, owners, &file).await?;
+    let images = source.as_ref().map_or(Images::Build, |source| Images::Promote(&source.name));
+    let prepared = accessories::prepare(client, dir, &file, images).await?;
+    file.spec.accessories = prepared.accessories;
     let cloning = options.clone_data.choose(client, &app_name, &file, confirmation).await?;
 
     let Packed { name, mut spec, workers, packages, fields } = match &source {
@@ -177,7 +184,7 @@ async fn deploy_with(
         None => pack_file(client, dir, file, &nodes).await?,
     };
     let mut kept = keep.choose(client, targets.app.as_ref(), &spec).await?;
-    for package in packages {
+    for package in prepared.packages.into_iter().chain(packages) {
         super::packages::upload(client, package).await?;
     }
     let notice = volumes::before(client, targets.app.as_ref(), &spec, &kept, false, confirmation).await?;
@@ -196,6 +203,8 @@ async fn deploy_with(
     let ready = wait(context, &name, &spec, &version).await;
     let app = ready.inspect_err(|_| volumes::after_failure(&name, &spec, &kept))?;
     notice.follow_up(client, &name).await;
+    let started = accessories::differing(&name, &spec, targets.app.as_ref().map(|before| &before.spec));
+    Notice::give_for_accessories(client, &started).await;
 
     // Only now, because their code may need what `release` has migrated. All are replaced, even if one then fails to start.
     let mut started = Vec::new();
@@ -217,6 +226,7 @@ async fn deploy_with(
     let deployed = DeployedFunction {
         url: format!("{}/function/{name}", client.node()),
         app_url: app.url.map(|url| address::as_reached(client, url)),
+        accessories: accessories::declared(&name, &spec).collect(),
         name,
         version: version.number,
         unchanged: version.unchanged,
@@ -279,6 +289,7 @@ async fn wait(
     spec: &FunctionSpec,
     version: &Version,
 ) -> Result<Function, Failure> {
+    accessories::wait(context, name, version.number, spec).await?;
     let within = context.timeout.unwrap_or(Duration::from_millis(spec.startup_timeout_ms) + WAIT_MARGIN);
     let observed = |why: &str| note(&format!("not ready yet: {why}"));
     let function = match context.client.wire().wait_ready(name, within, observed).await {
@@ -296,9 +307,13 @@ async fn wait(
 
 /// Builds the project in `dir`, an absolute path, for the cluster's nodes. The cluster is not changed.
 pub(super) async fn pack(context: &Context, dir: &Path) -> Result<Packed, Failure> {
-    let file = function_file::read(&project::ensure_function_file(dir)?, false)?;
+    let mut file = function_file::read(&project::ensure_function_file(dir)?, false)?;
+    let prepared = accessories::prepare(&context.client, dir, &file, Images::Build).await?;
+    file.spec.accessories = prepared.accessories;
     let nodes = platform_for(&context.client, &file.spec.placement).await?;
-    pack_file(&context.client, dir, file, &nodes).await
+    let mut packed = pack_file(&context.client, dir, file, &nodes).await?;
+    packed.packages.splice(..0, prepared.packages);
+    Ok(packed)
 }
 
 pub(super) async fn platform(client: &Client) -> Result<PlatformDetails, Failure> {

@@ -48,6 +48,26 @@ impl Notice {
         Ok(Notice { is_given })
     }
 
+    /// As [`give`](Self::give), for the functions of accessories, whose files `--keep` cannot move.
+    pub(crate) async fn give_for_accessories(client: &Client, functions: &[String]) -> Notice {
+        let mut notice = Notice::default();
+        for name in functions {
+            let paths = list(client, name).await.paths;
+            if !paths.is_empty() {
+                note(&format!(
+                    "warning: the accessory `{name}` has written {} outside of its `volumes`, which is lost whenever it restarts",
+                    escaped(&paths.join(", "))
+                ));
+                notice.is_given = true;
+            }
+        }
+        notice
+    }
+
+    pub(crate) fn and(self, other: Notice) -> Notice {
+        Notice { is_given: self.is_given || other.is_given }
+    }
+
     /// Asks on a terminal whether to go on with `what`, if something would be lost.
     pub(crate) fn confirm(self, confirmation: &Confirmation, what: &str) -> Result<Notice, Failure> {
         if self.is_given {

@@ -3,10 +3,11 @@
 use muster_client::Client;
 use muster_client::api::PlatformDetails;
 use muster_core::volumes::VOLUMES_SINCE;
-use muster_wire::{Function, FunctionSpec};
+use muster_wire::{Function, FunctionSpec, VolumeSpec};
 
 use super::keep::Kept;
 use super::unsaved::Notice;
+use super::{accessories, workers};
 use crate::confirm::Confirmation;
 use crate::failure::Failure;
 use crate::output::note;
@@ -36,11 +37,21 @@ pub(crate) async fn before(
         return Ok(Notice::default());
     }
     warn_of_dropped(&deployed.name, &deployed.spec, spec);
-    Notice::give_for_app(client, deployed, kept).await?.confirm(confirmation, "deploy")
+    let replaced = accessories::differing(&deployed.name, &deployed.spec, Some(spec));
+    let notice = Notice::give_for_app(client, deployed, kept).await?;
+    notice.and(Notice::give_for_accessories(client, &replaced).await).confirm(confirmation, "deploy")
 }
 
 pub(crate) fn warn_of_dropped(name: &str, old: &FunctionSpec, new: &FunctionSpec) {
-    for left in old.volumes.iter().filter(|old| new.volumes.iter().all(|new| new.name != old.name)) {
+    warn_of_missing(name, &old.volumes, &new.volumes);
+    for (key, accessory) in &old.accessories {
+        let volumes = new.accessories.get(key).map(|new| new.volumes.as_slice());
+        warn_of_missing(&workers::name_of(name, key), &accessory.volumes, volumes.unwrap_or_default());
+    }
+}
+
+fn warn_of_missing(name: &str, old: &[VolumeSpec], new: &[VolumeSpec]) {
+    for left in old.iter().filter(|old| new.iter().all(|new| new.name != old.name)) {
         note(&format!(
             "warning: the new version does not get the volume `{0}`, which keeps its files until `muster volume delete {name}/{0}`",
             left.name

@@ -1,0 +1,80 @@
+//! Each entry of `accessories` is a function that the cluster deploys with its app. The CLI provides the [`images`], and reports
+//! the progress.
+
+mod images;
+
+use std::time::{Duration, Instant};
+
+use muster_client::{Client, Error, LogFilter, LogQuery};
+use muster_wire::{Function, FunctionSpec};
+
+pub(crate) use images::{Images, Prepared, prepare};
+
+use super::WAIT_MARGIN;
+use super::workers::name_of;
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::{escaped, note};
+
+const POLL: Duration = Duration::from_millis(100);
+/// Enough for the reason why a server has exited.
+const LOG_LINES: usize = 15;
+
+/// The names of the functions that run an app's accessories.
+pub(crate) fn declared<'a>(app: &'a str, spec: &'a FunctionSpec) -> impl Iterator<Item = String> + 'a {
+    spec.accessories.keys().map(move |key| name_of(app, key))
+}
+
+/// The functions of the accessories in `spec` that `other` lacks, or has with other settings.
+pub(crate) fn differing(app: &str, spec: &FunctionSpec, other: Option<&FunctionSpec>) -> Vec<String> {
+    let others = |key: &str| other?.accessories.get(key);
+    let changed = spec.accessories.iter().filter(|(key, accessory)| others(key) != Some(*accessory));
+    changed.map(|(key, _)| name_of(app, key)).collect()
+}
+
+/// Waits until the cluster lets this version of an app start, which it does once each accessory has been ready.
+pub(crate) async fn wait(
+    context: &Context,
+    app: &str,
+    version: u64,
+    spec: &FunctionSpec,
+) -> Result<(), Failure> {
+    // One that has a volume starts only after its previous instance has stopped.
+    let needed_ms = spec.accessories.values().map(|it| it.startup_timeout_ms + it.stop_grace_ms.unwrap_or(0));
+    let Some(needed_ms) = needed_ms.max() else { return Ok(()) };
+    let within = context.timeout.unwrap_or(Duration::from_millis(needed_ms) + 2 * WAIT_MARGIN);
+    let began = Instant::now();
+    let mut reported = String::new();
+    loop {
+        let found = context.client.wire().function(app).await;
+        let Function { waits_for, health, last_failure, blocked, fallback_version, .. } =
+            found.map_err(|error| crate::deploy::unobserved(app, version, error))?;
+        let Some(accessory) = waits_for else { return Ok(()) };
+        let why =
+            last_failure.or(blocked).unwrap_or_else(|| format!("its accessory `{accessory}` is starting"));
+        if health == "release_failed" || began.elapsed() >= within {
+            let mut lines = vec![format!("version {version} of `{app}` has not started: {why}")];
+            lines.extend(fallback_version.map(|serving| format!("invocations go to version {serving}")));
+            // The failure is reported even if its log cannot be read.
+            lines.extend(last_output(&context.client, &accessory).await.unwrap_or_default());
+            lines.push(format!("`muster logs {accessory}` shows its output"));
+            return Err(Failure::failed(lines.join("\n  ")));
+        }
+        if why != reported {
+            note(&format!("not ready yet: {why}"));
+            reported = why;
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+async fn last_output(client: &Client, function: &str) -> Result<Vec<String>, Error> {
+    let mut filter = LogFilter::default();
+    filter.tail = Some(LOG_LINES);
+    let mut reader = client.read_logs(function, &LogQuery::default(), &filter).await?;
+    let mut lines = Vec::new();
+    while let Some(line) = reader.next().await? {
+        lines.push(format!("| {}", escaped(&line.text)));
+    }
+    Ok(lines)
+}

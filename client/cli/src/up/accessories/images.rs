@@ -1,0 +1,235 @@
+//! Builds or opens the images of accessories, and fills in the ports and volumes that these declare.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use muster_client::Client;
+use muster_core::services::TCP_SINCE;
+use muster_wire::{Accessory, ImageFacts};
+
+use crate::failure::Failure;
+use crate::function_file::{FunctionFile, Source};
+use crate::output::note;
+use crate::project::image;
+use crate::project::package::{PackageFile, Upload};
+use crate::up::workers::name_of;
+
+type Accessories = BTreeMap<String, Accessory>;
+
+/// Where the images come from that no registry has.
+#[derive(Clone, Copy)]
+pub(crate) enum Images<'a> {
+    Build,
+    /// Archives are read, but what was built for the deployed app is kept.
+    Keep,
+    /// From this deployed app, which is another environment.
+    Promote(&'a str),
+}
+
+#[derive(Default)]
+pub(crate) struct Prepared {
+    /// In place of those of the file.
+    pub(crate) accessories: Accessories,
+    pub(crate) packages: Vec<Upload>,
+}
+
+/// Changes no function. `dir`: the directory of the file.
+pub(crate) async fn prepare(
+    client: &Client,
+    dir: &Path,
+    file: &FunctionFile,
+    images: Images<'_>,
+) -> Result<Prepared, Failure> {
+    let mut prepared = Prepared::default();
+    if file.spec.accessories.is_empty() {
+        return Ok(prepared);
+    }
+    let nodes = crate::up::platform(client).await?;
+    if nodes.cluster_version < Some(TCP_SINCE.0) {
+        return Err(Failure::failed("this cluster has no accessories yet: upgrade it"));
+    }
+    let architecture = &nodes.platform.architecture;
+    let deployed = accessories_of(client, &file.name).await?;
+    let built = match images {
+        Images::Build => Accessories::new(),
+        Images::Keep => deployed.clone(),
+        Images::Promote(from) => accessories_of(client, from).await?,
+    };
+    for (key, mut accessory) in file.spec.accessories.clone() {
+        let before = deployed.get(&key);
+        let mut facts = None;
+        match (file.sources.get(&key), images) {
+            (None, _) if accessory.runs_code_of_app() => {
+                accessory.revision = accessory.revision.or_else(|| built.get(&key)?.revision.clone());
+            }
+            (None, _) => {}
+            (Some(source), Images::Build) | (Some(source @ Source::Archive(_)), Images::Keep) => {
+                let (name, mut archive) = archive_of(dir, source, &accessory, architecture).await?;
+                facts = archive.facts(&name, architecture)?;
+                accessory.package = Some(archive.measure()?.0);
+                accessory.image = Some(name);
+                prepared.packages.push(Upload::File(archive));
+            }
+            (Some(_), _) => {
+                let origin = built.get(&key).filter(|origin| origin.package.is_some()).ok_or_else(|| {
+                    Failure::failed(format!(
+                        "no image of `accessories.{key}` is deployed yet: `muster up` builds it"
+                    ))
+                })?;
+                facts = Some(facts_of(origin));
+                accessory.image.clone_from(&origin.image);
+                accessory.package.clone_from(&origin.package);
+            }
+        }
+        let lists_volumes = file.has_key(&format!("accessories.{key}.volumes"));
+        if let Some(before) = before.filter(|before| is_unchanged(&accessory, before, lists_volumes)) {
+            // The tag may have moved, and the facts of its new image must not restart a database.
+            accessory = before.clone();
+        } else if let Some(name) = accessory.image.clone() {
+            if accessory.package.is_none() {
+                facts = crate::deploy::image::inspect(client, &file.name, &name).await;
+            }
+            let facts = facts.or(before.map(facts_of)).unwrap_or_default();
+            complete(&name_of(&file.name, &key), &mut accessory, &facts, before, lists_volumes);
+            if accessory.port.is_none() {
+                return Err(Failure::Usage(format!(
+                    "no port of `{name}` is known: set `accessories.{key}.port`"
+                )));
+            }
+        }
+        prepared.accessories.insert(key, accessory);
+    }
+    Ok(prepared)
+}
+
+async fn accessories_of(client: &Client, app: &str) -> Result<Accessories, Failure> {
+    let found = crate::deploy::image::deployed(client, app).await?;
+    Ok(found.map(|function| function.spec.accessories).unwrap_or_default())
+}
+
+/// The name of the image, and an archive that contains it.
+async fn archive_of(
+    dir: &Path,
+    source: &Source,
+    accessory: &Accessory,
+    architecture: &str,
+) -> Result<(String, PackageFile), Failure> {
+    let name =
+        accessory.image.clone().expect("an accessory with a source gets an image when its file is read");
+    match source {
+        Source::Dockerfile(dockerfile) => {
+            dockerfile.build(dir, &name, architecture).await?;
+            let archive = image::save(&name).await?;
+            Ok((name, archive))
+        }
+        Source::Archive(path) => {
+            let mut archive = PackageFile::open(&dir.join(path))?;
+            let only =
+                archive.images()?.filter(|names| names.len() == 1).and_then(|mut names| names.pop_first());
+            Ok((only.unwrap_or(name), archive))
+        }
+    }
+}
+
+/// Whether `before` is what the file says, apart from what an image fills in.
+fn is_unchanged(accessory: &Accessory, before: &Accessory, lists_volumes: bool) -> bool {
+    let mut completed = accessory.clone();
+    if accessory.image.is_some() {
+        completed.port = accessory.port.or(before.port);
+        if !lists_volumes {
+            completed.volumes.clone_from(&before.volumes);
+        }
+    }
+    completed == *before
+}
+
+/// For an image that cannot be read here.
+fn facts_of(deployed: &Accessory) -> ImageFacts {
+    let paths = deployed.volumes.iter().map(|volume| volume.path.clone());
+    ImageFacts {
+        ports: deployed.port.into_iter().collect(),
+        volumes: paths.filter(|path| path.starts_with('/')).collect(),
+        ..ImageFacts::default()
+    }
+}
+
+fn complete(
+    function: &str,
+    accessory: &mut Accessory,
+    facts: &ImageFacts,
+    before: Option<&Accessory>,
+    lists_volumes: bool,
+) {
+    if accessory.port.is_none() {
+        let kept = before.and_then(|before| before.port).filter(|port| facts.ports.contains(port));
+        accessory.port = kept.or(facts.port());
+        if let Some(port) = accessory.port
+            && facts.ports.len() > 1
+        {
+            note(&format!(
+                "`{function}` is reached at port {port}: its `port` chooses another of {:?}",
+                facts.ports
+            ));
+        }
+    }
+    let obstacle = if lists_volumes && accessory.volumes.is_empty() {
+        Some("it has `volumes = []`")
+    } else {
+        (accessory.scaling.max > 1).then_some("it may have several instances")
+    };
+    let deployed = match before {
+        Some(before) if obstacle.is_none() => before.volumes.as_slice(),
+        _ => &[],
+    };
+    image::add_volumes(function, facts, &mut accessory.volumes, deployed, obstacle);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DATA: &str = "volumes = [{ name = 'old', path = '/data' }]";
+
+    fn accessory(keys: &str) -> Accessory {
+        toml::from_str(&format!("image = 'db:1'\n{keys}")).unwrap()
+    }
+
+    #[test]
+    fn an_image_fills_in_only_what_the_file_leaves_open() {
+        let facts =
+            ImageFacts { ports: vec![22, 80, 90], volumes: vec!["/data".into()], ..ImageFacts::default() };
+        for (keys, before, port, count) in [
+            ("", None, 80, 1),
+            ("port = 7", None, 7, 1),
+            ("", Some("port = 90"), 90, 1),
+            ("", Some("port = 7"), 80, 1),
+            (DATA, None, 80, 1),
+            ("volumes = []", Some(DATA), 80, 0),
+            ("scaling.max = 2", None, 80, 0),
+        ] {
+            let mut completed = accessory(keys);
+            complete(
+                "a-db",
+                &mut completed,
+                &facts,
+                before.map(accessory).as_ref(),
+                keys.contains("volumes"),
+            );
+            assert_eq!((completed.port, completed.volumes.len()), (Some(port), count), "{keys} {before:?}");
+        }
+    }
+
+    #[test]
+    fn what_an_image_has_filled_in_is_no_change() {
+        let before = accessory(&format!("port = 80\n{DATA}"));
+        for (keys, is_same) in [
+            ("", true),
+            (DATA, true),
+            ("port = 90", false),
+            ("volumes = []", false),
+            ("memory_mb = 9", false),
+        ] {
+            assert_eq!(is_unchanged(&accessory(keys), &before, keys.contains("volumes")), is_same, "{keys}");
+        }
+    }
+}
