@@ -18,6 +18,7 @@ use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
 use super::project::package::PackageFile;
+use super::up::accessories::{self, Images};
 use super::up::keep::Keep;
 use super::up::volumes;
 use super::{function_file, functions, packages};
@@ -98,6 +99,11 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     }
     let client = &context.client;
     let Arguments { keep, restart, confirmation, .. } = &arguments;
+    let prepared = accessories::prepare(client, path.parent().unwrap_or(&path), &file, Images::Keep).await?;
+    file.spec.accessories = prepared.accessories;
+    for package in prepared.packages {
+        packages::upload(client, package).await?;
+    }
     let mut kept = keep.choose(client, before.as_ref(), &file.spec).await?;
     let notice = volumes::before(client, before.as_ref(), &file.spec, &kept, *restart, confirmation).await?;
     kept.apply(client, name, &path, None, &mut file.spec).await?;
@@ -148,6 +154,7 @@ pub(super) async fn wait(context: &Context, function: &Function) -> Result<Funct
 
 pub(super) async fn wait_for_one(context: &Context, function: &Function) -> Result<Function, Failure> {
     let name = &function.name;
+    accessories::wait(context, name, function.version, &function.spec).await?;
     let startup = Duration::from_millis(function.spec.startup_timeout_ms);
     let within = context.timeout.unwrap_or(startup + WAIT_MARGIN);
     note(&match function.spec.scaling.min {
