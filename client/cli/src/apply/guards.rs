@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_client::api::{CallState, Uses};
 use muster_client::{Client, Error};
+use muster_wire::FunctionSpec;
 
 use super::directory::Content;
 use super::order::invoked;
@@ -38,7 +39,11 @@ pub(super) async fn check_deletions(
             reasons.push(format!("{step} has unfinished invocations ({})", uses.unfinished));
         }
         if step.kind.namespace() == Kind::Function {
-            let callers = callers(run, steps, &step.name, &uses).into_iter();
+            let is_tcp = present.function(step).is_some_and(|function| function.spec.is_tcp());
+            let lists_it = |spec: &FunctionSpec| is_tcp && spec.services.contains(&step.name);
+            let clients =
+                steps.iter().filter(|other| other.spec().is_some_and(lists_it)).map(Step::to_string);
+            let callers = callers(run, steps, &step.name, &uses).into_iter().chain(clients);
             reasons
                 .extend(callers.map(|caller| format!("{caller} needs `{}`, which has no file", step.name)));
         }

@@ -24,12 +24,15 @@ mod workers;
 
 use std::path::PathBuf;
 
+use muster_client::Client;
+
 use super::confirm::Confirmation;
 use super::context::Context;
 use super::failure::Failure;
 use super::output::note;
 use super::ownership::Owners;
 use super::ticket::Ticket;
+use super::up::accessories;
 use super::up::unsaved::Notice;
 use super::up::workers::declared;
 use directory::Directory;
@@ -92,7 +95,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let Some(ticket) = &run.ticket else {
         report::show(context, &steps, true)?;
         guards::check(&run, &present, &steps).await?;
-        Notice::give(&context.client, &replaced(&present, &steps)).await;
+        warn_of_losses(&context.client, &present, &steps).await;
         note("this was a dry run: nothing was changed");
         return Ok(());
     };
@@ -113,7 +116,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         }
     }
     report::show(context, &steps, false)?;
-    let notice = Notice::give(&context.client, &replaced(&present, &steps)).await;
+    let notice = warn_of_losses(&context.client, &present, &steps).await;
     notice.confirm(&run.arguments.confirmation, "apply the changes")?;
     let performed = perform::all(&run, ticket, &present, &steps, builds).await;
     // A later run may have pruned what this one waits for.
@@ -126,16 +129,19 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     performed
 }
 
-/// The functions and workers that lose their instances.
-fn replaced(present: &Present, steps: &[Step]) -> Vec<String> {
+/// For the functions, workers and accessories that lose their instances.
+async fn warn_of_losses(client: &Client, present: &Present, steps: &[Step]) -> Notice {
     let mut names = Vec::new();
-    for function in steps.iter().filter(|step| step.has_effect()).filter_map(|step| present.function(step)) {
+    let mut restarted = Vec::new();
+    for step in steps.iter().filter(|step| step.has_effect()) {
+        let Some(function) = present.function(step) else { continue };
+        restarted.extend(accessories::differing(&function.name, &function.spec, step.spec()));
         names.push(function.name.clone());
         names.extend(declared(&function.name, &function.spec));
     }
     names.sort();
     names.dedup();
-    names
+    Notice::give(client, &names).await.and(Notice::give_for_accessories(client, &restarted).await)
 }
 
 impl Run<'_> {

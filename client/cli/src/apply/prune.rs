@@ -39,15 +39,18 @@ pub(super) fn steps(directory: &Directory, wanted: &[Step], present: &Present) -
     Ok(steps)
 }
 
-/// The deletion of everything that a directory of this caller may stand for.
+/// The deletion of everything that a directory of this caller may stand for. An accessory goes with its app.
 fn candidates(present: &Present) -> impl Iterator<Item = Step> {
     let admins = present.accounts.iter().filter(|account| account.role == Role::Admin);
     let admins: BTreeSet<&str> = admins.map(|account| account.name.as_str()).collect();
     let caller = present.caller.as_str();
     // Tenants deploy their own functions, and an admin's directory does not describe them.
     let is_own = move |owner: &str| owner == caller || admins.contains(caller) && admins.contains(owner);
-    let functions =
-        present.functions.iter().filter(move |function| is_own(&function.owner)).map(|function| {
+    let functions = present
+        .functions
+        .iter()
+        .filter(move |it| is_own(&it.owner) && it.spec.accessory_of.is_none())
+        .map(|function| {
             let kind = if connect::is_connector(&function.spec) { Kind::Connector } else { Kind::Function };
             Step::new(kind, &function.name, vec![Change::DeleteFunction { name: function.name.clone() }])
         });

@@ -18,6 +18,7 @@ use crate::failure::Failure;
 use crate::output::note;
 use crate::project::package::Upload;
 use crate::purpose::Fields;
+use crate::up::accessories::{self, Images, Prepared};
 use crate::up::{self, Packed};
 use crate::{deploy, project};
 
@@ -65,6 +66,8 @@ pub(super) struct Step {
 #[derive(Default)]
 pub(super) struct Builds {
     by_name: BTreeMap<String, Packed>,
+    /// Those of the function files that are no project.
+    accessories: BTreeMap<String, Prepared>,
     /// The generated projects of connectors, which have their packages.
     generated: Vec<tempfile::TempDir>,
     /// The specs of the images that are not built, with what each image declares.
@@ -77,6 +80,11 @@ impl Builds {
     pub(super) async fn of(context: &Context, directory: &Directory) -> Result<Builds, Failure> {
         let mut builds = Builds::default();
         for Resource { name, file, content } in &directory.resources {
+            if let Content::Function(function) = content {
+                let dir = file.parent().unwrap_or(file);
+                let prepared = accessories::prepare(&context.client, dir, function, Images::Build).await?;
+                builds.accessories.insert(name.clone(), prepared);
+            }
             if let Content::Function(function) = content
                 && function.spec.image.is_some()
             {
@@ -108,8 +116,12 @@ impl Builds {
 
     /// The packages that a step must upload.
     pub(super) fn take_packages(&mut self, step: &Step) -> Vec<Upload> {
-        let built = if step.uploads { self.by_name.get_mut(&step.name) } else { None };
-        built.map(|built| std::mem::take(&mut built.packages)).unwrap_or_default()
+        if !step.uploads {
+            return Vec::new();
+        }
+        let built = self.by_name.get_mut(&step.name).map(|built| &mut built.packages);
+        let of_accessories = self.accessories.get_mut(&step.name).map(|prepared| &mut prepared.packages);
+        built.or(of_accessories).map(std::mem::take).unwrap_or_default()
     }
 }
 
@@ -141,7 +153,9 @@ pub(super) fn of(
                 let mut spec = builds.images.get(name).unwrap_or(&function.spec).clone();
                 builds.fields.fit_streams(&mut spec);
                 let workers = builds.fields.take_workers(&mut spec);
-                step.put_function(spec, &mut [], present)?;
+                let prepared = builds.accessories.get_mut(name).expect("all are prepared");
+                spec.accessories.clone_from(&prepared.accessories);
+                step.put_function(spec, &mut prepared.packages, present)?;
                 added.extend(super::workers::of(&step, &workers, builds.fields, present)?);
             }
             Content::Project(_) | Content::Connector(_) => {
@@ -173,7 +187,7 @@ impl Step {
             deploy::keep_package(&known.spec, &mut spec);
             self.retries_release = known.health == "release_failed";
         }
-        self.uploads = known.is_none_or(|known| known.spec.package != spec.package);
+        self.uploads = known.is_none_or(|known| !packages_of(&known.spec).eq(packages_of(&spec)));
         if self.uploads {
             for package in packages.iter_mut() {
                 let (digest, bytes) = package.measure()?;
@@ -214,6 +228,10 @@ impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} `{}`", self.kind, self.name)
     }
+}
+
+fn packages_of(spec: &FunctionSpec) -> impl Iterator<Item = &String> {
+    spec.package.iter().chain(spec.accessories.values().flat_map(|accessory| &accessory.package))
 }
 
 pub(super) fn put(name: &str, spec: &FunctionSpec) -> Change {
