@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "test code may panic")]
 
+mod accessory_projects;
 mod ahead;
 mod apps;
 mod cloning;

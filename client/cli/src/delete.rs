@@ -5,8 +5,9 @@ use super::confirm::Confirmation;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
+use super::up::accessories::declared;
 
-/// Delete a function, with its workers
+/// Delete a function, with its workers and accessories. Their volumes are kept
 #[derive(clap::Args)]
 pub(super) struct Arguments {
     /// The function
@@ -34,8 +35,14 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     for worker in super::up::workers::deployed(&context.client, &name).await.unwrap_or_default() {
         note(&format!("its worker still runs: `muster delete {} --force` stops it", worker.name));
     }
-    let volumes = context.client.volumes(Some(&name)).await.unwrap_or_default();
-    // The files in a volume may be encrypted with such a key.
+    let mut volumes = context.client.volumes(Some(&name)).await.unwrap_or_default();
+    for accessory in
+        before.as_ref().map(|app| declared(&name, &app.spec).collect::<Vec<_>>()).unwrap_or_default()
+    {
+        note(&format!("its accessory `{accessory}` is deleted"));
+        volumes.extend(context.client.volumes(Some(&accessory)).await.unwrap_or_default());
+    }
+    // The files in a volume may need such a key or password.
     if volumes.is_empty() {
         for secret in before.iter().flat_map(super::up::preview::own_secrets) {
             if context.client.delete_secret(secret, false).await.is_ok() {

@@ -2,7 +2,9 @@
 
 use muster_client::Wire;
 use muster_outbound::redact;
-use muster_wire::{Affinity, Function, FunctionSpec, KeepAlive, NamedKeepAlive, Payer, ReuseConnections};
+use muster_wire::{
+    Affinity, Function, FunctionSpec, KeepAlive, NamedKeepAlive, Payer, Protocol, ReuseConnections,
+};
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
@@ -183,12 +185,21 @@ fn details(function: &Function) -> String {
         |list: Option<&[String]>| list.map_or(String::new(), |list| format!("only [{}]", list.join(", ")));
     let schedules = spec.schedules.iter().map(|schedule| schedule.name.as_str());
     let part_of = (function.environment.as_ref())
-        .map(|it| format!("{}, as {}", it.app, it.name.as_deref().unwrap_or("a preview")));
+        .map(|it| format!("{}, as {}", it.app, it.name.as_deref().unwrap_or("a preview")))
+        .or(spec.accessory_of.as_ref().map(|app| format!("{app}, as an accessory")));
+    let accessories: Vec<_> = super::up::accessories::declared(&function.name, spec).collect();
+    let protocol = match spec.protocol {
+        Protocol::None => "none (a worker)".to_owned(),
+        Protocol::Tcp => format!("tcp, port {}", spec.port),
+        _ => String::new(),
+    };
     Table::of_fields(&[
         ("Name", function.name.clone()),
         ("Owner", function.owner.clone()),
         ("Protected", if function.protected { "yes" } else { "" }.to_owned()),
         ("Part of", part_of.unwrap_or_default()),
+        ("Accessories", accessories.join(", ")),
+        ("Waits for", function.waits_for.clone().unwrap_or_default()),
         ("Version", function.version.to_string()),
         ("Created", moment(&function.created_at)),
         ("Changed", moment(&function.changed_at)),
@@ -199,7 +210,7 @@ fn details(function: &Function) -> String {
         ("Instances", instances),
         ("URL", function.url.clone().unwrap_or_default()),
         ("Source", whole_source(spec)),
-        ("Protocol", if spec.is_worker() { "none (a worker)".to_owned() } else { String::new() }),
+        ("Protocol", protocol),
         ("Release", spec.release.as_deref().map(redact::tokens).unwrap_or_default()),
         // Only names, because values may be secrets. `-o json` shows them.
         ("Environment", spec.env.keys().map(String::as_str).collect::<Vec<_>>().join(", ")),

@@ -11,9 +11,9 @@ use super::failure::{ErrorContext, Failure};
 use super::output::note;
 use super::up::keep::Kept;
 use super::up::unsaved::Notice;
-use super::up::workers;
+use super::up::{accessories, workers};
 
-/// Transfer an app to another account, with its environments, secrets, services, workers and volumes
+/// Transfer an app to another account, with its environments, secrets, services, workers, accessories and volumes
 #[derive(clap::Args)]
 pub(super) struct Arguments {
     /// The function
@@ -36,8 +36,10 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let mut moving = functions().await;
     moving.retain(|it| it.owner != account && (it.name == name || app_of(it) == Some(name.as_str())));
     for function in &moving {
-        Notice::give_for_app(client, function, &Kept::default())
-            .await?
+        let parts: Vec<_> = accessories::declared(&function.name, &function.spec).collect();
+        let notice = Notice::give_for_app(client, function, &Kept::default()).await?;
+        notice
+            .and(Notice::give_for_accessories(client, &parts).await)
             .confirm(&confirmation, "transfer it")?;
     }
     let callers = async || client.function_uses(&name).await.unwrap_or_default();
@@ -86,7 +88,10 @@ fn report_environments(name: &str, account: &str, moving: &[Function], after: &[
             note(&format!(
                 "warning: its app `{other}` stays with `{owner}`, so `{name}` is no longer a part of it"
             ));
-        } else if workers::app_of(spec).is_none() && (seems_part || named.is_some_and(|app| app == name)) {
+        } else if workers::app_of(spec).is_none()
+            && spec.accessory_of.is_none()
+            && (seems_part || named.is_some_and(|app| app == name))
+        {
             note(&format!(
                 "`{other}` stays with `{owner}`: if it is an environment of `{name}`, run `muster owner {other} {account}`"
             ));

@@ -7,7 +7,7 @@ use super::output::note;
 
 /// Let only managers change an app, run commands in it and read its data
 ///
-/// The team's developers still invoke it, and read its state, logs and metrics. Its workers, secrets, volumes and jobs are protected
+/// The team's developers still invoke it, and read its state, logs and metrics. Its workers, accessories, secrets, volumes and jobs are protected
 /// with it, but not its environments.
 #[derive(clap::Args)]
 pub(super) struct Arguments {

@@ -123,6 +123,13 @@ async fn start(
     if project.spec.release.is_some() || !project.spec.workers.is_empty() {
         note("`release` and `workers` run only in a cluster");
     }
+    for key in project.spec.accessories.keys() {
+        note(&format!(
+            "the accessory `{key}` runs only in a cluster: `muster dev` starts one on this machine, and `muster tunnel {}-{key}` \
+             reaches a deployed one",
+            project.name
+        ));
+    }
     note(&limits::describe(&project.spec));
     let instance = Instance::start(&project, running).await?;
     Ok((project.name, instance))

@@ -33,7 +33,7 @@ pub(super) fn provide(dir: &Path, spec: &mut FunctionSpec) -> Result<(), Failure
         }
         spec.env.insert(FOLDER_VARIABLE.to_owned(), folder.display().to_string());
     }
-    for service in &spec.services {
+    for service in spec.services.iter().chain(spec.accessories.keys()) {
         let variable = format!("MUSTER_SERVICE_{}", service.to_ascii_uppercase().replace('-', "_"));
         match env::var(&variable) {
             Ok(address) => drop(spec.env.insert(variable, address)),
