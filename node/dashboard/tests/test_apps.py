@@ -30,13 +30,18 @@ def test_a_manager_protects_promotes_and_shares_and_the_log_names_her(cluster: C
     for name, role in [("meg", "manager"), ("dov", "developer"), ("vera", "viewer")]:
         cluster.cli("members", "add", "deli", name, "--role", role)
     workers = {"mail": {"command": ["sleep", "600"]}}
-    deploy_edition(cluster, "menu", "first", team, env={"MODE": "live"}, workers=workers, public_paths=["/health"])
+    listen = "import os, socket, time; server = socket.create_server(('', int(os.environ['PORT']))); time.sleep(600)"
+    accessories = {"db": {"command": ["python3", "-c", listen], "port": 5432, "memory_mb": 64}}
+    deploy_edition(
+        cluster, "menu", "first", team, env={"MODE": "live"}, workers=workers, accessories=accessories, public_paths=["/health"]
+    )
     link = {"muster/environment-of": "menu", "muster/environment": "staging"}
     deploy_edition(cluster, "menu-staging", "second", team, env={"MODE": "test"}, annotations=link)
 
     act_as(page, keys["meg"], "deli")
     page.goto(dashboard("/ui/functions/menu"))
-    expect(page.locator("#app-parts tbody th")).to_have_text(["menu", "menu-mail", "menu-staging"])
+    expect(page.locator("#app-parts tbody th")).to_have_text(["menu", "menu-db", "menu-mail", "menu-staging"])
+    expect(page.locator("#app-parts")).to_contain_text("accessory of menu")
     expect(page.locator("#access-rules")).to_contain_text("private, except that anyone may request /health")
     page.on("dialog", lambda question: question.accept())
     press(page, "Protect", "menu is protected")

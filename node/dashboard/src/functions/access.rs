@@ -43,7 +43,7 @@ pub(super) async fn section(visitor: &Visitor, function: &Function) -> Result<Ma
         @if function.may.share && !function.spec.is_worker() {
             (form(visitor, &format!("{}/share", path_of(&function.name)), html! {
                 label { "Share with" input name="account" required placeholder="an account or a team"; }
-                div.actions { button { "Share" } small { "It may then invoke the function, and open it in a browser." } }
+                div.actions { button { "Share" } small { @if function.spec.is_tcp() { "It may then connect to it." } @else { "It may then invoke the function, and open it in a browser." } } }
             }))
         }
     })
@@ -74,7 +74,8 @@ fn callers(spec: &FunctionSpec) -> Markup {
 fn protection(visitor: &Visitor, function: &Function) -> Markup {
     let Function { name, owner, .. } = function;
     let path = format!("{}/protection", path_of(name));
-    let may_switch = function.may.protect && function.spec.worker_of.is_none();
+    let may_switch =
+        function.may.protect && function.spec.worker_of.is_none() && function.spec.accessory_of.is_none();
     html! {
         @if function.protected {
             div.heading {

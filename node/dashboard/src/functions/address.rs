@@ -39,6 +39,10 @@ pub(super) fn section(url: &str, function: &Function) -> Markup {
     if function.spec.is_worker() {
         return html! { p { "This is a worker. It gets no requests." } };
     }
+    if function.spec.is_tcp() {
+        let tunnel = format!("muster tunnel {}", function.name);
+        return html! { div.panel.addresses { (copyable("Connect", &tunnel)) } };
+    }
 
     let key = if function.spec.is_open() { "" } else { "-H \"Authorization: Bearer $MUSTER_KEY\" " };
     html! {

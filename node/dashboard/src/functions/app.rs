@@ -1,4 +1,4 @@
-//! An app as a whole: production, its environments and previews, and their workers. It promotes code to production.
+//! An app as a whole: production, its environments and previews, and their workers and accessories. It promotes code to production.
 
 use axum::extract::Path;
 use axum::response::Response;
@@ -16,17 +16,25 @@ use crate::paging::ROWS;
 use crate::visitor::{VerifiedForm, Visitor};
 
 /// "staging of shop", or `None` for an app.
-pub(crate) fn part(environment: Option<&Environment>, worker_of: Option<&str>) -> Option<String> {
-    match environment {
-        Some(Environment { app, name }) => Some(format!("{} of {app}", name.as_deref().unwrap_or("preview"))),
-        None => worker_of.map(|app| format!("worker of {app}")),
+pub(crate) fn part(
+    environment: Option<&Environment>,
+    worker_of: Option<&str>,
+    accessory_of: Option<&str>,
+) -> Option<String> {
+    match (environment, accessory_of) {
+        (_, Some(app)) => Some(format!("accessory of {app}")),
+        (Some(Environment { app, name }), None) => {
+            Some(format!("{} of {app}", name.as_deref().unwrap_or("preview")))
+        }
+        (None, None) => worker_of.map(|app| format!("worker of {app}")),
     }
 }
 
 /// Empty for a function that stands alone.
 pub(super) async fn section(visitor: &Visitor, function: &Function) -> Result<Markup, Failure> {
     let environment_of = function.environment.as_ref().map(|environment| &environment.app);
-    let app = environment_of.or(function.spec.worker_of.as_ref()).unwrap_or(&function.name);
+    let part_of = function.spec.worker_of.as_ref().or(function.spec.accessory_of.as_ref());
+    let app = environment_of.or(part_of).unwrap_or(&function.name);
     let parts = visitor.get_page::<Function>(&format!("/v1/functions?app={app}"), ROWS, "").await?;
     if parts.items.len() < 2 || parts.items.iter().all(|part| part.name != function.name) {
         return Ok(html! {});
@@ -50,7 +58,7 @@ pub(super) async fn section(visitor: &Visitor, function: &Function) -> Result<Ma
 
 fn row(function: &Function, promotion: Markup) -> Markup {
     let spec = &function.spec;
-    let part = part(function.environment.as_ref(), spec.worker_of.as_deref());
+    let part = part(function.environment.as_ref(), spec.worker_of.as_deref(), spec.accessory_of.as_deref());
     let volumes: Vec<&str> = spec.volumes.iter().map(|volume| volume.name.as_str()).collect();
     html! {
         th scope="row" { a href=(path_of(&function.name)) { (function.name) } }

@@ -51,7 +51,7 @@ pub(super) fn schedules_table(
 
 /// The form is only for those who can read the response afterwards.
 pub(super) fn section(visitor: &Visitor, function: &Function) -> Markup {
-    if function.spec.is_worker() {
+    if function.spec.is_worker() || function.spec.is_tcp() {
         return html! {};
     }
     let name = &function.name;

@@ -166,7 +166,7 @@ async fn function_page(visitor: &Visitor, function: &Function, tab: &str, conten
     let about = html! {
         (access::exposure(&function.spec)) " "
         @if function.protected { (badge("protected")) " " }
-        @if let Some(part) = app::part(function.environment.as_ref(), function.spec.worker_of.as_deref()) { (part) (DOT) }
+        @if let Some(part) = app::part(function.environment.as_ref(), function.spec.worker_of.as_deref(), function.spec.accessory_of.as_deref()) { (part) (DOT) }
         "version " (function.version) ", " (ago(&function.changed_at)) (DOT) "owned by " (function.owner)
     };
     let tabs = [

@@ -98,7 +98,7 @@ fn row(row: &Row<'_>) -> Markup {
     html! {
         th scope="row" {
             a href={ "/ui/functions/" (function.name) } { (function.name) }
-            @if let Some(part) = part(function.environment.as_ref(), function.spec.worker_of.as_deref()) { " " small { (part) } }
+            @if let Some(part) = part(function.environment.as_ref(), function.spec.worker_of.as_deref(), function.spec.accessory_of.as_deref()) { " " small { (part) } }
         }
         td { (badge(row.state)) }
         td { (exposure(&function.spec.access())) @if function.protected { " " (badge("protected")) } }

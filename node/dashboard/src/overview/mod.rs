@@ -43,6 +43,7 @@ struct Summary {
 struct SpecSummary {
     labels: BTreeMap<String, String>,
     worker_of: Option<String>,
+    accessory_of: Option<String>,
     protocol: Protocol,
     public: bool,
     public_paths: Vec<String>,
