@@ -3,7 +3,7 @@
 
 declare -rA pinned=(
     [actionlint]=1.7.12 [cargo-deny]=0.19.0 [cargo-nextest]=0.9.132 [cargo-sbom]=0.10.0 [mdbook]=0.5.2 [shellcheck]=0.11.0
-    [weed]=4.18
+    [docker-compose]=5.5.1 [weed]=4.18
 )
 readonly cache=$HOME/.cache/muster-ci
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
@@ -110,4 +110,5 @@ install_for_long_tests() {
 install_for_interop() {
     unpack_servers "pebble pebble pebble-challtestsrv" "prometheus prometheus promtool" "nginx nginx" "haproxy haproxy" "caddy caddy" \
         "mosquitto mosquitto mosquitto_passwd" "nats-server nats-server" "redis-server redis-server redis-cli" "keepalived keepalived"
+    install_pinned docker-compose || true
 }
