@@ -1,0 +1,123 @@
+//! Tells which values must not be written to `function.toml`. A setting that is taken for a secret still works.
+
+use std::collections::BTreeSet;
+
+use super::roles::{Stack, is_store};
+use super::service::{Role, Service};
+use crate::compose::Trace;
+use crate::detect::tree::{capture, matches};
+
+/// The name of a variable or an option.
+const SECRET_NAME: &str = r"(?i)SECRET|PASSWORD|(PASS|PASSWD|PASSPHRASE|_PWD?|TOKEN|SALT|PEPPER|KEYS?|CREDENTIALS?|AUTH|DSN)(_?\d+)?$";
+/// The place of a secret, or a key that browsers get.
+const HARMLESS: &str = r"(?i)[_-](FILE|PATH|DIR)$|PUBLIC|^(VITE|REACT_APP)_";
+const SWITCH: &str = r"(?i)\A(true|false|yes|no|on|off|none|[01]?)\z";
+/// The password in a URL, a connection string or a script.
+const EMBEDDED: &str = r#"(?i)://[^\s:/@]*:([^\s@]+)@|\A[^\s:/@]+:([^\s@/]+)@|(?:pass(?:word|wd)?|pwd|secret|token|api_?key)["']?(?:=|: ?["'])["']?([^\s;&"'$][^\s;&"']*)|--(?:requirepass|masterauth|password) +["']?([^\s"'$-][^\s"']*)"#;
+/// A shorter password may be part of anything.
+const DISTINCT_MIN: usize = 4;
+/// The length from which a word of letters and digits is taken for a key.
+const KEY_LENGTH: usize = 24;
+
+pub(super) struct Passwords {
+    /// Those that are not also the name of something, as `postgres` often is.
+    distinct: BTreeSet<String>,
+    /// Those that open the app's own accessories.
+    of_accessories: BTreeSet<String>,
+}
+
+impl Passwords {
+    pub(super) fn new(stack: &Stack<'_>, trace: &Trace) -> Self {
+        let referenced = trace.used.iter().filter(|(name, value)| is_named_secret(name, value));
+        let mut distinct: BTreeSet<String> = referenced.map(|(_, value)| value.clone()).collect();
+        let mut of_accessories = BTreeSet::new();
+        for service in &stack.services {
+            let own = of_service(service);
+            if service.role == Role::Accessory && (!service.is_built() || is_store(service)) {
+                of_accessories.extend(own.iter().cloned());
+            }
+            distinct.extend(own);
+        }
+        for service in &stack.services {
+            distinct.retain(|password| {
+                password != service.name && !holds(&service.image().replace('-', " "), password)
+            });
+            for (name, value) in service.variables() {
+                if matches("(USER|USERNAME|DB|DATABASE)$", name) {
+                    distinct.remove(value);
+                }
+            }
+        }
+        distinct.retain(|password| password.len() >= DISTINCT_MIN);
+        Passwords { distinct, of_accessories }
+    }
+
+    /// `name` is that of the value's variable or option, if it has one.
+    pub(super) fn is_secret(&self, name: &str, value: &str) -> bool {
+        let is_key = |word: &str| {
+            word.len() >= KEY_LENGTH
+                && word.contains(|letter: char| letter.is_ascii_digit())
+                && word.contains(|letter: char| letter.is_ascii_alphabetic())
+        };
+        self.is_password(name, value)
+            || value.split(|letter: char| !letter.is_ascii_alphanumeric()).any(is_key)
+    }
+
+    /// For values that cannot become secrets, so that a checksum must not be taken for one.
+    pub(super) fn is_password(&self, name: &str, value: &str) -> bool {
+        is_named_secret(name, value)
+            || capture(EMBEDDED, value).is_some_and(|password| !matches(SWITCH, password))
+            || self.distinct.iter().any(|password| holds(value, password))
+    }
+
+    /// Whether the word at an index of a command is a secret.
+    pub(super) fn is_secret_word(&self, words: &[String], at: usize) -> bool {
+        let (name, value) = named_word(words, at);
+        self.is_secret(name, value) || self.is_secret("", &words[at])
+    }
+
+    pub(super) fn opens_accessory(&self, value: &str) -> bool {
+        let is_in_value = |password: &String| {
+            value == password || self.distinct.contains(password) && holds(value, password)
+        };
+        self.of_accessories.iter().any(is_in_value)
+    }
+}
+
+fn is_named_secret(name: &str, value: &str) -> bool {
+    matches(SECRET_NAME, name)
+        && !matches(HARMLESS, name)
+        && !matches(SWITCH, value)
+        && !value.starts_with("/run/secrets/")
+}
+
+fn of_service(service: &Service<'_>) -> Vec<String> {
+    let words = service.line();
+    let mut all: Vec<(&str, &str)> = service.variables();
+    all.extend((0..words.len()).map(|at| named_word(&words, at)));
+    let passwords = all.into_iter().filter_map(|(name, value)| {
+        capture(EMBEDDED, value).or(is_named_secret(name, value).then_some(value))
+    });
+    passwords.filter(|password| !matches(SWITCH, password)).map(str::to_owned).collect()
+}
+
+/// The option or variable that a word of a command sets, and the value.
+fn named_word(words: &[String], at: usize) -> (&str, &str) {
+    let word = words[at].as_str();
+    let option = words[..at].last().filter(|last| matches(r"\A--[\w.-]+\z", last) && !word.starts_with("--"));
+    match (option, word.split_once('=')) {
+        (Some(option), _) => (option.as_str(), word),
+        (None, Some((name, value))) if matches(r"\A[\w.-]+\z", name) => (name, value),
+        _ => ("", word),
+    }
+}
+
+/// Whether the password is a word of the text. `-p` precedes it for MySQL.
+fn holds(text: &str, password: &str) -> bool {
+    let joins = |letter: char| letter.is_alphanumeric() || letter == '_' || letter == '-';
+    text.match_indices(password).any(|(at, _)| {
+        let before = &text[..at];
+        (!before.ends_with(joins) || before.ends_with("-p"))
+            && !text[at + password.len()..].starts_with(joins)
+    })
+}
