@@ -10,13 +10,14 @@ use super::procfile::Procfile;
 use super::shell::words_of;
 use super::tree::{self, Tree, matches, regex};
 use super::usage::{self, Usage, entries, items};
-use super::{app_json, helpers, htaccess, serverless, variables, volumes};
+use super::{app_json, compose, helpers, htaccess, serverless, variables, volumes};
+use crate::failure::Failure;
 use crate::function_file::{self, FunctionFile};
 use crate::terminal::escaped;
 use crate::walk::IGNORE_FILE;
 
 /// Settings for other platforms, whose keys are worth naming.
-const SETTINGS: &str = r"^((app|vercel|now|railway|static|firebase|zappa_settings)\.json|(fly|railway|nixpacks|netlify|project|wrangler)\.toml|(app|apprunner|azure|cron|render|heroku|manifest|(docker-)?compose)\.ya?ml)$";
+const SETTINGS: &str = r"^((app|vercel|now|railway|static|firebase|zappa_settings)\.json|(fly|railway|nixpacks|netlify|project|wrangler)\.toml|(app|apprunner|azure|cron|render|heroku|manifest)\.ya?ml)$";
 const VARIABLES: [&str; 2] = ["env", "env_variables"];
 /// Files that only an image could use, and what to know about each.
 const FOR_IMAGES: [(&str, &str); 9] = [
@@ -48,9 +49,13 @@ pub(crate) fn unused(dir: &Path, spec: &FunctionSpec) -> Vec<String> {
     let Ok(file) = function_file::read(&dir.join(function_file::NAME), true) else {
         return Vec::new();
     };
-    let set: BTreeSet<&str> = spec.env.keys().chain(spec.secret_env.keys()).map(String::as_str).collect();
+    let mut set: BTreeSet<&str> = spec.env.keys().chain(spec.secret_env.keys()).map(String::as_str).collect();
     let mut all = of_procfile(&tree, &file);
+    let written = crate::document::toml(&dir.join(function_file::NAME)).unwrap_or_default();
+    let report = compose::report(&tree, &written, |path| volumes::is_kept(&tree, path, spec));
+    all.extend(of_compose(&report));
     all.extend(of_converted_files(&tree, spec, &set));
+    set.extend(report.iter().flat_map(|report| &report.variables).map(String::as_str));
     let commands = tree::read(&dir.join(function_file::NAME));
     let followed =
         if commands.contains(helpers::PHP_ROUTER) { tree.paths(r"(^|/)\.htaccess$") } else { Vec::new() };
@@ -163,8 +168,16 @@ fn of_converted_files(tree: &Tree, spec: &FunctionSpec, set: &BTreeSet<&str>) ->
 /// For a directory that is not deployed, so that nothing in its files is used.
 pub(super) fn of_other_platforms(tree: &Tree) -> Vec<String> {
     let mut all = of_settings_files(tree, |_, _| {});
+    all.extend(of_compose(&compose::report(tree, &Value::Null, |_| false)));
     all.extend(of_unconverted_service(tree));
     all
+}
+
+fn of_compose(report: &Result<compose::Report, Failure>) -> Vec<String> {
+    match report {
+        Ok(report) => key_messages(&report.files, &report.unused),
+        Err(mistake) => vec![format!("not used: the Compose file, because of a mistake {mistake}")],
+    }
 }
 
 /// `take_used` gets the path of each file, and marks what the function has of it.

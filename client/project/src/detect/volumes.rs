@@ -12,16 +12,16 @@ use serde_json::Value;
 use super::paths::{Scope, joined};
 use super::settings::{Detected, Server};
 use super::tree::{Tree, capture, matches, parent, regex};
-use super::usage::{self, Usage, entries};
+use super::usage::{self, Usage};
 use crate::volumes::{add, covers};
 
-const CODE: &str = r"\.(py|rb|php|[cm]?js|ts|go)$";
+pub(super) const CODE: &str = r"\.(py|rb|php|[cm]?js|ts|go)$";
 /// The files of other platforms that declare volumes.
-const WITH_MOUNTS: &str = r"^((docker-)?compose\.ya?ml|fly\.toml|render\.yaml)$";
+const WITH_MOUNTS: &str = r"^(fly\.toml|render\.yaml)$";
 /// Where images usually have their app.
 const APP_ROOTS: &str = r"^/(?:app|code|rails|workspace|(?:usr/src|srv|opt|home/node)/app|var/www/(?:html|app)|opt/render/project/src)(?:/|$)(.*)";
 /// Volumes that only save work, or serve another container.
-const DISPOSABLE: &str = r"(?i)(^|/)\.?(node_modules|vendor|bundle|v?env|next|caches?|te?mp|logs?|static\w*|assets|run|etc|dev|proc|sys)(/|$)";
+pub(super) const DISPOSABLE: &str = r"(?i)(^|/)\.?(node_modules|vendor|bundle|v?env|next|caches?|te?mp|logs?|static\w*|assets|run|etc|dev|proc|sys)(/|$)";
 /// A string that names an SQLite file, with what precedes it in its line.
 const DATABASE: &str = r#"^(.*?)(?:sqlite(?:\+\w+)?:///|["']|\}/)([\w./-]*\w\.(?:db3?|sqlite3?))["']"#;
 /// A setting for uploads, up to the name of their directory.
@@ -104,12 +104,17 @@ pub(super) fn are_declared(tree: &Tree) -> bool {
 
 /// Marks the mounts in another platform's file that the function has a volume for.
 pub(super) fn take_mounts(tree: &Tree, file: &str, usage: &Usage<'_>, spec: &FunctionSpec) {
-    let has_volume = |path: &str| spec.volumes.iter().any(|volume| covers(volume, path));
     for Mount { path, setting } in mounts(file, usage.document) {
-        if has_volume(&path) || in_project(tree, &path).is_some_and(|own| has_volume(&own)) {
+        if is_kept(tree, &path, spec) {
             usage.take(setting);
         }
     }
+}
+
+/// Whether the function has a volume for a path in the project's container.
+pub(super) fn is_kept(tree: &Tree, path: &str, spec: &FunctionSpec) -> bool {
+    let has_volume = |path: &str| spec.volumes.iter().any(|volume| covers(volume, path));
+    has_volume(path) || in_project(tree, path).is_some_and(|own| has_volume(&own))
 }
 
 struct Mount<'d> {
@@ -129,23 +134,13 @@ fn mounts<'d>(file: &str, document: &'d Value) -> Vec<Mount<'d>> {
             let own = items(&document["services"]).iter().filter(|service| service["image"].is_null());
             own.filter_map(|service| named_by(&service["disk"]["mountPath"])).collect()
         }
-        _ if matches(WITH_MOUNTS, file) => {
-            let own = entries(&document["services"]).filter(|(name, service)| {
-                let context = service["build"].as_str().or(service["build"]["context"].as_str());
-                context.map_or(matches("^(app|web)$", name), |context| matches(r"^\./?$", context))
-            });
-            let mount = |entry: &'d Value| {
-                Some(Mount { path: compose_target(entry)?, setting: entry.get("target").unwrap_or(entry) })
-            };
-            own.flat_map(|(_, service)| items(&service["volumes"])).filter_map(mount).collect()
-        }
         _ => Vec::new(),
     }
 }
 
 /// Absolute paths in the app's own container.
 fn declared(tree: &Tree) -> Vec<String> {
-    let mut paths = Vec::new();
+    let mut paths = super::compose::data_paths(tree);
     for file in tree.paths(WITH_MOUNTS) {
         let document = usage::parse(tree, file).unwrap_or_default();
         paths.extend(mounts(file, &document).into_iter().map(|mount| mount.path));
@@ -159,17 +154,6 @@ fn declared(tree: &Tree) -> Vec<String> {
 
 fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
-}
-
-/// A directory of the project that is mounted for development is no volume, unless it has a name for data.
-fn compose_target(entry: &Value) -> Option<String> {
-    let (source, target, is_read_only) = match entry.as_str().map(|text| text.split(':').collect::<Vec<_>>())
-    {
-        Some(parts) => (parts[0], *parts.get(1)?, parts.get(2).is_some_and(|options| options.contains("ro"))),
-        None => (entry["source"].as_str()?, entry["target"].as_str()?, entry["read_only"] == true),
-    };
-    let is_kept = matches(r"^\w[\w.-]*$|(^|/)\.?(data|db|media|storage|uploads|instance)(/|$)", source);
-    (is_kept && !is_read_only).then(|| target.to_owned())
 }
 
 fn last_stage(tree: &Tree) -> &str {

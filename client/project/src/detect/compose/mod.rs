@@ -1,0 +1,236 @@
+//! A project with a Compose file.
+//!
+//! [`roles`] gives each [`service`] its place in the app, and [`conversion`] writes its settings. What [`passwords`] finds stays
+//! out of those: they name secrets, whose values are read from the Compose file again when the cluster lacks them.
+
+mod conversion;
+mod images;
+mod mounts;
+mod passwords;
+mod roles;
+mod service;
+#[cfg(test)]
+mod tests;
+mod variables;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use serde_json::Value;
+
+use super::settings::Detected;
+use super::tree::{Tree, matches};
+use super::usage::{Usage, entries, items};
+use super::{Found, dockerfile, from_sources, name_of, project_below, sleep};
+use crate::compose::{self, Model};
+use crate::failure::Failure;
+use crate::{platform, random_secrets, volumes};
+use conversion::{Converted, Part, convert};
+use roles::{Stack, USUAL_NAMES, is_store};
+use service::Service;
+
+/// What a function uses of the project's Compose files.
+#[derive(Default)]
+pub(super) struct Report {
+    /// Their names.
+    pub(super) files: String,
+    /// Groups of keys.
+    pub(super) unused: Vec<String>,
+    /// The variables that they take from files such as `.env`.
+    pub(super) variables: Vec<String>,
+}
+
+/// `None` if there is no Compose file, or if it only serves the development of a project that is recognized without it.
+pub(super) fn detect(tree: &Tree, builds: fn(&Path) -> bool) -> Found {
+    let model = match load(tree) {
+        Ok(Some(model)) => model,
+        Err(failure) if !tree.has("Dockerfile") && !has_sources(tree) => return Err(failure),
+        // The report of what is not used has the mistake.
+        Ok(None) | Err(_) => return Ok(None),
+    };
+    let Some(stack) = Stack::new(&model).filter(|stack| runs_app(tree, stack, builds)) else {
+        return Ok(None);
+    };
+    let listed = |names: &BTreeSet<String>| names.iter().cloned().collect::<Vec<_>>().join(", ");
+    let files = model.files.join(" with ");
+    if !model.trace.missing.is_empty() {
+        let missing = listed(&model.trace.missing);
+        return Err(Failure::Usage(format!(
+            "{files} needs these variables or files: {missing}\n  set variables in .env or in the shell"
+        )));
+    }
+    let web = stack.web();
+    let mut found = Detected::new(&format!("the web service `{}` in {files}", web.name), "", 512, 16);
+    if web.is_built()
+        && let Ok(context) = Tree::read(web.context())
+    {
+        dockerfile::apply_sources(&context, &web.dockerfile_text(), &mut found);
+    }
+    found.notes.push(sleep::stays_off(sleep::UNKNOWN));
+    apply(convert(&tree.dir, &name_of(&tree.dir), &model, &stack), &mut found);
+    if !model.trace.unset.is_empty() {
+        found.notes.push(format!(
+            "warning: these variables are not set, so they are empty: {}\n  to change that, set them in .env and delete function.toml",
+            listed(&model.trace.unset)
+        ));
+    }
+    Ok(Some(found))
+}
+
+/// Whether the directory is to be deployed as its Compose file says, and not as a project below it.
+pub(super) fn has_app(tree: &Tree) -> bool {
+    let Ok(Some(model)) = load(tree) else { return false };
+    Stack::new(&model).is_some_and(|stack| runs_app(tree, &stack, |_| platform::is_installed("docker")))
+}
+
+/// The value that the Compose file in `dir` has for a secret of its `function.toml`. `app` is the name in that file.
+pub fn declared_secret(dir: &Path, app: &str, secret: &str) -> Option<Vec<u8>> {
+    let model = compose::load(dir).ok()?.filter(|model| model.trace.missing.is_empty())?;
+    let stack = Stack::new(&model)?;
+    // The app may have been renamed. But a random key with another name is that of an environment.
+    let first_name = if random_secrets::is_random(secret) { None } else { secret.split('.').nth(1) };
+    [app]
+        .into_iter()
+        .chain(first_name)
+        .find_map(|name| convert(dir, name, &model, &stack).secrets.remove(secret))
+}
+
+/// The paths at which the container of a project that runs from its sources keeps data.
+pub(super) fn data_paths(tree: &Tree) -> Vec<String> {
+    let Ok(Some(model)) = load(tree) else { return Vec::new() };
+    data_mounts(tree, &model).into_iter().map(|(path, _)| path.to_owned()).collect()
+}
+
+/// `file` is the function file. A project that runs from its sources uses only the mounts for whose paths `is_kept` holds.
+pub(super) fn report(tree: &Tree, file: &Value, is_kept: impl Fn(&str) -> bool) -> Result<Report, Failure> {
+    let Some(model) = load(tree)? else { return Ok(Report::default()) };
+    let mut report = Report { files: model.files.join(" with "), ..Report::default() };
+    let is_image = file.is_object() && file["command"].is_null();
+    match Stack::new(&model).filter(|stack| is_image && runs_app(tree, stack, |_| true)) {
+        Some(stack) => {
+            let converted = convert(&tree.dir, "app", &model, &stack);
+            report.unused = [converted.unused.clone(), lacking(&converted, file)].concat();
+            report.variables.extend(model.trace.used.iter().map(|(name, _)| name.clone()));
+            report
+                .variables
+                .extend(stack.services.iter().flat_map(Service::variables).map(|(name, _)| name.to_owned()));
+        }
+        None => {
+            let usage = Usage::new(&model.document);
+            for (_, mount) in data_mounts(tree, &model).into_iter().filter(|(path, _)| is_kept(path)) {
+                usage.take(mount);
+            }
+            report.unused = usage.unused();
+        }
+    }
+    Ok(report)
+}
+
+/// `.musterignore` may list the file.
+fn load(tree: &Tree) -> Result<Option<Model>, Failure> {
+    if compose::file_in(&tree.dir).is_some_and(|name| tree.has(name)) {
+        compose::load(&tree.dir)
+    } else {
+        Ok(None)
+    }
+}
+
+fn has_sources(tree: &Tree) -> bool {
+    matches!(from_sources(tree), Ok(Some(_))) || matches!(project_below(tree), Ok(Some(_)))
+}
+
+/// Many Compose files only run a database, or the sources in a stock image, on a developer's machine.
+fn runs_app(tree: &Tree, stack: &Stack<'_>, builds: fn(&Path) -> bool) -> bool {
+    let has_sources = has_sources(tree);
+    let web = stack.web();
+    let built =
+        [web].into_iter().chain(&stack.services).find(|service| service.is_built() && !is_store(service));
+    let Some(built) = built else {
+        let mounts_project = web.binds().iter().any(|(source, _)| tree.dir.starts_with(source));
+        return !has_sources && !tree.has("Dockerfile") || matches(USUAL_NAMES, web.name) && !mounts_project;
+    };
+    let is_plain = built.dockerfile() == tree.dir.join("Dockerfile") && entries(built.build).count() == 1;
+    !has_sources
+        || !built.dockerfile_text().is_empty()
+            && if is_plain { builds(&tree.dir) } else { platform::is_installed("docker") }
+}
+
+fn data_mounts<'d>(tree: &Tree, model: &'d Model) -> Vec<(&'d str, &'d Value)> {
+    let mut found = Vec::new();
+    for (name, keys) in entries(&model.document["services"]) {
+        let service = Service::new(name, keys, &model.document);
+        let is_own =
+            if service.is_built() { service.context() == tree.dir } else { matches("^(app|web)$", name) };
+        let kept = items(&keys["volumes"]).filter(|mount| {
+            is_own && mount["source"].is_string() && mounts::has_data(&tree.dir, &service, mount)
+        });
+        found.extend(kept.filter_map(|mount| Some((mount["target"].as_str()?, mount))));
+    }
+    found
+}
+
+/// What Compose declares takes precedence over what the sources suggest.
+fn apply(converted: Converted, found: &mut Detected) {
+    let Converted { mut app, accessories, secrets, files, notes, .. } = converted;
+    found.image = app.keys.remove("image").and_then(|image| image.as_str().map(str::to_owned));
+    if let Some(toml::Value::Integer(memory_mb)) = app.keys.remove("memory_mb") {
+        found.memory_mb = u32::try_from(memory_mb).unwrap_or(found.memory_mb);
+    }
+    for (key, value) in app.keys {
+        if let Some(variable) = key.strip_prefix("env.").or(key.strip_prefix("secret_env.")) {
+            found.random.remove(variable);
+            found.more.remove(&format!("env.{variable}"));
+        }
+        found.more.insert(key, value);
+    }
+    for guess in std::mem::replace(&mut found.volumes, app.volumes) {
+        volumes::add(&mut found.volumes, &guess.path);
+    }
+    for (key, part) in accessories {
+        found.tables += &format!("\n[accessories.{key}]\n");
+        found.tables.extend(part.keys.iter().map(|(key, value)| format!("{key} = {value}\n")));
+        let tables: Vec<_> =
+            part.volumes.iter().map(|it| format!("{{ {} }}", volumes::entries_of(it).join(", "))).collect();
+        if !tables.is_empty() {
+            found.tables += &format!("volumes = [{}]\n", tables.join(", "));
+        }
+    }
+    if !secrets.is_empty() {
+        found
+            .notes
+            .push("passwords are stored as secrets, once: change one with `muster secret set`".to_owned());
+    }
+    found.notes.extend(files.keys().map(|path| format!("wrote {path}: commit it with function.toml")));
+    found.notes.extend(notes);
+    found.files = files;
+}
+
+/// What the Compose file has gained since the function file was written, by the keys that it would have there.
+fn lacking(converted: &Converted, file: &Value) -> Vec<String> {
+    let mut keys = lacking_in(&converted.app, file, "");
+    for (key, part) in &converted.accessories {
+        match file["accessories"].get(key) {
+            Some(table) => keys.extend(lacking_in(part, table, &format!("accessories.{key}."))),
+            None => keys.push(format!("accessories.{key}")),
+        }
+    }
+    keys.into_iter().map(|key| format!("{key} (missing in function.toml)")).collect()
+}
+
+fn lacking_in(part: &Part, table: &Value, prefix: &str) -> Vec<String> {
+    let is_lacking = |key: &&String| match key.split_once('.') {
+        Some(("env" | "secret_env", name)) => {
+            ["env", "secret_env"].iter().all(|kind| table[kind].get(name.trim_matches('"')).is_none())
+        }
+        Some(("workers", rest)) => {
+            rest.strip_suffix(".command").is_some_and(|name| table["workers"].get(name).is_none())
+        }
+        _ => *key == "release" && table["release"].is_null(),
+    };
+    let mut keys: Vec<String> =
+        part.keys.keys().filter(is_lacking).map(|key| format!("{prefix}{key}")).collect();
+    let lost =
+        part.volumes.iter().filter(|volume| !items(&table["volumes"]).any(|it| it["path"] == volume.path));
+    keys.extend(lost.map(|volume| format!("{prefix}volumes.{}", volume.name)));
+    keys
+}

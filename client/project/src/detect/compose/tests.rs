@@ -1,0 +1,258 @@
+use std::fs;
+
+use muster_wire::FunctionSpec;
+use serde_json::json;
+use tempfile::TempDir;
+
+use super::*;
+use crate::function_file;
+use crate::tests::folder;
+
+type Files<'a> = &'a [(&'a str, &'a str)];
+
+const DOCKERFILE: (&str, &str) = ("Dockerfile", "FROM a");
+const SHOP: &str = r#"
+x-shared: &shared
+  DATABASE_URL: postgres://shop:${SHOP_DB_PASSWORD}@shop_db:5432/shop
+  MAPS_TOKEN: token-of-maps
+  SECRET_KEY: key-of-cookies
+  log.level: info
+services:
+  site:
+    build: {context: ., target: runtime, args: {VERSION: 3, NPM_TOKEN: token-of-npm}}
+    ports: ["80:8000"]
+    environment: {<<: *shared, PORT: 8000}
+    volumes: ["uploads:/app/uploads", ".:/app", /app/node_modules]
+    healthcheck: {test: "curl -f http://localhost:8000/up || exit 1"}
+    depends_on: {shop_db: {condition: service_healthy}, prepare: {condition: service_completed_successfully}}
+    cap_add: [SYS_ADMIN]
+  mail:
+    build: {context: ., target: runtime, args: {VERSION: 3, NPM_TOKEN: token-of-npm}}
+    command: send --queue mail
+    environment: {<<: *shared, ROLE: mail}
+    deploy: {replicas: 2, resources: {limits: {memory: 1.5G}}}
+  prepare:
+    build: {context: ., target: runtime, args: {VERSION: 3, NPM_TOKEN: token-of-npm}}
+    command: [migrate, all of it]
+  shop_db:
+    image: postgres:17
+    container_name: Shop.Postgres
+    ports: ["5432:5432"]
+    environment: {POSTGRES_USER: shop, POSTGRES_PASSWORD: "${SHOP_DB_PASSWORD}"}
+    volumes: ["./pgdata:/var/lib/postgresql/data", "./sql/init.sql:/docker-entrypoint-initdb.d/init.sql:ro"]
+  cache:
+    image: redis
+    command: redis-server --requirepass redis
+  adminer: {image: adminer, ports: ["8080:8080"], depends_on: [shop_db]}
+volumes: {uploads: }
+"#;
+
+/// A project whose function file has been written.
+struct Written {
+    dir: TempDir,
+    spec: FunctionSpec,
+    text: String,
+}
+
+impl Written {
+    fn new(files: Files<'_>) -> Written {
+        let dir = folder(files);
+        let path = crate::ensure_function_file(dir.path()).unwrap();
+        let spec = function_file::read(&path, false).unwrap().spec;
+        Written { dir, spec, text: fs::read_to_string(path).unwrap() }
+    }
+
+    fn shop() -> Written {
+        let dotenv = (".env", "SHOP_DB_PASSWORD=hunter2\nSPARE=1");
+        Written::new(&[("compose.yaml", SHOP), dotenv, ("sql/init.sql", ""), DOCKERFILE])
+    }
+
+    fn secret(&self, name: &str) -> Option<String> {
+        let value = declared_secret(self.dir.path(), &name_of(self.dir.path()), name)?;
+        Some(String::from_utf8(value).unwrap())
+    }
+
+    fn unused(&self) -> String {
+        crate::detect::unused(self.dir.path(), &self.spec).join("\n")
+    }
+}
+
+/// Completes "found …".
+fn what(files: Files<'_>, builds: fn(&Path) -> bool) -> Option<String> {
+    Some(detect(&Tree::read(folder(files).path()).unwrap(), builds).unwrap()?.what)
+}
+
+#[test]
+fn services_become_an_app_with_its_parts() {
+    let Written { dir, spec, text } = Written::shop();
+    assert_eq!((spec.port, spec.readiness_path.as_deref()), (8000, Some("/up")), "{text}");
+    assert_eq!(json!(spec.env), json!({"log.level": "info"}));
+    assert_eq!(spec.volumes.iter().map(|volume| &volume.path).collect::<Vec<_>>(), ["/app/uploads"]);
+    assert_eq!(spec.release.as_deref(), Some("migrate 'all of it'"));
+    let mail = &spec.workers["mail"];
+    assert_eq!(mail.command, ["env", "ROLE=mail", "send", "--queue", "mail"]);
+    assert_eq!((mail.count, mail.memory_mb), (2, Some(1536)));
+    assert!(
+        text.contains("dockerfile.target = \"runtime\"") && text.contains("args.VERSION = \"3\""),
+        "{text}"
+    );
+
+    assert_eq!(spec.accessories.keys().collect::<Vec<_>>(), ["cache", "shop_db"]);
+    let db = &spec.accessories["shop_db"];
+    assert_eq!((db.port, db.volumes[0].path.as_str()), (Some(5432), "/var/lib/postgresql/data"));
+    assert_eq!(db.aliases, ["shop.postgres"]);
+    assert!(text.contains("dockerfile.context = \"sql\""), "{text}");
+    assert_eq!(
+        fs::read_to_string(dir.path().join("muster-images/shop_db.Dockerfile")).unwrap(),
+        "FROM postgres:17\nCOPY [\"init.sql\",\"/docker-entrypoint-initdb.d/init.sql\"]\n"
+    );
+}
+
+#[test]
+fn passwords_stay_out_of_the_file_and_are_read_again() {
+    let shop = Written::shop();
+    for password in ["hunter2", "token-of", "key-of", "requirepass redis"] {
+        assert!(
+            !shop.text.contains(password) && !shop.unused().contains(password),
+            "{password}\n{}",
+            shop.text
+        );
+    }
+    let of_app = &shop.spec.secret_env;
+    let cache = &shop.spec.accessories["cache"];
+    for (name, prefix, value) in [
+        (&of_app["DATABASE_URL"], "compose.", "postgres://shop:hunter2@shop_db:5432/shop"),
+        (&of_app["MAPS_TOKEN"], "imported.", "token-of-maps"),
+        (&of_app["SECRET_KEY"], "random.", "key-of-cookies"),
+        (&shop.spec.accessories["shop_db"].secret_env["POSTGRES_PASSWORD"], "compose.", "hunter2"),
+        (&cache.secret_env["ARG_CACHE_2"], "compose.", "redis"),
+    ] {
+        assert!(name.starts_with(prefix), "{name}");
+        assert_eq!(shop.secret(name).as_deref(), Some(value), "{name}");
+    }
+    assert_eq!(
+        json!(cache.container.args),
+        json!(["sh", "-c", "exec redis-server --requirepass \"$ARG_CACHE_2\""])
+    );
+    assert_eq!(shop.secret("random.preview.SECRET_KEY"), None);
+    assert!(declared_secret(shop.dir.path(), "renamed", &of_app["DATABASE_URL"]).is_some());
+
+    fs::remove_file(shop.dir.path().join(".env")).unwrap();
+    assert_eq!(shop.secret(&of_app["DATABASE_URL"]), None);
+}
+
+#[test]
+fn what_is_not_used_or_was_added_later_is_named() {
+    let shop = Written::shop();
+    let said = shop.unused();
+    for part in [
+        "services (adminer)",
+        "(cap_add)",
+        "args (NPM_TOKEN)",
+        "site.volumes[1]",
+        "shop_db (ports)",
+        ".env: SPARE",
+    ] {
+        assert!(said.contains(part), "{part}\n{said}");
+    }
+    for part in ["x-shared", "environment", "depends_on", "SHOP_DB_PASSWORD", "missing"] {
+        assert!(!said.contains(part), "{part}\n{said}");
+    }
+    let more = "services: {site: {environment: [NEW=1]}, search: {image: opensearch}}";
+    fs::write(shop.dir.path().join("compose.override.yaml"), more).unwrap();
+    let said = shop.unused();
+    assert!(said.contains("env.NEW (missing") && said.contains("accessories.search (missing"), "{said}");
+}
+
+#[test]
+fn secret_files_get_a_name_of_their_own_if_a_variable_has_their_path() {
+    let text = "services:\n  web: {image: a, secrets: [key]}\n  \
+                db: {image: mysql, secrets: [key], environment: [MYSQL_PASSWORD_FILE=/run/secrets/key]}\n\
+                secrets: {key: {file: key.txt}}";
+    let project = Written::new(&[("compose.yaml", text), ("key.txt", "hunter2\n")]);
+    let db = &project.spec.accessories["db"];
+    assert_eq!(project.spec.secrets, ["key"]);
+    assert_eq!(db.env["MYSQL_PASSWORD_FILE"], format!("/run/secrets/{}", db.secrets[0]));
+    for name in ["key", &db.secrets[0]] {
+        assert_eq!(project.secret(name).as_deref(), Some("hunter2\n"), "{name}");
+    }
+}
+
+#[test]
+fn only_files_of_the_project_are_copied() {
+    let outside = folder(&[("private.pem", "")]);
+    let text = format!(
+        "services: {{web: {{image: a, user: 1000, volumes: ['{}/private.pem:/a.pem', './a.ini:/a.ini']}}}}",
+        outside.path().display()
+    );
+    let project = Written::new(&[("compose.yaml", &text), ("a.ini", "")]);
+    let dockerfile = fs::read_to_string(project.dir.path().join("muster-images/web.Dockerfile")).unwrap();
+    assert_eq!(dockerfile, "FROM a\nCOPY [\"a.ini\",\"/a.ini\"]\nUSER 1000\n");
+    assert!(project.unused().contains("services.web.volumes[0]"));
+}
+
+#[test]
+fn the_web_service_is_the_one_that_visitors_reach() {
+    let proxied = "{edge: {image: nginx, ports: [80], volumes: ['./a.conf:/etc/nginx/conf.d/a.conf']}, shop: {build: .}}";
+    for (services, configuration, web) in [
+        ("{db: {image: mysql, ports: [3306]}, wiki: {image: wiki}}", "", "wiki"),
+        ("{adminer: {image: adminer, ports: [1]}, wiki: {image: wiki, ports: [2]}}", "", "wiki"),
+        ("{api: {build: ., ports: [1]}, shop: {build: ., ports: [2], depends_on: [api]}}", "", "shop"),
+        ("{grafana: {image: grafana, ports: [1]}, shop: {build: ., ports: [2]}}", "", "shop"),
+        ("{a: {build: ., command: work}, b: {build: .}}", "", "b"),
+        (proxied, "proxy_pass http://shop:3000;", "shop"),
+        (proxied, "fastcgi_pass shop:9000;", "edge"),
+        (proxied, "auth_basic on; proxy_pass http://shop:3000;", "edge"),
+    ] {
+        let text = format!("services: {services}");
+        let found = what(&[("compose.yaml", &text), ("a.conf", configuration), DOCKERFILE], |_| true);
+        let alone = what(&[("compose.yaml", &text), ("a.conf", configuration)], |_| true);
+        assert_eq!(found.or(alone), Some(format!("the web service `{web}` in compose.yaml")), "{services}");
+    }
+}
+
+#[test]
+fn an_accessory_gets_the_port_that_its_clients_use() {
+    for (variables, port) in [
+        ("[]", 8025),
+        ("['URL=smtp://mail:1025']", 1025),
+        ("[SMTP_HOST=mail, SMTP_PORT=25]", 25),
+        ("['URL=amqp://a:b@mail/']", 5672),
+    ] {
+        let text = format!(
+            "services: {{web: {{image: a, environment: {variables}}}, mail: {{image: b, expose: [8025]}}}}"
+        );
+        assert_eq!(
+            Written::new(&[("compose.yaml", &text)]).spec.accessories["mail"].port,
+            Some(port),
+            "{variables}"
+        );
+    }
+}
+
+#[test]
+fn a_file_for_development_leaves_the_project_to_its_sources() {
+    let built = "services: {web: {build: .}, db: {image: postgres}}";
+    for (text, is_used) in [
+        (built, true),
+        ("services: {db: {image: postgres, ports: [5432], environment: ['A=${NEVER_SET:?}']}}", false),
+        ("services: {login: {image: keycloak, ports: [8080]}}", false),
+        ("services: {web: {image: python, volumes: ['.:/app']}}", false),
+        ("services: {", false),
+    ] {
+        let files = [("compose.yaml", text), ("Procfile", "web: a"), DOCKERFILE];
+        assert_eq!(what(&files, |_| true).is_some(), is_used, "{text}");
+        assert_eq!(what(&files, |_| false), None, "{text}");
+    }
+}
+
+#[test]
+fn nothing_is_written_without_a_required_variable() {
+    let dir = folder(&[(
+        "compose.yaml",
+        "services: {web: {image: a, env_file: a.env, environment: ['A=${NEVER_SET:?}']}}",
+    )]);
+    let mistake = crate::ensure_function_file(dir.path()).unwrap_err().to_string();
+    assert!(mistake.contains("NEVER_SET") && mistake.contains("a.env"), "{mistake}");
+    assert!(!dir.path().join("function.toml").exists());
+}
