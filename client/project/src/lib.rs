@@ -5,11 +5,12 @@
 //! `platform`, if their `inputs` have changed. `files` has an `entry` for what `walk` lists. [`layer`] checks their `sizes` and
 //! packs the dependencies apart, a large [`package`] in `parts`. `warnings` names what is probably a mistake. `interpreters`
 //! chooses Python and Node, and `credentials` keeps the logins of indexes out of the package. `site` checks what a static site
-//! would publish. A function that is an [`image`] is built by Docker instead.
+//! would publish. A function that is an [`image`] is built by Docker instead. [`compose`] reads Compose files.
 
 pub mod chosen_name;
 mod commands;
 mod compiled;
+pub mod compose;
 mod credentials;
 mod detect;
 mod document;
@@ -52,7 +53,7 @@ use muster_api::PlatformDetails;
 use muster_wire::FunctionSpec;
 
 pub use detect::helpers::serve_files_with_script;
-pub use detect::{django_entry, locate};
+pub use detect::{declared_secret, django_entry, locate};
 pub use failure::Failure;
 pub use files::Files;
 #[cfg(target_os = "linux")]

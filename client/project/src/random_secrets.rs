@@ -5,6 +5,10 @@ use sha2::{Digest, Sha256};
 
 /// A missing secret whose name begins with this is created.
 const PREFIX: &str = "random.";
+/// A password between an app and its accessories, from its Compose file. Environments and previews use it too.
+pub(crate) const COMPOSE_PREFIX: &str = "compose.";
+/// Any other secret from a Compose file.
+pub(crate) const IMPORTED_PREFIX: &str = "imported.";
 /// The cluster's limit for the name of a secret.
 const NAME_MAX: usize = 64;
 
@@ -21,7 +25,15 @@ pub fn value_for(variable: &str, random: &[u8; 32]) -> String {
 
 /// Functions share no key, so that a cookie of one is not valid for another.
 pub fn name_for(function: &str, variable: &str) -> String {
-    let name = format!("{PREFIX}{function}.{variable}");
+    name_with(PREFIX, function, variable)
+}
+
+pub fn is_of_compose(secret: &str) -> bool {
+    secret.starts_with(COMPOSE_PREFIX)
+}
+
+pub(crate) fn name_with(prefix: &str, function: &str, variable: &str) -> String {
+    let name = format!("{prefix}{function}.{variable}");
     match name.len() <= NAME_MAX {
         true => name,
         false => format!("{name:.47}.{}", HEXLOWER.encode(&Sha256::digest(&name)[..8])),

@@ -9,6 +9,7 @@
 
 mod app_json;
 mod build_output;
+mod compose;
 mod declared;
 mod distributions;
 mod django;
@@ -52,6 +53,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+pub use compose::declared_secret;
 pub(super) use declared::unused;
 pub(super) use requirements::{OLD_FLASK, OLD_STARLETTE};
 pub(super) use serverless::{exposure_warning, refuse_exposure};
@@ -93,6 +95,9 @@ pub fn locate(dir: &Path) -> Result<PathBuf, Failure> {
         return Ok(dir.to_owned());
     }
     let tree = Tree::read(dir)?;
+    if compose::has_app(&tree) {
+        return Ok(dir.to_owned());
+    }
     let Some((below, found)) = project_below(&tree)? else { return Ok(dir.to_owned()) };
     let inner = dir.join(&below);
     if inner.join(FUNCTION_FILE).symlink_metadata().is_err() {
@@ -135,7 +140,7 @@ fn project_below(tree: &Tree) -> Result<Option<(String, Detected)>, Failure> {
 pub(super) fn write_function_file(dir: &Path, file: &Path) -> Result<(), Failure> {
     let Some(found) = detect(&Tree::read(dir)?, dockerfile::builds)? else {
         return Err(Failure::Usage(format!(
-            "there is no {}, and no project that Muster recognizes: a Dockerfile, a Procfile, a web app in Python, Node, Ruby, \
+            "there is no {}, and no project that Muster recognizes: a Compose file with a web service, a Dockerfile, a Procfile, a web app in Python, Node, Ruby, \
              PHP, Go or Rust, a jar, or an index.html\n  write the file, or create a function with `muster new NAME`",
             file.display()
         )));
@@ -159,8 +164,11 @@ pub fn django_entry(dir: &Path) -> Option<(String, String)> {
     Some((root.to_owned(), django::module(root, entry)))
 }
 
-/// A Dockerfile says most about a project. If it cannot be built, it counts only if nothing else does.
+/// A Compose file says most about a project, and then a Dockerfile. If that cannot be built, it counts only if nothing else does.
 fn detect(tree: &Tree, builds: fn(&Path) -> bool) -> Found {
+    if let Some(found) = compose::detect(tree, builds)? {
+        return Ok(Some(found));
+    }
     match from_sources(tree) {
         found if !tree.has("Dockerfile") => found,
         Ok(Some(found)) if !builds(&tree.dir) => Ok(Some(found)),
@@ -221,6 +229,11 @@ fn write(dir: &Path, file: &Path, name: &str, found: Detected) -> Result<(), Fai
     if let Some(text) = &found.requirements {
         let list = dir.join(requirements::FILE);
         fs::write(&list, text).map_err(|why| cannot_write(&list, &why))?;
+    }
+    for (path, text) in &found.files {
+        let path = dir.join(path);
+        let written = fs::create_dir_all(path.parent().unwrap_or(dir)).and_then(|()| fs::write(&path, text));
+        written.map_err(|why| cannot_write(&path, &why))?;
     }
     let kept = dir.join(walk::BUILD_DIR).join("name");
     let mark = tools::prepare(&kept).and_then(|()| chosen_name::mark(&kept, name));

@@ -30,6 +30,12 @@ pub(super) struct Detected {
     pub(super) database: Option<String>,
     pub(super) uploads: Vec<String>,
     pub(super) volumes: Vec<muster_wire::VolumeSpec>,
+    /// The image to run, if it is not built from the project.
+    pub(super) image: Option<String>,
+    /// Tables for the end of the file.
+    pub(super) tables: String,
+    /// The text of each further file to write, by its path in the project.
+    pub(super) files: BTreeMap<String, String>,
     /// What the user should know about these choices.
     pub(super) notes: Vec<String>,
 }
@@ -81,6 +87,8 @@ impl Detected {
             true => format!("image = \"{}\"", crate::image::default_name(name)),
             false => format!("command = {}", Value::from(shell::words_of(&self.line))),
         };
+        let program =
+            self.image.as_deref().map_or(program, |image| format!("image = {}", Value::from(image)));
         let mut text = format!("name = \"{name}\"\n{program}\nmemory_mb = {}\n", self.memory_mb);
         if self.server != Server::Worker {
             text +=
@@ -95,6 +103,6 @@ impl Detected {
         for variable in &self.random {
             text += &format!("secret_env.{variable} = \"{}\"\n", random_secrets::name_for(name, variable));
         }
-        text + mark + &crate::volumes::to_toml(&self.volumes)
+        text + mark + &crate::volumes::to_toml(&self.volumes) + &self.tables
     }
 }

@@ -9,7 +9,7 @@ use crate::dotenv::Dotenv;
 
 pub(super) const EXAMPLES: &str = r"^(\.?env[._-](example|sample|template|dist)|(example|sample)\.env)$";
 /// Variables for which any random value will do. Others, such as `STRIPE_SECRET_KEY`, come from a third party.
-const SIGNING_KEY: &str =
+pub(super) const SIGNING_KEY: &str =
     "^(((DJANGO|FLASK|JWT|CSRF)_)?SECRET_KEY|(DJANGO|FLASK|JWT|SESSION|COOKIE)_SECRET)$";
 /// How Python, PHP and Node read a variable, up to its name.
 const READ: &str =
