@@ -129,6 +129,23 @@ async fn a_project_without_dependencies_is_installed_too() {
     assert_eq!(desk.up(desk.cluster.name("shop"), &files).0, "3 True");
 }
 
+#[test]
+async fn a_password_of_a_compose_file_becomes_a_secret_once() {
+    let desk = Desk::shared().await;
+    let shop = desk.cluster.name("composed");
+    let settings = format!(
+        "command = ['printenv', 'PASSWORD']\nprotocol = 'stdio'\nsecret_env.PASSWORD = 'compose.{shop}.db.POSTGRES_PASSWORD'"
+    );
+    let services =
+        "services: {web: {image: a}, db: {image: postgres, environment: ['POSTGRES_PASSWORD=${CHOSEN}']}}";
+    let files =
+        [("function.toml", settings.as_str()), ("compose.yaml", services), (".env", "CHOSEN=hunter2")];
+    let (password, said) = desk.up(shop, &files);
+    assert_eq!(password, "hunter2");
+    assert!(said.contains("created the secret") && !said.contains("hunter2"), "{said}");
+    assert_eq!(desk.up(shop, &[(".env", "CHOSEN=other")]).0, "hunter2");
+}
+
 fn deploy_procfile(desk: &Desk<impl Deref<Target = Access>>) {
     let shop = desk.cluster.name("shop");
     let files = [
