@@ -6,7 +6,7 @@ set -euo pipefail
 venv=$1 all=${2:-}
 examples=$(realpath "$(dirname "$0")/../../runtime/examples")
 
-for example in fastapi flask ${all:+django pandas onnx}; do
+for example in fastapi flask ${all:+dbos django pandas onnx}; do
     "$venv/bin/pip" download --quiet --disable-pip-version-check --dest "$venv/wheels" -r "$examples/$example/requirements.txt"
 done
 [ -n "$all" ] || exit 0

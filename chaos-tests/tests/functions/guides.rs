@@ -39,6 +39,8 @@ const FROM_LAMBDA: Page = ("docs/guides/from-lambda.md", &[r#"{"got": {"name": "
 const CONNECTORS: &str = "docs/guides/connectors.md";
 /// It needs real models, so its test is in `chaos-tests/interop/test_models.py`.
 const MODELS: &str = "docs/guides/models.md";
+/// It needs DBOS and PostgreSQL, so its test is in `chaos-tests/interop/test_workflows.py`.
+const WORKFLOWS: &str = "docs/guides/workflows.md";
 const FIRST_WEEK: &str = "docs/guides/first-week.md";
 /// It starts a cluster of its own, so its test is in `local_cluster`.
 pub(crate) const LOCAL_CLUSTER: &str = "docs/guides/local-cluster.md";
@@ -54,7 +56,7 @@ fn every_guide_has_a_test() {
     let guides = files.map(|file| format!("docs/guides/{}", file.unwrap().file_name().display()));
     let pages: BTreeSet<String> = guides.chain(["README.md".to_owned()]).collect();
     let tested =
-        PAGES.iter().map(|page| page.0).chain([FROM_LAMBDA.0, FIRST_WEEK, LOCAL_CLUSTER, CONNECTORS, MODELS]);
+        PAGES.iter().map(|page| page.0).chain([FROM_LAMBDA.0, FIRST_WEEK, LOCAL_CLUSTER, CONNECTORS, MODELS, WORKFLOWS]);
     assert_eq!(pages, tested.map(str::to_owned).collect());
 }
 
