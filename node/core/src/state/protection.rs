@@ -259,7 +259,9 @@ impl ClusterState {
         let owner = self.owner_or_creator(actor, name);
         self.check_app(actor, owner, &spec.app_of_volumes(name))?;
         let services = spec.hosting.services.iter().filter_map(|service| FunctionName::new(service).ok());
-        for accessory in services.filter(|service| self.functions.is_accessory(service)) {
+        // The key of an instance also opens connections to the functions in `calls`.
+        let targets = services.chain(spec.calls.iter().cloned());
+        for accessory in targets.filter(|target| self.functions.is_accessory(target)) {
             self.check_app(actor, owner, &accessory)?;
         }
         self.check_protection_of_secrets(actor, owner, |secret| {

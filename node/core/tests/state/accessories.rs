@@ -361,7 +361,8 @@ fn protection_covers_an_accessory_and_the_volume_that_it_leaves() {
     };
     let mut lists_it = app(1, None);
     lists_it.hosting.services.insert("f-db".into());
-    let attempts = [lists_it, app(1, Some(with_password("password")))]
+    let calls_it = Spec { calls: [name("f-db")].into(), ..app(1, None) };
+    let attempts = [lists_it, calls_it, app(1, Some(with_password("password")))]
         .map(|spec| put_command(&world, "g", "owner", spec));
     for is_on in [false, true] {
         run(&mut world, Command::Protect { owner: account("owner"), name: name("f"), is_on }).unwrap();
