@@ -79,7 +79,9 @@ impl ClusterState {
         let named = via.version().and_then(|number| function.version(number));
         if !may(Action::Invoke) {
             let path = path.unwrap_or("/");
-            if !function.is_open_to(invoker, via, named.unwrap_or(function.current()), path) {
+            let version = named.unwrap_or(function.current());
+            // An alias or a later version may be public, but that opens no TCP service.
+            if version.spec.is_tcp() || !function.is_open_to(invoker, via, version, path) {
                 return Err(Denial::Private);
             }
             if named.is_none() && self.serves_private_code(invoker, name, function, path) {

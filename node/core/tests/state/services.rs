@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use muster_core::access::{Invoker, Via};
 use muster_core::accounts::{self, Action, Pattern, Role};
-use muster_core::functions::{self, Program, Protocol, Spec, Transfer};
+use muster_core::functions::{self, Edit, Program, Protocol, Qualifier, Settings, Spec, Transfer};
 use muster_core::ids::{ChangeId, FunctionName};
 use muster_core::references;
 use muster_core::rejection::Rejection;
@@ -158,4 +159,26 @@ fn a_caller_moves_only_to_an_owner_who_may_connect() {
     let spec = &world.state.functions.get("shop").unwrap().current().spec;
     let of_former_owner = world.state.service_names(&name("shop"), &account("alice"), spec);
     assert_eq!(of_former_owner["db"], None);
+}
+
+#[test]
+fn a_public_version_opens_no_tcp_service() {
+    for (protocol, is_open) in [(Protocol::Http1, true), (Protocol::Tcp, false)] {
+        let mut world = developers();
+        put(&mut world, "bob", "db", |spec| spec.protocol = protocol).unwrap();
+        let edit = Edit {
+            if_revision: world.state.functions.get("db").unwrap().revision(),
+            settings: [(Qualifier::Version(1), Settings { public: Some(true), ..Settings::default() })]
+                .into(),
+            ..Edit::default()
+        };
+        let edit =
+            functions::Command::Edit { name: name("db"), edit, by: account("bob"), change: ChangeId(1) };
+        run(&mut world, Command::Functions(edit)).unwrap();
+        let db = world.state.functions.get("db").unwrap();
+        for (invoker, passes) in [(Invoker::Anonymous, is_open), (Invoker::Account(&db.owner), true)] {
+            let access = world.state.access(invoker, &name("db"), db, Via::Number(1), Some("/"));
+            assert_eq!(access.is_ok(), passes, "{protocol:?}");
+        }
+    }
 }
