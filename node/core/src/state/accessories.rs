@@ -188,7 +188,12 @@ impl ClusterState {
             (hash ^ u64::from(byte)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
         }));
         if !accessory.runs_code_of_app() {
-            origin.image = None;
+            // Going back must not move a database to whatever its tag means by now.
+            let earlier = known.as_ref().map_or(&[][..], |known| known.versions());
+            let goes_back = version.restores.is_some() || earlier.iter().any(|it| *it.spec == spec);
+            let pinned =
+                earlier.iter().rfind(|it| goes_back && it.has_worked && it.spec.source == spec.source);
+            origin.image = pinned.and_then(|it| it.image);
             // Nobody pulls an image of their own choice with the credentials of the app's image.
             if !self.accounts.is_admin(&version.by) {
                 let same =

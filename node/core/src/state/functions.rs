@@ -56,7 +56,11 @@ impl ClusterState {
                     self.check_version(name, *expected, *change)?;
                 }
                 let by_admin = self.accounts.is_admin(owner);
-                let deployment = Deployment { change: *change, image: *image, restart: *restart, by_admin };
+                // A restart keeps the image of an accessory.
+                let known = self.functions.get(name.as_str()).map(|function| function.current());
+                let accessory = known.filter(|current| current.spec.app.accessory_of.is_some());
+                let image = accessory.map_or(*image, |current| current.image);
+                let deployment = Deployment { change: *change, image, restart: *restart, by_admin };
                 self.put_function(name, spec, owner, deployment)
             }
             Command::Delete { name, force } => self.delete_function(name, *force),

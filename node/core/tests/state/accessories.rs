@@ -4,12 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_core::accounts::{self, Action, Limits, Pattern, Role};
 use muster_core::functions::{
-    self, AccessorySpec, Container, Function, Program, Release, ScalingPolicy, Spec, Transfer,
+    self, AccessorySpec, Container, EngineKind, Function, ImageDigest, PinnedImage, Program, Release,
+    ScalingPolicy, Spec, Transfer,
 };
 use muster_core::ids::{
-    ChangeId, FunctionName, Generation, InstanceId, KeyId, NodeId, PackageDigest, SealingKeyId, VolumeId,
+    ChangeId, FunctionName, Generation, Incarnation, InstanceId, KeyId, NodeId, PackageDigest, SealingKeyId,
+    VolumeId,
 };
 use muster_core::instances::{Command as Instances, DrainReason, LaunchCause, Trigger};
+use muster_core::nodes::{self, Profile};
 use muster_core::packages::{self, Sizes};
 use muster_core::secrets::{self, Sealed};
 use muster_core::teams::MemberRole;
@@ -373,6 +376,44 @@ fn protection_covers_an_accessory_and_the_volume_that_it_leaves() {
     }
     delete(&mut world, "f").unwrap();
     world.state.check_protection_of_volume(&developer, world.state.volumes.get(data).unwrap()).unwrap_err();
+}
+
+#[test]
+fn only_a_new_change_of_an_accessory_resolves_its_tag_again() {
+    let from_image = |edition| AccessorySpec { image: Some("postgres:17".into()), ..database(edition) };
+    let pinned = |byte| PinnedImage { id: ImageDigest([byte; 32]), manifest: None };
+    let image = |world: &World| function(world, "f-db").current().image;
+    let mut world = with_developers();
+    let node = NodeId(1);
+    let engines = [EngineKind::Process, EngineKind::Sandbox].into();
+    let profile = Profile { engines, ..world.state.nodes.get(node).unwrap().profile.clone() };
+    let register = nodes::Command::Register { node, incarnation: Incarnation(2), profile };
+    run(&mut world, Command::Nodes(register)).unwrap();
+    deploy(&mut world, app(1, Some(from_image(1))));
+    assert!(prove(&mut world, "f-db") && prove(&mut world, "f"));
+    let change = function(&world, "f-db").current().change;
+    let pin = functions::Command::Pin { name: name("f-db"), change, image: pinned(1) };
+    run(&mut world, Command::Functions(pin)).unwrap();
+
+    deploy(&mut world, app(2, Some(from_image(2))));
+    assert_eq!(image(&world), None);
+    roll_back(&mut world).unwrap();
+    assert_eq!(image(&world), Some(pinned(1)));
+    deploy(&mut world, app(3, Some(from_image(3))));
+    deploy(&mut world, app(4, Some(from_image(1))));
+    assert_eq!(image(&world), Some(pinned(1)), "the file was reverted");
+
+    let restart = functions::Command::Put {
+        name: name("f-db"),
+        spec: Spec::clone(&function(&world, "f-db").current().spec),
+        owner: account("owner"),
+        change: ChangeId(world.state.clock.0),
+        image: Some(pinned(2)),
+        restart: true,
+        if_version: None,
+    };
+    run(&mut world, Command::Functions(restart)).unwrap();
+    assert_eq!(image(&world), Some(pinned(1)));
 }
 
 proptest! {
