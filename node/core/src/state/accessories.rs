@@ -4,12 +4,14 @@
 //! and change accessories, and one is removed only when no version that serves declares it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::workers::Part;
 use super::{ClusterState, CommandResult};
 use crate::functions::{AccessorySpec, Function, Release, Spec, Version};
-use crate::ids::{ChangeId, FunctionName};
+use crate::ids::{ChangeId, FunctionName, VolumeId};
 use crate::rejection::Rejection;
+use crate::volumes::Volume;
 
 /// An accessory, as a version of its app declares it.
 struct Declared<'a> {
@@ -178,7 +180,11 @@ impl ClusterState {
         self.check_part_name(Part::Accessory, app, name, owner, &version.by)?;
         self.check_name_is_free(name, owner)?;
         self.check_package(app, version)?;
-        self.attach_former_volumes(app, function, name);
+        // An accessory that returns, as in a rollback, gets its data back.
+        let former = self.accessory_volumes(app, function).filter(|(_, volume)| volume.app == *name);
+        for id in former.map(|(id, _)| id).collect::<Vec<_>>() {
+            self.volumes.attach(id);
+        }
         // A user who manages an admin's app does not get around the user's own limit.
         self.check_volumes(name, &spec, if self.accounts.is_admin(owner) { &version.by } else { owner })?;
 
@@ -208,17 +214,17 @@ impl ClusterState {
         Ok(())
     }
 
-    /// An accessory that returns, as in a rollback, gets its data back. That of a deleted app with the same name does not.
-    fn attach_former_volumes(&mut self, app: &FunctionName, function: &Function, name: &FunctionName) {
-        let former = self.volumes.iter().filter(|(_, volume)| {
-            volume.app == *name
-                && volume.accessory_of.as_ref() == Some(app)
+    /// The volumes of an app's accessories, also of removed ones. Not those of a deleted app with the same name.
+    pub(super) fn accessory_volumes(
+        &self,
+        app: &FunctionName,
+        function: &Function,
+    ) -> impl Iterator<Item = (VolumeId, &Arc<Volume>)> {
+        self.volumes.iter().filter(move |(_, volume)| {
+            volume.accessory_of.as_ref() == Some(app)
                 && volume.owner == function.owner
                 && volume.created_at >= function.created_at
-        });
-        for id in former.map(|(id, _)| id).collect::<Vec<_>>() {
-            self.volumes.attach(id);
-        }
+        })
     }
 }
 

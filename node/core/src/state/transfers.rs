@@ -110,6 +110,10 @@ impl ClusterState {
         self.functions.transfer(name, owner)?;
         let function = self.functions.get(name.as_str()).cloned().expect("it was just transferred");
         self.drain_left_behind(name, former, &function);
+        // A removed accessory may return, and must find its data.
+        for (id, _) in before.accessory_volumes(name, former).filter(|(_, volume)| volume.is_detached) {
+            self.volumes.update(id, |volume| volume.owner = owner.clone());
+        }
         self.follow_owner(name, owner, &before.packages_of(name));
         self.end_ownership(name, &former.owner);
         self.calls.give_jobs(name, &before.as_owner(&former.owner), &before.as_owner(owner));

@@ -416,6 +416,25 @@ fn only_a_new_change_of_an_accessory_resolves_its_tag_again() {
     assert_eq!(image(&world), Some(pinned(1)));
 }
 
+#[test]
+fn the_volume_of_a_removed_accessory_moves_with_its_app() {
+    let mut world = serving(database(1));
+    let data = volume(&world).unwrap();
+    deploy(&mut world, app(2, None));
+    assert!(prove(&mut world, "f") && volume(&world).is_none());
+    let transfer = Transfer {
+        name: name("f"),
+        owner: account("bob"),
+        equal: BTreeSet::new(),
+        uses_existing: false,
+        change: ChangeId(world.state.clock.0),
+    };
+    run(&mut world, Command::Functions(functions::Command::Transfer(transfer))).unwrap();
+    assert_eq!(world.state.volumes.get(data).unwrap().owner, account("bob"));
+    put(&mut world, "f", "bob", app(3, Some(database(1)))).unwrap();
+    assert_eq!(volume(&world), Some(data));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
