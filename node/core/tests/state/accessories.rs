@@ -435,6 +435,20 @@ fn the_volume_of_a_removed_accessory_moves_with_its_app() {
     assert_eq!(volume(&world), Some(data));
 }
 
+#[test]
+fn a_release_command_may_connect_to_the_accessories_of_its_own_app_only() {
+    let mut world = serving(database(1));
+    put(&mut world, "g", "owner", app(1, Some(database(1)))).unwrap();
+    let mut spec = app(2, Some(database(1)));
+    spec.app.release = Some("migrate".into());
+    deploy(&mut world, spec);
+    let (id, _) = place(&mut world, "f", Trigger::Release).unwrap();
+    let instance = world.state.instances.get(id).unwrap();
+    for (to, connects) in [("f-db", true), ("g-db", false), ("g", false)] {
+        assert_eq!(world.state.may_connect(instance, &name(to)), connects, "{to}");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 

@@ -88,6 +88,23 @@ impl Connector for Functions {
     }
 }
 
+#[test]
+async fn a_process_reaches_a_function_at_the_address_in_its_variable() {
+    let bench = Bench::process();
+    let (reports, mut reached) = mpsc::channel(8);
+    let target = Target::Function { name: "shop-db".parse().unwrap(), port: 5432 };
+    let reach = Reach {
+        services: [("db".to_owned(), Some(target))].into(),
+        connector: Some(Arc::new(Functions(reports))),
+        ..Reach::default()
+    };
+    let own = serve(&bench, &Launch { reach, ..bench.launch("serve") }).await;
+    let variables = get(own, "/env").await;
+    let address = variables.lines().find_map(|line| line.strip_prefix("MUSTER_SERVICE_DB=")).unwrap();
+    assert!(connects(own, address).await);
+    assert_eq!(done(reached.recv()).await.unwrap(), "shop-db");
+}
+
 #[test(needs(SANDBOX))]
 async fn functions_are_reached_by_name_beside_egress_also_if_they_come_later() {
     let mut bench = Bench::sandbox().await;
