@@ -89,7 +89,7 @@ pub(crate) async fn complete(
         return Ok(());
     }
     let nodes = crate::up::platform(client).await?;
-    fit_server(spec, given, &facts, &nodes);
+    fit_server(spec, given, &facts, &nodes, before.map(|function| &function.spec));
     if !facts.volumes.is_empty() {
         let has_aliases = before.is_some() && client.aliases(name).await.is_ok_and(|all| !all.is_empty());
         let obstacle = obstacle(spec, given, &nodes, before, has_aliases);
@@ -131,7 +131,13 @@ pub(crate) async fn inspect(client: &Client, function: &str, image: &str) -> Opt
 }
 
 /// The defaults of functions suit a handler of one small request at a time, and no server.
-fn fit_server(spec: &mut FunctionSpec, given: Given, facts: &ImageFacts, nodes: &PlatformDetails) {
+fn fit_server(
+    spec: &mut FunctionSpec,
+    given: Given,
+    facts: &ImageFacts,
+    nodes: &PlatformDetails,
+    before: Option<&FunctionSpec>,
+) {
     let is_http = matches!(spec.protocol, Protocol::Http | Protocol::H2c);
     if !is_http && spec.protocol != Protocol::Tcp {
         return;
@@ -140,7 +146,8 @@ fn fit_server(spec: &mut FunctionSpec, given: Given, facts: &ImageFacts, nodes: 
     if !given.port && !is_observed && !facts.ports.contains(&spec.port) {
         spec.port = facts.port().unwrap_or(spec.port);
     }
-    if !given.memory {
+    // Memory is billed, so a function that runs with the default keeps it.
+    if !given.memory && before.is_none_or(|before| before.memory_mb != spec.memory_mb) {
         spec.memory_mb = SERVER_MEMORY_MB;
     }
     if is_http && !given.concurrency {
@@ -206,8 +213,24 @@ mod tests {
             (19, Given::default(), r#"{"protocol":"lambda"}"#, r#"{"protocol":"lambda"}"#),
         ] {
             let mut fitted = spec(file);
-            fit_server(&mut fitted, given, &facts, &nodes(version));
+            fit_server(&mut fitted, given, &facts, &nodes(version), None);
             assert_eq!(fitted, spec(wanted), "{version} {file}");
+        }
+    }
+
+    #[test]
+    fn a_deployed_function_keeps_the_default_memory() {
+        for (before, memory_mb) in [("{}", 128), (r#"{"memory_mb":512}"#, 512), (r#"{"memory_mb":900}"#, 512)]
+        {
+            let mut fitted = spec("{}");
+            fit_server(
+                &mut fitted,
+                Given::default(),
+                &ImageFacts::default(),
+                &nodes(19),
+                Some(&spec(before)),
+            );
+            assert_eq!(fitted.memory_mb, memory_mb, "{before}");
         }
     }
 
