@@ -1,6 +1,6 @@
 """Writes an image that declares a port and a volume as `image.tar`, serves it as a registry, and runs its argument in a shell.
 
-There, REGISTRY is the registry's address, and `docker` is a stand-in that appends its arguments to the file `calls`.
+There, REGISTRY is the registry's address, and `docker` is a stand-in without BuildKit that appends its arguments to the file `calls`.
 """
 
 import hashlib
@@ -62,9 +62,10 @@ class Registry(BaseHTTPRequestHandler):
 MANIFEST = write_image()
 docker = Path("bin/docker").absolute()
 docker.parent.mkdir(exist_ok=True)
-docker.write_text(f'#!/bin/sh\ncd "{Path.cwd()}"\necho "$@" >>calls\n[ "$1" != save ] || cat image.tar\n')
+docker.write_text(f'#!/bin/sh\ncd "{Path.cwd()}"\necho "$@" >>calls\n[ "$1" != save ] || cat image.tar\n[ "$DOCKER_BUILDKIT" != 1 ]\n')
 docker.chmod(0o755)
 server = ThreadingHTTPServer(("127.0.0.1", 0), Registry)
 threading.Thread(target=server.serve_forever, daemon=True).start()
 variables = dict(os.environ, REGISTRY=f"127.0.0.1:{server.server_port}", PATH=f"{docker.parent}:{os.environ['PATH']}")
+variables.pop("DOCKER_BUILDKIT", None)
 sys.exit(subprocess.call(["bash", "-ec", sys.argv[1]], env=variables))

@@ -56,6 +56,10 @@ async fn the_volume_of_an_image_lasts_unless_the_file_declines_it() {
     assert_eq!(builds[1..], ["build -t own ."]);
     assert_eq!(settings_of(&desk, "built"), server);
 
+    desk.write("built", &[("function.toml", "dockerfile.secrets.token = 'PATH'")]);
+    let (_, said) = with_image(&desk, "muster up built || echo refused >&2");
+    assert!(said.contains("`secrets` need Docker's BuildKit") && said.contains("refused"), "{said}");
+
     // The second tag does not exist, as if the registry were down.
     let (_, said) = with_image(
         &desk,

@@ -37,7 +37,9 @@ impl Dockerfile {
     pub async fn build(&self, dir: &Path, image: &str, architecture: &str) -> Result<(), Failure> {
         let docker = self.command(dir, image, architecture)?;
         note(&format!("building the image `{image}` for {}", platform(architecture)));
-        tools::check(docker, self.path.as_deref().unwrap_or(NAME)).await
+        let needs =
+            if self.secrets.is_empty() { "" } else { ", whose `secrets` need Docker's BuildKit (buildx)" };
+        tools::check(docker, &format!("{}{needs}", self.path.as_deref().unwrap_or(NAME))).await
     }
 
     pub(super) fn command(&self, dir: &Path, image: &str, architecture: &str) -> Result<Command, Failure> {
