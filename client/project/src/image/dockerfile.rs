@@ -56,6 +56,8 @@ impl Dockerfile {
         let mut docker = Command::new("docker");
         docker.args(["build", "--quiet", "--platform", &platform(architecture), "--tag", image]);
         docker.arg("--file").arg(file);
+        // An attestation has the time of its build, so each deployment would be a change.
+        docker.env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1");
         if let Some(target) = &self.target {
             docker.args(["--target", target]);
         }
@@ -133,6 +135,13 @@ mod tests {
             "build --quiet --platform linux/arm64 --tag a --file TOP/app/deploy/Other --target t --build-arg V=3 \
              --secret id=token,env=PATH TOP"
         );
+    }
+
+    #[test]
+    fn a_build_has_no_attestation() {
+        let dir = crate::tests::folder(&[(NAME, "")]);
+        let docker = Dockerfile::default().command(dir.path(), "a", "").unwrap();
+        assert!(docker.as_std().get_envs().any(|(name, _)| name == "BUILDX_NO_DEFAULT_ATTESTATIONS"));
     }
 
     #[test]
