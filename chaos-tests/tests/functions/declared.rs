@@ -60,6 +60,24 @@ async fn the_volume_of_an_image_lasts_unless_the_file_declines_it() {
     let (_, said) = with_image(&desk, "muster up built || echo refused >&2");
     assert!(said.contains("`secrets` need Docker's BuildKit") && said.contains("refused"), "{said}");
 
+    let settings = "image = 'app:1'\naccessories.db = { image_archive = '../image.tar', memory_mb = 64, cpu_millis = 50 }";
+    desk.write(
+        "shop",
+        &[("function.toml", &format!("volumes = []\ncpu_millis = 50\nmemory_mb = 64\n{settings}"))],
+    );
+    let (kept, said) = with_image(
+        &desk,
+        "muster delete built --force >&2; muster delete line --force >&2
+         muster deploy shop --image-archive image.tar --wait >&2
+         muster exec shop-db -- /bin/sh -c 'echo tea >/data/list'
+         muster deploy shop --env VERSION=2 --wait >&2
+         muster exec shop-db -- /bin/sh -c 'read item </data/list; echo $item'
+         muster functions shop-db -o json >accessory.json",
+    );
+    assert_eq!(kept.trim(), "tea", "{said}");
+    let accessory: Value = serde_json::from_str(&desk.shell("cat accessory.json").0).unwrap();
+    assert_eq!(json!([accessory["version"], accessory["spec"]["volumes"][0]["path"]]), json!([1, "/data"]));
+
     // The second tag does not exist, as if the registry were down.
     let (_, said) = with_image(
         &desk,

@@ -93,7 +93,7 @@ pub(crate) async fn prepare(
             complete(&name_of(&file.name, &key), &mut accessory, &facts, before, lists_volumes);
             if accessory.port.is_none() {
                 return Err(Failure::Usage(format!(
-                    "no port of `{name}` is known: set `accessories.{key}.port`"
+                    "no port of `{name}` is known: set `accessories.{key}.port`, or `image_archive` if no registry has the image"
                 )));
             }
         }
@@ -137,6 +137,10 @@ fn is_unchanged(accessory: &Accessory, before: &Accessory, lists_volumes: bool) 
     if accessory.image.is_some() {
         completed.port = accessory.port.or(before.port);
         if !lists_volumes {
+            // Its image may have been unreadable, and its data would then be at risk for ever.
+            if before.volumes.is_empty() {
+                return false;
+            }
             completed.volumes.clone_from(&before.volumes);
         }
     }
@@ -181,6 +185,10 @@ fn complete(
         Some(before) if obstacle.is_none() => before.volumes.as_slice(),
         _ => &[],
     };
+    // A later image may write to a path that it has ceased to declare.
+    if !lists_volumes {
+        accessory.volumes = deployed.to_vec();
+    }
     image::add_volumes(function, facts, &mut accessory.volumes, deployed, obstacle);
 }
 
@@ -204,6 +212,8 @@ mod tests {
             ("", Some("port = 90"), 90, 1),
             ("", Some("port = 7"), 80, 1),
             (DATA, None, 80, 1),
+            ("", Some(DATA), 80, 1),
+            ("", Some("volumes = [{ name = 'old', path = '/undeclared' }]"), 80, 2),
             ("volumes = []", Some(DATA), 80, 0),
             ("scaling.max = 2", None, 80, 0),
         ] {
@@ -231,5 +241,6 @@ mod tests {
         ] {
             assert_eq!(is_unchanged(&accessory(keys), &before, keys.contains("volumes")), is_same, "{keys}");
         }
+        assert!(!is_unchanged(&accessory(""), &accessory("port = 80"), false), "its image is read again");
     }
 }
