@@ -144,6 +144,10 @@ async fn a_password_of_a_compose_file_becomes_a_secret_once() {
     assert_eq!(password, "hunter2");
     assert!(said.contains("created the secret") && !said.contains("hunter2"), "{said}");
     assert_eq!(desk.up(shop, &[(".env", "CHOSEN=other")]).0, "hunter2");
+
+    desk.shell(&format!("muster secret delete compose.{shop}.db.POSTGRES_PASSWORD --force"));
+    let again = desk.up(shop, &[]).1;
+    assert!(again.contains("had been deleted") && !said.contains("had been deleted"), "{again}");
 }
 
 fn deploy_procfile(desk: &Desk<impl Deref<Target = Access>>) {

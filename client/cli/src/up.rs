@@ -5,7 +5,6 @@ mod address;
 mod checks;
 mod clone;
 pub(super) mod commit;
-mod compose_secrets;
 mod family;
 mod isolation;
 pub(super) mod keep;
@@ -190,8 +189,7 @@ async fn deploy_with(
     }
     let notice = volumes::before(client, targets.app.as_ref(), &spec, &kept, false, confirmation).await?;
     kept.apply(client, &name, &dir.join(function_file::NAME), environment.as_deref(), &mut spec).await?;
-    compose_secrets::create_missing(&ticket, dir, &app_name, &spec, targets.app.as_ref()).await?;
-    random_secrets::create_missing(&ticket, &spec, targets.app.as_ref()).await?;
+    random_secrets::create_missing(&ticket, dir, &app_name, &spec, targets.app.as_ref()).await?;
     super::unknown::warn_of_reset(client, targets.app.as_ref(), &spec);
     let query = match &cloning {
         Some(cloning) => cloning.begin(client).await?,

@@ -1,4 +1,7 @@
-//! Creates the secrets with random values that a function or its accessories name.
+//! Creates the missing secrets of a function and its accessories, with the values in its Compose file or with random ones.
+
+use std::collections::BTreeMap;
+use std::path::Path;
 
 use muster_project::random_secrets::value_for;
 pub(super) use muster_project::random_secrets::{is_random, name_for, name_in};
@@ -8,36 +11,68 @@ use crate::failure::{ErrorContext, Failure};
 use crate::output::note;
 use crate::ticket::{Ticket, patiently};
 
-/// `deployed`: the function that `spec` replaces.
+/// A secret that exists keeps its value, because a database keeps the password with which it was created. `app` is the name of
+/// production, and `deployed` the function that `spec` replaces.
 pub(super) async fn create_missing(
     ticket: &Ticket,
+    dir: &Path,
+    app: &str,
     spec: &FunctionSpec,
     deployed: Option<&Function>,
 ) -> Result<(), Failure> {
+    let has_compose = muster_project::compose::file_in(dir).is_some();
+    let mut missing = named_in(spec);
+    missing.retain(|name, _| has_compose || is_random(name));
+    if missing.is_empty() {
+        return Ok(());
+    }
+    // A function gets the secrets of its owner.
+    if let Some(function) = deployed
+        && ticket.account().await?.is_some_and(|caller| caller != function.owner)
+    {
+        return Ok(());
+    }
     let client = &ticket.client;
-    let of_accessories = spec.accessories.values().flat_map(|accessory| &accessory.secret_env);
-    let variables: Vec<_> =
-        spec.secret_env.iter().chain(of_accessories).filter(|(_, name)| is_random(name)).collect();
-    for (variable, name) in variables {
-        // A function gets the secrets of its owner.
-        if let Some(function) = deployed
-            && ticket.account().await?.is_some_and(|caller| caller != function.owner)
-        {
-            break;
-        }
-        let present = match client.secrets().await {
-            // If the secret is missing, the deployment says so.
-            Err(error) if error.status() == Some(403) => break,
-            listed => listed.doing("list the secrets")?,
+    let present = match client.secrets().await {
+        // If a secret is missing, the deployment says so.
+        Err(error) if error.status() == Some(403) => return Ok(()),
+        listed => listed.doing("list the secrets")?,
+    };
+    missing.retain(|name, _| present.iter().all(|secret| secret.name != **name));
+    for (name, variable) in missing {
+        let (value, origin) = match (muster_project::declared_secret(dir, app, name), variable) {
+            (Some(value), _) => (value, "its value in the Compose file".to_owned()),
+            (None, Some(variable)) if is_random(name) => {
+                let mut bytes = [0; 32];
+                getrandom::fill(&mut bytes)
+                    .map_err(|why| Failure::failed(format!("no random numbers: {why}")))?;
+                (value_for(variable, &bytes).into_bytes(), format!("a random value for {variable}"))
+            }
+            (None, _) => continue,
         };
-        if present.iter().all(|secret| secret.name != *name) {
-            let mut bytes = [0; 32];
-            getrandom::fill(&mut bytes)
-                .map_err(|why| Failure::failed(format!("no random numbers: {why}")))?;
-            let set = patiently(|| client.set_secret(name, value_for(variable, &bytes).into_bytes())).await;
-            set.changing(format_args!("set secret `{name}`"))?;
-            note(&format!("created the secret `{name}` with a random value for {variable}"));
+        let set = patiently(|| client.set_secret(name, value.clone())).await;
+        set.changing(format_args!("set secret `{name}`"))?;
+        note(&format!("created the secret `{name}` with {origin}"));
+        if deployed.is_some_and(|function| named_in(&function.spec).contains_key(name)) {
+            note(&format!(
+                "warning: `{name}` had been deleted, and a database may still expect its earlier value: set that with \
+                 `muster secret set {name}`"
+            ));
         }
     }
     Ok(())
+}
+
+/// Each secret, and its first variable unless it is only a file.
+fn named_in(spec: &FunctionSpec) -> BTreeMap<&String, Option<&String>> {
+    let accessories = spec.accessories.values();
+    let variables = spec.secret_env.iter().chain(accessories.clone().flat_map(|it| &it.secret_env));
+    let files = spec.secrets.iter().chain(accessories.flat_map(|it| &it.secrets));
+    let mut named = BTreeMap::new();
+    for (name, variable) in
+        variables.map(|(variable, name)| (name, Some(variable))).chain(files.map(|name| (name, None)))
+    {
+        named.entry(name).or_insert(variable);
+    }
+    named
 }
