@@ -33,8 +33,13 @@ impl Passwords {
         let mut of_accessories = BTreeSet::new();
         for service in &stack.services {
             let own = of_service(service);
+            // What only one service knows may open something elsewhere, as the token of a tunnel does.
+            let is_shared = |password: &&String| {
+                let mut others = stack.services.iter().filter(|other| other.name != service.name);
+                others.any(|other| other.variables().iter().any(|(_, value)| holds(value, password)))
+            };
             if service.role == Role::Accessory && (!service.is_built() || is_store(service)) {
-                of_accessories.extend(own.iter().cloned());
+                of_accessories.extend(own.iter().filter(|it| is_store(service) || is_shared(it)).cloned());
             }
             distinct.extend(own);
         }

@@ -109,6 +109,16 @@ fn services_become_an_app_with_its_parts() {
 }
 
 #[test]
+fn a_token_that_only_a_sidecar_has_is_not_for_previews() {
+    let text = "services:\n  web: {image: a, ports: [80], environment: [SEARCH_KEY=hunter2]}\n  \
+                side: {image: b, expose: [7], environment: [MASTER_KEY=hunter2, TUNNEL_TOKEN=of-production]}";
+    let project = Written::new(&[("compose.yaml", text)]);
+    let secrets = &project.spec.accessories["side"].secret_env;
+    assert!(secrets["MASTER_KEY"].starts_with("compose."), "{secrets:?}");
+    assert!(secrets["TUNNEL_TOKEN"].starts_with("imported."), "{secrets:?}");
+}
+
+#[test]
 fn passwords_stay_out_of_the_file_and_are_read_again() {
     let shop = Written::shop();
     for password in ["hunter2", "token-of", "key-of", "requirepass redis"] {
