@@ -15,7 +15,7 @@ use super::{done, shell};
 /// A page, and for each of its blocks a part of the last line that it prints.
 type Page = (&'static str, &'static [&'static str]);
 
-const PAGES: [Page; 14] = [
+const PAGES: [Page; 15] = [
     ("README.md", &["Hello, Ada!"]),
     ("docs/guides/functions.md", &["HELLO", "olleh"]),
     ("docs/guides/web-app.md", &["You asked for /cart"]),
@@ -31,6 +31,7 @@ const PAGES: [Page; 14] = [
     ("docs/guides/owners.md", &["`orders` belongs to", "no warning"]),
     ("docs/guides/units.md", &["units,count,6,words,0.0000006,0.0000036"]),
     ("docs/guides/commands.md", &["HELLO", "the old version serves", "looking for mail"]),
+    ("docs/guides/services.md", &["Ada Grace"]),
 ];
 /// So many of the first pages need what those before them have deployed.
 const CONNECTED: usize = 8;
@@ -55,8 +56,14 @@ fn every_guide_has_a_test() {
     let files = fs::read_dir(programs::repository().join("docs/guides")).unwrap();
     let guides = files.map(|file| format!("docs/guides/{}", file.unwrap().file_name().display()));
     let pages: BTreeSet<String> = guides.chain(["README.md".to_owned()]).collect();
-    let tested =
-        PAGES.iter().map(|page| page.0).chain([FROM_LAMBDA.0, FIRST_WEEK, LOCAL_CLUSTER, CONNECTORS, MODELS, WORKFLOWS]);
+    let tested = PAGES.iter().map(|page| page.0).chain([
+        FROM_LAMBDA.0,
+        FIRST_WEEK,
+        LOCAL_CLUSTER,
+        CONNECTORS,
+        MODELS,
+        WORKFLOWS,
+    ]);
     assert_eq!(pages, tested.map(str::to_owned).collect());
 }
 
