@@ -32,8 +32,8 @@ pub struct FunctionFile {
     /// A shell command, such as `npm run build`, that runs in the function's directory after the dependencies are installed
     /// and before the files are packed. Only the file has this key, and `muster deploy` ignores it.
     pub build: Option<String>,
-    /// How `muster up` [builds the image](../guides/functions.md#build-an-image), with the keys `path`, `context`, `target`, `args`
-    /// and `secrets`. `image` may then be omitted. Only the file has this key, and `muster deploy` ignores it.
+    /// How `muster up` [builds the image](../guides/functions.md#build-an-image), with the keys `path`, `context`, `target`, `args`,
+    /// `args_from` and `secrets`. `image` may then be omitted. Only the file has this key, and `muster deploy` ignores it.
     pub dockerfile: Option<crate::image::Dockerfile>,
     /// The Python and Node to run, such as `interpreters.python = "3.13"`: a version, a range, or the directory of an installation.
     /// It overrides what the project's own files declare. With `interpreters.node = "none"`, `package.json` is not installed. Only

@@ -53,6 +53,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+pub(super) use compose::build_arguments;
 pub use compose::declared_secret;
 pub(super) use declared::unused;
 pub(super) use requirements::{OLD_FLASK, OLD_STARLETTE};

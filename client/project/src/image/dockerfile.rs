@@ -6,7 +6,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
-use crate::detect::matches;
+use crate::detect::{build_arguments, matches};
 use crate::failure::Failure;
 use crate::terminal::note;
 use crate::tools;
@@ -27,6 +27,9 @@ pub struct Dockerfile {
     pub target: Option<String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub args: BTreeMap<String, String>,
+    /// The service of the Compose file that has further arguments, which may be secrets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub args_from: Option<String>,
     /// The id of each secret, and the environment variable that has its value.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, String>,
@@ -63,6 +66,21 @@ impl Dockerfile {
         }
         for (name, value) in &self.args {
             docker.arg("--build-arg").arg(format!("{name}={value}"));
+        }
+        if let Some(service) = &self.args_from {
+            let all = build_arguments(dir, service)?.ok_or_else(|| {
+                mistake("args_from", &format!("no Compose file builds a service `{service}`"))
+            })?;
+            for (name, value) in all.iter().filter(|(name, _)| !self.args.contains_key(*name)) {
+                if value.is_empty() {
+                    return Err(mistake(
+                        "args_from",
+                        &format!("the argument {name} is empty: set it in .env or in the shell"),
+                    ));
+                }
+                // Other users of this machine can see a command line.
+                docker.arg("--build-arg").arg(name).env(name, value);
+            }
         }
         for (id, variable) in &self.secrets {
             // A comma would begin another option. The value is not shown, because it may be the secret itself.
@@ -135,6 +153,22 @@ mod tests {
             "build --quiet --platform linux/arm64 --tag a --file TOP/app/deploy/Other --target t --build-arg V=3 \
              --secret id=token,env=PATH TOP"
         );
+    }
+
+    #[test]
+    fn an_argument_from_compose_has_its_value_or_fails() {
+        let services = "services: {web: {build: {context: ., args: {V: 1, TOKEN: '${TOKEN_OF_TEST}'}}}}";
+        let dir = crate::tests::folder(&[(NAME, ""), ("compose.yaml", services)]);
+        let dockerfile: Dockerfile = toml::from_str("args_from = 'web'\nargs.V = '2'").unwrap();
+        let mistake = dockerfile.command(dir.path(), "a", "").unwrap_err().to_string();
+        assert!(mistake.contains("TOKEN is empty"), "{mistake}");
+
+        std::fs::write(dir.path().join(".env"), "TOKEN_OF_TEST=hunter2").unwrap();
+        let docker = dockerfile.command(dir.path(), "a", "").unwrap();
+        let words: Vec<_> = docker.as_std().get_args().map(|word| word.to_string_lossy()).collect();
+        assert!(words.join(" ").contains("--build-arg V=2 --build-arg TOKEN /"), "{words:?}");
+        let (_, value) = docker.as_std().get_envs().find(|(name, _)| *name == "TOKEN").unwrap();
+        assert_eq!(value.unwrap(), "hunter2");
     }
 
     #[test]

@@ -71,10 +71,10 @@ impl<'d> Converter<'_, 'd> {
         }
         for (name, given) in entries(&build["args"]) {
             let Some(value) = given.as_str() else { continue };
-            if self.passwords.is_password(name, value) {
-                self.note(service, &format!("is built without the argument `{name}`, which may be a secret: see `dockerfile.secrets`"));
+            self.usage.take(given);
+            if self.passwords.is_secret(name, value) {
+                part.set("dockerfile.args_from", service.name);
             } else {
-                self.usage.take(given);
                 part.set_in("dockerfile.args", name, value);
             }
         }

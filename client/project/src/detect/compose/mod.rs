@@ -13,7 +13,7 @@ mod service;
 mod tests;
 mod variables;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use serde_json::Value;
@@ -93,6 +93,15 @@ pub fn declared_secret(dir: &Path, app: &str, secret: &str) -> Option<Vec<u8>> {
         .into_iter()
         .chain(first_name)
         .find_map(|name| convert(dir, name, &model, &stack).secrets.remove(secret))
+}
+
+/// `None` if the Compose file in `dir` does not build such a service.
+pub(crate) fn build_arguments(dir: &Path, name: &str) -> Result<Option<BTreeMap<String, String>>, Failure> {
+    let Some(model) = compose::load(dir)? else { return Ok(None) };
+    let service = Service::new(name, &model.document["services"][name], &model.document);
+    let all = entries(&service.build["args"])
+        .filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned())));
+    Ok(service.is_built().then(|| all.collect()))
 }
 
 /// The paths at which the container of a project that runs from its sources keeps data.

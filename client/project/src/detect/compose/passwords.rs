@@ -9,6 +9,13 @@ use crate::detect::tree::{capture, matches};
 
 /// The name of a variable or an option.
 const SECRET_NAME: &str = r"(?i)SECRET|PASSWORD|(PASS|PASSWD|PASSPHRASE|_PWD?|TOKEN|SALT|PEPPER|KEYS?|CREDENTIALS?|AUTH|DSN)(_?\d+)?$";
+/// The telling word may also be followed by others, as in `API_KEY_MAPS`.
+const SECRET_WORD: &str =
+    r"(?i)(^|[_.-])(PASS(WD|PHRASE)?|PWD?|\w*TOKEN|SALT|PEPPER|(API)?KEYS?|CREDENTIALS?|AUTH|DSN)[_.-]";
+/// Such a name often belongs to a setting, as in `AUTH_METHOD=trust` or `TOKEN_LIFE=30m`.
+const SETTING: &str = r"(?i)[_.-](HOST|USER|(USER)?NAME|TYPE|MODE|MODEL|METHOD|PROVIDER|ALGORITHM|HEADER|PREFIX)=|\A[^=]*=(\d{1,6}[a-z]?\z|/|https?://)";
+/// The hash of a password, in the notation of crypt, Django, Werkzeug or LDAP.
+const HASH: &str = r"(\$(2[abxy]?|[156y]|apr1|argon2\w+|scrypt|pbkdf2[\w-]*)\$|\b(pbkdf2[_:]sha|scrypt:\d)|\{S?SHA\d*\})\S{8}";
 /// The place of a secret, or a key that browsers get.
 const HARMLESS: &str = r"(?i)[_-](FILE|PATH|DIR)$|PUBLIC|^(VITE|REACT_APP)_";
 const SWITCH: &str = r"(?i)\A(true|false|yes|no|on|off|none|[01]?)\z";
@@ -71,6 +78,7 @@ impl Passwords {
     /// For values that cannot become secrets, so that a checksum must not be taken for one.
     pub(super) fn is_password(&self, name: &str, value: &str) -> bool {
         is_named_secret(name, value)
+            || matches(HASH, value)
             || capture(EMBEDDED, value).is_some_and(|password| !matches(SWITCH, password))
             || self.distinct.iter().any(|password| holds(value, password))
     }
@@ -90,7 +98,8 @@ impl Passwords {
 }
 
 fn is_named_secret(name: &str, value: &str) -> bool {
-    matches(SECRET_NAME, name)
+    (matches(SECRET_NAME, name)
+        || matches(SECRET_WORD, name) && !matches(SETTING, &format!("{name}={value}")))
         && !matches(HARMLESS, name)
         && !matches(SWITCH, value)
         && !value.starts_with("/run/secrets/")

@@ -97,6 +97,8 @@ fn services_become_an_app_with_its_parts() {
         "{text}"
     );
 
+    assert!(text.contains("dockerfile.args_from = \"site\""), "{text}");
+
     assert_eq!(spec.accessories.keys().collect::<Vec<_>>(), ["cache", "shop_db"]);
     let db = &spec.accessories["shop_db"];
     assert_eq!((db.port, db.volumes[0].path.as_str()), (Some(5432), "/var/lib/postgresql/data"));
@@ -155,14 +157,7 @@ fn passwords_stay_out_of_the_file_and_are_read_again() {
 fn what_is_not_used_or_was_added_later_is_named() {
     let shop = Written::shop();
     let said = shop.unused();
-    for part in [
-        "services (adminer)",
-        "(cap_add)",
-        "args (NPM_TOKEN)",
-        "site.volumes[1]",
-        "shop_db (ports)",
-        ".env: SPARE",
-    ] {
+    for part in ["services (adminer)", "(cap_add)", "site.volumes[1]", "shop_db (ports)", ".env: SPARE"] {
         assert!(said.contains(part), "{part}\n{said}");
     }
     for part in ["x-shared", "environment", "depends_on", "SHOP_DB_PASSWORD", "missing"] {
@@ -265,4 +260,25 @@ fn nothing_is_written_without_a_required_variable() {
     let mistake = crate::ensure_function_file(dir.path()).unwrap_err().to_string();
     assert!(mistake.contains("NEVER_SET") && mistake.contains("a.env"), "{mistake}");
     assert!(!dir.path().join("function.toml").exists());
+}
+
+#[test]
+fn a_secret_is_told_by_any_word_of_its_name_or_by_its_form() {
+    for (name, value, is_secret) in [
+        ("API_KEY_MAPS", "sk-abc", true),
+        ("TOKEN_OF_BOT", "12:abc", true),
+        ("ADMIN", "ada:$$2b$$12$$abc.def/ghi", true),
+        ("ADMIN", "pbkdf2_sha256$$600$$abc$$def", true),
+        ("HOST_AUTH_METHOD", "trust", false),
+        ("TOKEN_LIFE", "30m", false),
+        ("AUTH_URL", "https://login.test", false),
+        ("KEYBOARD_LAYOUT", "de", false),
+    ] {
+        let text = format!(
+            "services: {{web: {{build: {{args: ['{name}={value}']}}, environment: ['{name}={value}']}}}}"
+        );
+        let project = Written::new(&[("compose.yaml", &text), DOCKERFILE]);
+        assert_eq!(project.spec.secret_env.contains_key(name), is_secret, "{}", project.text);
+        assert_eq!(project.text.contains(&value.replace("$$", "$")), !is_secret, "{}", project.text);
+    }
 }
