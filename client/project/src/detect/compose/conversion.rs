@@ -9,7 +9,7 @@ use toml::Value as Toml;
 
 use super::passwords::Passwords;
 use super::roles::Stack;
-use super::service::{Role, Service};
+use super::service::{COMPLETED, Role, Service};
 use crate::compose::Model;
 use crate::detect::shell::quote;
 use crate::detect::tree::{capture, matches, regex};
@@ -48,6 +48,8 @@ pub(super) struct Converted {
     /// The text of each file to write, by its path in the project.
     pub(super) files: BTreeMap<String, String>,
     pub(super) notes: Vec<String>,
+    /// Why these settings would not do what the Compose file says.
+    pub(super) refusals: Vec<String>,
     /// See [`Usage::unused`].
     pub(super) unused: Vec<String>,
 }
@@ -282,10 +284,26 @@ impl<'d> Converter<'_, 'd> {
 
     /// Accessories start first, then `release`, then the app and its workers. Only accessories have host names.
     fn relations(&mut self, service: &Service<'d>) {
+        let stack = self.stack;
         if let Role::Skipped(reason) = service.role {
+            let mut running = stack.services.iter().filter(|other| !matches!(other.role, Role::Skipped(_)));
+            if let Some(other) = running.find(|other| other.awaits(service, COMPLETED)) {
+                self.out.refusals.push(format!(
+                    "service `{}` waits for `{}` to complete, which cannot run: {reason}\n  \
+                     change that, or remove it from `depends_on` and do its work yourself",
+                    other.name, service.name
+                ));
+            }
             return self.note(service, &format!("does not run: {reason}"));
         }
-        let stack = self.stack;
+        if service.checked_page().is_none()
+            && stack.services.iter().any(|other| other.awaits(service, "service_healthy"))
+        {
+            self.note(
+                service,
+                "counts as healthy once it accepts a connection: its health check does not run",
+            );
+        }
         for other in stack.services.iter().filter(|other| other.name != service.name) {
             let is_earlier = matches!(other.role, Role::Accessory | Role::Release)
                 || other.role == Role::Web && service.role == Role::Worker;

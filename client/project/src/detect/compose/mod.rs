@@ -67,7 +67,11 @@ pub(super) fn detect(tree: &Tree, builds: fn(&Path) -> bool) -> Found {
         dockerfile::apply_sources(&context, &web.dockerfile_text(), &mut found);
     }
     found.notes.push(sleep::stays_off(sleep::UNKNOWN));
-    apply(convert(&tree.dir, &name_of(&tree.dir), &model, &stack), &mut found);
+    let converted = convert(&tree.dir, &name_of(&tree.dir), &model, &stack);
+    if !converted.refusals.is_empty() {
+        return Err(Failure::Usage(format!("in {files}: {}", converted.refusals.join("\n"))));
+    }
+    apply(converted, &mut found);
     if !model.trace.unset.is_empty() {
         found.notes.push(format!(
             "warning: these variables are not set, so they are empty: {}\n  to change that, set them in .env and delete function.toml",

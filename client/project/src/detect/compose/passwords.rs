@@ -83,12 +83,6 @@ impl Passwords {
             || self.distinct.iter().any(|password| holds(value, password))
     }
 
-    /// Whether the word at an index of a command is a secret.
-    pub(super) fn is_secret_word(&self, words: &[String], at: usize) -> bool {
-        let (name, value) = named_word(words, at);
-        self.is_secret(name, value) || self.is_secret("", &words[at])
-    }
-
     pub(super) fn opens_accessory(&self, value: &str) -> bool {
         let is_in_value = |password: &String| {
             value == password || self.distinct.contains(password) && holds(value, password)
@@ -116,7 +110,7 @@ fn of_service(service: &Service<'_>) -> Vec<String> {
 }
 
 /// The option or variable that a word of a command sets, and the value.
-fn named_word(words: &[String], at: usize) -> (&str, &str) {
+pub(super) fn named_word(words: &[String], at: usize) -> (&str, &str) {
     let word = words[at].as_str();
     let option = words[..at].last().filter(|last| matches(r"\A--[\w.-]+\z", last) && !word.starts_with("--"));
     match (option, word.split_once('=')) {

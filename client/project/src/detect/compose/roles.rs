@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::service::{Role, Service};
+use super::service::{COMPLETED, Role, Service};
 use crate::compose::Model;
 use crate::detect::tree::matches;
 use crate::detect::usage::{entries, items};
@@ -108,10 +108,8 @@ impl<'d> Stack<'d> {
     }
 
     fn is_one_off(&self, service: &Service<'_>) -> bool {
-        let awaits = |other: &Service<'_>| {
-            other.keys["depends_on"][service.name]["condition"] == "service_completed_successfully"
-        };
-        self.services.iter().any(awaits) || service.name.contains("migrat") && service.ports().is_empty()
+        self.services.iter().any(|other| other.awaits(service, COMPLETED))
+            || service.name.contains("migrat") && service.ports().is_empty()
     }
 
     fn may_be_web(&self, service: &Service<'_>) -> bool {

@@ -7,6 +7,9 @@ use serde_json::Value;
 use crate::detect::tree::{self, capture, matches};
 use crate::detect::usage::{entries, items};
 
+/// The condition with which services wait for a one-off command.
+pub(super) const COMPLETED: &str = "service_completed_successfully";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     Web,
@@ -143,6 +146,10 @@ impl<'d> Service<'d> {
 
     pub(super) fn depends_on(&self, other: &Service<'_>) -> bool {
         self.keys["depends_on"].get(other.name).is_some()
+    }
+
+    pub(super) fn awaits(&self, other: &Service<'_>, condition: &str) -> bool {
+        self.keys["depends_on"][other.name]["condition"] == condition
     }
 
     /// Whether its settings have one of these host names.

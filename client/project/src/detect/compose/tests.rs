@@ -82,6 +82,14 @@ fn what(files: Files<'_>, builds: fn(&Path) -> bool) -> Option<String> {
     Some(detect(&Tree::read(folder(files).path()).unwrap(), builds).unwrap()?.what)
 }
 
+/// What the first `muster up` says about a project, or why it refuses.
+fn said(files: Files<'_>) -> String {
+    match detect(&Tree::read(folder(files).path()).unwrap(), |_| true) {
+        Ok(found) => found.unwrap().notes.join("\n"),
+        Err(refusal) => format!("refused: {refusal}"),
+    }
+}
+
 #[test]
 fn services_become_an_app_with_its_parts() {
     let Written { dir, spec, text } = Written::shop();
@@ -137,14 +145,14 @@ fn passwords_stay_out_of_the_file_and_are_read_again() {
         (&of_app["MAPS_TOKEN"], "imported.", "token-of-maps"),
         (&of_app["SECRET_KEY"], "random.", "key-of-cookies"),
         (&shop.spec.accessories["shop_db"].secret_env["POSTGRES_PASSWORD"], "compose.", "hunter2"),
-        (&cache.secret_env["ARG_CACHE_2"], "compose.", "redis"),
+        (&cache.secret_env["ARG_CACHE_REQUIREPASS"], "compose.", "redis"),
     ] {
         assert!(name.starts_with(prefix), "{name}");
         assert_eq!(shop.secret(name).as_deref(), Some(value), "{name}");
     }
     assert_eq!(
         json!(cache.container.args),
-        json!(["sh", "-c", "exec redis-server --requirepass \"$ARG_CACHE_2\""])
+        json!(["sh", "-c", "exec redis-server --requirepass \"$ARG_CACHE_REQUIREPASS\""])
     );
     assert_eq!(shop.secret("random.preview.SECRET_KEY"), None);
     assert!(declared_secret(shop.dir.path(), "renamed", &of_app["DATABASE_URL"]).is_some());
@@ -280,5 +288,39 @@ fn a_secret_is_told_by_any_word_of_its_name_or_by_its_form() {
         let project = Written::new(&[("compose.yaml", &text), DOCKERFILE]);
         assert_eq!(project.spec.secret_env.contains_key(name), is_secret, "{}", project.text);
         assert_eq!(project.text.contains(&value.replace("$$", "$")), !is_secret, "{}", project.text);
+    }
+}
+
+#[test]
+fn the_variables_of_a_worker_stay_its_own() {
+    let text = "services:\n  web: {build: ., ports: [80], environment: [A=1]}\n  \
+                mail: {build: ., command: send, environment: [A=1, ROLE=mail, TOKEN=of-mail]}";
+    let project = Written::new(&[("compose.yaml", text), DOCKERFILE]);
+    let spec = &project.spec;
+    assert_eq!(json!(spec.env), json!({"A": "1"}));
+    assert_eq!(spec.secret_env.keys().collect::<Vec<_>>(), ["ARG_MAIL_TOKEN"]);
+    assert_eq!(project.secret(&spec.secret_env["ARG_MAIL_TOKEN"]).as_deref(), Some("of-mail"));
+    assert!(spec.workers["mail"].command[2].ends_with(" TOKEN=\"$ARG_MAIL_TOKEN\" send"), "{}", project.text);
+
+    let dockerfile = ("Dockerfile", "FROM a\nENTRYPOINT [\"shop\"]");
+    let refusal = said(&[("compose.yaml", text), dockerfile]);
+    assert!(refusal.starts_with("refused") && refusal.contains("in ROLE, TOKEN,"), "{refusal}");
+    let same = text.replace(", ROLE=mail, TOKEN=of-mail", "");
+    assert!(!said(&[("compose.yaml", &same), dockerfile]).contains("refused"));
+}
+
+#[test]
+fn a_condition_is_met_or_named() {
+    for (other, condition, part, is_said) in [
+        ("{image: b, command: up}", "completed_successfully", "refused", true),
+        ("{image: a, command: up}", "completed_successfully", "refused", false),
+        ("{image: postgres, healthcheck: {test: pg_isready}}", "healthy", "check does not run", true),
+        ("{image: postgres, healthcheck: {test: pg_isready}}", "started", "check does not run", false),
+        ("{image: b, healthcheck: {test: 'curl localhost/up'}}", "healthy", "check does not run", false),
+    ] {
+        let text = format!(
+            "services: {{web: {{image: a, ports: [80], depends_on: {{other: {{condition: service_{condition}}}}}}}, other: {other}}}"
+        );
+        assert_eq!(said(&[("compose.yaml", &text)]).contains(part), is_said, "{text}");
     }
 }

@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use super::conversion::{Converter, Part};
+use super::passwords::named_word;
 use super::service::{Role, Service};
 use crate::detect::shell::quote;
 use crate::detect::tree::matches;
@@ -20,7 +21,8 @@ impl<'d> Converter<'_, 'd> {
         }
     }
 
-    /// Gives the app what a worker or a release has beyond it. Returns an `env` command for the rest, if `is_program` allows one.
+    /// An `env` command for the variables in which a worker or a release differs from the app, whose other variables it has.
+    /// `is_program` says whether its command may begin with any program.
     pub(super) fn own_variables(
         &mut self,
         service: &Service<'d>,
@@ -28,24 +30,29 @@ impl<'d> Converter<'_, 'd> {
         app: &mut Part,
     ) -> Vec<String> {
         let web = self.stack.web();
-        let mut words = Vec::new();
         self.secret_files(service, app);
+        let mut words = vec!["env".to_owned()];
+        let mut names = Vec::new();
         for (name, value) in service.variables().into_iter().filter(|(name, _)| is_free(name)) {
-            let is_new =
-                ["env", "secret_env"].iter().all(|table| !app.keys.contains_key(&format!("{table}.{name}")));
-            if web.variable(name) == Some(value) {
-                self.usage.take(&service.keys["environment"][name]);
-            } else if is_new && (!is_program || self.passwords.is_secret(name, value)) {
-                self.variable(service, name, value, app);
-            } else if is_program {
-                self.usage.take(&service.keys["environment"][name]);
+            let is_own = web.variable(name) != Some(value);
+            if is_own {
+                names.push(name);
                 words.push(format!("{name}={}", self.with_secret_path(service, value)));
             }
+            if is_program || !is_own {
+                self.usage.take(&service.keys["environment"][name]);
+            }
         }
-        if !words.is_empty() {
-            words.insert(0, "env".to_owned());
+        if !names.is_empty() && !is_program {
+            self.out.refusals.push(format!(
+                "service `{}` differs from `{}` in {}, but a worker behind an image's entrypoint has the variables of its app\n  \
+                 give both services the same values, or set them in the worker's `command`",
+                service.name,
+                web.name,
+                names.join(", ")
+            ));
         }
-        words
+        if is_program && !names.is_empty() { words } else { Vec::new() }
     }
 
     /// A command as a line for a shell, with a variable in place of each word that is secret. `None` if no word is.
@@ -58,14 +65,23 @@ impl<'d> Converter<'_, 'd> {
         let mut line = Vec::new();
         let mut has_secret = false;
         for (at, word) in words.iter().enumerate() {
-            if self.passwords.is_secret_word(words, at) {
-                let variable = format!("ARG_{}_{at}", service.key().to_uppercase().replace('-', "_"));
-                self.secret(service, &variable, word, part);
-                line.push(format!("\"${variable}\""));
-                has_secret = true;
-            } else {
+            let (name, value) = named_word(words, at);
+            let is_named = self.passwords.is_secret(name, value) && !self.passwords.is_secret("", name);
+            if !is_named && !self.passwords.is_secret("", word) {
                 line.push(quote(word));
+                continue;
             }
+            let value = if is_named { value } else { word.as_str() };
+            // A secret keeps its first value, so its name should not change when the word moves.
+            let label = if is_named { name.trim_start_matches('-') } else { "" };
+            let mut variable =
+                format!("ARG_{}_{label}", service.key()).to_uppercase().replace(['-', '.'], "_");
+            if label.is_empty() || part.keys.contains_key(&format!("secret_env.{variable}")) {
+                variable += &at.to_string();
+            }
+            self.secret(service, &variable, value, part);
+            line.push(format!("{}\"${variable}\"", word.strip_suffix(value).unwrap_or_default()));
+            has_secret = true;
         }
         has_secret.then(|| line.join(" "))
     }
