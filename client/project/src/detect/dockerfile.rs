@@ -41,6 +41,7 @@ pub(super) fn apply_sources(tree: &Tree, dockerfile: &str, found: &mut Detected)
     for volume in sources.volumes.iter().filter(|volume| !volume.path.starts_with('/')) {
         match in_image(&volume.path) {
             Some(path) => volumes::add(&mut found.volumes, &path),
+            None if found.volumes.iter().any(|kept| Path::new(&kept.path).ends_with(&volume.path)) => {}
             None => found.notes.push(format!(
                 "warning: the app's files in `{}` end with each instance: add a volume for that path in the image",
                 volume.path

@@ -48,6 +48,9 @@ impl<'d> Converter<'_, 'd> {
             self.usage.take(&service.keys["user"]);
             text += &format!("USER {user}\n");
         }
+        if copies.iter().any(|copy| copy.source.is_dir()) {
+            self.leave_out_data(&context);
+        }
         part.set("dockerfile.path", self.generate(service, text));
         part.set("dockerfile.context", relative(self.dir, &context));
     }
@@ -61,6 +64,7 @@ impl<'d> Converter<'_, 'd> {
             }
             _ => relative(self.dir, &service.dockerfile()),
         };
+        self.leave_out_data(service.context());
         part.set("dockerfile.path", path);
         part.set("dockerfile.context", relative(self.dir, service.context()));
         if let Some(target) = build["target"].as_str().filter(|target| !target.is_empty()) {
@@ -99,7 +103,7 @@ impl<'d> Converter<'_, 'd> {
 }
 
 /// With `/` on every system, so that the file works in every checkout.
-fn relative(from: &Path, to: &Path) -> String {
+pub(super) fn relative(from: &Path, to: &Path) -> String {
     let common = from.iter().zip(to).take_while(|(one, other)| one == other).count();
     let up = from.iter().skip(common).map(|_| "..".to_owned());
     let names: Vec<String> =

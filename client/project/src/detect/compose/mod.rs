@@ -61,16 +61,13 @@ pub(super) fn detect(tree: &Tree, builds: fn(&Path) -> bool) -> Found {
     }
     let web = stack.web();
     let mut found = Detected::new(&format!("the web service `{}` in {files}", web.name), "", 512, 16);
-    if web.is_built()
-        && let Ok(context) = Tree::read(web.context())
-    {
-        dockerfile::apply_sources(&context, &web.dockerfile_text(), &mut found);
-    }
     found.notes.push(sleep::stays_off(sleep::UNKNOWN));
-    let converted = convert(&tree.dir, &name_of(&tree.dir), &model, &stack);
+    let mut converted = convert(&tree.dir, &name_of(&tree.dir), &model, &stack);
     if !converted.refusals.is_empty() {
         return Err(Failure::Usage(format!("in {files}: {}", converted.refusals.join("\n"))));
     }
+    found.volumes = std::mem::take(&mut converted.app.volumes);
+    apply_sources(&tree.dir, web, &mut found);
     apply(converted, &mut found);
     if !model.trace.unset.is_empty() {
         found.notes.push(format!(
@@ -182,6 +179,32 @@ fn data_mounts<'d>(tree: &Tree, model: &'d Model) -> Vec<(&'d str, &'d Value)> {
     found
 }
 
+/// The sources are in the context of the build, or else in a mounted directory. A mount places them as `COPY` does.
+fn apply_sources(dir: &Path, web: &Service<'_>, found: &mut Detected) {
+    let mounted = items(&web.keys["volumes"]).filter(|mount| !mounts::has_data(dir, web, mount));
+    let mut directories = mounted.filter_map(|mount| mount["source"].as_str()).map(Path::new);
+    let root = if web.is_built() {
+        Some(web.context())
+    } else {
+        directories.find(|path| path.starts_with(dir) && path.is_dir())
+    };
+    let Some(tree) = root.and_then(|root| Tree::read(root).ok()) else { return };
+    let mut text = String::new();
+    for (source, target) in
+        web.binds().into_iter().filter(|(source, _)| Path::new(source).starts_with(&tree.dir))
+    {
+        text += &format!("COPY {} {target}\n", images::relative(&tree.dir, Path::new(source)));
+    }
+    if web.is_built() {
+        text += &web.dockerfile_text();
+    }
+    dockerfile::apply_sources(&tree, &text, found);
+    if !web.is_built() {
+        // A stock image gets the app's dependencies only from its command.
+        found.more.remove("release");
+    }
+}
+
 /// What Compose declares takes precedence over what the sources suggest.
 fn apply(converted: Converted, found: &mut Detected) {
     let Converted { mut app, accessories, secrets, files, notes, .. } = converted;
@@ -195,9 +218,6 @@ fn apply(converted: Converted, found: &mut Detected) {
             found.more.remove(&format!("env.{variable}"));
         }
         found.more.insert(key, value);
-    }
-    for guess in std::mem::replace(&mut found.volumes, app.volumes) {
-        volumes::add(&mut found.volumes, &guess.path);
     }
     for (key, part) in accessories {
         found.tables += &format!("\n[accessories.{key}]\n");

@@ -6,17 +6,28 @@ use muster_core::volumes::is_database;
 use serde_json::Value;
 
 use super::conversion::{Converter, Part};
-use super::images::GENERATED;
+use super::images::{GENERATED, relative};
 use super::service::{Role, Service};
-use crate::detect::tree::matches;
+use crate::detect::shell::quote;
+use crate::detect::tree::{Tree, is_committed, matches};
 use crate::detect::usage::items;
 use crate::detect::volumes::{CODE, DISPOSABLE};
 use crate::volumes::{add, covers};
 
-/// A bound directory with such a name has data, even if it is not empty.
+/// A bound directory with such a name or target has data, even if it is not empty.
 const DATA: &str = r"(?i)(^|[/_.-])(\w*data|media|storage|uploads|instance|volumes)(/|$)";
-/// Sockets and temporary files.
-const SCRATCH: &str = r"^/(dev|proc|sys|tmp|(var/)?run)(/|$)";
+/// The files by which database servers recognize their directories.
+const OF_DATABASE: &str = r"(^|/)(PG_VERSION|ibdata1|WiredTiger|[^/]+\.(rdb|aof|db3?|sqlite3?))$";
+/// Files that people write, and apps only read.
+const AUTHORED: &str = r"\.([cm]?[jt]sx?|py|rb|php|go|rs|java|kt|cs|exs?|vue|svelte|html|ejs|hbs|j2|s?css|sh|sql|conf|cnf|cfg|ini|toml|ya?ml|template)$";
+/// Where images read their configuration and their pages.
+const READ: &str = r"^/(usr/local/)?etc/|^/usr/share/";
+/// Devices and sockets.
+const SYSTEM: &str = r"^/(dev|proc|sys|(var/)?run)(/|$)";
+/// A volume here would hide what later builds install.
+const INSTALLED: &str = r"/\.?(node_modules|vendor|bundle|v?env|next|static|staticfiles|assets)/?$";
+const UNSAVED: &str =
+    "What it writes there ends with each instance: to keep a directory, mount a named volume on it";
 
 /// A file or directory of the project, and its path in an image.
 pub(super) struct Copied<'d> {
@@ -82,6 +93,7 @@ impl<'d> Converter<'_, 'd> {
 
     fn volume(&mut self, service: &Service<'d>, mount: &'d Value, part: &mut Part) {
         let target = mount["target"].as_str().unwrap_or_default();
+        let count = part.volumes.len();
         add(&mut part.volumes, target);
         if !part.volumes.iter().any(|volume| covers(volume, target)) {
             return self.note(
@@ -102,20 +114,67 @@ impl<'d> Converter<'_, 'd> {
         if let Some(other) = stack.services.iter().find(is_apart) {
             self.note(service, &format!("does not share its volume at `{target}` with `{}`", other.name));
         }
-        if mount["type"] == "bind" && !is_empty(source) {
+        // An import replaces all files, so it is only for a new volume.
+        if let Some(new) = part.volumes.get(count).filter(|new| new.path == target)
+            && mount["type"] == "bind"
+            && has_files(source)
+        {
+            let suffix =
+                if service.role == Role::Accessory { format!("-{}", service.key()) } else { String::new() };
+            let command =
+                format!("muster volume import {}{suffix}/{} {}", self.name, new.name, quote(source));
             self.note(
                 service,
-                &format!("gets a new volume at `{target}`, without the files on this machine"),
+                &format!("gets a new volume at `{target}`, without the data on this machine\n  to upload them, stop Compose and run: {command}"),
             );
+        }
+    }
+
+    /// Keeps the data of all services out of a build, through the `.dockerignore` of its context.
+    pub(super) fn leave_out_data(&mut self, context: &Path) {
+        let file = context.join(".dockerignore");
+        let earlier = std::fs::read_to_string(&file).unwrap_or_default();
+        let mut text = earlier.clone();
+        for service in &self.stack.services {
+            for mount in items(&service.keys["volumes"]).filter(|mount| mount["type"] == "bind") {
+                let source = mount["source"].as_str().unwrap_or_default();
+                let path = relative(context, Path::new(source));
+                let is_listed = matches(&format!(r"^!?(\.?/)?{}[/*]*\s*$", regex_lite::escape(&path)), &text);
+                if is_listed
+                    || path.starts_with("..")
+                    || !has_files(source)
+                    || !has_data(self.dir, service, mount)
+                {
+                    continue;
+                }
+                // Committed files are what a new volume should begin with.
+                if !has_committed(Path::new(source)) || has(Path::new(source), OF_DATABASE) {
+                    // A Dockerfile may need the directory itself.
+                    let inside = if names_in(source).is_empty() { "" } else { "/*" };
+                    let line_end = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
+                    text += &format!("{line_end}{path}{inside}\n");
+                }
+            }
+        }
+        if text != earlier && context.starts_with(self.dir) {
+            self.out.files.insert(relative(self.dir, &file), text);
         }
     }
 
     /// An image that is built has the project's files already, and mounts them only for development.
     fn copy(&mut self, service: &Service<'d>, mount: &'d Value, source: PathBuf) -> Option<Copied<'d>> {
         let target = mount["target"].as_str()?;
+        let is_written = source.is_dir()
+            && mount["read_only"] != true
+            && !matches(READ, target)
+            && !target.contains("initdb.d");
         if service.is_built() {
-            self.note(service, &format!("does not get the mount at `{target}`: its Dockerfile must copy what it needs there, and its command must not be one for development"));
+            let unsaved = if is_written { format!(". {UNSAVED}") } else { String::new() };
+            self.note(service, &format!("has only what its Dockerfile puts at `{target}`{unsaved}"));
             return None;
+        }
+        if is_written {
+            self.note(service, &format!("gets a copy of the files at `{target}`. {UNSAVED}"));
         }
         // A Dockerfile would expand these.
         if matches(r"[$*?\[\n]", &format!("{}{target}", source.display())) {
@@ -130,9 +189,18 @@ impl<'d> Converter<'_, 'd> {
 pub(super) fn has_data(dir: &Path, service: &Service<'_>, mount: &Value) -> bool {
     let source = mount["source"].as_str().unwrap_or_default();
     let target = mount["target"].as_str().unwrap_or_default();
-    let is_disposable = matches(SCRATCH, target) || service.is_built() && matches(DISPOSABLE, target);
-    if is_disposable || mount["read_only"] == true || !matches(r"\A/.", target) || target.contains("initdb.d")
+    if matches(SYSTEM, target)
+        || mount["read_only"] == true
+        || !matches(r"\A/.", target)
+        || target.contains("initdb.d")
     {
+        return false;
+    }
+    if mount["type"] == "volume" && !source.is_empty() {
+        return !service.is_built() || !matches(INSTALLED, target);
+    }
+    let last_name = target.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
+    if target == "/tmp" || service.is_built() && matches(DISPOSABLE, last_name) {
         return false;
     }
     if mount["type"] != "bind" {
@@ -144,24 +212,40 @@ pub(super) fn has_data(dir: &Path, service: &Service<'_>, mount: &Value) -> bool
     {
         return is_database(target);
     }
-    match path.strip_prefix(dir) {
-        Ok(_)
-            if names_in(source).iter().any(|name| matches(CODE, name))
-                && !target.starts_with("/var/lib/") =>
-        {
-            false
-        }
-        Ok(own) => {
-            is_empty(source) || matches(DATA, &own.to_string_lossy()) || target.starts_with("/var/lib/")
-        }
-        // A directory of the server on which the project used to run.
-        Err(_) => !dir.starts_with(path) && !service.context().starts_with(path),
+    if dir.starts_with(path) || service.context().starts_with(path) {
+        return false;
     }
+    // A directory of the server on which the project used to run.
+    let Ok(own) = path.strip_prefix(dir) else { return true };
+    let names = names_in(source);
+    let declared = format!(r#"(?i)^\s*VOLUME\b.*[\s"]{}/?("|\s|$)"#, regex_lite::escape(target));
+    if target.starts_with("/var/lib/") || names.iter().all(|name| name.starts_with('.')) {
+        return true;
+    }
+    if names.iter().any(|name| matches(CODE, name)) {
+        return matches(r"(?i)^(uploads?|media)$", last_name)
+            && !names.iter().any(|name| matches(r"^(__init__|index)\.", name));
+    }
+    matches(DATA, &own.to_string_lossy())
+        || matches(DATA, last_name)
+        || service.is_built() && matches(&declared, &service.dockerfile_text())
+        || has(path, OF_DATABASE) && !has(path, CODE)
+        || !matches(READ, target) && !has(path, AUTHORED) && !has_committed(path)
 }
 
-/// Also if it is missing. Hidden files such as `.gitkeep` do not count.
-fn is_empty(directory: &str) -> bool {
-    names_in(directory).iter().all(|name| name.starts_with('.'))
+fn has(directory: &Path, pattern: &str) -> bool {
+    Tree::read(directory).is_ok_and(|tree| !tree.paths(pattern).is_empty())
+}
+
+/// Whether Git tracks a file in it that is not hidden.
+fn has_committed(directory: &Path) -> bool {
+    is_committed(directory, Path::new(":(glob)**/[!.]*"))
+}
+
+/// Hidden files such as `.gitkeep` do not count. A database's directory often cannot be read.
+fn has_files(source: &str) -> bool {
+    let is_closed = Path::new(source).exists() && std::fs::read_dir(source).is_err();
+    is_closed || names_in(source).iter().any(|name| !name.starts_with('.'))
 }
 
 fn names_in(directory: &str) -> Vec<String> {

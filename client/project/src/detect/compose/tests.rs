@@ -324,3 +324,59 @@ fn a_condition_is_met_or_named() {
         assert_eq!(said(&[("compose.yaml", &text)]).contains(part), is_said, "{text}");
     }
 }
+
+#[test]
+fn a_mounted_directory_has_data_unless_it_has_sources_or_settings() {
+    for (mount, file, is_data) in [
+        ("./a:/var/lib/postgresql/data", "a/postgresql.conf", true),
+        ("./a:/pg", "a/18/PG_VERSION", true),
+        ("./a:/app/files", "a/cat.png", true),
+        ("./a:/app/uploads", "a/sent.js", true),
+        ("./a:/data", "a/settings.yml", true),
+        ("./a:/app/files:ro", "a/cat.png", false),
+        ("./a:/app/src", "a/pages/Home.tsx", false),
+        ("./a:/etc/shop", "a/rules.json", false),
+    ] {
+        let text = format!("services: {{web: {{image: a, volumes: ['{mount}']}}}}");
+        let files = [("compose.yaml", text.as_str()), (file, "")];
+        let project = Written::new(&files);
+        assert_eq!(project.spec.volumes.len(), usize::from(is_data), "{mount}");
+        assert_eq!(project.text.contains("dockerfile"), !is_data, "{mount}");
+        assert_eq!(said(&files).contains("muster volume import"), is_data, "{mount}");
+    }
+}
+
+#[test]
+fn local_data_stays_out_of_a_build() {
+    let text = "services:\n  web: {build: ., volumes: ['./up:/app/static/up', './new:/new', './src:/app/src']}\n  \
+                db: {image: postgres, volumes: ['./pg:/var/lib/postgresql/data']}";
+    let local = [("up/cat.png", ""), ("new/.gitkeep", ""), ("src/a.sh", ""), ("pg/PG_VERSION", "")];
+    let files = [&local[..], &[("compose.yaml", text), DOCKERFILE, (".dockerignore", "up/")]].concat();
+    let project = Written::new(&files);
+    assert_eq!(project.spec.volumes.len(), 2, "{}", project.text);
+    assert_eq!(fs::read_to_string(project.dir.path().join(".dockerignore")).unwrap(), "up/\npg/*\n");
+    let notes = said(&files);
+    assert!(notes.contains("-db/data ") && !notes.contains("`/new`"), "{notes}");
+}
+
+#[test]
+fn writes_beside_the_sources_are_kept_or_named() {
+    let code = "app = Flask(__name__)\ndb = sqlite3.connect('store/shop.db')";
+    for (volumes, paths, is_warned) in [
+        ("'.:/app'", &["/app/store"][..], true),
+        ("'db:/app/store'", &["/app/store"][..], false),
+        (
+            "'db:/app/store', 'logs:/app/logs', 'deps:/app/node_modules'",
+            &["/app/store", "/app/logs"][..],
+            false,
+        ),
+    ] {
+        let text = format!("services: {{web: {{build: ., volumes: [{volumes}]}}}}");
+        let dockerfile = ("Dockerfile", "FROM a\nWORKDIR /app\nCOPY *.py ./");
+        let dir =
+            folder(&[("compose.yaml", &text), dockerfile, ("requirements.txt", "flask"), ("app.py", code)]);
+        let found = detect(&Tree::read(dir.path()).unwrap(), |_| true).unwrap().unwrap();
+        assert_eq!(found.volumes.iter().map(|volume| volume.path.as_str()).collect::<Vec<_>>(), paths);
+        assert_eq!(found.notes.join("\n").contains("with each instance"), is_warned, "{:?}", found.notes);
+    }
+}
