@@ -145,12 +145,13 @@ impl Project {
     }
 }
 
-/// The path of a folder's function file, which is written if it is missing.
+/// The path of a folder's function file, which is written if it is missing, or if it follows a Compose file that has changed.
 pub fn ensure_function_file(dir: &Path) -> Result<PathBuf, Failure> {
     let file = dir.join(FUNCTION_FILE);
     if file.symlink_metadata().is_err() {
         detect::write_function_file(dir, &file)?;
     }
+    detect::refresh(dir, &file)?;
     Ok(file)
 }
 

@@ -53,8 +53,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-pub(super) use compose::build_arguments;
 pub use compose::declared_secret;
+pub(super) use compose::{build_arguments, refresh};
 pub(super) use declared::unused;
 pub(super) use requirements::{OLD_FLASK, OLD_STARLETTE};
 pub(super) use serverless::{exposure_warning, refuse_exposure};
@@ -146,7 +146,8 @@ pub(super) fn write_function_file(dir: &Path, file: &Path) -> Result<(), Failure
             file.display()
         )));
     };
-    write(dir, file, &name_of(dir), found)
+    let name = found.compose.as_ref().map_or_else(|| name_of(dir), |origin| origin.name.clone());
+    write(dir, file, &name, found)
 }
 
 /// The path and the code of each Python file that may be part of the app.
@@ -231,19 +232,30 @@ fn write(dir: &Path, file: &Path, name: &str, found: Detected) -> Result<(), Fai
         let list = dir.join(requirements::FILE);
         fs::write(&list, text).map_err(|why| cannot_write(&list, &why))?;
     }
-    for (path, text) in &found.files {
-        let path = dir.join(path);
-        let written = fs::create_dir_all(path.parent().unwrap_or(dir)).and_then(|()| fs::write(&path, text));
-        written.map_err(|why| cannot_write(&path, &why))?;
-    }
+    write_files(dir, &found)?;
     let kept = dir.join(walk::BUILD_DIR).join("name");
     let mark = tools::prepare(&kept).and_then(|()| chosen_name::mark(&kept, name));
-    let text = found.to_toml(name, &mark.map_err(|why| cannot_write(&kept, &why))?);
+    let mut text = found.to_toml(name, &mark.map_err(|why| cannot_write(&kept, &why))?);
+    if let Some(origin) = &found.compose {
+        text = compose::with_header(dir, &origin.absent, &text);
+    }
     fs::write(file, &text).map_err(|why| cannot_write(file, &why))?;
     let shown: String = text.lines().map(|line| format!("\n  {line}")).collect();
     note(&format!("found {}, and wrote {}:{shown}", found.what, file.display()));
     found.notes.iter().for_each(|text| note(text));
     if found.line.is_empty() { Ok(()) } else { leave_out_dotenv(dir) }
+}
+
+fn write_files(dir: &Path, found: &Detected) -> Result<(), Failure> {
+    for (path, text) in &found.files {
+        let path = dir.join(path);
+        if fs::read_to_string(&path).is_ok_and(|present| present == *text) {
+            continue;
+        }
+        let written = fs::create_dir_all(path.parent().unwrap_or(dir)).and_then(|()| fs::write(&path, text));
+        written.map_err(|why| cannot_write(&path, &why))?;
+    }
+    Ok(())
 }
 
 /// A `.env` that is committed has the project's defaults. Any other has a developer's secrets.

@@ -38,6 +38,15 @@ pub(super) struct Detected {
     pub(super) files: BTreeMap<String, String>,
     /// What the user should know about these choices.
     pub(super) notes: Vec<String>,
+    pub(super) compose: Option<FromCompose>,
+}
+
+#[derive(Debug)]
+pub(super) struct FromCompose {
+    /// The app's name.
+    pub(super) name: String,
+    /// The variables and files that the Compose file would have read.
+    pub(super) absent: BTreeSet<String>,
 }
 
 /// What is known about the process between its requests.

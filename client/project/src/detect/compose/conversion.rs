@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use muster_wire::VolumeSpec;
+use muster_wire::{FunctionSpec, VolumeSpec};
 use serde_json::Value;
 use toml::Value as Toml;
 
@@ -64,20 +64,31 @@ pub(super) struct Converter<'a, 'd> {
     pub(super) out: Converted,
 }
 
-pub(super) fn convert<'d>(dir: &Path, name: &str, model: &'d Model, stack: &Stack<'d>) -> Converted {
+/// The volumes of `earlier` stay, with their names.
+pub(super) fn convert<'d>(
+    dir: &Path,
+    name: &str,
+    earlier: &FunctionSpec,
+    model: &'d Model,
+    stack: &Stack<'d>,
+) -> Converted {
     let passwords = Passwords::new(stack, &model.trace);
     let usage = Usage::new(&model.document);
     let mut converter = Converter { dir, name, stack, usage, passwords, out: Converted::default() };
-    let mut app = converter.server(stack.web());
+    let mut app = converter.server(stack.web(), earlier.volumes.clone());
     for worker in stack.with_role(Role::Worker) {
         converter.worker(worker, &mut app);
     }
     converter.release(&mut app);
     for service in stack.with_role(Role::Accessory) {
-        let accessory = converter.accessory(service);
+        let volumes = earlier.accessories.get(&service.key()).map(|it| it.volumes.clone());
+        let accessory = converter.accessory(service, volumes.unwrap_or_default());
         converter.out.accessories.insert(service.key(), accessory);
     }
     stack.services.iter().for_each(|service| converter.relations(service));
+    if model.document["name"] == name {
+        converter.usage.take(&model.document["name"]);
+    }
     // They hold anchors, which are reported where they are used.
     for (_, extension) in entries(&model.document).filter(|(key, _)| key.starts_with("x-")) {
         converter.usage.take(extension);
@@ -91,8 +102,8 @@ impl<'d> Converter<'_, 'd> {
     }
 
     /// What the app and accessories have in common.
-    fn server(&mut self, service: &Service<'d>) -> Part {
-        let mut part = Part::default();
+    fn server(&mut self, service: &Service<'d>, volumes: Vec<VolumeSpec>) -> Part {
+        let mut part = Part { volumes, ..Part::default() };
         let copies = self.mounts(service, &mut part);
         self.image(service, &copies, &mut part);
         self.variables(service, &mut part);
@@ -118,8 +129,8 @@ impl<'d> Converter<'_, 'd> {
         part
     }
 
-    fn accessory(&mut self, service: &Service<'d>) -> Part {
-        let mut part = self.server(service);
+    fn accessory(&mut self, service: &Service<'d>, volumes: Vec<VolumeSpec>) -> Part {
+        let mut part = self.server(service, volumes);
         let mut aliases: Vec<String> =
             self.stack.names(service).iter().map(|name| name.to_lowercase()).collect();
         aliases.retain(|alias| *alias != service.key().to_lowercase());

@@ -2,11 +2,13 @@
 //!
 //! [`roles`] gives each [`service`] its place in the app, and [`conversion`] writes its settings. What [`passwords`] finds stays
 //! out of those: they name secrets, whose values are read from the Compose file again when the cluster lacks them.
+//! [`mod@refresh`] repeats the conversion.
 
 mod conversion;
 mod images;
 mod mounts;
 mod passwords;
+mod refresh;
 mod roles;
 mod service;
 #[cfg(test)]
@@ -16,16 +18,19 @@ mod variables;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use muster_wire::FunctionSpec;
 use serde_json::Value;
 
-use super::settings::Detected;
+use super::settings::{Detected, FromCompose};
 use super::tree::{Tree, matches};
 use super::usage::{Usage, entries, items};
 use super::{Found, dockerfile, from_sources, name_of, project_below, sleep};
 use crate::compose::{self, Model};
 use crate::failure::Failure;
-use crate::{platform, random_secrets, volumes};
+use crate::{document, platform, random_secrets, volumes};
 use conversion::{Converted, Part, convert};
+pub(crate) use refresh::refresh;
+pub(super) use refresh::with_header;
 use roles::{Stack, USUAL_NAMES, is_store};
 use service::Service;
 
@@ -51,7 +56,18 @@ pub(super) fn detect(tree: &Tree, builds: fn(&Path) -> bool) -> Found {
     let Some(stack) = Stack::new(&model).filter(|stack| runs_app(tree, stack, builds)) else {
         return Ok(None);
     };
-    let listed = |names: &BTreeSet<String>| names.iter().cloned().collect::<Vec<_>>().join(", ");
+    let name = name_of(model.document["name"].as_str().map_or(tree.dir.as_path(), Path::new));
+    settings(&tree.dir, &name, &FunctionSpec::default(), &model, &stack).map(Some)
+}
+
+/// The volumes of `earlier` stay, with their names.
+fn settings<'d>(
+    dir: &Path,
+    name: &str,
+    earlier: &FunctionSpec,
+    model: &'d Model,
+    stack: &Stack<'d>,
+) -> Result<Detected, Failure> {
     let files = model.files.join(" with ");
     if !model.trace.missing.is_empty() {
         let missing = listed(&model.trace.missing);
@@ -62,20 +78,25 @@ pub(super) fn detect(tree: &Tree, builds: fn(&Path) -> bool) -> Found {
     let web = stack.web();
     let mut found = Detected::new(&format!("the web service `{}` in {files}", web.name), "", 512, 16);
     found.notes.push(sleep::stays_off(sleep::UNKNOWN));
-    let mut converted = convert(&tree.dir, &name_of(&tree.dir), &model, &stack);
+    let mut converted = convert(dir, name, earlier, model, stack);
     if !converted.refusals.is_empty() {
         return Err(Failure::Usage(format!("in {files}: {}", converted.refusals.join("\n"))));
     }
     found.volumes = std::mem::take(&mut converted.app.volumes);
-    apply_sources(&tree.dir, web, &mut found);
+    apply_sources(dir, web, &mut found);
     apply(converted, &mut found);
     if !model.trace.unset.is_empty() {
         found.notes.push(format!(
-            "warning: these variables are not set, so they are empty: {}\n  to change that, set them in .env and delete function.toml",
+            "warning: these variables are not set, so they are empty: {}",
             listed(&model.trace.unset)
         ));
     }
-    Ok(Some(found))
+    found.compose = Some(FromCompose { name: name.to_owned(), absent: refresh::absent(dir, model) });
+    Ok(found)
+}
+
+fn listed(names: &BTreeSet<String>) -> String {
+    names.iter().cloned().collect::<Vec<_>>().join(", ")
 }
 
 /// Whether the directory is to be deployed as its Compose file says, and not as a project below it.
@@ -93,7 +114,7 @@ pub fn declared_secret(dir: &Path, app: &str, secret: &str) -> Option<Vec<u8>> {
     [app]
         .into_iter()
         .chain(first_name)
-        .find_map(|name| convert(dir, name, &model, &stack).secrets.remove(secret))
+        .find_map(|name| convert(dir, name, &FunctionSpec::default(), &model, &stack).secrets.remove(secret))
 }
 
 /// `None` if the Compose file in `dir` does not build such a service.
@@ -118,8 +139,14 @@ pub(super) fn report(tree: &Tree, file: &Value, is_kept: impl Fn(&str) -> bool) 
     let is_image = file.is_object() && file["command"].is_null();
     match Stack::new(&model).filter(|stack| is_image && runs_app(tree, stack, |_| true)) {
         Some(stack) => {
-            let converted = convert(&tree.dir, "app", &model, &stack);
-            report.unused = [converted.unused.clone(), lacking(&converted, file)].concat();
+            let converted = convert(
+                &tree.dir,
+                file["name"].as_str().unwrap_or_default(),
+                &FunctionSpec::default(),
+                &model,
+                &stack,
+            );
+            report.unused = [converted.unused.clone(), differing(&converted, file)].concat();
             report.variables.extend(model.trace.used.iter().map(|(name, _)| name.clone()));
             report
                 .variables
@@ -238,30 +265,33 @@ fn apply(converted: Converted, found: &mut Detected) {
     found.files = files;
 }
 
-/// What the Compose file has gained since the function file was written, by the keys that it would have there.
-fn lacking(converted: &Converted, file: &Value) -> Vec<String> {
-    let mut keys = lacking_in(&converted.app, file, "");
+/// The keys for which the Compose file has another value than the function file.
+fn differing(converted: &Converted, file: &Value) -> Vec<String> {
+    let mut keys = differing_in(&converted.app, file, "");
     for (key, part) in &converted.accessories {
         match file["accessories"].get(key) {
-            Some(table) => keys.extend(lacking_in(part, table, &format!("accessories.{key}."))),
+            Some(table) => keys.extend(differing_in(part, table, &format!("accessories.{key}."))),
             None => keys.push(format!("accessories.{key}")),
         }
     }
-    keys.into_iter().map(|key| format!("{key} (missing in function.toml)")).collect()
+    keys.into_iter().map(|key| format!("{key} (differs in function.toml)")).collect()
 }
 
-fn lacking_in(part: &Part, table: &Value, prefix: &str) -> Vec<String> {
-    let is_lacking = |key: &&String| match key.split_once('.') {
-        Some(("env" | "secret_env", name)) => {
-            ["env", "secret_env"].iter().all(|kind| table[kind].get(name.trim_matches('"')).is_none())
+fn differing_in(part: &Part, table: &Value, prefix: &str) -> Vec<String> {
+    let written = |key: &str| match key.split_once(".\"") {
+        Some((path, name)) => {
+            document::at(table, path).and_then(|inner| inner.get(name.trim_end_matches('"')))
         }
-        Some(("workers", rest)) => {
-            rest.strip_suffix(".command").is_some_and(|name| table["workers"].get(name).is_none())
-        }
-        _ => *key == "release" && table["release"].is_null(),
+        None => document::at(table, key),
     };
-    let mut keys: Vec<String> =
-        part.keys.keys().filter(is_lacking).map(|key| format!("{prefix}{key}")).collect();
+    let mut keys = Vec::new();
+    for (key, value) in &part.keys {
+        // The user may have chosen a secret, whose value is unknown.
+        let is_secret = written(&format!("secret_{}", key.trim_start_matches("secret_"))).is_some();
+        if !is_secret && written(key) != serde_json::to_value(value).ok().as_ref() {
+            keys.push(format!("{prefix}{key}"));
+        }
+    }
     let lost =
         part.volumes.iter().filter(|volume| !items(&table["volumes"]).any(|it| it["path"] == volume.path));
     keys.extend(lost.map(|volume| format!("{prefix}volumes.{}", volume.name)));

@@ -1,6 +1,5 @@
 use std::fs;
 
-use muster_wire::FunctionSpec;
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -26,6 +25,7 @@ services:
     healthcheck: {test: "curl -f http://localhost:8000/up || exit 1"}
     depends_on: {shop_db: {condition: service_healthy}, prepare: {condition: service_completed_successfully}}
     cap_add: [SYS_ADMIN]
+    stop_signal: SIGINT
   mail:
     build: {context: ., target: runtime, args: {VERSION: 3, NPM_TOKEN: token-of-npm}}
     command: send --queue mail
@@ -70,6 +70,14 @@ impl Written {
     fn secret(&self, name: &str) -> Option<String> {
         let value = declared_secret(self.dir.path(), &name_of(self.dir.path()), name)?;
         Some(String::from_utf8(value).unwrap())
+    }
+
+    /// Writes a file, and then reads the function file as the next `muster up` does.
+    fn change(&mut self, path: &str, text: &str) {
+        fs::write(self.dir.path().join(path), text).unwrap();
+        let path = crate::ensure_function_file(self.dir.path()).unwrap();
+        self.spec = function_file::read(&path, false).unwrap().spec;
+        self.text = fs::read_to_string(path).unwrap();
     }
 
     fn unused(&self) -> String {
@@ -165,16 +173,18 @@ fn passwords_stay_out_of_the_file_and_are_read_again() {
 fn what_is_not_used_or_was_added_later_is_named() {
     let shop = Written::shop();
     let said = shop.unused();
-    for part in ["services (adminer)", "(cap_add)", "site.volumes[1]", "shop_db (ports)", ".env: SPARE"] {
+    for part in
+        ["services (adminer)", "(cap_add, stop_signal)", "site.volumes[1]", "shop_db (ports)", ".env: SPARE"]
+    {
         assert!(said.contains(part), "{part}\n{said}");
     }
-    for part in ["x-shared", "environment", "depends_on", "SHOP_DB_PASSWORD", "missing"] {
+    for part in ["x-shared", "environment", "depends_on", "SHOP_DB_PASSWORD", "differs"] {
         assert!(!said.contains(part), "{part}\n{said}");
     }
     let more = "services: {site: {environment: [NEW=1]}, search: {image: opensearch}}";
     fs::write(shop.dir.path().join("compose.override.yaml"), more).unwrap();
     let said = shop.unused();
-    assert!(said.contains("env.NEW (missing") && said.contains("accessories.search (missing"), "{said}");
+    assert!(said.contains("env.NEW (differs") && said.contains("accessories.search (differs"), "{said}");
 }
 
 #[test]
@@ -379,4 +389,34 @@ fn writes_beside_the_sources_are_kept_or_named() {
         assert_eq!(found.volumes.iter().map(|volume| volume.path.as_str()).collect::<Vec<_>>(), paths);
         assert_eq!(found.notes.join("\n").contains("with each instance"), is_warned, "{:?}", found.notes);
     }
+}
+
+#[test]
+fn the_function_file_follows_the_compose_file_until_it_is_edited() {
+    let services =
+        "name: shop\nservices: {web: {image: a, environment: ['A=${A_OF_TEST:-0}'], volumes: ['a:/a/data']}}";
+    let mut project = Written::new(&[("compose.yaml", services), (".env", "A_OF_TEST=1")]);
+    let first = project.spec.clone();
+    assert!(project.text.contains("\nname = \"shop\"\n") && project.unused().is_empty(), "{}", project.text);
+
+    project.change(".env", "A_OF_TEST=2");
+    assert_eq!(project.spec.env["A"], "2");
+    project.change("compose.yaml", &services.replace("shop", "other").replace("a:/a/", "b:/b/"));
+    assert!(project.text.contains("\nname = \"shop\"\n"), "{}", project.text);
+    assert_eq!(project.spec.annotations, first.annotations);
+    assert_eq!(project.spec.volumes[0], first.volumes[0]);
+    assert_eq!(project.spec.volumes[1].path, "/b/data");
+
+    // Another checkout.
+    fs::remove_file(project.dir.path().join(".env")).unwrap();
+    project.change("function.toml", &project.text.replace('\n', "\r\n"));
+    assert_eq!(project.spec.env["A"], "2");
+    project.change(".env", "A_OF_TEST=3");
+    assert_eq!(project.spec.env["A"], "3");
+
+    project.change("function.toml", &project.text.replace("concurrency = 16", "concurrency = 4"));
+    assert!(!project.unused().contains("differs"));
+    project.change(".env", "A_OF_TEST=4");
+    assert_eq!(project.spec.env["A"], "3");
+    assert!(project.unused().contains("env.A (differs"));
 }
