@@ -125,7 +125,7 @@ impl<'d> Converter<'_, 'd> {
                 format!("muster volume import {}{suffix}/{} {}", self.name, new.name, quote(source));
             self.note(
                 service,
-                &format!("gets a new volume at `{target}`, without the data on this machine\n  to upload them, stop Compose and run: {command}"),
+                &format!("gets a new volume at `{target}`, without the data on this machine\n  to upload it, stop Compose and run: {command}"),
             );
         }
     }
