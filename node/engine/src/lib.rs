@@ -5,7 +5,7 @@
 //! engines. [`SandboxEngine`] runs images and commands in containers of its own, and [`DockerEngine`] in those of Docker.
 //! They survive a restart of the node. [`ProcessEngine`] runs
 //! commands as child processes, which end with the node. [`readiness`] waits until an instance can serve requests,
-//! [`listening`] finds out why one does not, [`server_search`] finds a server that listens elsewhere,
+//! [`listening`] finds out why one does not, [`server_search`] finds a server that listens elsewhere, [`recovery`] waits for a database,
 //! `adapter` starts programs that are not servers, [`logs`] keeps the output of instances, [`images`] has the rules for
 //! images, [`Reach`] says which services and hosts an instance may connect to, [`package`] unpacks uploaded packages, and [`disk`] reserves disk space for the node.
 //! A [`Mount`] is a volume that an instance gets, and [`InstanceFiles`] are those that it writes elsewhere.
@@ -36,6 +36,7 @@ pub mod paging;
 mod process;
 mod procfs;
 pub mod readiness;
+pub mod recovery;
 mod reuse_probe;
 mod sandbox;
 mod secret_env;

@@ -13,7 +13,7 @@ use muster_core::load::cpu::CpuTimes;
 use muster_core::units::Millis;
 use muster_core::with_causes;
 use muster_engine::server_search::Search;
-use muster_engine::{CpuSource, watchdog};
+use muster_engine::{CpuSource, recovery, watchdog};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -129,6 +129,10 @@ impl<'c> Startup<'c> {
         let mut ready = ready.map_err(|error| with_causes(&error));
         if ready.is_ok() && spec.as_ref().is_some_and(|spec| spec.source.image().is_some()) {
             ready = self.until_deadline(|deadline| watchdog::wait_for_server(engine, id, deadline)).await;
+        }
+        if ready.is_ok() && spec.as_ref().is_some_and(|spec| spec.is_tcp()) {
+            ready =
+                self.until_deadline(|deadline| recovery::wait_for_database(engine, id, addr, deadline)).await;
         }
         match ready {
             Ok(()) if instance.is_one_off() => Ok(addr),

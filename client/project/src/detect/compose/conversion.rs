@@ -312,7 +312,7 @@ impl<'d> Converter<'_, 'd> {
         {
             self.note(
                 service,
-                "counts as healthy once it accepts a connection: its health check does not run",
+                "counts as healthy once it accepts a connection, or a query if it is PostgreSQL or Redis: its health check does not run",
             );
         }
         for other in stack.services.iter().filter(|other| other.name != service.name) {
