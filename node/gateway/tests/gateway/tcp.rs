@@ -189,6 +189,22 @@ async fn an_instance_sleeps_under_idle_connections_but_not_during_a_query() {
 }
 
 #[tokio::test]
+async fn an_instance_stays_awake_until_postgres_has_ended_its_reply() {
+    let scene = Scene::start(|_| {}).await;
+    let Scene { cluster, instance, .. } = &scene;
+    let _pauser = sleep_only(cluster);
+    let mut stream = scene.connect("alice", 0).await;
+    echo(&mut stream, b"Z\0\0\0\x05I").await;
+    assert!(done(put_to_sleep(cluster, *instance, None)).await);
+
+    echo(&mut stream, b"N\0\0\0\x05\0").await;
+    assert!(timeout(QUIET, put_to_sleep(cluster, *instance, None)).await.is_err());
+    echo(&mut stream, b"Z\0\0").await;
+    echo(&mut stream, b"\0\x05I").await;
+    assert!(done(put_to_sleep(cluster, *instance, None)).await);
+}
+
+#[tokio::test]
 async fn a_revocation_closes_connections_and_no_byte_passes_after_it() {
     let scene = Scene::start(|_| {}).await;
     scene.cluster.account("bob", &["db"]);

@@ -1,7 +1,7 @@
 //! Follows a connection on its instance's host: whether it is active, and what it has used.
 //!
 //! A connection is *active* while bytes pass, and while it awaits a reply because its last bytes went to the server. Only that
-//! wait is billed as busy time. An *idle* connection keeps its slot, but lets its instance sleep.
+//! wait is billed as busy time. It is also active while a [`Reply`] is unfinished. An *idle* connection keeps its slot, but lets its instance sleep.
 
 use std::io;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use muster_net::shards::Local;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::reply::Reply;
 use super::{REVIEW_EVERY, Side, stopped};
 use crate::deps::Meter;
 use crate::instance::Instance;
@@ -42,6 +43,7 @@ struct State {
     busy: Duration,
     /// Set while a reply is awaited. The time before it is in `busy`.
     awaited_since: Option<Instant>,
+    reply: Reply,
     active_until: Instant,
     has_client_closed: bool,
     /// Set once the instance drains.
@@ -63,6 +65,7 @@ impl Activity {
             row,
             busy: Duration::ZERO,
             awaited_since: None,
+            reply: Reply::default(),
             active_until: Instant::now() + GREETING_WAIT,
             has_client_closed: false,
             ends_at: None,
@@ -70,9 +73,9 @@ impl Activity {
         Activity { instance, metrics, state: Mutex::new(state) }
     }
 
-    /// Counts bytes that a side has sent, and wakes the instance. A length of zero means that the side has closed.
-    pub(super) async fn pass(&self, side: Side, length: usize) -> io::Result<()> {
-        self.state.lock().note(side, length as u64, Instant::now())?;
+    /// Counts bytes that a side has sent, and wakes the instance. No bytes mean that the side has closed.
+    pub(super) async fn pass(&self, side: Side, bytes: &[u8]) -> io::Result<()> {
+        self.state.lock().note(side, bytes, Instant::now())?;
         self.instance.resume(&self.metrics).await.map(drop).map_err(io::Error::other)
     }
 
@@ -83,7 +86,8 @@ impl Activity {
 }
 
 impl State {
-    fn note(&mut self, side: Side, length: u64, now: Instant) -> io::Result<()> {
+    fn note(&mut self, side: Side, bytes: &[u8], now: Instant) -> io::Result<()> {
+        let length = bytes.len() as u64;
         let begins_request = side == Side::Client && length > 0 && self.awaited_since.is_none();
         if begins_request && self.ends_at.is_some() || !self.slot.set_active() {
             return Err(stopped());
@@ -95,13 +99,16 @@ impl State {
             Side::Client => {
                 self.row.usage.request_bytes += length;
                 self.has_client_closed = length == 0;
+                self.reply.request();
             }
             Side::Server => {
                 self.row.usage.response_bytes += length;
+                self.reply.observe(bytes);
                 self.busy += self.awaited_since.take().map_or(Duration::ZERO, |since| now - since);
             }
         }
-        let is_servers_turn = self.awaited_since.is_some() || self.has_client_closed;
+        let is_servers_turn =
+            self.awaited_since.is_some() || self.reply.is_unfinished || self.has_client_closed;
         self.active_until = now + if is_servers_turn { REPLY_WAIT_MAX } else { REVIEW_EVERY };
         Ok(())
     }
@@ -120,6 +127,7 @@ impl State {
                 return Err(io::ErrorKind::TimedOut.into());
             }
             self.awaited_since = None;
+            self.reply.is_unfinished = false;
             self.slot.set_idle();
         }
         Ok(())

@@ -5,6 +5,7 @@
 
 mod activity;
 pub(crate) mod open;
+mod reply;
 pub(crate) mod right;
 
 use std::io;
@@ -97,7 +98,7 @@ impl Checks {
                 right.check().await?;
             }
             if let Some(activity) = &self.activity {
-                activity.pass(side, length).await?;
+                activity.pass(side, &buffer).await?;
             }
             if length == 0 {
                 return to.shutdown().await;
