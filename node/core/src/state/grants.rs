@@ -3,14 +3,22 @@
 use std::collections::BTreeSet;
 
 use super::ClusterState;
-use crate::accounts::{Pattern, Right};
+use crate::accounts::{Action, Pattern, Right};
 use crate::ids::{AccountName, FunctionName};
 
 impl ClusterState {
-    /// Whether a grant of `holder` applies to a function.
+    /// Whether a grant of `holder` applies to a function. A pattern that only invokes opens no accessory.
     pub fn grant_covers(&self, holder: &AccountName, pattern: &Pattern, function: &FunctionName) -> bool {
+        let manages = || {
+            let actions = self.accounts.get(holder.as_str()).and_then(|known| known.grants.get(pattern));
+            actions.is_some_and(|actions| actions.contains(Action::Manage))
+        };
         pattern.matches(function.as_str())
-            && !(pattern.is_exact() && self.is_grant_suspended(holder, function))
+            && if pattern.is_exact() {
+                !self.is_grant_suspended(holder, function)
+            } else {
+                !self.functions.is_accessory(function) || manages()
+            }
     }
 
     /// Whether an account may read all grants that cover a function.

@@ -30,6 +30,10 @@ async fn a_failing_accessory_fails_the_deployment_and_only_managers_read_its_out
     let shown = company.ok("dan", "GET /v1/functions/shop", Value::Null).await;
     assert!(!shown.to_string().contains("option"), "{shown}");
     assert_eq!(company.send("dan", "GET /v1/functions/shop-db", String::new()).await.0, 403);
+    for (function, is_covered) in [("shop", true), ("shop-db", false)] {
+        let grants = company.ok("root", &format!("GET /v1/functions/{function}/grants"), Value::Null).await;
+        assert_eq!(grants.to_string().contains("shop*"), is_covered, "{grants}");
+    }
     assert_eq!(company.send("ann", "DELETE /v1/functions/shop-db?force=true", String::new()).await.0, 409);
     company.node.stop().await;
 }
