@@ -18,6 +18,7 @@ if [[ $* == *slow* && ! -x $MUSTER_OPENTOFU/bin/tofu ]] && command -v micromamba
     micromamba create --yes --quiet --prefix "$MUSTER_OPENTOFU" --channel conda-forge opentofu terraform-provider-aws=6.46.0
 fi
 if [[ $* == *slow* ]]; then
+    "$venv/bin/pip" download --quiet --disable-pip-version-check --dest "$venv/wheels" -r ../../runtime/examples/dbos/requirements.txt
     ../../runtime/connectors/tests/unpack-rabbitmq.sh || echo "RabbitMQ could not be unpacked, so its tests are skipped" >&2
 fi
 export MUSTER_TEST_INTERPRETERS=$venv/interpreters
