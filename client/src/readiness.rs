@@ -41,6 +41,9 @@ impl Wire<'_> {
             let gave_up = |mut why: String| {
                 if let Some(version) = fallback {
                     why = format!("{why}\n  invocations go to version {version}, which worked last");
+                    if !function.spec.accessories.is_empty() {
+                        why += "\n  its accessories keep any new settings until a rollback";
+                    }
                 }
                 Err(Error::NotReady { function: name.to_owned(), why })
             };

@@ -51,8 +51,9 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         }
     }
     for volume in volumes {
+        let of = if volume.function == name { String::new() } else { format!(" of `{}`", volume.function) };
         note(&format!(
-            "the volume `{}` is kept: `muster volume delete {}` deletes it",
+            "the volume `{}`{of} is kept: `muster volume delete {}` deletes it",
             volume.name, volume.id
         ));
     }

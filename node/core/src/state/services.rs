@@ -121,7 +121,9 @@ impl ClusterState {
             false => format!("{set} --account {owner}"),
         };
         let of_function = match self.version >= TCP_SINCE {
-            true => ". A function is a service if it has `protocol = \"tcp\"` and the owner may invoke it",
+            true => {
+                ". A function is a service if it has `protocol = \"tcp\"` and the owner may invoke it, as after `muster grant`"
+            }
             false => "",
         };
         Err(match self.accounts.is_admin(owner) {
