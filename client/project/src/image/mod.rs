@@ -11,6 +11,7 @@ use tokio::process::Command;
 
 pub use dockerfile::Dockerfile;
 pub use volumes::add_volumes;
+pub(crate) use volumes::name_for as volume_name;
 
 use crate::detect::helpers;
 use crate::failure::Failure;

@@ -82,7 +82,7 @@ fn add(
 }
 
 /// From the whole path, so that a volume has the same name in each environment, whatever other volumes the image has.
-fn name_for(path: &str, is_taken: impl Fn(&str) -> bool) -> String {
+pub(crate) fn name_for(path: &str, is_taken: impl Fn(&str) -> bool) -> String {
     let words: Vec<_> =
         path.split(|it: char| !it.is_ascii_alphanumeric()).filter(|it| !it.is_empty()).collect();
     let stem = if words.is_empty() { "data".to_owned() } else { format!("{:.NAME_MAX$}", words.join("-")) };

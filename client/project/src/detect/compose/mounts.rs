@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use muster_core::volumes::is_database;
+use muster_wire::VolumeSpec;
 use serde_json::Value;
 
 use super::conversion::{Converter, Part};
@@ -12,6 +13,7 @@ use crate::detect::shell::quote;
 use crate::detect::tree::{Tree, is_committed, matches};
 use crate::detect::usage::items;
 use crate::detect::volumes::{CODE, DISPOSABLE};
+use crate::image::volume_name;
 use crate::volumes::{add, covers};
 
 /// A bound directory with such a name or target has data, even if it is not empty.
@@ -94,7 +96,7 @@ impl<'d> Converter<'_, 'd> {
     fn volume(&mut self, service: &Service<'d>, mount: &'d Value, part: &mut Part) {
         let target = mount["target"].as_str().unwrap_or_default();
         let count = part.volumes.len();
-        add(&mut part.volumes, target);
+        self.place(mount, &mut part.volumes);
         if !part.volumes.iter().any(|volume| covers(volume, target)) {
             return self.note(
                 service,
@@ -127,6 +129,29 @@ impl<'d> Converter<'_, 'd> {
                 service,
                 &format!("gets a new volume at `{target}`, without the data on this machine\n  to upload it, stop Compose and run: {command}"),
             );
+        }
+    }
+
+    /// A volume is named after Compose's volume, or else its path. So its data follows it, whatever the order of the mounts.
+    fn place(&self, mount: &Value, volumes: &mut Vec<VolumeSpec>) {
+        let target = mount["target"].as_str().unwrap_or_default();
+        let named = mount["source"].as_str().filter(|name| mount["type"] == "volume" && !name.is_empty());
+        let label = named.unwrap_or(target);
+        let is_mounted_at = |path: &str| {
+            let mut all = self.stack.services.iter().flat_map(|service| items(&service.keys["volumes"]));
+            all.any(|other| other["target"] == path && other["source"] == mount["source"])
+        };
+        let own = volume_name(label, |_| false);
+        if let Some(moved) =
+            volumes.iter_mut().find(|it| named.is_some() && it.name == own && !is_mounted_at(&it.path))
+        {
+            return target.clone_into(&mut moved.path);
+        }
+        let name = volume_name(label, |name| volumes.iter().any(|other| other.name == name));
+        let count = volumes.len();
+        add(volumes, target);
+        if let Some(new) = volumes.get_mut(count) {
+            new.name = name;
         }
     }
 

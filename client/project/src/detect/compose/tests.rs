@@ -366,7 +366,7 @@ fn local_data_stays_out_of_a_build() {
     assert_eq!(project.spec.volumes.len(), 2, "{}", project.text);
     assert_eq!(fs::read_to_string(project.dir.path().join(".dockerignore")).unwrap(), "up/\npg/*\n");
     let notes = said(&files);
-    assert!(notes.contains("-db/data ") && !notes.contains("`/new`"), "{notes}");
+    assert!(notes.contains("-db/var-lib-postgresql-data ") && !notes.contains("`/new`"), "{notes}");
 }
 
 #[test]
@@ -419,4 +419,19 @@ fn the_function_file_follows_the_compose_file_until_it_is_edited() {
     project.change(".env", "A_OF_TEST=4");
     assert_eq!(project.spec.env["A"], "3");
     assert!(project.unused().contains("env.A (differs"));
+}
+
+#[test]
+fn data_follows_the_name_of_its_volume() {
+    let file = |mounts: &str| format!("services: {{web: {{image: a, volumes: [{mounts}]}}}}");
+    let places = |project: &Written| {
+        let all: Vec<_> = project.spec.volumes.iter().map(|it| format!("{}:{}", it.name, it.path)).collect();
+        all.join(" ")
+    };
+    let mut project = Written::new(&[("compose.yaml", &file("'open:/b/data', 'own:/a/data', /c/data"))]);
+    assert_eq!(places(&project), "open:/b/data own:/a/data c-data:/c/data");
+    project.change("compose.yaml", &file("'own:/b/data', 'open:/a/data'"));
+    assert_eq!(places(&project), "open:/a/data own:/b/data c-data:/c/data");
+    project.change("compose.yaml", &file("'own:/b/data', 'open:/moved'"));
+    assert_eq!(places(&project), "open:/moved own:/b/data c-data:/c/data");
 }
