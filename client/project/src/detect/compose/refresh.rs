@@ -10,6 +10,7 @@ use sha2::{Digest, Sha256};
 use super::conversion::convert;
 use super::images::GENERATED;
 use super::roles::Stack;
+use super::service::Role;
 use crate::compose::{self, Model};
 use crate::detect::tree::{self, capture};
 use crate::failure::Failure;
@@ -53,6 +54,7 @@ pub(crate) fn refresh(dir: &Path, file: &Path) -> Result<(), Failure> {
     }
     let stack = Stack::new(&model)
         .ok_or_else(|| Failure::Usage("the Compose file no longer has a web service".to_owned()))?;
+    refuse_renaming(&earlier, &stack)?;
     let found = super::settings(dir, &earlier.name, &earlier.spec, &model, &stack)?;
     let mark: String =
         body.split_inclusive('\n').filter(|line| line.contains(chosen_name::ANNOTATION)).collect();
@@ -65,6 +67,19 @@ pub(crate) fn refresh(dir: &Path, file: &Path) -> Result<(), Failure> {
         found.notes.iter().filter(|text| text.starts_with("warning")).for_each(|text| note(text));
     }
     Ok(())
+}
+
+/// An accessory's volumes belong to its name, so one with a new name would begin empty.
+fn refuse_renaming(earlier: &FunctionFile, stack: &Stack<'_>) -> Result<(), Failure> {
+    let keys: Vec<String> = stack.with_role(Role::Accessory).iter().map(|service| service.key()).collect();
+    let accessories = &earlier.spec.accessories;
+    let gone = accessories.iter().find(|(key, it)| !it.volumes.is_empty() && !keys.contains(key));
+    let new = keys.iter().find(|key| !accessories.contains_key(*key));
+    let Some(((gone, _), new)) = gone.zip(new) else { return Ok(()) };
+    Err(Failure::Usage(format!(
+        "the Compose file replaces the service `{gone}` by `{new}`, which would not get its data\n  \
+         keep the name `{gone}`, or delete function.toml to begin without that data"
+    )))
 }
 
 /// The variables and files that the Compose file would read if they were there.

@@ -435,3 +435,15 @@ fn data_follows_the_name_of_its_volume() {
     project.change("compose.yaml", &file("'own:/b/data', 'open:/moved'"));
     assert_eq!(places(&project), "open:/moved own:/b/data c-data:/c/data");
 }
+
+#[test]
+fn a_service_with_data_is_not_renamed() {
+    let text =
+        "services: {web: {image: a}, db: {image: postgres, volumes: ['pg:/pg']}, cache: {image: redis}}";
+    let mut project = Written::new(&[("compose.yaml", text)]);
+    project.change("compose.yaml", &text.replace("cache:", "queue:"));
+    assert!(project.spec.accessories.contains_key("queue"));
+    fs::write(project.dir.path().join("compose.yaml"), text.replace("db:", "postgres:")).unwrap();
+    let refusal = crate::ensure_function_file(project.dir.path()).unwrap_err().to_string();
+    assert!(refusal.contains("the service `db` by"), "{refusal}");
+}
