@@ -14,6 +14,8 @@ pub(super) type Variables = BTreeMap<String, String>;
 pub(crate) struct Trace {
     /// The name and value of each reference.
     pub(crate) used: BTreeSet<(String, String)>,
+    /// Whether each variable that is referred to is set.
+    pub(crate) is_set: BTreeMap<String, bool>,
     /// The variables that have neither a value nor a default.
     pub(crate) unset: BTreeSet<String>,
     /// The variables and files without which Compose refuses to run. This is no error yet, because the project may be deployed
@@ -64,6 +66,7 @@ fn value_of(
     if name.is_empty() || depth > NESTING_MAX {
         return Err(INVALID);
     }
+    trace.is_set.insert(name.to_owned(), variables.contains_key(name));
     let operation = modifier.strip_prefix(':').unwrap_or(modifier);
     let given = variables.get(name).filter(|value| !value.is_empty() || !modifier.starts_with(':'));
     let value = match (operation.chars().next(), given) {

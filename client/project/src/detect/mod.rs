@@ -237,7 +237,7 @@ fn write(dir: &Path, file: &Path, name: &str, found: Detected) -> Result<(), Fai
     let mark = tools::prepare(&kept).and_then(|()| chosen_name::mark(&kept, name));
     let mut text = found.to_toml(name, &mark.map_err(|why| cannot_write(&kept, &why))?);
     if let Some(origin) = &found.compose {
-        text = compose::with_header(dir, &origin.absent, &text);
+        text = compose::with_header(dir, &origin.given, &text);
     }
     fs::write(file, &text).map_err(|why| cannot_write(file, &why))?;
     let shown: String = text.lines().map(|line| format!("\n  {line}")).collect();

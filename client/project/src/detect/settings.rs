@@ -45,8 +45,8 @@ pub(super) struct Detected {
 pub(super) struct FromCompose {
     /// The app's name.
     pub(super) name: String,
-    /// The variables and files that the Compose file would have read.
-    pub(super) absent: BTreeSet<String>,
+    /// The variables and files that the Compose file has read.
+    pub(super) given: BTreeSet<String>,
 }
 
 /// What is known about the process between its requests.

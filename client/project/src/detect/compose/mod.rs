@@ -91,7 +91,7 @@ fn settings<'d>(
             listed(&model.trace.unset)
         ));
     }
-    found.compose = Some(FromCompose { name: name.to_owned(), absent: refresh::absent(dir, model) });
+    found.compose = Some(FromCompose { name: name.to_owned(), given: refresh::given(dir, model) });
     Ok(found)
 }
 

@@ -20,7 +20,7 @@ use crate::tools::{self, cannot_write};
 use crate::{chosen_name, walk};
 
 const HEADER: &str = "# `muster up` updates this file from the Compose file, until you edit it. Digest: ";
-const ABSENT: &str = "# Written without:";
+const GIVEN: &str = "# Written with:";
 
 /// Writes the function file again if it is unedited and the Compose file has changed.
 pub(crate) fn refresh(dir: &Path, file: &Path) -> Result<(), Failure> {
@@ -29,6 +29,8 @@ pub(crate) fn refresh(dir: &Path, file: &Path) -> Result<(), Failure> {
         return Ok(());
     };
     let Ok(earlier) = function_file::parse(&text, false) else { return Ok(()) };
+    // Compose has no such tables, so they are the user's.
+    let (body, environments) = body.split_at(body.find("\n[environments.").unwrap_or(body.len()));
     let is_edited = written != digest(dir, body);
     let model = match compose::load(dir) {
         Ok(Some(model)) => model,
@@ -36,13 +38,11 @@ pub(crate) fn refresh(dir: &Path, file: &Path) -> Result<(), Failure> {
         Ok(None) | Err(_) => return Ok(()),
     };
     // A checkout without `.env` must not empty the settings.
-    let known = capture(&format!("^{ABSENT}(.*)"), body).unwrap_or_default();
-    let mut lost = absent(dir, &model);
-    lost.retain(|name| !format!("{known} ").contains(&format!(" {name} ")));
+    let lost = lost(dir, &model, body);
     if !lost.is_empty() {
         if !is_edited {
             note(&format!(
-                "warning: function.toml is not updated from the Compose file without: {}",
+                "warning: function.toml is not updated from the Compose file without: {}\n  to go on without one, leave its value or the file empty",
                 super::listed(&lost)
             ));
         }
@@ -59,7 +59,7 @@ pub(crate) fn refresh(dir: &Path, file: &Path) -> Result<(), Failure> {
     let mark: String =
         body.split_inclusive('\n').filter(|line| line.contains(chosen_name::ANNOTATION)).collect();
     crate::detect::write_files(dir, &found)?;
-    let new = with_header(dir, &absent(dir, &model), &found.to_toml(&earlier.name, &mark));
+    let new = with_header(dir, &given(dir, &model), &found.to_toml(&earlier.name, &mark)) + environments;
     if new != text {
         fs::write(file, &new).map_err(|why| cannot_write(file, &why))?;
         let changes = only_in(&text, &new, '-') + &only_in(&new, &text, '+');
@@ -82,19 +82,26 @@ fn refuse_renaming(earlier: &FunctionFile, stack: &Stack<'_>) -> Result<(), Fail
     )))
 }
 
-/// The variables and files that the Compose file would read if they were there.
-pub(super) fn absent(dir: &Path, model: &Model) -> BTreeSet<String> {
-    let mut all: BTreeSet<String> = model.trace.missing.union(&model.trace.unset).cloned().collect();
-    if !dir.join(".env").is_file() {
-        all.insert(".env".to_owned());
-    }
-    all
+/// The variables that the Compose file reads, and `.env`, as far as they are there.
+pub(super) fn given(dir: &Path, model: &Model) -> BTreeSet<String> {
+    let set = model.trace.is_set.iter().filter(|(_, is_set)| **is_set).map(|(name, _)| name.clone());
+    set.chain(dir.join(".env").is_file().then(|| ".env".to_owned())).collect()
+}
+
+/// What the settings were written with, and the Compose file would still read. Also the files that it requires.
+fn lost(dir: &Path, model: &Model, settings: &str) -> BTreeSet<String> {
+    let present = given(dir, model);
+    let is_read = |name: &&str| *name == ".env" || model.trace.is_set.contains_key(*name);
+    let earlier = capture(&format!("^{GIVEN}(.*)"), settings).unwrap_or_default();
+    let gone = earlier.split_whitespace().filter(is_read).filter(|name| !present.contains(*name));
+    let files = model.trace.missing.iter().filter(|name| !model.trace.is_set.contains_key(*name));
+    gone.map(str::to_owned).chain(files.cloned()).collect()
 }
 
 /// Call it once the generated Dockerfiles are written.
-pub(in crate::detect) fn with_header(dir: &Path, absent: &BTreeSet<String>, settings: &str) -> String {
-    let names: String = absent.iter().flat_map(|name| [" ", name.as_str()]).collect();
-    let body = if names.is_empty() { settings.to_owned() } else { format!("{ABSENT}{names}\n{settings}") };
+pub(in crate::detect) fn with_header(dir: &Path, given: &BTreeSet<String>, settings: &str) -> String {
+    let names: String = given.iter().flat_map(|name| [" ", name.as_str()]).collect();
+    let body = if names.is_empty() { settings.to_owned() } else { format!("{GIVEN}{names}\n{settings}") };
     format!("{HEADER}{}\n{body}", digest(dir, &body))
 }
 
@@ -104,7 +111,7 @@ fn digest(dir: &Path, body: &str) -> String {
     let mut paths: Vec<_> = generated.map(|entry| entry.path()).collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "Dockerfile"));
     paths.sort();
-    let mut all = body.to_owned();
+    let mut all = body.trim_end().to_owned();
     all.extend(paths.iter().map(|path| tree::read(path)));
     HEXLOWER.encode(&Sha256::digest(&all)[..8])
 }

@@ -411,8 +411,13 @@ fn the_function_file_follows_the_compose_file_until_it_is_edited() {
     fs::remove_file(project.dir.path().join(".env")).unwrap();
     project.change("function.toml", &project.text.replace('\n', "\r\n"));
     assert_eq!(project.spec.env["A"], "2");
+    project.change(".env", "");
+    assert_eq!(project.spec.env["A"], "2");
+    project.change("function.toml", &(project.text.clone() + "[environments.staging]\n"));
+    project.change("compose.yaml", &services.replace("['A=", "['NEW=${NEVER_SET}', 'A="));
     project.change(".env", "A_OF_TEST=3");
     assert_eq!(project.spec.env["A"], "3");
+    assert!(project.text.ends_with("\n[environments.staging]\n"), "{}", project.text);
 
     project.change("function.toml", &project.text.replace("concurrency = 16", "concurrency = 4"));
     assert!(!project.unused().contains("differs"));
