@@ -57,8 +57,13 @@ impl<'d> Converter<'_, 'd> {
             let source = if let Some(path) = config["file"].as_str().filter(|path| is_within(self.dir, path))
             {
                 PathBuf::from(path)
-            } else if let Some(text) =
-                config["content"].as_str().filter(|text| !self.passwords.is_password("", text))
+            } else if config["content"].as_str().is_some_and(|text| self.passwords.is_password("", text)) {
+                self.out.refusals.push(format!(
+                    "the config `{name}` has a password, which would be written into the project and an image\n  \
+                     pass the password in a variable, or the file in `secrets`"
+                ));
+                continue;
+            } else if let Some(text) = config["content"].as_str()
                 && matches(r"\A\w[\w.-]*\z", name)
                 && !service.is_built()
             {

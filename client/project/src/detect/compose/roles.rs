@@ -148,6 +148,9 @@ impl<'d> Stack<'d> {
             _ if self.is_one_off(service) => {
                 Role::Skipped("only a command in the app's image can run once, as `release`")
             }
+            _ if !listens && matches(r"\A(/bin/)?(true|echo .*)\z", &service.line().join(" ")) => {
+                Role::Skipped("it only holds volumes")
+            }
             _ if has_code_of_app && !listens => Role::Worker,
             _ if service.binds().iter().any(|(source, _)| source.ends_with("docker.sock")) => {
                 Role::Skipped("it needs the Docker socket")

@@ -452,3 +452,20 @@ fn a_service_with_data_is_not_renamed() {
     let refusal = crate::ensure_function_file(project.dir.path()).unwrap_err().to_string();
     assert!(refusal.contains("the service `db` by"), "{refusal}");
 }
+
+#[test]
+fn a_config_with_a_password_is_not_dropped() {
+    for (content, is_refused) in [("requirepass ${DB_PASSWORD}", true), ("appendonly yes", false)] {
+        let text = format!(
+            "services: {{web: {{image: a}}, cache: {{image: redis, configs: [c]}}}}\nconfigs: {{c: {{content: '{content}'}}}}"
+        );
+        let notes = said(&[("compose.yaml", &text), (".env", "DB_PASSWORD=hunter2")]);
+        assert_eq!(notes.starts_with("refused"), is_refused, "{notes}");
+    }
+}
+
+#[test]
+fn a_container_that_only_holds_volumes_does_not_run() {
+    let text = "services: {web: {image: a}, data: {image: postgres, command: 'true'}, db: {image: postgres, command: postgres}}";
+    assert_eq!(Written::new(&[("compose.yaml", text)]).spec.accessories.keys().collect::<Vec<_>>(), ["db"]);
+}
