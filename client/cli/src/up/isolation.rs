@@ -67,8 +67,13 @@ pub(super) fn withhold<'k>(
             removed.push(format!("`{key}`"));
         }
     }
+    // The app and its own accessory read the same password from such a file.
+    let mounted: Vec<String> = file.spec.accessories.values().flat_map(|it| it.secrets.clone()).collect();
+    let shared: Vec<String> =
+        file.spec.secrets.extract_if(.., |it| is_of_compose(it) && mounted.contains(it)).collect();
     let had_webhook = file.spec.webhook.is_some();
     removed.extend(remove(&mut file.spec, keys.into_iter().copied().filter(|key| !is_told(key, None))));
+    file.spec.secrets.extend(shared);
     // A webhook refuses unsigned requests even where the function is public.
     if had_webhook && file.spec.webhook.is_none() {
         if std::mem::take(&mut file.spec.public) {
@@ -227,6 +232,15 @@ mod tests {
             json!({"X": "random.a-staging.db", "Y": "random.a-staging.chosen", "Z": "z"})
         );
         assert!(db.secrets.is_empty());
+    }
+
+    #[test]
+    fn an_app_keeps_the_password_file_of_its_accessory() {
+        let spec = staging(
+            "secrets = ['compose.a.db', 'compose.a.payments']\n\
+             [accessories.db]\nimage = 'c'\nsecrets = ['compose.a.db']\n[environments.staging]",
+        );
+        assert_eq!(spec.secrets, ["compose.a.db"]);
     }
 
     #[test]
