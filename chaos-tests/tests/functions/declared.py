@@ -29,7 +29,7 @@ def write_image() -> str:
     """Returns the digest of its manifest."""
     BLOBS.mkdir(parents=True, exist_ok=True)
     programs = [shutil.copy(str(shutil.which("faulty")), "./app"), "/bin/sh"]
-    libraries = set(re.findall(r"(/\S+) \(", subprocess.run(["ldd", *programs], capture_output=True, text=True).stdout))
+    libraries = set(re.findall(r"(/\S+) \(", subprocess.run(["ldd", *programs], check=False, capture_output=True, text=True).stdout))
     layer = add("layer.v1.tar", subprocess.check_output(["tar", "-ch", "--mtime=@1", *programs, *sorted(libraries)]))
     settings = {"Cmd": ["/app"], "Env": ["MODE=echo"], "ExposedPorts": {"8080/tcp": {}}, "Volumes": {"/data": {}}}
     architecture = {"x86_64": "amd64", "aarch64": "arm64"}[platform.machine()]
