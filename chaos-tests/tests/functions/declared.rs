@@ -22,11 +22,18 @@ fn settings_of(desk: &Desk, name: &str) -> Value {
     json!([paths, spec["scaling"]["max"], spec["concurrency"]])
 }
 
+/// Those of a function whose file sets none of them.
+fn of_server() -> Value {
+    json!([["/data"], 1, 80])
+}
+
+async fn desk() -> Desk {
+    Desk::with(Settings::default().engine(Engine::Sandbox).with_own_registry()).await
+}
+
 #[test(needs(SANDBOX, PYTHON))]
 async fn the_volume_of_an_image_lasts_unless_the_file_declines_it() {
-    let desk = Desk::with(Settings::default().engine(Engine::Sandbox).with_own_registry()).await;
-    let server = json!([["/data"], 1, 80]);
-
+    let desk = desk().await;
     desk.write("archive", &[("function.toml", "")]);
     let (kept, said) = with_image(
         &desk,
@@ -38,13 +45,17 @@ async fn the_volume_of_an_image_lasts_unless_the_file_declines_it() {
     );
     assert_eq!(kept.trim(), "milk", "{said}");
     assert!(said.contains("VOLUME /data") && said.contains("is unchanged, version 1"), "{said}");
-    assert_eq!(settings_of(&desk, "archive"), server);
+    assert_eq!(settings_of(&desk, "archive"), of_server());
 
     desk.write("declined", &[("function.toml", "volumes = []\nconcurrency = 1")]);
     let (_, said) = with_image(&desk, "muster deploy declined --image-archive image.tar");
     assert!(said.contains("/data end with each instance"), "{said}");
     assert_eq!(settings_of(&desk, "declined"), json!([[], 10, 1]));
+}
 
+#[test(needs(SANDBOX, PYTHON))]
+async fn a_build_gets_its_options_and_keeps_what_the_image_declares() {
+    let desk = desk().await;
     desk.write("built", &[("function.toml", "dockerfile.args.V = '3'"), ("Dockerfile", "")]);
     desk.write(
         "line",
@@ -54,12 +65,16 @@ async fn the_volume_of_an_image_lasts_unless_the_file_declines_it() {
     let builds: Vec<_> = builds.lines().collect();
     assert!(builds[0].contains("--platform linux/") && builds[0].contains("--build-arg V=3"), "{builds:?}");
     assert_eq!(builds[1..], ["build -t own ."]);
-    assert_eq!(settings_of(&desk, "built"), server);
+    assert_eq!(settings_of(&desk, "built"), of_server());
 
     desk.write("built", &[("function.toml", "dockerfile.secrets.token = 'PATH'")]);
     let (_, said) = with_image(&desk, "muster up built || echo refused >&2");
     assert!(said.contains("`secrets` need Docker's BuildKit") && said.contains("refused"), "{said}");
+}
 
+#[test(needs(SANDBOX, PYTHON))]
+async fn an_accessory_keeps_the_volume_of_its_image_and_is_not_restarted() {
+    let desk = desk().await;
     let settings = "image = 'app:1'\naccessories.db = { image_archive = '../image.tar', memory_mb = 64, cpu_millis = 50 }";
     desk.write(
         "shop",
@@ -67,8 +82,7 @@ async fn the_volume_of_an_image_lasts_unless_the_file_declines_it() {
     );
     let (kept, said) = with_image(
         &desk,
-        "muster delete built --force >&2; muster delete line --force >&2
-         muster deploy shop --image-archive image.tar --wait >&2
+        "muster deploy shop --image-archive image.tar --wait >&2
          muster exec shop-db -- /bin/sh -c 'echo tea >/data/list'
          muster deploy shop --env VERSION=2 --wait >&2
          muster exec shop-db -- /bin/sh -c 'read item </data/list; echo $item'
@@ -77,7 +91,11 @@ async fn the_volume_of_an_image_lasts_unless_the_file_declines_it() {
     assert_eq!(kept.trim(), "tea", "{said}");
     let accessory: Value = serde_json::from_str(&desk.shell("cat accessory.json").0).unwrap();
     assert_eq!(json!([accessory["version"], accessory["spec"]["volumes"][0]["path"]]), json!([1, "/data"]));
+}
 
+#[test(needs(SANDBOX, PYTHON))]
+async fn a_registry_tells_what_its_image_declares() {
+    let desk = desk().await;
     // The second tag does not exist, as if the registry were down.
     let (_, said) = with_image(
         &desk,
@@ -85,5 +103,5 @@ async fn the_volume_of_an_image_lasts_unless_the_file_declines_it() {
            deploy 1; deploy none"#,
     );
     assert_eq!(said.matches("they are unknown").count(), 1, "{said}");
-    assert_eq!(settings_of(&desk, "pulled"), server);
+    assert_eq!(settings_of(&desk, "pulled"), of_server());
 }
