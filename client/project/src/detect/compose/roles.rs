@@ -175,5 +175,7 @@ fn is_proxy(service: &Service<'_>) -> bool {
 }
 
 fn is_tool(service: &Service<'_>) -> bool {
-    matches(TOOLS, service.image()) || matches(TOOLS, service.name)
+    // With a colon, a word of the command is the address of another service.
+    let is_started = service.line().iter().any(|word| !word.contains(':') && matches(TOOLS, word));
+    is_started || matches(TOOLS, service.image()) || matches(TOOLS, service.name)
 }

@@ -222,6 +222,16 @@ fn the_web_service_is_the_one_that_visitors_reach() {
         ("{adminer: {image: adminer, ports: [1]}, wiki: {image: wiki, ports: [2]}}", "", "wiki"),
         ("{api: {build: ., ports: [1]}, shop: {build: ., ports: [2], depends_on: [api]}}", "", "shop"),
         ("{grafana: {image: grafana, ports: [1]}, shop: {build: ., ports: [2]}}", "", "shop"),
+        (
+            "{a: {build: ., ports: [1]}, b: {build: ., ports: [2], command: celery flower, depends_on: [a]}}",
+            "",
+            "a",
+        ),
+        (
+            "{a: {build: ., ports: [1]}, b: {build: ., ports: [2], command: 'up minio:9000', depends_on: [a]}}",
+            "",
+            "b",
+        ),
         ("{a: {build: ., command: work}, b: {build: .}}", "", "b"),
         (proxied, "proxy_pass http://shop:3000;", "shop"),
         (proxied, "fastcgi_pass shop:9000;", "edge"),
