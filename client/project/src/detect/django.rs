@@ -71,7 +71,7 @@ pub(super) fn detect(tree: &Tree) -> Option<Detected> {
     }
     // Projects often set it without ever storing a file.
     let has_uploads = tree.needs("wagtail django-cms django-oscar django-filer").is_some()
-        || tree.find(python::SOURCES, r"\b(File|Image)Field\(|default_storage").is_some();
+        || tree.find(python::SOURCES, r"\b(File|Image)Field\(|default_storage|FileSystemStorage\(").is_some();
     let media = files.iter().find_map(|file| {
         let (_, [before, name]) = regex(MEDIA).captures(tree.text(file))?.extract();
         Scope { tree, file, directory: root }.path(before, name)

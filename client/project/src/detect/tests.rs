@@ -547,6 +547,7 @@ fn the_database_and_the_uploads_of_a_framework_are_kept() {
     let fly = ("fly.toml", "[mounts]\ndestination = '/app/w/a/media/images'");
     keeps(&[list, manage, wsgi, fly, ("w/a/settings.py", nested)], &["w/a/media"]);
     keeps(&django("ImageField()"), &["w/db.sqlite3", "w/media"]);
+    keeps(&django("FileSystemStorage()"), &["w/db.sqlite3", "w/media"]);
     check(&django("ImageField()"), &["!uploads are lost"]);
     check(&[list, manage, wsgi, ("w/a/settings.py", "MEDIA_ROOT = own.MEDIA")], &["uploads are lost"]);
     check(&django(""), &["release = \"cd w && python manage.py migrate", "\"hosts,static\"", "!is lost"]);
