@@ -28,7 +28,7 @@ def deploy(cluster, directory, server, release):
 name = "shop"
 command = ["cat"]
 protocol = "stdio"
-release = {json.dumps(["sh", "-ec", release])}
+release = {json.dumps(release)}
 
 [accessories.db]
 command = {json.dumps(["sh", "-ec", server])}
