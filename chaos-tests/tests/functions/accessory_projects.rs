@@ -68,7 +68,7 @@ async fn an_accessory_outlasts_deployments_and_each_preview_has_its_own() {
     assert_eq!(preview["env"]["DB_HOST"], "db");
     let deleted = desk.shell("muster delete pr --force").1;
     assert!(
-        deleted.contains("accessory `pr-db` is deleted") && deleted.contains("`data` is kept"),
+        deleted.contains("accessory `pr-db` is deleted") && deleted.contains("`data` of `pr-db` is kept"),
         "{deleted}"
     );
     assert!(desk.shell("muster secret list").0.contains("random.pr.db"));
