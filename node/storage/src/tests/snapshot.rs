@@ -76,8 +76,10 @@ fn background_work_is_done_even_if_no_background_thread_can_be_started() {
 
 #[test]
 fn an_interrupted_save_leaves_the_old_snapshot() {
-    // The number of polls until the save is complete: one for each slice, the last chunk and the manifest.
+    // The most polls until the save is complete: one for each slice, the last chunk and the manifest. A write that is done
+    // before it is awaited needs none.
     let all = BYTES.div_ceil(Pace::Full.slice()) + 2;
+    let mut interrupted = 0;
     for polls in 1..=all + 1 {
         let dir = TempDir::new().unwrap();
         let store = open(dir.path());
@@ -98,13 +100,15 @@ fn an_interrupted_save_leaves_the_old_snapshot() {
         let store = open(dir.path());
         // Once the manifest is queued, the new snapshot may have replaced the old one.
         let found = store.snapshots().load().unwrap().unwrap();
-        assert!(found == snapshot(1) || polls >= all && found == snapshot(2), "after {polls} polls");
+        assert!(found == snapshot(1) || found == snapshot(2), "after {polls} polls");
+        interrupted += usize::from(found == snapshot(1));
         let want = BYTES.div_ceil(CHUNK_BYTES);
         // Orphans are removed.
         holds_blocking(|| chunks(&store).len() == want);
         block_on(save(&store, 3));
         assert_eq!(store.snapshots().load().unwrap(), Some(snapshot(3)));
     }
+    assert!(interrupted > all / 2, "only {interrupted} of {all} saves were interrupted");
 }
 
 #[test]
