@@ -29,6 +29,14 @@ if [ ! -d "$PGDATA" ]; then
 fi
 exec postgres -p "$PORT" -c listen_addresses="${{MUSTER_BIND_ADDRESS:-*}}" -c unix_socket_directories=
 """
+CLIENT = """
+command = ["sh"]
+protocol = "stdio"
+concurrency = 1
+services = ["db"]
+timeout_ms = "5m"
+scaling = { min = 3, max = 3 }
+"""
 HAPROXY = """
 global
     nbthread {workers}
@@ -76,7 +84,7 @@ class Service:
         self.scope = scope
         self.muster = Muster(scope, engine="sandbox").start()
         self.deploy_database("min = 1")
-        self.deploy("client", "command = ['sh']\nprotocol = 'stdio'\nservices = ['db']\ntimeout_ms = '5m'\nscaling = { min = 3, max = 3 }")
+        self.deploy("client", CLIENT)
         wait_for("each node has a client", lambda: len({it["node"] for it in self.muster.instances("client") if it["phase"] == "ready"}) == 3)
 
     def deploy_database(self, scaling: str) -> None:
@@ -97,10 +105,15 @@ class Service:
         return json.loads(self.cli("volume", "show", "db", "-o", "json"))
 
     def run(self, script: str, node: int) -> str:
-        status, headers, body = self.muster.api(node, timeout=300).call("POST", "/function/client", script.encode())
-        if status != 200 or int(headers["Muster-Node"]) != node:
-            raise RuntimeError(f"the script has not run on node {node}: {status} {body!r}")
-        return str(body.decode())
+        """A request cannot choose its instance. So each of them gets one, and the others only hold their slots for a moment."""
+        [instance] = [it["id"] for it in self.muster.instances("client") if it["node"] == node]
+        guarded = f'[ "$MUSTER_INSTANCE" = {instance} ] || exec sleep 1\n{script}'.encode()
+        with ThreadPoolExecutor(3) as pool:
+            responses = list(pool.map(lambda entry: self.muster.api(entry, timeout=300).call("POST", "/function/client", guarded), [1, 2, 3]))
+        bodies = [body for status, headers, body in responses if status == 200 and headers["Muster-Instance"] == instance]
+        if len(bodies) != 1:
+            raise RuntimeError(f"the script has not run once on node {node}: {responses!r}")
+        return str(bodies[0].decode())
 
     def pgbench(self, options: str, node: int) -> str:
         return self.run(f"{PROGRAMS}/pgbench -h db -U postgres {options} postgres", node)
