@@ -83,9 +83,16 @@ fn an_interrupted_save_leaves_the_old_snapshot() {
     for polls in 1..=all + 1 {
         let dir = TempDir::new().unwrap();
         let store = open(dir.path());
+        let mut is_finishing = false;
         block_on(async {
             save(&store, 1).await;
-            let mut second = pin!(save(&store, 2));
+            let mut second = pin!(async {
+                let Snapshot { meta, data } = snapshot(2);
+                let mut draft = store.snapshots().begin(Pace::Full);
+                draft.append(&data).await.unwrap();
+                is_finishing = true;
+                draft.finish(&meta).await.unwrap();
+            });
             let mut left = polls;
             poll_fn(|context| {
                 if left == 0 {
@@ -100,7 +107,7 @@ fn an_interrupted_save_leaves_the_old_snapshot() {
         let store = open(dir.path());
         // Once the manifest is queued, the new snapshot may have replaced the old one.
         let found = store.snapshots().load().unwrap().unwrap();
-        assert!(found == snapshot(1) || found == snapshot(2), "after {polls} polls");
+        assert!(found == snapshot(1) || is_finishing && found == snapshot(2), "after {polls} polls");
         interrupted += usize::from(found == snapshot(1));
         let want = BYTES.div_ceil(CHUNK_BYTES);
         // Orphans are removed.
