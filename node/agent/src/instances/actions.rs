@@ -32,6 +32,8 @@ pub(super) const SETTLE_LIMIT: Duration = Duration::from_secs(10);
 /// How much longer a drain waits for responses that outlast their deadlines. An endless one must not keep an old version, a node or
 /// the room for a new instance.
 const STREAMS_DRAIN_MAX: Duration = Duration::from_secs(3600);
+/// How long WebSockets keep the next instance waiting. They have no end, and their clients reconnect.
+const TUNNELS_DRAIN_MAX: Duration = Duration::from_secs(5);
 const STREAMS_REVIEW_EVERY: Duration = Duration::from_secs(1);
 /// The pause before a launch is retried after a temporary failure.
 const RETRY: Retry = Retry::every(Duration::from_millis(500));
@@ -456,6 +458,11 @@ async fn drain(context: &Context, id: InstanceId, instance: &Instance) -> Outcom
 async fn finish_in_flight(context: &Context, id: InstanceId) {
     let host = context.gateway.instances();
     host.drain(id);
+    if context.consensus.with_state(|state| blocks_successor(state, id))
+        && timeout(TUNNELS_DRAIN_MAX, host.drained(id)).await.is_err()
+    {
+        host.end_tunnels(id);
+    }
     let grace = Duration::from_millis(context.settings.drain_grace_ms);
     if mutant!("drain-does-not-wait") || host.drained_in_time(id, grace).await {
         return;
@@ -470,13 +477,22 @@ async fn finish_in_flight(context: &Context, id: InstanceId) {
     tracing::warn!(instance = %id, "requests were still in flight after their deadlines");
 }
 
-/// Whether a drain waits for responses that outlast their deadlines. Not with a local volume, because the function may be
-/// unavailable until this instance has stopped.
+/// Whether the next instance starts only after this one has stopped, so that new requests wait for the drain.
+fn blocks_successor(state: &ClusterState, id: InstanceId) -> bool {
+    state.instances.get(id).is_some_and(|instance| {
+        instance.tenant.is_some() || spec_of(state, instance).is_some_and(|spec| spec.has_single_writer())
+    })
+}
+
+/// Whether a drain waits for responses that outlast their deadlines. Not for a tenant or with a local volume, because callers may
+/// have to wait until this instance has stopped.
 fn may_finish_streams(state: &ClusterState, id: InstanceId) -> bool {
     let Some(instance) = state.instances.get(id) else { return false };
     let Some(function) = state.functions.get(instance.function.as_str()) else { return false };
     let streams = |spec: Arc<Spec>| spec.traffic.stream_idle.is_some() && !spec.has_local_volumes();
-    spec_of(state, instance).is_some_and(streams) && !function.current().spec.has_local_volumes()
+    instance.tenant.is_none()
+        && spec_of(state, instance).is_some_and(streams)
+        && !function.current().spec.has_local_volumes()
 }
 
 async fn report_stopped(context: &Context, id: InstanceId, generation: Generation) -> Outcome {

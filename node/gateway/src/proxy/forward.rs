@@ -235,7 +235,7 @@ pub(crate) async fn forward(
             return Err(InvocationError::started(ErrorKind::Broken, detail).at(location));
         };
         Upgrade::write(protocol, &mut head.headers);
-        upgrade.connect_instance(upgraded, instance.barrier.clone(), limits, progress);
+        upgrade.connect_instance(upgraded, &instance, limits, progress);
         return Ok(Response::from_parts(head, ResponseBody::empty()));
     }
     if let Some(counted) = counted {

@@ -21,7 +21,7 @@ use tokio_util::io::{InspectReader, InspectWriter};
 
 use crate::admission::anonymous::Permit;
 use crate::admission::visits::VisitCheck;
-use crate::deps::WriteBarrier;
+use crate::instance::Instance;
 use crate::instance::socket::InstanceSocket;
 use crate::limits::{Interruption, Limits};
 use crate::proxy::held_stream::hold;
@@ -108,10 +108,12 @@ impl Upgrade {
     pub(crate) fn connect_instance(
         self,
         upgraded: Upgraded<InstanceSocket, InstanceCall>,
-        barrier: Option<Arc<dyn WriteBarrier>>,
+        instance: &Instance,
         limits: Limits,
         progress: Option<Box<Progress>>,
     ) -> tokio::task::JoinHandle<()> {
+        let barrier = instance.barrier.clone();
+        let tunnels = instance.tunnels.clone();
         tokio::spawn(async move {
             let Upgraded { io, read, finish: mut call } = upgraded;
             let sent = AtomicU64::new(0);
@@ -122,7 +124,7 @@ impl Upgrade {
             count(&read, &received);
             let io = InspectReader::new(hold(io, barrier), |bytes| count(bytes, &received));
             let io = InspectWriter::new(io, |bytes| count(bytes, &sent));
-            let ended = self.copy_within(&read, io, limits, progress).await;
+            let ended = tunnels.run_until_cancelled(self.copy_within(&read, io, limits, progress)).await;
             tracing::debug!(?ended, "a tunnel to an instance ended");
             if let Some(meter) = &mut call.meter {
                 meter.count_tunnel(sent.load(Relaxed), received.load(Relaxed));
