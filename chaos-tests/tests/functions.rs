@@ -27,6 +27,7 @@ mod tenant_jobs;
 mod tenant_requests;
 mod tunnel;
 mod up;
+mod upgraded;
 mod visits;
 mod volumes;
 

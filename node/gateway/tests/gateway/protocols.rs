@@ -13,6 +13,7 @@ use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use muster_core::functions::Protocol;
+use muster_core::units::Millis;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufStream, copy, split};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -34,6 +35,13 @@ async fn read_head(stream: &mut BufStream<TcpStream>) -> String {
         assert_ne!(done(stream.read_line(&mut head)).await.unwrap(), 0, "{head}");
     }
     head.to_lowercase()
+}
+
+/// The next connection, after the head of its request.
+async fn accept_request(listener: &TcpListener) -> TcpStream {
+    let mut stream = BufStream::new(done(listener.accept()).await.unwrap().0);
+    read_head(&mut stream).await;
+    stream.into_inner()
 }
 
 #[tokio::test]
@@ -79,6 +87,56 @@ async fn a_client_and_a_function_change_the_protocol() {
     }
     let (rows, usage) = cluster.usage();
     assert_eq!((rows, usage.request_bytes, usage.response_bytes, usage.failures), (2, 12, 16, 0));
+}
+
+#[tokio::test]
+async fn ending_the_tunnels_of_an_instance_spares_its_other_requests() {
+    for entry in [0, 1] {
+        let cluster = Cluster::start(2).await;
+        let (listener, addr) = listen().await;
+        cluster.deploy("alpha", |spec| {
+            spec.concurrency = 2;
+            // Longer than the test waits, so that no deadline ends the tunnel.
+            spec.timeout = Millis(600_000);
+        });
+        let instance = cluster.run(0, "alpha", addr);
+        let url = cluster.url(entry, "alpha");
+        let upgrading = Request::get(&url)
+            .header("authorization", format!("Bearer {}", key("alice")))
+            .header("connection", "upgrade")
+            .header("upgrade", "echo");
+        let upgrading = spawn(upgrading.body(whole("")).unwrap());
+        let mut tunnel = accept_request(&listener).await;
+        let switching = b"HTTP/1.1 101 Hello\r\nupgrade: echo\r\nconnection: upgrade\r\n\r\n";
+        tunnel.write_all(switching).await.unwrap();
+        let mut client = TokioIo::new(hyper::upgrade::on(upgrading.await.unwrap()).await.unwrap());
+        let calling = spawn(request(&url, ""));
+        let mut ordinary = accept_request(&listener).await;
+
+        // A drain alone leaves the tunnel open.
+        cluster.drain(0, instance);
+        client.write_u16(7).await.unwrap();
+        client.flush().await.unwrap();
+        assert_eq!(done(tunnel.read_u16()).await.unwrap(), 7);
+        tunnel.write_u8(8).await.unwrap();
+        assert_eq!(done(client.read_u8()).await.unwrap(), 8);
+
+        cluster.nodes[0].gateway.instances().end_tunnels(instance);
+        done(client.read_u8()).await.unwrap_err();
+        done(tunnel.read_u8()).await.unwrap_err();
+        holds(|| cluster.in_flight() == 1 && cluster.usage().0 == 1).await;
+        let (_, usage) = cluster.usage();
+        assert_eq!(
+            (usage.invocations, usage.failures, usage.request_bytes, usage.response_bytes),
+            (1, 0, 2, 1)
+        );
+
+        ordinary.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\ndone").await.unwrap();
+        let (head, body) = read(calling.await.unwrap()).await;
+        assert_eq!(head.status, 200);
+        assert_eq!(body, "done");
+        holds(|| cluster.in_flight() == 0).await;
+    }
 }
 
 /// After an upgrade to HTTP/2, a client could send requests in the name of any account. And some servers take an unread
