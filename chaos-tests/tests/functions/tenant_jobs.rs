@@ -2,12 +2,13 @@
 
 use anyhow::{Context, ensure};
 use http::Method;
-use muster_api::{CallState, FullUsage, Plan};
+use muster_api::{BatchOutcome, CallState, FullUsage, Plan};
 use muster_chaos::cluster::{NodeHttpResponse, send};
 use muster_chaos::{Cluster, Settings};
 use muster_client::{List, UsageQuery};
 use muster_testing::Need;
 use muster_testing::wait::until;
+use serde_json::json;
 use tempfile::TempDir;
 
 use super::projects::{Desk, PYTHON};
@@ -17,6 +18,10 @@ const APP: &str = include_str!("tenant_requests.py");
 const SETTINGS: &str = "command = ['python3', 'app.py']\nconcurrency = 4\ncpu_millis = 200\nmemory_mb = 64\n\
                         timeout_ms = 60000\ncalls = ['notes']\nscaling.max = 1\ntenants.from = 'header'";
 const CURL_WITH_KEY: &str = "curl -s -H \"X-Muster-Key: $MUSTER_KEY\"";
+/// Adds its tenant to the file that the body names. Fails the first time, and then responds with the file.
+const FAILS_ONCE: &str = "log=data/$(cat); echo $MUSTER_TENANT >>$log; [ $(wc -l <$log) -gt 1 ] && cat $log";
+const FAILS_ONCE_SETTINGS: &str = "command = ['sh', 'job.sh']\nprotocol = 'stdio'\ncpu_millis = 50\n\
+                                   tenants.from = 'header'\nvolumes = [{ name = 'data', path = 'data', size_mb = 16 }]";
 
 async fn post(desk: &Desk, path: &str, headers: &[(&str, &str)], line: &str) -> NodeHttpResponse {
     let request =
@@ -107,4 +112,37 @@ async fn an_alarm_wakes_its_tenant_and_each_tenant_has_its_lines() {
         let shown = desk.shell(command).0;
         assert!(shown.contains("TENANT") && shown.contains(" =b "), "{shown}");
     }
+
+    // Last, because it adds to the statement.
+    batches_and_retries_stay_in_their_tenant(&desk).await;
+}
+
+async fn batches_and_retries_stay_in_their_tenant(desk: &Desk) {
+    desk.write("flaky", &[("function.toml", FAILS_ONCE_SETTINGS), ("job.sh", FAILS_ONCE)]);
+    desk.shell("muster up flaky");
+    let batch = json!({"function": "flaky", "items": [{"body": "x"}, {"body": "y"}]}).to_string();
+    assert_eq!(post(desk, "/v1/invocations", &[], &batch).await.json().unwrap()["code"], "invalid_tenant");
+
+    // The batches differ only in their tenant.
+    let (of_a, of_b) = tokio::join!(submit_batch(desk, "a", &batch), submit_batch(desk, "b", &batch));
+    assert_eq!(submit_batch(desk, "a", &batch).await, of_a);
+    for (tenant, ids) in [("a", of_a), ("b", of_b)] {
+        assert_eq!(ids.len(), 2);
+        for id in &ids {
+            let attempts = desk.shell(&format!("muster result --wait {id}")).0;
+            assert_eq!(attempts, format!("{tenant}\n{tenant}\n"));
+        }
+        let listed =
+            desk.cluster.client().full_invocations(Some("flaky"), Some(tenant), None, None).await.unwrap();
+        assert!(listed.len() == 2 && listed.iter().all(|job| ids.contains(&job.id)), "{listed:?}");
+    }
+}
+
+/// Returns the ids of the jobs. All batches have the same idempotency key.
+async fn submit_batch(desk: &Desk, tenant: &str, batch: &str) -> Vec<String> {
+    let headers = [("muster-tenant", tenant), ("idempotency-key", "batch")];
+    let response = post(desk, "/v1/invocations", &headers, batch).await;
+    assert_eq!(response.status, 200, "{response:?}");
+    let outcome: BatchOutcome = serde_json::from_slice(&response.body).unwrap();
+    outcome.items.into_iter().map(|item| item.id.unwrap()).collect()
 }
