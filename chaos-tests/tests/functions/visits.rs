@@ -41,6 +41,25 @@ impl Desk {
         self.fetch(Method::GET, url, cookie, NAVIGATION).await.status().as_u16()
     }
 
+    /// Signs an account in at the app of a host. Returns the cookie of the visit.
+    async fn visit(&self, account: &str, url: &str) -> String {
+        let session = self.cluster.client_for(account).await.unwrap().create_session().await.unwrap();
+        let (to_dashboard, secret) = self.follow(url, "").await;
+        let (back, _) = self.follow(&to_dashboard, &format!("muster_key={}", session.token)).await;
+        self.follow(&back, &secret).await.1
+    }
+
+    /// The output of the app for a request of its own page, or else the status.
+    async fn output_or_status(&self, url: &str, cookie: &str, headers: Headers<'_>) -> String {
+        let mut headers = headers.to_vec();
+        headers.push(("sec-fetch-site", "same-origin"));
+        let response = self.fetch(Method::POST, url, cookie, &headers).await;
+        if response.status() != 200 {
+            return response.status().as_str().to_owned();
+        }
+        response.text().await.unwrap().trim().to_owned()
+    }
+
     /// The HTML of a response that must have this status.
     async fn error_page(
         &self,
@@ -215,4 +234,48 @@ async fn a_person_gets_the_sign_in_or_a_page_and_a_script_gets_json() {
         let page = desk.error_page(Method::GET, url, cookie, NAVIGATION, 403).await;
         assert!(page.contains("signed in as <strong>ann</strong>") && page.contains("Sign out"), "{page}");
     }
+}
+
+#[test]
+async fn a_domain_reaches_tenants_and_a_visitor_gets_only_their_own() {
+    let desk = Desk::with(Settings::default().set("http.apps_domain", "localhost")).await;
+    let app = "command = ['sh', '-c', 'echo $MUSTER_TENANT']\nprotocol = 'stdio'\ncpu_millis = 50\n";
+    let notes =
+        format!("{app}tenants.from = 'header'\nroutes = [{{ host = 'www.localhost', path = '/api' }}]");
+    desk.write("notes", &[("function.toml", &notes)]);
+    desk.write("lab", &[("function.toml", &format!("{app}tenants.from = 'account'"))]);
+    desk.cluster.key_for("ann").await.unwrap();
+    desk.cluster.key_for("bob").await.unwrap();
+    desk.shell("muster up notes; muster up lab; muster grant ann lab; muster grant bob lab");
+
+    let bearer = format!("Bearer {}", desk.cluster.root_key());
+    let key = ("authorization", bearer.as_str());
+    for url in ["www.localhost/api/list", "notes.localhost/"] {
+        for (headers, expected) in [
+            (&[key, ("muster-tenant", "a")][..], "a"),
+            (&[key, ("muster-tenant", "b")], "b"),
+            (&[key], "400"),
+            (&[("muster-tenant", "a")], "401"),
+        ] {
+            assert_eq!(desk.output_or_status(url, "", headers).await, expected, "{url}");
+        }
+    }
+
+    let lab = "lab.localhost/";
+    let ann = desk.visit("ann", lab).await;
+    let bob = desk.visit("bob", lab).await;
+    for (cookie, headers, expected) in [
+        (ann.as_str(), &[][..], "ann"),
+        (bob.as_str(), &[], "bob"),
+        (ann.as_str(), &[("muster-tenant", "bob")], "ann"),
+        (ann.as_str(), &[("muster-tenant", "new")], "ann"),
+        ("", &[("muster-tenant", "bob")], "401"),
+        // A manager may choose.
+        ("", &[key, ("muster-tenant", "bob")], "bob"),
+    ] {
+        assert_eq!(desk.output_or_status(lab, cookie, headers).await, expected, "{headers:?}");
+    }
+    let tenants = desk.cluster.client().tenants("lab").await.unwrap();
+    let names: Vec<String> = tenants.into_iter().map(|it| it.tenant).collect();
+    assert_eq!(names, ["ann", "bob"]);
 }
