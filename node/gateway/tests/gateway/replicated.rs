@@ -1,19 +1,26 @@
 //! The output of an instance with a replicated volume waits for its barrier.
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 
-use futures_util::FutureExt;
-use http::{Method, Request};
-use http_body_util::BodyExt;
-use hyper_util::rt::TokioIo;
+use bytes::Bytes;
+use futures_util::{FutureExt, stream};
+use http::{HeaderMap, Method, Request, Response};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::{Frame, Incoming};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use muster_api::InvocationState;
+use muster_core::calls::CallId;
 use muster_core::functions::Protocol;
 use muster_core::services::TCP_SINCE;
 use muster_core::version::{Version, raises};
-use muster_gateway::{BoxFuture, NotReplicated, ReadyInstance, WriteBarrier};
+use muster_gateway::{BoxFuture, Job, NotReplicated, ReadyInstance, Waiter, WriteBarrier};
+use muster_testing::stop_clock;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::cluster::*;
@@ -70,6 +77,14 @@ impl Scene {
 
     async fn next_wait(&mut self) -> oneshot::Sender<()> {
         done(self.waits.recv()).await.unwrap()
+    }
+
+    /// Lets the next wait succeed or fail.
+    async fn end_wait(&mut self, is_replicated: bool) {
+        let release = self.next_wait().await;
+        if is_replicated {
+            release.send(()).unwrap();
+        }
     }
 
     /// Lets all waits succeed until `work` is done.
@@ -160,4 +175,113 @@ async fn the_bytes_of_tunnels_and_tcp_connections_wait() {
         drop(scene.next_wait().await);
         done(client.read_u8()).await.unwrap_err();
     }
+}
+
+/// Takes the frames of one response.
+type Frames = mpsc::UnboundedSender<Result<Frame<Bytes>, Infallible>>;
+
+/// Responds to each request with a head, and leaves the body to the test.
+async fn serve_h2c(listener: TcpListener, bodies: mpsc::UnboundedSender<Frames>) {
+    loop {
+        let socket = TokioIo::new(listener.accept().await.unwrap().0);
+        let bodies = bodies.clone();
+        let respond = service_fn(move |_: Request<Incoming>| {
+            let (sender, mut frames): (Frames, _) = mpsc::unbounded_channel();
+            bodies.send(sender).unwrap();
+            let body = StreamBody::new(stream::poll_fn(move |context| frames.poll_recv(context)));
+            std::future::ready(Response::builder().header("content-type", "application/grpc").body(body))
+        });
+        let http = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+        tokio::spawn(http.serve_connection(socket, respond));
+    }
+}
+
+#[tokio::test]
+async fn the_head_the_data_and_the_trailers_of_an_h2c_response_wait() {
+    for failing in ["nothing", "head", "data", "trailers"] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut scene = Scene::start(Protocol::H2c, listener.local_addr().unwrap()).await;
+        let (sender, mut bodies) = mpsc::unbounded_channel();
+        tokio::spawn(serve_h2c(listener, sender));
+        let socket = TokioIo::new(TcpStream::connect(scene.cluster.nodes[0].public).await.unwrap());
+        let (mut client, connection) =
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), socket).await.unwrap();
+        tokio::spawn(connection);
+        let mut grpc = request(&scene.cluster.url(0, "alpha"), "");
+        grpc.headers_mut().insert("te", "trailers".parse().unwrap());
+        let calling = tokio::spawn(client.send_request(grpc));
+        let frames = done(bodies.recv()).await.unwrap();
+
+        scene.end_wait(failing != "head").await;
+        let response = done(calling).await.unwrap().unwrap();
+        if failing == "head" {
+            assert_eq!(problem(response).await.0.get("muster-error-code"), "not_replicated");
+            continue;
+        }
+        assert_eq!(response.status(), 200);
+        let mut body = response.into_body();
+        let mut trailers = HeaderMap::new();
+        trailers.insert("grpc-status", "0".parse().unwrap());
+        for (part, frame) in
+            [("data", Frame::data(Bytes::from("hello"))), ("trailers", Frame::trailers(trailers))]
+        {
+            frames.send(Ok(frame)).unwrap();
+            scene.end_wait(failing != part).await;
+            let received = done(body.frame()).await.unwrap();
+            if failing == part {
+                received.unwrap_err();
+                break;
+            }
+            assert_eq!(received.unwrap().is_trailers(), part == "trailers");
+        }
+        holds(|| scene.cluster.in_flight() == 0).await;
+    }
+}
+
+#[tokio::test]
+async fn a_response_on_a_direct_connection_waits() {
+    stop_clock();
+    let alpha = Function::start().await;
+    let mut scene = Scene::start(Protocol::Lines, alpha.addr).await;
+    let url = scene.cluster.url(0, "alpha");
+    let direct_requests = || alpha.handler.started.load(SeqCst);
+    // The first requests go through the adapter.
+    done(scene.releasing(async {
+        while direct_requests() == 0 {
+            assert_eq!(post(&url, "").await.0.status, 200);
+        }
+    }))
+    .await;
+    for (is_replicated, status, code) in [(true, 200, ""), (false, 503, "not_replicated")] {
+        let before = direct_requests();
+        let calling = spawn(request(&url, ""));
+        scene.end_wait(is_replicated).await;
+        let (head, _) = read(calling.await.unwrap()).await;
+        assert_eq!((head.status, head.get("muster-error-code")), (status, code));
+        assert_eq!(direct_requests(), before + 1);
+    }
+    holds(|| scene.cluster.in_flight() == 0).await;
+}
+
+#[tokio::test]
+async fn a_job_whose_result_is_not_replicated_has_a_failed_attempt() {
+    let alpha = Function::start().await;
+    let mut scene = Scene::start(Protocol::Http1, alpha.addr).await;
+    let gateway = Arc::clone(&scene.cluster.nodes[0].gateway);
+    let (head, _) = request(&scene.cluster.url(0, "alpha/nothing"), "").into_parts();
+    let admitted = gateway.admit_later(head, scene.cluster.nodes[0].public, "1").await.unwrap().request;
+    for (call, is_replicated, status, failure) in
+        [(1, true, 204, None), (2, false, 503, Some(InvocationState::Unknown))]
+    {
+        alpha.forget();
+        let job = Job { call: CallId(call), attempt: 1, runs_alone: false };
+        let waiter =
+            Waiter::Nobody { job, may_send: std::future::ready(true).boxed().shared(), records_start: false };
+        let attempt = Box::pin(gateway.attempt("1", admitted.clone(), Bytes::new(), waiter));
+        let (result, ()) = tokio::join!(done(attempt), scene.end_wait(is_replicated));
+        assert_eq!((result.response.status().as_u16(), result.failure), (status, failure));
+        assert!(!result.has_crashed);
+        assert_eq!(alpha.seen().len(), 1);
+    }
+    holds(|| scene.cluster.in_flight() == 0).await;
 }
