@@ -6,8 +6,8 @@ use anyhow::ensure;
 use http::Method;
 use muster_chaos::cluster::{NodeHttpResponse, send};
 use muster_chaos::{Cluster, Engine, Settings};
-use muster_testing::Need;
 use muster_testing::wait::until;
+use muster_testing::{DOCKER, Need};
 use tempfile::TempDir;
 
 use super::projects::{Desk, PYTHON};
@@ -151,4 +151,28 @@ async fn a_sandbox_hides_the_files_and_the_port_of_a_tenant() {
     );
     assert_eq!(run_in(&desk, 1, "a", &look).await.lines().count(), 4);
     assert_eq!(run_in(&desk, 1, "b", &look).await, "");
+}
+
+#[test(slow, needs(DOCKER, PYTHON))]
+#[ignore = "left to .ci/full: depends on the speed of Docker"]
+async fn each_tenant_has_a_container_and_keeps_its_volume() {
+    let desk = Desk::new(Engine::Docker).await;
+    let settings = |version: u32| {
+        format!("release = 'echo {version} $MUSTER_TENANT >>data/log'\ntenants.from = 'header'")
+    };
+    deploy(&desk, &settings(1));
+    run_in(&desk, 1, "a", "echo written >>data/log; echo temporary >/tmp/of-a").await;
+    let look = "cat data/log /tmp/of-a";
+    assert_eq!(run_in(&desk, 1, "a", look).await, "1 a\nwritten\ntemporary");
+    assert_eq!(run_in(&desk, 1, "b", look).await, "1 b");
+
+    deploy(&desk, &settings(2));
+    for (tenant, expected) in [("a", "1 a\nwritten\n2 a"), ("b", "1 b\n2 b")] {
+        let is_replaced = || async {
+            let found = run_in(&desk, 1, tenant, look).await;
+            ensure!(found == expected, "{found}");
+            Ok(())
+        };
+        until("the tenant has a new container with its volume", is_replaced).await.unwrap();
+    }
 }
