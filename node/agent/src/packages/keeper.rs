@@ -142,7 +142,8 @@ impl Packages {
                 return;
             }
             let state = self.consensus.cluster_state();
-            let known: BTreeSet<PackageDigest> = state.packages.iter().map(|(digest, _)| digest).collect();
+            let code = state.packages.iter().filter(|(_, package)| !package.is_snapshot);
+            let known: BTreeSet<PackageDigest> = code.map(|(digest, _)| digest).collect();
             for engine in self.engines.get().into_iter().flat_map(|engines| engines.values()) {
                 if let Err(error) = engine.retain_packages(&known).await {
                     tracing::warn!("unused packages could not be removed: {}", error.reason());

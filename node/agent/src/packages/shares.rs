@@ -96,7 +96,8 @@ fn is_used(package: &Package) -> bool {
 
 /// The packages with pieces, in the order in which they get their shares: the used ones first, and the oldest first.
 fn by_owner(state: &ClusterState) -> BTreeMap<&AccountName, Vec<(PackageDigest, &Package)>> {
-    let mut packages: Vec<_> = state.packages.iter().filter(|(_, known)| known.has_pieces()).collect();
+    let counted = state.packages.iter().filter(|(_, known)| known.has_pieces() && !known.owners.is_empty());
+    let mut packages: Vec<_> = counted.collect();
     packages.sort_by_key(|(_, known)| (!is_used(known), known.stored_at));
     let mut owned = BTreeMap::<_, Vec<_>>::new();
     for (digest, known) in packages {
