@@ -77,7 +77,7 @@ impl Blobs {
     pub(crate) async fn collect(self, files: Files, needs: impl Needs) {
         let mut silences = Silences::new();
         loop {
-            let next = tick_within(self.0.kind.collect_every());
+            let next = tick_within(self.0.kind.collect_every().max(self.0.census.pause()));
             let _elapsed = timeout_at(next, self.0.upload_failed.notified()).await;
             match self.collect_once(&files, &needs, &mut silences).await {
                 Ok(0) => {}
@@ -99,6 +99,7 @@ impl Blobs {
     ) -> Result<usize, Error> {
         let present = files.run(|files| files.list()).await?.map_err(Error::Read)?;
         let needed = if present.is_empty() { Needed::default() } else { needs.needed().await };
+        self.0.census.note(&needed);
         let mut candidates = self.mark(present, &needed);
         let members = self.members();
         self.spare_held(&mut candidates, members.clone(), silences).await;

@@ -19,6 +19,7 @@
 //!
 //! **Limit.** The holds of a node that has not responded for ten minutes no longer count.
 
+mod census;
 mod collect;
 mod error;
 mod get;
@@ -77,7 +78,7 @@ pub trait Needs: Clone + Send + Sync + 'static {
     /// What the newest applied state refers to. Asks no other node.
     fn needed(&self) -> impl Future<Output = Needed> + Send;
 
-    /// Whenever this changes, voters look for missing blobs at once.
+    /// Whenever this changes, voters look for missing blobs: at once, unless there are very many.
     fn revision(&self) -> u64 {
         0
     }
@@ -108,6 +109,7 @@ struct Inner {
     /// `None` in most simulations.
     files: Option<Files>,
     claims: Mutex<hold::Claims>,
+    census: census::Census,
     /// Begins a collection before its time.
     upload_failed: Notify,
     locks: Mutex<BTreeMap<PackageDigest, Arc<tokio::sync::Mutex<()>>>>,
@@ -126,6 +128,7 @@ impl Blobs {
             peers,
             files,
             claims: Mutex::default(),
+            census: census::Census::default(),
             upload_failed: Notify::new(),
             locks: Mutex::default(),
             fetches: Semaphore::new(FETCHES_MAX),

@@ -108,6 +108,7 @@ impl Blobs {
     pub(crate) async fn repair(self, files: Files, needs: impl Needs) {
         let mut pace = Pace::default();
         let mut revision = 0;
+        let mut searched_at = Instant::now();
         let mut was_complete = true;
         loop {
             sleep_until(tick_within(Pace::CHECK_EVERY)).await;
@@ -115,10 +116,13 @@ impl Blobs {
             let Some(turn) = pace.turn(&self.0.consensus, damaged_total) else { continue };
             let earlier_revision = revision;
             let result = if turn.is_holder {
-                revision = needs.revision();
+                if turn.is_due || searched_at.elapsed() >= self.0.census.pause() {
+                    revision = needs.revision();
+                }
                 if !turn.is_due && revision == earlier_revision {
                     continue;
                 }
+                searched_at = Instant::now();
                 if turn.is_early {
                     self.fetch_held().await;
                 }
