@@ -102,10 +102,10 @@ def many(muster: Muster, arguments: argparse.Namespace) -> Results:
     def measure() -> Results:
         wait_for("no tenant runs", lambda: not muster.instances("notes"), 120, 0.5)
         time.sleep(SETTLE_SECONDS)
-        idle_cores, _ = rates(muster.pid(muster.leader()), lambda: time.sleep(arguments.seconds))
         state_bytes = snapshot_bytes(muster)
         url = f"http://{muster.http[muster.instances('other')[0]['node']]}/function/other"
         per_second = [load.wrk(url, muster.key, CLIENTS, arguments.seconds)["per_second"] for _ in range(1 + arguments.rounds)]
+        idle_cores, _ = rates(muster.pid(muster.leader()), lambda: time.sleep(arguments.idle_seconds))
         # The first round warms up.
         return {"state_bytes": state_bytes, "leader_idle_cores": idle_cores, "other_per_second": per_second[1:]}
 
@@ -265,6 +265,7 @@ def main() -> None:
     part.add_argument("--tenants", type=int, default=10_000)
     part.add_argument("--rounds", type=int, default=5)
     part.add_argument("--seconds", type=int, default=3, help="duration of a round")
+    part.add_argument("--idle-seconds", type=int, default=30, help="the default includes each periodic search of the files")
     part = parts.add_parser("starts", help="the first response of a tenant that is created, restarted or woken")
     part.add_argument("--server", choices=["small", "python"], default="small")
     part.add_argument("--jupyterhub", action="store_true", help="alternate with JupyterHub, which starts the Python server")

@@ -173,7 +173,7 @@ QUESTIONS = (
         volume closed. JupyterHub starts the same Python server for an existing user, with its default proxy and `SimpleLocalProcessSpawner`.
         That is a plain process in a plain directory, without isolation or snapshots.""",
         [
-            Benchmark("tenants.py many", f"{QUICK} --tenants 20", ("sandbox", "sqlite3", "wrk", "ss"), rows.many_tenants, is_charted=False),
+            Benchmark("tenants.py many", f"{QUICK} --tenants 20 --idle-seconds 1", ("sandbox", "sqlite3", "wrk", "ss"), rows.many_tenants, is_charted=False),
             Benchmark("tenants.py starts --trials 40", "--trials 2", ("sandbox",), rows.tenant_starts),
             Benchmark("tenants.py starts --server python --jupyterhub --trials 40", "--trials 2", ("sandbox", "jupyterhub"), rows.tenant_starts),
         ],
