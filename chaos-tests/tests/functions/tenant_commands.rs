@@ -89,7 +89,22 @@ async fn only_a_member_who_may_change_the_app_opens_the_tenant_of_another() {
     desk.is_refused("dan", &format!("muster --as shop {of_ada} --async"), "403");
     assert_eq!(desk.by("ann", &format!("muster --as shop {of_ada}")).0, "ada\n");
 
+    // A developer's own function may call the app.
+    let curl = r#"curl -sf -H "X-Muster-Key: $MUSTER_KEY" -H "Muster-Tenant: ada" -d 'echo $MUSTER_TENANT' $MUSTER_URL/function/notes"#;
+    desk.write_script("side", "sh", "calls = ['notes']\n");
+    desk.write("side", &[("call.sh", &format!("{curl} || echo refused"))]);
+    desk.by("ann", "muster --as shop up side");
+    let through_side = || desk.by("shop", "muster invoke side -d 'sh call.sh'").0;
+    assert_eq!(through_side(), "ada\n");
+
     desk.by("shop", "muster protect notes");
+    assert_eq!(through_side(), "refused\n");
+    desk.by("shop", "muster protect side");
+    assert_eq!(through_side(), "ada\n");
+    for person in ["dan", "ann", "shop"] {
+        let own = desk.by(person, "muster --as shop invoke notes -d 'echo $MUSTER_TENANT'").0;
+        assert_eq!(own, format!("{person}\n"), "members share no tenant");
+    }
     for acting in ["", "--as shop"] {
         desk.is_refused("ann", &format!("muster {acting} {of_ada}"), "403");
     }

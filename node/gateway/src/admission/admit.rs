@@ -116,7 +116,7 @@ pub(crate) fn admit(
     check_calls(state, instance_key, &function)?;
     check_protection(state, now, credential, &function)?;
     let target = target_of(head)?;
-    let tenant = tenants::resolve(state, &function, known, caller, instance_key, &head.headers)?;
+    let tenant = tenants::resolve(state, &function, known, now, credential, &head.headers)?;
     if tenant.is_some() && qualifier.is_some() {
         return Err(tenants::no_versions(&function));
     }

@@ -3,9 +3,10 @@
 use http::HeaderMap;
 use muster_api::ErrorCode;
 use muster_core::ClusterState;
+use muster_core::accounts::Action;
 use muster_core::functions::{Callee, Function};
 use muster_core::ids::{AccountName, FunctionName, TenantId};
-use muster_core::instance_key::named_instance;
+use muster_core::instance_key::{CallingInstance, named_instance};
 use muster_core::teams::MemberRole;
 use muster_core::tenants::{TenantRefusal, TenantSource};
 use muster_core::units::Timestamp;
@@ -22,8 +23,8 @@ pub(super) fn resolve(
     state: &ClusterState,
     name: &FunctionName,
     function: &Function,
-    caller: Option<&AccountName>,
-    instance_key: Option<&str>,
+    now: Timestamp,
+    credential: Option<&Credential<'_>>,
     headers: &HeaderMap,
 ) -> Result<Option<TenantId>, InvocationError> {
     // No id has a comma, so a repeated header is invalid.
@@ -33,7 +34,9 @@ pub(super) fn resolve(
     if function.tenancy().is_none() {
         return if named.is_none() { Ok(None) } else { Err(refused(TenantRefusal::NoTenants)) };
     }
+    let caller = credential.map(|credential| credential.account(state, now)).transpose()?;
     // An instance's key has the rights of its owner, who may use every tenant.
+    let instance_key = credential.and_then(Credential::instance_key);
     let calling = instance_key.and_then(named_instance).and_then(|id| state.instances.get(id));
     if let Some(own) = calling.and_then(|instance| instance.tenant.as_ref()) {
         if named.is_some_and(|named| named != own.as_str()) {
@@ -41,6 +44,15 @@ pub(super) fn resolve(
             return Err(InvocationError::not_started(ErrorKind::Forbidden, detail));
         }
         named = Some(own.to_string());
+    }
+    // Members who act as the app's team would otherwise all share the team's tenant.
+    if named.is_none()
+        && is_by_account(state, name)
+        && let Some((member, team)) = credential.and_then(|credential| credential.acting(state, now))
+        && state.teams.get(team, &member.account).is_some()
+        && state.allows(team, Action::Manage, name)
+    {
+        return state.tenant_for(name, Some(&member.account), None).map_err(refused);
     }
     state.tenant_for(name, caller, named.as_deref()).map_err(refused)
 }
@@ -54,18 +66,41 @@ pub(super) fn check_person(
     callee: &Callee,
 ) -> Result<(), InvocationError> {
     let Some((tenant, credential)) = callee.tenant.as_ref().zip(credential) else { return Ok(()) };
-    let is_by_account = state.tenancy(&callee.function).is_some_and(|it| it.from == TenantSource::Account);
-    if !is_by_account
-        || credential.instance_key().is_some()
-        || credential.account(state, now)?.as_str() == tenant.as_str()
-    {
+    let name = &callee.function;
+    if !is_by_account(state, name) || credential.account(state, now)?.as_str() == tenant.as_str() {
         return Ok(());
     }
+    if let Some(key) = credential.instance_key() {
+        return check_instance(state, key, name);
+    }
     let actor = credential.actor(state, now)?;
-    let checked = actor
-        .must_be_at_least(MemberRole::Developer)
-        .and_then(|()| state.check_protection_of(&actor, &callee.function));
+    let is_orphaned = state.tenants.get(name, tenant).is_some_and(|known| known.is_orphaned);
+    if !is_orphaned && actor.person.as_ref().is_some_and(|person| person.as_str() == tenant.as_str()) {
+        return Ok(());
+    }
+    let checked =
+        actor.must_be_at_least(MemberRole::Developer).and_then(|()| state.check_protection_of(&actor, name));
     checked.map_err(|refusal| InvocationError::not_started(ErrorKind::Forbidden, refusal.to_string()))
+}
+
+/// Keeps the tenants of a protected app from code that someone other than its managers may have deployed.
+fn check_instance(state: &ClusterState, key: &str, name: &FunctionName) -> Result<(), InvocationError> {
+    let Some(function) = state.functions.get(name.as_str()) else { return Ok(()) };
+    let is_trusted = |calling: CallingInstance<'_>| {
+        let is_managers = *calling.owner == function.owner
+            || state.role_as(calling.owner, &function.owner) == Ok(MemberRole::Manager);
+        is_managers && state.is_protected(calling.function)
+    };
+    if !state.is_protected(name) || state.calling_instance(key).is_ok_and(is_trusted) {
+        return Ok(());
+    }
+    let detail =
+        format!("`{name}` is protected, so only a protected function of its managers may name its tenants");
+    Err(InvocationError::not_started(ErrorKind::Forbidden, detail))
+}
+
+fn is_by_account(state: &ClusterState, function: &FunctionName) -> bool {
+    state.tenancy(function).is_some_and(|tenancy| tenancy.from == TenantSource::Account)
 }
 
 /// Checks that the caller of an admitted request would still get the same tenant.
