@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use muster_backups::{Checker, Contents, Destination, Draft, Error, is_url};
-use muster_client::archive::{INCOMPLETE, Metadata, Report, Summary};
+use muster_client::archive::{GapKind, INCOMPLETE, Metadata, Report, Summary};
 use muster_core::with_causes;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::Notify;
@@ -224,7 +224,9 @@ async fn note_gaps(context: &Context, report: &Report) {
     }
     let summary = &report.summary;
     let omits_used_packages = report.is_without_packages() && summary.metadata.counts.packages > 0;
-    if !omits_used_packages && report.missing_packages() == 0 {
+    // Each of these counts as a missing package.
+    let unsaved = report.volume_gaps.iter().filter(|gap| gap.kind == GapKind::Unsaved).count() as u64;
+    if !omits_used_packages && report.missing_packages() <= unsaved {
         return;
     }
     // A failed request is ignored, because `muster-node restore` lists the missing packages too.

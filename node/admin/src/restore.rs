@@ -99,7 +99,7 @@ async fn restore_all(
     let mut trial = Plan::new(app, &upload.backup, wanted).await?;
     let Restore { owner, spec, origin, volumes, .. } = &trial.restore;
     let target = Target { owner, spec, origin };
-    let tenants = TenantPlan::new(&app.consensus.cluster_state(), upload.backup.state(), wanted, &target)?;
+    let tenants = TenantPlan::new(&app.consensus.cluster_state(), &upload.backup, wanted, &target)?;
     let snapshots = volumes.iter().map(|volume| volume.content.manifest).chain(tenants.snapshots());
     let needed = snapshots.chain(spec.packages()).collect();
     let files = upload.find_files(app, owner, needed).await?;
@@ -132,7 +132,7 @@ async fn restore_tenant(
     let present = state.functions.get(name.as_str()).ok_or_else(absent)?;
     let origin = plan::origin(&upload.backup, name);
     let target = Target { owner: &owner, spec: &present.of_tenants().spec, origin: &origin };
-    let tenants = TenantPlan::new(&state, saved, wanted, &target)?;
+    let tenants = TenantPlan::new(&state, &upload.backup, wanted, &target)?;
     let files = upload.find_files(app, &owner, tenants.snapshots().collect()).await?;
     rehearsal::rehearse(app, tenants.commands().collect())?;
     let _held = upload.store(app, &files).await?;

@@ -3,7 +3,9 @@
 
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 
-use muster_archive::{Counts, Damage, Decoder, Inventory, Metadata, Package, Piece, Writer};
+use muster_archive::{
+    Counts, Damage, Decoder, Inventory, Metadata, Package, Piece, Report, VolumeGap, Writer,
+};
 use muster_core::ClusterState;
 use muster_core::ids::PackageDigest;
 use muster_core::version::{SUPPORTED, Unsupported};
@@ -19,6 +21,7 @@ pub struct DecodedBackup {
     pub metadata: Metadata,
     /// The packages whose files the backup contains.
     pub packages: Vec<Package>,
+    pub volume_gaps: Vec<VolumeGap>,
     pub(crate) contents: Contents,
 }
 
@@ -106,7 +109,8 @@ pub fn read_archive(mut from: impl Read + Seek) -> Result<DecodedBackup, Archive
     let unreadable = |error| ArchiveError::Damaged(Damage::Read(error));
     // The backup is read twice, first to check and then to decode it, so that it need not be in memory as a whole.
     let start = from.stream_position().map_err(unreadable)?;
-    let summary = muster_archive::read(&mut from, |_| ()).map_err(ArchiveError::Damaged)?;
+    let Report { summary, volume_gaps, .. } =
+        muster_archive::read_all(&mut from, |_| ()).map_err(ArchiveError::Damaged)?;
     from.seek(SeekFrom::Start(start)).map_err(unreadable)?;
     let mut data = BufReader::new(ContentReader::new(from));
     let is_legacy = legacy::is_legacy(data.fill_buf().map_err(unreadable)?);
@@ -129,7 +133,7 @@ pub fn read_archive(mut from: impl Read + Seek) -> Result<DecodedBackup, Archive
         let difference = format!("the metadata counts {:?}, the contents have {found:?}", metadata.counts);
         return Err(ArchiveError::Contradiction(difference));
     }
-    Ok(DecodedBackup { metadata, packages: summary.packages, contents })
+    Ok(DecodedBackup { metadata, packages: summary.packages, volume_gaps, contents })
 }
 
 /// Reads the state in an archive without its framing.

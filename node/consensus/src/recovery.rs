@@ -229,7 +229,7 @@ pub fn restore(
     founder: Founder,
 ) -> BoxFuture<'static, Result<(), RecoveryError>> {
     Box::pin(async move {
-        let DecodedBackup { metadata, contents, packages: _ } = archived;
+        let DecodedBackup { metadata, contents, .. } = archived;
         let last = LogId::new(CommittedLeaderId::new(metadata.term, founder.node), metadata.index);
         let members = BTreeMap::from([(founder.node, founder.member.clone())]);
         let membership = Membership::new(vec![BTreeSet::from([founder.node])], members);

@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use muster_api as api;
+use muster_archive::GapKind;
+use muster_consensus::DecodedBackup;
 use muster_core::functions::{self, RestoreTenants, RestoredTenant, Spec};
-use muster_core::ids::{AccountName, ChangeId, PackageDigest, TenantId};
+use muster_core::ids::{AccountName, ChangeId, PackageDigest, TenantId, VolumeId};
 use muster_core::tenants::Tenancy;
 use muster_core::volumes::Attempt;
 use muster_core::{ClusterState, Command};
@@ -69,10 +71,11 @@ pub(super) struct Target<'a> {
 impl TenantPlan {
     pub(super) fn new(
         state: &ClusterState,
-        saved: &ClusterState,
+        backup: &DecodedBackup,
         wanted: &Wanted,
         target: &Target<'_>,
     ) -> Result<TenantPlan, ApiError> {
+        let saved = backup.state();
         let Wanted { original, name, tenant: only, .. } = wanted;
         let Target { owner, spec, origin } = *target;
         let is_wanted = |id: &TenantId| only.as_ref().is_none_or(|only| only == id);
@@ -93,6 +96,7 @@ impl TenantPlan {
         let mut tenants = Vec::new();
         let mut refusals = Vec::new();
         let mut orphans = Vec::new();
+        let mut outdated = Vec::new();
         let mut unused_volumes = BTreeSet::new();
         for (id, known) in chosen {
             let mut tenant = RestoredTenant {
@@ -111,11 +115,27 @@ impl TenantPlan {
                     continue;
                 }
             }
-            for (_, volume) in saved.volumes.of_tenant(original, id) {
-                if spec.hosting.volumes.iter().any(|listed| listed.name == volume.name) {
-                    tenant.volumes.extend(content_of(volume).map(|content| (volume.name.clone(), content)));
-                } else {
+            for (volume_id, volume) in saved.volumes.of_tenant(original, id) {
+                if !spec.hosting.volumes.iter().any(|listed| listed.name == volume.name) {
                     unused_volumes.insert(&volume.name);
+                    continue;
+                }
+                tenant.volumes.extend(content_of(volume).map(|content| (volume.name.clone(), content)));
+                if let Some(why) = why_unsaved(backup, volume_id) {
+                    outdated.push(format!(
+                        "the latest files of the tenant `{id}`: volume `{}` {why}",
+                        volume.name
+                    ));
+                }
+            }
+            for (_, present) in state.volumes.of_tenant(name, id) {
+                if !tenant.volumes.contains_key(&present.name) {
+                    let lack =
+                        format!("the backup has no files of the tenant `{id}` in volume `{}`", present.name);
+                    if only.is_some() && tenant.volumes.is_empty() {
+                        return Err(ApiError::NotFound(lack));
+                    }
+                    outdated.push(format!("a volume, which keeps its present files: {lack}"));
                 }
             }
             tenants.push(tenant);
@@ -125,7 +145,7 @@ impl TenantPlan {
             None => format!("{} of its tenants, with their files", tenants.len()),
         });
         plan.restored.extend(shortened(orphans));
-        plan.omitted = shortened(refusals);
+        plan.omitted = [shortened(refusals), shortened(outdated)].concat();
         let unused = |volume| format!("the tenants' files in volume `{volume}`, which `{name}` does not use");
         plan.omitted.extend(unused_volumes.into_iter().map(unused));
         plan.omitted
@@ -201,6 +221,12 @@ impl TenantPlan {
         report.failed = shortened(failures.collect());
         Ok(())
     }
+}
+
+/// Which writes the backup lacks of a volume that got no snapshot for it, and why.
+fn why_unsaved(backup: &DecodedBackup, volume: VolumeId) -> Option<&str> {
+    let mut unsaved = backup.volume_gaps.iter().filter(|gap| gap.kind == GapKind::Unsaved);
+    unsaved.find(|gap| gap.id == volume.to_string()).map(|gap| gap.detail.as_str())
 }
 
 async fn wait_while(app: &App, limit: Duration, condition: impl Fn(&ClusterState) -> bool) {

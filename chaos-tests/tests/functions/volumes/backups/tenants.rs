@@ -143,3 +143,26 @@ async fn a_restore_gives_no_files_to_other_callers() {
     }
     assert!(client.tenants("notes").await.unwrap().is_empty());
 }
+
+#[test(slow)]
+#[ignore = "left to .ci/full: waits for snapshots that fail"]
+async fn a_restore_names_the_tenants_whose_files_the_backup_lacks() {
+    let desk = Desk::new(Engine::Process).await;
+    let settings = "command = ['sh']\nprotocol = 'stdio'\ntenants.from = 'header'\n\
+                    volumes = [{ name = 'data', path = 'data', size_mb = 8 }]";
+    desk.write("notes", &[("function.toml", settings)]);
+    desk.shell("muster up notes; muster tenants notes --tenant late --create");
+    desk.note("notes", "good", "echo 1 >data/list");
+    // No snapshot takes so many levels.
+    desk.note("notes", "deep", &format!("mkdir -p data/{}", "d/".repeat(200)));
+    let said = desk.shell("! muster cluster backup first").1;
+    assert!(said.contains("of the tenant `deep`") && !said.contains("these packages"), "{said}");
+    desk.note("notes", "good", "echo 2 >data/list");
+    desk.note("notes", "late", "echo 2 >data/list");
+
+    desk.refuses_restore("first.incomplete --app notes --tenant late", "no files of the tenant `late`");
+    desk.shell("muster restore first.incomplete --app notes --tenant good");
+    assert_eq!(desk.note("notes", "good", "cat data/list"), "1");
+    let said = desk.shell("muster restore first.incomplete --app notes --name copy").0;
+    assert!(said.contains("the latest files of the tenant `deep`") && !said.contains("`good`"), "{said}");
+}
