@@ -275,6 +275,11 @@ async fn a_domain_reaches_tenants_and_a_visitor_gets_only_their_own() {
     ] {
         assert_eq!(desk.output_or_status(lab, cookie, headers).await, expected, "{headers:?}");
     }
+    // Otherwise the next person at the same browser would get these responses from its cache.
+    let cached = desk.fetch(Method::GET, lab, &ann, NAVIGATION).await;
+    assert_eq!(cached.status(), 200);
+    let vary = cached.headers()["vary"].to_str().unwrap();
+    assert!(vary.contains("cookie") && vary.contains("muster-tenant"), "{vary}");
     let tenants = desk.cluster.client().tenants("lab").await.unwrap();
     let names: Vec<String> = tenants.into_iter().map(|it| it.tenant).collect();
     assert_eq!(names, ["ann", "bob"]);

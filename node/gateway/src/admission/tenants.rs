@@ -1,6 +1,6 @@
 //! Finds the tenant of a request, and checks it again after a wait. The access rule is [`ClusterState::tenant_for`].
 
-use http::HeaderMap;
+use http::header::{HeaderMap, HeaderValue, VARY};
 use muster_api::ErrorCode;
 use muster_core::ClusterState;
 use muster_core::accounts::Action;
@@ -101,6 +101,14 @@ fn check_instance(state: &ClusterState, key: &str, name: &FunctionName) -> Resul
 
 fn is_by_account(state: &ClusterState, function: &FunctionName) -> bool {
     state.tenancy(function).is_some_and(|tenancy| tenancy.from == TenantSource::Account)
+}
+
+/// All tenants have the same URLs, and their app does not know that. So caches must be told which headers select one.
+pub(crate) fn vary(response: &mut HeaderMap) {
+    response.append(
+        VARY,
+        HeaderValue::from_static("cookie, authorization, x-muster-key, muster-as, muster-tenant"),
+    );
 }
 
 /// Checks that the caller of an admitted request would still get the same tenant.

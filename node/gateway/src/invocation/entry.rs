@@ -16,6 +16,7 @@ use super::stages;
 use crate::admission::admit::called_path;
 use crate::admission::cors::CorsRequest;
 use crate::admission::navigation::Navigation;
+use crate::admission::tenants;
 use crate::admission::visits::forbid_foreign_frames;
 use crate::compression::Compression;
 use crate::deps::BoxFuture;
@@ -165,5 +166,8 @@ async fn invoke(
     }
     let mut response = stages::run(&mut invocation, &mut held, timer).await?;
     stages::finish_headers(&mut invocation, stamp, response.headers_mut());
+    if invocation.callee.tenant.is_some() {
+        tenants::vary(response.headers_mut());
+    }
     Ok((response, held, compression))
 }
