@@ -171,3 +171,20 @@ async fn an_unused_tenant_expires_and_a_used_one_does_not() {
     until("only the used tenant is left", has_expired).await.unwrap();
     assert_eq!(client.volume(&volume.id).await.unwrap_err().status(), Some(404));
 }
+
+#[test(slow)]
+#[ignore = "left to .ci/full: waits for a node to be missed"]
+async fn a_tenant_whose_latest_files_are_on_a_lost_host_is_stranded() {
+    let desk = company(Settings::default()).await;
+    desk.write_script("notes", "sh", &format!("{BY_HEADER}{DATA}"));
+    desk.by("shop", "muster up notes; muster tenants notes --tenant bob --create");
+    let client = desk.cluster.client();
+    run_in(&client, "ada", "echo 1 >data/list").await;
+    desk.cluster.kill(client.tenant("notes", "ada").await.unwrap().node.unwrap()).unwrap();
+    let is_stranded = async || {
+        let states: Vec<String> = client.tenants("notes").await?.into_iter().map(|it| it.state).collect();
+        ensure!(states == ["stranded", "stopped"], "{states:?}");
+        Ok(())
+    };
+    until("only the tenant that was awake is stranded", is_stranded).await.unwrap();
+}

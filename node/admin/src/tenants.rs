@@ -254,10 +254,12 @@ fn to_api(
     let instance = instances.find(|it| it.cause.trigger != Trigger::Exec && it.phase.is_wanted());
     let version = state.functions.get(name.as_str()).map_or(0, |function| function.of_tenants().number);
     let health = tenant.health_with(version);
+    let is_stranded = state.volumes.of_tenant(name, id).any(|(volume, _)| state.stranding(volume).is_some());
     let mut shown = api::Tenant::default();
     shown.tenant = id.to_string();
     shown.state = match instance {
         _ if tenant.is_deleting => "deleting",
+        _ if is_stranded => "stranded",
         Some(it) if it.sleep.is_asleep() => "asleep",
         Some(it) if it.phase == Phase::Ready && !it.is_one_off() => "awake",
         _ if health.consecutive_failures > 0 => "failing",

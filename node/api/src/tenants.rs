@@ -14,7 +14,8 @@ use crate::extended_schema::extended_schema;
 pub struct Tenant {
     /// The value of `Muster-Tenant`, or the name of an account.
     pub tenant: String,
-    /// `awake`, `asleep`, `starting`, `stopped`, `failing` (its last launch failed) or `deleting`.
+    /// `awake`, `asleep`, `starting`, `stopped`, `failing` (its last launch failed), `stranded` (its latest files are on a lost
+    /// host) or `deleting`.
     pub state: String,
     /// The node of its instance, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
