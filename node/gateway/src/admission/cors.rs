@@ -18,6 +18,7 @@ use muster_net::Body;
 use crate::admission::admit::{called_name, called_qualifier};
 use crate::deps::ControlPlane;
 use crate::gateway::Gateway;
+use crate::headers::lists::add_items;
 
 const ANY: &str = "*";
 /// How long browsers may remember that a page may call a function. They limit it themselves to between 10 minutes and a
@@ -99,7 +100,7 @@ impl CorsRequest {
     /// Returns whether the page may call the function.
     fn allow_origin(&self, cors: &Cors, headers: &mut HeaderMap) -> bool {
         // Also if the origin is missing or not allowed: caches must not give this response to other pages.
-        headers.append(VARY, HeaderValue::from_name(ORIGIN));
+        add_items(headers, VARY, "origin");
         let Some(origin) = &self.origin else { return false };
         if cors.origins.iter().any(|allowed| allowed == ANY) {
             headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static(ANY));

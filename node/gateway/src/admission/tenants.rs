@@ -1,6 +1,6 @@
 //! Finds the tenant of a request, and checks it again after a wait. The access rule is [`ClusterState::tenant_for`].
 
-use http::header::{HeaderMap, HeaderValue, VARY};
+use http::header::{HeaderMap, VARY};
 use muster_api::ErrorCode;
 use muster_core::ClusterState;
 use muster_core::accounts::Action;
@@ -14,6 +14,7 @@ use muster_core::units::Timestamp;
 use crate::admission::credential::Credential;
 use crate::error::{ErrorKind, InvocationError};
 use crate::headers::TENANT;
+use crate::headers::lists::add_items;
 
 /// Room appears only when a tenant is deleted or expires, or a limit is raised.
 const NO_ROOM_RETRY_S: u64 = 60;
@@ -105,10 +106,7 @@ fn is_by_account(state: &ClusterState, function: &FunctionName) -> bool {
 
 /// All tenants have the same URLs, and their app does not know that. So caches must be told which headers select one.
 pub(crate) fn vary(response: &mut HeaderMap) {
-    response.append(
-        VARY,
-        HeaderValue::from_static("cookie, authorization, x-muster-key, muster-as, muster-tenant"),
-    );
+    add_items(response, VARY, "cookie, authorization, x-muster-key, muster-as, muster-tenant");
 }
 
 /// Checks that the caller of an admitted request would still get the same tenant.

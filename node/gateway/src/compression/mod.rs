@@ -12,6 +12,7 @@ use hyper::body::Body as _;
 use muster_net::Body;
 
 use self::body::{CompressedBody, Encoding};
+use crate::headers::lists::add_items;
 
 /// A shorter body fits into one packet anyway.
 const LENGTH_MIN: u64 = 1024;
@@ -87,7 +88,7 @@ impl Compression {
             return Response::from_parts(head, body);
         }
         if !items(headers, VARY).any(|name| name == "*" || name.eq_ignore_ascii_case("accept-encoding")) {
-            headers.append(VARY, HeaderValue::from_static("accept-encoding"));
+            add_items(headers, VARY, "accept-encoding");
         }
         let encoding = if is_partial || self.is_head { None } else { self.encoding };
         let Some(encoding) = encoding else { return Response::from_parts(head, body) };

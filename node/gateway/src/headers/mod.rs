@@ -5,6 +5,7 @@ pub(crate) mod buffering;
 pub(crate) mod cookies;
 pub(crate) mod forwarded;
 pub(crate) mod header_value;
+pub(crate) mod lists;
 pub(crate) mod prefix;
 pub(crate) mod trace_context;
 

@@ -15,7 +15,10 @@ use muster_gateway::{ControlPlane, Waiter};
 use serde_json::{Value, json};
 
 use crate::cluster::*;
-use crate::function::Function;
+use crate::function::{Function, raw_server};
+
+/// The request headers that select a tenant.
+const SELECTORS: &str = "cookie, authorization, x-muster-key, muster-as, muster-tenant";
 
 /// Deploys `app`, and starts its own instance, which must get no requests.
 async fn with_tenants(from: TenantSource, edit: impl FnOnce(&mut Spec)) -> (Cluster, Arc<Function>) {
@@ -135,6 +138,37 @@ async fn only_a_manager_reaches_the_tenant_of_another_account() {
     cluster.apply(vec![Command::Accounts(accounts::Command::Delete { name: "bob".parse().unwrap() })]);
     cluster.account("bob", &["app"]);
     assert_eq!(outcome(&cluster.url(0, "app"), "bob", &[]).await, "conflict");
+}
+
+#[tokio::test]
+async fn a_cache_finds_all_of_vary_on_one_line() {
+    let (cluster, _own) = with_tenants(TenantSource::Account, |spec| {
+        spec.traffic.compress = true;
+        spec.cors.origins = vec!["https://page.example".to_owned()];
+    })
+    .await;
+    let head = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-type: text/css\r\ncontent-length: 2000";
+    let reply = format!("{head}\r\nvary: accept-language\r\n\r\n{}", "a".repeat(2000));
+    let (address, _, _server) = raw_server(&reply).await;
+    cluster.ready(cluster.place_tenant(0, "app", "alice"), address);
+    for (name, compress) in [("compressed", true), ("plain", false)] {
+        cluster.deploy(name, |spec| spec.traffic.compress = compress);
+        cluster.run(0, name, address);
+    }
+    let all = format!("accept-language, {SELECTORS}, accept-encoding, origin");
+    for entry in [0, 1] {
+        for (name, expected) in [
+            ("app", all.as_str()),
+            ("compressed", "accept-language, accept-encoding"),
+            ("plain", "accept-language"),
+        ] {
+            let response = call(request(&cluster.url(entry, name), "")).await;
+            let lines: Vec<_> =
+                response.headers().get_all("vary").iter().map(|line| line.to_str().unwrap()).collect();
+            assert_eq!(lines, [expected], "{name} at {entry}");
+            assert_eq!(read(response).await.1.len(), 2000);
+        }
+    }
 }
 
 #[tokio::test]
