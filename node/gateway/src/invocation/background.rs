@@ -24,7 +24,7 @@ use crate::admission::admit::{check_owner, crash_loop, no_key, permitted};
 use crate::admission::anonymous::{Permit, UnverifiedMemory};
 use crate::admission::fresh::admit_fresh;
 use crate::admission::lease::Needs;
-use crate::admission::tenants::check_room;
+use crate::admission::tenants::{check_room, vary};
 use crate::admission::webhook::SignatureCheck;
 use crate::error::{ErrorKind, InvocationError};
 use crate::gateway::Gateway;
@@ -236,8 +236,13 @@ impl Gateway {
         timer.pool = Some(pool.clone());
         timer.wait = slot.as_ref().map(|_| Duration::ZERO);
         timer.function = counted_function(&self.control.state(), request.callee.function.as_str());
+        let has_tenant = request.callee.tenant.is_some();
         match invoke_in_background(self, slot, invocation, request, body, waiter, &mut timer).await {
-            Ok((response, held)) => {
+            Ok((mut response, held)) => {
+                // Clients get this response too: as a job's result, or for a request with an idempotency key.
+                if has_tenant {
+                    vary(response.headers_mut());
+                }
                 self.metrics.answered();
                 timer.answered(&response);
                 let response = response.map(|body| held.until_end_of(body.with_timer(timer)));

@@ -243,6 +243,8 @@ async fn an_async_invocation_keeps_its_tenant() {
         let waiter = Waiter::Client(std::future::ready(true).boxed().shared());
         let result = done(node.gateway.attempt("1", request, Bytes::new(), waiter)).await;
         assert_eq!(result.response.status(), status, "{tenant:?}");
+        let vary = result.response.headers().get("vary").map(|line| line.to_str().unwrap());
+        assert_eq!(vary, (status == 200).then_some(SELECTORS), "{tenant:?}");
     }
     assert_serves_only(&alice, "alice");
     assert!(bob.seen().is_empty() && own.seen().is_empty());
