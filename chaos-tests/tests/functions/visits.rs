@@ -280,6 +280,19 @@ async fn a_domain_reaches_tenants_and_a_visitor_gets_only_their_own() {
     assert_eq!(cached.status(), 200);
     let vary = cached.headers()["vary"].to_str().unwrap();
     assert!(vary.contains("cookie") && vary.contains("muster-tenant"), "{vary}");
+    // A sign-out leaves the cookie as it is, so the browser must also ask again.
+    let own_page = ("sec-fetch-site", "same-origin");
+    for (cookie, headers, expected) in [
+        (ann.as_str(), NAVIGATION, Some("no-cache")),
+        (ann.as_str(), &[own_page, ("sec-fetch-dest", "image")][..], Some("no-cache")),
+        (ann.as_str(), &[own_page, ("sec-fetch-dest", "script")], None),
+        ("", &[key, ("muster-tenant", "bob")], None),
+    ] {
+        let response = desk.fetch(Method::GET, lab, cookie, headers).await;
+        assert_eq!(response.status(), 200, "{headers:?}");
+        let caching = response.headers().get("cache-control").map(|line| line.to_str().unwrap());
+        assert_eq!(caching, expected, "{headers:?}");
+    }
     let tenants = desk.cluster.client().tenants("lab").await.unwrap();
     let names: Vec<String> = tenants.into_iter().map(|it| it.tenant).collect();
     assert_eq!(names, ["ann", "bob"]);

@@ -52,6 +52,11 @@ impl Navigation {
     }
 }
 
+/// Whether a page loads a script, a style sheet or a font.
+pub(crate) fn is_for_asset(headers: &HeaderMap) -> bool {
+    matches!(header(headers, FETCH_DEST), Some("script" | "style" | "font"))
+}
+
 pub(super) fn header(headers: &HeaderMap, name: impl http::header::AsHeaderName) -> Option<&str> {
     headers.get(name)?.to_str().ok()
 }

@@ -1,6 +1,6 @@
 //! Finds the tenant of a request, and checks it again after a wait. The access rule is [`ClusterState::tenant_for`].
 
-use http::header::{HeaderMap, VARY};
+use http::header::{CACHE_CONTROL, HeaderMap, VARY};
 use muster_api::ErrorCode;
 use muster_core::ClusterState;
 use muster_core::accounts::Action;
@@ -107,6 +107,12 @@ fn is_by_account(state: &ClusterState, function: &FunctionName) -> bool {
 /// All tenants have the same URLs, and their app does not know that. So caches must be told which headers select one.
 pub(crate) fn vary(response: &mut HeaderMap) {
     add_items(response, VARY, "cookie, authorization, x-muster-key, muster-as, muster-tenant");
+}
+
+/// Makes a browser ask before it reuses a response. [`vary`] is not enough, because the cookie of a visit stays in the browser after
+/// a sign-out, until a request replaces it.
+pub(crate) fn require_revalidation(response: &mut HeaderMap) {
+    add_items(response, CACHE_CONTROL, "no-cache");
 }
 
 /// Checks that the caller of an admitted request would still get the same tenant.

@@ -15,7 +15,7 @@ use super::permits::RequestPermits;
 use super::stages;
 use crate::admission::admit::called_path;
 use crate::admission::cors::CorsRequest;
-use crate::admission::navigation::Navigation;
+use crate::admission::navigation::{Navigation, is_for_asset};
 use crate::admission::tenants;
 use crate::admission::visits::forbid_foreign_frames;
 use crate::compression::Compression;
@@ -159,6 +159,8 @@ async fn invoke(
     if gateway.control.is_limited(&invocation.caller.account, &invocation.callee.function) {
         Box::pin(invocation.admit_within_limits(unread, &mut held)).await?;
     }
+    // Assets are many, and the page that loads them has just been checked.
+    let may_outlast_visit = held.visit.is_some() && !is_for_asset(&head.headers);
     let stamp = stages::prepare_headers(&mut invocation, head, remote.ip());
     stages::start_trace(&mut invocation, timer);
     if invocation.request.payload.is_unread() {
@@ -168,6 +170,9 @@ async fn invoke(
     stages::finish_headers(&mut invocation, stamp, response.headers_mut());
     if invocation.callee.tenant.is_some() {
         tenants::vary(response.headers_mut());
+        if may_outlast_visit {
+            tenants::require_revalidation(response.headers_mut());
+        }
     }
     Ok((response, held, compression))
 }
