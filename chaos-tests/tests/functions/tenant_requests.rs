@@ -139,6 +139,22 @@ async fn an_account_reaches_only_its_own_tenant() {
     let refused = run_in(&desk, 1, "ada", &format!("{call} -H 'Muster-Tenant: root'")).await;
     assert!(refused.contains("may not invoke another tenant"), "{refused}");
     assert_eq!(tenants(&desk).await, ["ada", "broken"]);
+
+    // Another app passes on its tenant only if that is the account of its own caller.
+    let refusal = "may not invoke the tenant of an account";
+    for (from, expected) in [("account", "ada"), ("header", refusal)] {
+        let settings = format!("{COMMAND}calls = ['notes']\ntenants.from = '{from}'");
+        desk.write(from, &[("function.toml", &settings), ("app.py", APP)]);
+        desk.shell(&format!("muster up {from}"));
+        let request = desk.cluster.request(
+            1,
+            Method::POST,
+            &format!("/function/{from}"),
+            Some(desk.cluster.root_key()),
+        );
+        let said = output(&send(request.header("muster-tenant", "ada").body(call)).await.unwrap());
+        assert!(said.contains(expected) && said.contains(refusal) == (from == "header"), "{from}: {said}");
+    }
 }
 
 #[test(needs(SANDBOX, PYTHON))]

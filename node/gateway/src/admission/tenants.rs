@@ -39,7 +39,14 @@ pub(super) fn resolve(
     // An instance's key has the rights of its owner, who may use every tenant.
     let instance_key = credential.and_then(Credential::instance_key);
     let calling = instance_key.and_then(named_instance).and_then(|id| state.instances.get(id));
-    if let Some(own) = calling.and_then(|instance| instance.tenant.as_ref()) {
+    if let Some(calling) = calling
+        && let Some(own) = &calling.tenant
+    {
+        // Anyone who may invoke the calling function could have chosen the name of an account.
+        if is_by_account(state, name) && !is_by_account(state, &calling.function) {
+            let detail = "a tenant that a header has named may not invoke the tenant of an account";
+            return Err(InvocationError::not_started(ErrorKind::Forbidden, detail));
+        }
         if named.is_some_and(|named| named != own.as_str()) {
             let detail = "the instance of a tenant may not invoke another tenant";
             return Err(InvocationError::not_started(ErrorKind::Forbidden, detail));
