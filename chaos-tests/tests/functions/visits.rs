@@ -122,7 +122,12 @@ async fn a_visit_is_good_for_one_host_and_its_own_pages() {
 
     let cookies = format!("own=1; {secret}; {cookie}; more=2");
     let response = desk.fetch(Method::GET, "wiki.localhost:81/", &cookies, NAVIGATION).await;
+    assert_eq!(response.headers()["cache-control"], "private");
     assert_eq!(response.text().await.unwrap(), "ann|own=1; more=2\n");
+    // A CDN that has a key may keep the responses.
+    let key = [("x-muster-key", desk.cluster.root_key())];
+    let response = desk.fetch(Method::GET, "wiki.localhost:81/", "", &key).await;
+    assert!(response.status() == 200 && !response.headers().contains_key("cache-control"), "{response:?}");
     for (method, headers, status) in [
         (Method::POST, &[("sec-fetch-site", "same-origin")][..], 200),
         (Method::GET, &[("origin", "http://wiki.localhost:81")], 200),
@@ -283,15 +288,14 @@ async fn a_domain_reaches_tenants_and_a_visitor_gets_only_their_own() {
     // A sign-out leaves the cookie as it is, so the browser must also ask again.
     let own_page = ("sec-fetch-site", "same-origin");
     for (cookie, headers, expected) in [
-        (ann.as_str(), NAVIGATION, Some("no-cache")),
-        (ann.as_str(), &[own_page, ("sec-fetch-dest", "image")][..], Some("no-cache")),
-        (ann.as_str(), &[own_page, ("sec-fetch-dest", "script")], None),
-        ("", &[key, ("muster-tenant", "bob")], None),
+        (ann.as_str(), NAVIGATION, "private, no-cache"),
+        (ann.as_str(), &[own_page, ("sec-fetch-dest", "image")][..], "private, no-cache"),
+        (ann.as_str(), &[own_page, ("sec-fetch-dest", "script")], "private"),
+        ("", &[key, ("muster-tenant", "bob")], "private"),
     ] {
         let response = desk.fetch(Method::GET, lab, cookie, headers).await;
         assert_eq!(response.status(), 200, "{headers:?}");
-        let caching = response.headers().get("cache-control").map(|line| line.to_str().unwrap());
-        assert_eq!(caching, expected, "{headers:?}");
+        assert_eq!(response.headers()["cache-control"], expected, "{headers:?}");
     }
     let tenants = desk.cluster.client().tenants("lab").await.unwrap();
     let names: Vec<String> = tenants.into_iter().map(|it| it.tenant).collect();

@@ -12,6 +12,7 @@ use muster_core::tenants::{TenantRefusal, TenantSource};
 use muster_core::units::Timestamp;
 
 use crate::admission::credential::Credential;
+use crate::admission::visits::keep_private;
 use crate::error::{ErrorKind, InvocationError};
 use crate::headers::TENANT;
 use crate::headers::lists::add_items;
@@ -112,11 +113,12 @@ fn is_by_account(state: &ClusterState, function: &FunctionName) -> bool {
 }
 
 /// All tenants have the same URLs, and their app does not know that. So caches must be told which headers select one.
-pub(crate) fn vary(response: &mut HeaderMap) {
+pub(crate) fn keep_apart(response: &mut HeaderMap) {
+    keep_private(response);
     add_items(response, VARY, "cookie, authorization, x-muster-key, muster-as, muster-tenant");
 }
 
-/// Makes a browser ask before it reuses a response. [`vary`] is not enough, because the cookie of a visit stays in the browser after
+/// Makes a browser ask before it reuses a response. [`keep_apart`] is not enough, because the cookie of a visit stays in the browser after
 /// a sign-out, until a request replaces it.
 pub(crate) fn require_revalidation(response: &mut HeaderMap) {
     add_items(response, CACHE_CONTROL, "no-cache");

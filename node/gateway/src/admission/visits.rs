@@ -18,6 +18,7 @@ use super::navigation::Navigation;
 use super::routes::{Routing, host_name, host_name_in};
 use crate::gateway::Gateway;
 use crate::headers::cookies::{VISIT_COOKIE, cookie_values};
+use crate::headers::lists::add_items;
 use crate::headers::prefix::RoutePrefix;
 
 /// Cookies with the same name that are tried. A browser has several only if a page has made its own.
@@ -69,6 +70,11 @@ pub(super) fn valid_visit(state: &ClusterState, now: Timestamp, head: &Parts) ->
 /// Keeps a visitor's page out of the frames of other apps. Behind a service worker, their requests look like those for a tab.
 pub(crate) fn forbid_foreign_frames(response: &mut HeaderMap) {
     response.append(CONTENT_SECURITY_POLICY, HeaderValue::from_static("frame-ancestors 'self'"));
+}
+
+/// Keeps a response out of shared caches, which would serve it without a check of the caller. The app does not know of that check.
+pub(crate) fn keep_private(response: &mut HeaderMap) {
+    add_items(response, http::header::CACHE_CONTROL, "private");
 }
 
 /// Whether a browser is about to show the response in a tab. A link on any site may cause that, but the site learns nothing.

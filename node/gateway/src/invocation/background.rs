@@ -24,7 +24,7 @@ use crate::admission::admit::{check_owner, crash_loop, no_key, permitted};
 use crate::admission::anonymous::{Permit, UnverifiedMemory};
 use crate::admission::fresh::admit_fresh;
 use crate::admission::lease::Needs;
-use crate::admission::tenants::{check_room, vary};
+use crate::admission::tenants::{check_room, keep_apart};
 use crate::admission::webhook::SignatureCheck;
 use crate::error::{ErrorKind, InvocationError};
 use crate::gateway::Gateway;
@@ -241,7 +241,7 @@ impl Gateway {
             Ok((mut response, held)) => {
                 // Clients get this response too: as a job's result, or for a request with an idempotency key.
                 if has_tenant {
-                    vary(response.headers_mut());
+                    keep_apart(response.headers_mut());
                 }
                 self.metrics.answered();
                 timer.answered(&response);

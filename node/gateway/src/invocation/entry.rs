@@ -17,7 +17,7 @@ use crate::admission::admit::called_path;
 use crate::admission::cors::CorsRequest;
 use crate::admission::navigation::{Navigation, is_for_asset};
 use crate::admission::tenants;
-use crate::admission::visits::forbid_foreign_frames;
+use crate::admission::visits::{forbid_foreign_frames, keep_private};
 use crate::compression::Compression;
 use crate::deps::BoxFuture;
 use crate::error::InvocationError;
@@ -169,10 +169,12 @@ async fn invoke(
     let mut response = stages::run(&mut invocation, &mut held, timer).await?;
     stages::finish_headers(&mut invocation, stamp, response.headers_mut());
     if invocation.callee.tenant.is_some() {
-        tenants::vary(response.headers_mut());
+        tenants::keep_apart(response.headers_mut());
         if may_outlast_visit {
             tenants::require_revalidation(response.headers_mut());
         }
+    } else if held.visit.is_some() && !invocation.spec.public {
+        keep_private(response.headers_mut());
     }
     Ok((response, held, compression))
 }
