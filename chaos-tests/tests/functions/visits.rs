@@ -43,10 +43,16 @@ impl Desk {
 
     /// Signs an account in at the app of a host. Returns the cookie of the visit.
     async fn visit(&self, account: &str, url: &str) -> String {
+        let (back, secret) = self.way_back(account, url).await;
+        self.follow(&back, &secret).await.1
+    }
+
+    /// Begins a sign-in. Returns where the dashboard sends the browser, and the cookie that it needs there.
+    async fn way_back(&self, account: &str, url: &str) -> (String, String) {
         let session = self.cluster.client_for(account).await.unwrap().create_session().await.unwrap();
         let (to_dashboard, secret) = self.follow(url, "").await;
         let (back, _) = self.follow(&to_dashboard, &format!("muster_key={}", session.token)).await;
-        self.follow(&back, &secret).await.1
+        (back, secret)
     }
 
     /// The output of the app for a request of its own page, or else the status.
@@ -296,6 +302,15 @@ async fn a_domain_reaches_tenants_and_a_visitor_gets_only_their_own() {
         let response = desk.fetch(Method::GET, lab, cookie, headers).await;
         assert_eq!(response.status(), 200, "{headers:?}");
         assert_eq!(response.headers()["cache-control"], expected, "{headers:?}");
+    }
+    // The next person's tenant could confirm the ETag of a cached page.
+    desk.write("wiki", &[("function.toml", APP)]);
+    desk.shell("muster up wiki; muster grant bob wiki");
+    for (url, expected) in [(lab, Some("\"cache\"")), ("wiki.localhost/", None)] {
+        let (back, secret) = desk.way_back("bob", url).await;
+        let response = desk.fetch(Method::GET, &back, &secret, NAVIGATION).await;
+        assert_eq!(response.status(), 302);
+        assert_eq!(response.headers().get("clear-site-data").map(|line| line.to_str().unwrap()), expected);
     }
     let tenants = desk.cluster.client().tenants("lab").await.unwrap();
     let names: Vec<String> = tenants.into_iter().map(|it| it.tenant).collect();

@@ -130,7 +130,13 @@ impl Gateway {
         };
         let visit = Visit { until: now + SESSION_LIFETIME, ..visit };
         let token = state.sign_visit(visit, Scope::Cookie { host })?;
-        redirect(path, Some(cookie(host, cookie_name(host, VISIT_COOKIE), &token, SESSION_LIFETIME)?))
+        let visit_cookie = cookie(host, cookie_name(host, VISIT_COOKIE), &token, SESSION_LIFETIME)?;
+        let mut response = redirect(path, Some(visit_cookie))?;
+        // The browser would revalidate the pages of its previous user, and another tenant may use the same ETags.
+        if self.function_at(host, path).is_some_and(|function| state.tenancy(&function).is_some()) {
+            response.headers_mut().insert("clear-site-data", HeaderValue::from_static("\"cache\""));
+        }
+        Some(response)
     }
 }
 
