@@ -88,7 +88,7 @@ use std::sync::{Arc, LazyLock};
 
 use axum::Router;
 use axum::response::{IntoResponse, Response};
-use http::{Method, Uri, header};
+use http::{HeaderValue, Method, Uri, header};
 use muster_problem::ApiError;
 use utoipa_axum::router::OpenApiRouter;
 
@@ -209,7 +209,14 @@ fn api(app: App) -> Router {
         .method_not_allowed_fallback(|method: Method, uri: Uri| async move {
             ApiError::method_not_allowed(&method, &uri)
         })
+        .layer(axum::middleware::map_response(uncached))
         .with_state(app)
+}
+
+/// Responses depend on the caller's key, which a proxy's cache does not check.
+async fn uncached(mut response: Response) -> Response {
+    response.headers_mut().entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+    response
 }
 
 fn own_routes() -> OpenApiRouter<App> {
