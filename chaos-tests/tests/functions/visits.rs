@@ -130,15 +130,12 @@ async fn a_visit_is_good_for_one_host_and_its_own_pages() {
     let response = desk.fetch(Method::GET, "wiki.localhost:81/", &cookies, NAVIGATION).await;
     assert_eq!(response.headers()["cache-control"], "private");
     assert_eq!(response.text().await.unwrap(), "ann|own=1; more=2\n");
-    let listed = desk
-        .fetch(
-            Method::GET,
-            "127.0.0.1/v1/accounts",
-            "",
-            &[("authorization", &format!("Bearer {}", desk.cluster.root_key()))],
-        )
-        .await;
-    assert!(listed.status() == 200 && listed.headers()["cache-control"] == "no-store", "{listed:?}");
+    let bearer = format!("Bearer {}", desk.cluster.root_key());
+    for url in ["127.0.0.1/v1/accounts", "127.0.0.1/system/functions"] {
+        let listed = desk.fetch(Method::GET, url, "", &[("authorization", &bearer)]).await;
+        assert_eq!(listed.status(), 200, "{listed:?}");
+        assert_eq!(listed.headers()["cache-control"], "no-store, private", "{url}");
+    }
     // A CDN that has a key may keep the responses.
     let key = [("x-muster-key", desk.cluster.root_key())];
     let response = desk.fetch(Method::GET, "wiki.localhost:81/", "", &key).await;

@@ -87,6 +87,7 @@ mod volumes;
 use std::sync::{Arc, LazyLock};
 
 use axum::Router;
+use axum::middleware::map_response;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, Method, Uri, header};
 use muster_problem::ApiError;
@@ -195,8 +196,9 @@ pub fn router(app: App) -> Router {
     let settings = app.dashboard.clone();
     let api = api(app.clone());
     let backend = Arc::new(in_process::InProcess { app, api: api.clone() });
-    let others = muster_dashboard::router(backend.clone(), settings).merge(muster_compat::router(backend));
-    api.merge(others.layer(axum::middleware::map_response(streams::unbuffered)))
+    let compat = muster_compat::router(backend.clone()).layer(map_response(uncached));
+    let others = muster_dashboard::router(backend, settings).merge(compat);
+    api.layer(map_response(uncached)).merge(others.layer(map_response(streams::unbuffered)))
 }
 
 fn api(app: App) -> Router {
@@ -209,13 +211,14 @@ fn api(app: App) -> Router {
         .method_not_allowed_fallback(|method: Method, uri: Uri| async move {
             ApiError::method_not_allowed(&method, &uri)
         })
-        .layer(axum::middleware::map_response(uncached))
         .with_state(app)
 }
 
 /// Responses depend on the caller's key, which a proxy's cache does not check.
 async fn uncached(mut response: Response) -> Response {
     response.headers_mut().entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+    // A job's result has the headers of its function.
+    muster_gateway::keep_private(response.headers_mut());
     response
 }
 

@@ -56,6 +56,7 @@ pub use admission::key_uses::KeyUses;
 pub use admission::pages::page_if_navigation;
 pub use admission::routes::{Routing, host_name};
 pub use admission::sign_in::{RETURN_PATH, is_sign_in};
+pub use admission::visits::keep_private;
 pub use config::{Config, ConfigError};
 pub use deps::{
     BoxFuture, CallLimitError, ControlPlane, InstancePauser, LimitedCall, Meter, MeterError, NotReplicated,

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use http::header::{CONTENT_SECURITY_POLICY, HOST, ORIGIN};
+use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, HOST, ORIGIN};
 use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Method, Request};
@@ -73,8 +73,12 @@ pub(crate) fn forbid_foreign_frames(response: &mut HeaderMap) {
 }
 
 /// Keeps a response out of shared caches, which would serve it without a check of the caller. The app does not know of that check.
-pub(crate) fn keep_private(response: &mut HeaderMap) {
-    add_items(response, http::header::CACHE_CONTROL, "private");
+pub fn keep_private(response: &mut HeaderMap) {
+    add_items(response, CACHE_CONTROL, "private");
+    // nginx and CDNs prefer these to `Cache-Control`.
+    for name in ["x-accel-expires", "cdn-cache-control", "surrogate-control"] {
+        response.remove(name);
+    }
 }
 
 /// Whether a browser is about to show the response in a tab. A link on any site may cause that, but the site learns nothing.

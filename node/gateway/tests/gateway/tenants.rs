@@ -148,7 +148,7 @@ async fn a_cache_finds_all_of_vary_on_one_line() {
     })
     .await;
     let head = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-type: text/css\r\ncontent-length: 2000";
-    let reply = format!("{head}\r\nvary: accept-language\r\n\r\n{}", "a".repeat(2000));
+    let reply = format!("{head}\r\nvary: accept-language\r\nx-accel-expires: 60\r\n\r\n{}", "a".repeat(2000));
     let (address, _, _server) = raw_server(&reply).await;
     cluster.ready(cluster.place_tenant(0, "app", "alice"), address);
     for (name, compress) in [("compressed", true), ("plain", false)] {
@@ -166,6 +166,7 @@ async fn a_cache_finds_all_of_vary_on_one_line() {
             let lines: Vec<_> =
                 response.headers().get_all("vary").iter().map(|line| line.to_str().unwrap()).collect();
             assert_eq!(lines, [expected], "{name} at {entry}");
+            assert_eq!(response.headers().contains_key("x-accel-expires"), name != "app", "{name}");
             assert_eq!(read(response).await.1.len(), 2000);
         }
     }
