@@ -1,3 +1,5 @@
+# .ci/full, in parts, because a hosted runner guarantees only 14 GB of disk space and six hours.
+# The guide about models needs 45 GB, so no workflow tests it: run `.ci/full models` yourself before a release.
 name: Full tier
 
 on:
@@ -11,8 +13,18 @@ permissions:
 
 jobs:
   full:
+    name: ${{ matrix.parts }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 300
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - parts: tests browser interop
+          - parts: chaos simulation
+            llama: true
+          # These need other builds than the parts above.
+          - parts: crates counts
     steps:
       - uses: actions/checkout@v5
         with:
@@ -26,24 +38,37 @@ jobs:
           sudo apt-get install -y "linux-modules-extra-$(uname -r)"
           sudo modprobe zram
           sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-      # The faults of networks, disks and sandboxes need root. The part `hosts` needs Debian, so it is skipped here.
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" MUSTER_ALLOW_SKIPS=docker-before-28,debian .ci/full
+      # The faults of networks, disks and sandboxes need root. The runner has Ubuntu, and Docker 28 or later.
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" MUSTER_ALLOW_SKIPS=docker-before-28,debian .ci/full ${{ matrix.parts }}
+      - name: Count the tokens of llama.cpp, which is the small half of the part `models`
+        if: matrix.llama
+        run: sudo env "PATH=$PATH" "HOME=$HOME" MUSTER_ALLOW_SKIPS= "MUSTER_BIN_DIR=$PWD/target/optimized/debug" chaos-tests/interop/run.sh -m llama
       - name: Pack the reports of chaos runs
         if: failure()
         run: sudo tar --ignore-failed-read -czf reports.tar.gz target/chaos
       - uses: actions/upload-artifact@v6
         if: failure()
         with:
-          name: reports-full
+          name: reports-full-${{ strategy.job-index }}
           path: reports.tar.gz
 
+  # This part needs Debian.
   hosts:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 300
     container:
       image: rust:1-bookworm
       options: --privileged
+      # The toolchains that .github/actions/setup removes in other jobs.
+      volumes:
+        - /usr/local/lib/android:/unused/android
+        - /usr/local/.ghcup:/unused/ghcup
+        - /usr/share/dotnet:/unused/dotnet
+        - /usr/share/swift:/unused/swift
     steps:
+      - name: Free disk space
+        if: runner.environment == 'github-hosted'
+        run: find /unused -mindepth 2 -delete && df -h .
       - uses: actions/checkout@v5
         with:
           # The upgrade builds an earlier release.

@@ -34,7 +34,10 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/setup
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" "MUSTER_ALLOW_SKIPS=${{ matrix.allowed }}" chaos-tests/nightly.sh ${{ matrix.arguments }}
+      # The guide about models needs 45 GB of disk space.
+      - run: >-
+          sudo env "PATH=$PATH" "HOME=$HOME" "MUSTER_ALLOW_SKIPS=${{ matrix.allowed }}" PYTEST_ADDOPTS=--ignore=test_models.py
+          chaos-tests/nightly.sh ${{ matrix.arguments }}
       - name: Pack the reports
         if: failure()
         run: sudo tar --ignore-failed-read -czf reports.tar.gz target/chaos
@@ -51,7 +54,16 @@ jobs:
     container:
       image: rust:1-bookworm
       options: --privileged
+      # The toolchains that .github/actions/setup removes in other jobs.
+      volumes:
+        - /usr/local/lib/android:/unused/android
+        - /usr/local/.ghcup:/unused/ghcup
+        - /usr/share/dotnet:/unused/dotnet
+        - /usr/share/swift:/unused/swift
     steps:
+      - name: Free disk space
+        if: runner.environment == 'github-hosted'
+        run: find /unused -mindepth 2 -delete && df -h .
       - uses: actions/checkout@v5
         with:
           # The upgrade builds an earlier release.

@@ -15,9 +15,13 @@ jobs:
   full:
     uses: ./.github/workflows/full.yml
 
+  macos:
+    uses: ./.github/workflows/macos.yml
+
   build:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    # Three optimized builds: one to train the profile, and one for each architecture.
+    timeout-minutes: 240
     steps:
       - uses: actions/checkout@v5
         with:
@@ -39,12 +43,12 @@ jobs:
         run: ls dist/muster-*-linux-{x86-64,arm64}.tar.gz dist/muster_*_{amd64,arm64}.deb
       - uses: actions/upload-artifact@v6
         with:
-          name: dist
+          name: dist-linux
           path: dist
 
   # The only job that may write to the repository. It runs no code of the checkout or its dependencies.
   draft:
-    needs: [gate, full, build]
+    needs: [gate, full, build, macos]
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     permissions:
@@ -52,7 +56,9 @@ jobs:
     steps:
       - uses: actions/download-artifact@v7
         with:
-          name: dist
+          pattern: dist-*
+          merge-multiple: true
+      - run: cat SHA256SUMS.macos >>SHA256SUMS
       - run: sha256sum --check SHA256SUMS
       - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "Muster ${GITHUB_REF_NAME#v}" --notes-file notes.md muster[-_]* SHA256SUMS
         env:
