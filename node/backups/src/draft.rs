@@ -70,7 +70,10 @@ impl<'a> Draft<'a> {
         match sink {
             Sink::File { mut partial, path: staged } => {
                 partial.file().sync_all()?;
-                written.read_back(&staged)?;
+                let read_back = written.read_back(&staged);
+                // The unfinished file of a later backup would look like damage.
+                partial.ensure_in_place()?;
+                read_back?;
                 partial.commit(&path)?;
             }
             Sink::Head { bucket, bytes } => written.publish(bucket, stage(bucket, &path, &bytes)?, &path)?,

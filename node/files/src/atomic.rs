@@ -3,7 +3,7 @@
 //! The content goes to a temporary file that has its `mode` from the start, less the umask. Windows ignores the mode. The file
 //! is synced and renamed, and then its directory is synced. After an error, the temporary file is removed.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
@@ -44,6 +44,7 @@ pub struct Partial {
 
 impl Partial {
     /// Creates the file at `path`. A leftover is removed first, because it may be readable by others, or a symbolic link.
+    /// If its writer still runs, that writer can no longer commit.
     pub fn create(path: PathBuf, mode: u32) -> io::Result<Partial> {
         match fs::remove_file(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
@@ -68,12 +69,28 @@ impl Partial {
         &mut self.file
     }
 
+    /// Checks that the temporary path still names this file.
+    ///
+    /// # Errors
+    /// If a later writer has taken the path, or the file system fails.
+    pub fn ensure_in_place(&self) -> io::Result<()> {
+        match fs::symlink_metadata(&self.path) {
+            Ok(found) if is_same_file(&found, &self.file.metadata()?) => Ok(()),
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+            _ => {
+                let message = format!("another process has replaced or removed {}", self.path.display());
+                Err(io::Error::new(ErrorKind::NotFound, message))
+            }
+        }
+    }
+
     /// Durably renames the file to `target`, which must be in the same directory.
     ///
     /// # Errors
-    /// If the file system fails. `target` is then unchanged, unless only the sync of the directory has failed.
+    /// As [`ensure_in_place`](Self::ensure_in_place). `target` is then unchanged, unless only the sync of the directory has failed.
     pub fn commit(mut self, target: &Path) -> io::Result<()> {
         self.file.sync_all()?;
+        self.ensure_in_place()?;
         fs::rename(&self.path, target)?;
         self.is_renamed = true;
         // The file is closed early, because Linux does not execute a file that is open for writing.
@@ -99,11 +116,23 @@ impl Partial {
 
 impl Drop for Partial {
     fn drop(&mut self) {
-        if !self.is_renamed {
+        if !self.is_renamed && self.ensure_in_place().is_ok() {
             // A failure to remove the file is ignored, because the error that caused the drop matters more.
             let _left = fs::remove_file(&self.path);
         }
     }
+}
+
+#[cfg(unix)]
+fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
+    use std::os::unix::fs::MetadataExt;
+    one.dev() == other.dev() && one.ino() == other.ino()
+}
+
+/// The standard library has no file ids on Windows, and a new file may inherit the creation time of the one that it replaces.
+#[cfg(not(unix))]
+fn is_same_file(_one: &Metadata, _other: &Metadata) -> bool {
+    true
 }
 
 #[cfg(test)]
@@ -146,6 +175,22 @@ mod tests {
         drop(partial);
         assert_eq!(fs::read(&other).unwrap(), b"other");
         assert_eq!(count(&dir), 1, "the temporary file is removed");
+    }
+
+    #[test]
+    fn an_overtaken_writer_neither_commits_nor_removes_the_file_of_the_later_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let [file, path] = ["a", "a.partial"].map(|name| dir.path().join(name));
+        fs::write(&file, "old").unwrap();
+        let earlier = Partial::create(path.clone(), PRIVATE).unwrap();
+        let mut later = Partial::create(path, PRIVATE).unwrap();
+        later.file().write_all(b"lat").unwrap();
+        let error = earlier.commit_with(b"earlier", &file).unwrap_err();
+        assert!(error.to_string().contains("another process"), "{error}");
+        assert_eq!(fs::read(&file).unwrap(), b"old");
+        later.commit_with(b"er", &file).unwrap();
+        assert_eq!(fs::read(&file).unwrap(), b"later");
+        assert_eq!(count(&dir), 1, "no temporary file is left");
     }
 
     #[test]
