@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::{fmt, mem};
 
 use muster_archive::Metadata;
-use muster_files::atomic::{PRIVATE, Partial};
+use muster_files::atomic::{PRIVATE, Partial, ensure_replaceable};
 use muster_s3::{Bucket, Upload};
 
 use crate::destination::location;
@@ -49,8 +49,12 @@ impl<'a> Draft<'a> {
                 Sink::Head { bucket, bytes: Vec::new() }
             }
             None => {
-                let target =
-                    if destination.is_dir { destination.path.join(writer) } else { destination.path.clone() };
+                let target = if destination.is_dir {
+                    destination.path.join(writer)
+                } else {
+                    ensure_replaceable(&destination.path)?;
+                    destination.path.clone()
+                };
                 let path = target.with_added_extension(PARTIAL);
                 Sink::File { partial: Partial::create(path.clone(), PRIVATE)?, path }
             }

@@ -20,6 +20,19 @@ pub fn write_shared(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     Partial::unique(path, mode)?.commit_with(content, path)
 }
 
+/// Checks a target that a user has named. A rename would replace a link, a pipe or a device instead of writing to it.
+///
+/// # Errors
+/// If something other than a regular file is at `path`.
+pub fn ensure_replaceable(path: &Path) -> io::Result<()> {
+    if fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {
+        return Err(io::Error::other(
+            "it is not a regular file: name the file itself, or `-` for standard output",
+        ));
+    }
+    Ok(())
+}
+
 /// Makes the creation, renaming or removal of `path` durable.
 pub fn sync_parent(path: &Path) -> io::Result<()> {
     // Windows cannot open a directory as a file.

@@ -72,6 +72,24 @@ fn only_a_complete_backup_is_renamed_to_the_target_file() {
 }
 
 #[test]
+fn a_backup_replaces_a_regular_file_but_not_a_link() {
+    let node = FakeNode::new(move |_, _| Reply::raw(200, backup(b"content")));
+    let dir = tempfile::tempdir().unwrap();
+    let [file, link] = ["file", "link"].map(|name| dir.path().join(name));
+    fs::write(&file, "old").unwrap();
+    std::os::unix::fs::symlink(&file, &link).unwrap();
+
+    let refused = finish(muster(&node.url).args(["cluster", "backup"]).arg(&link));
+    assert!(refused.status == 1 && refused.stderr.contains("not a regular file"), "{}", refused.stderr);
+    assert!(link.is_symlink());
+    assert_eq!(fs::read(&file).unwrap(), b"old");
+
+    let ran = finish(muster(&node.url).args(["cluster", "backup"]).arg(&file));
+    assert_eq!(ran.status, 0, "{}", ran.stderr);
+    assert_eq!(fs::read(&file).unwrap(), backup(b"content"));
+}
+
+#[test]
 fn backups_go_to_stdout_or_to_a_default_name() {
     let node = FakeNode::new(move |_, _| Reply::raw(200, backup(b"content")));
     let output = muster(&node.url).args(["cluster", "backup", "-"]).output().unwrap();
