@@ -110,8 +110,8 @@ fn repack(zip: &[u8]) -> io::Result<(Vec<u8>, Option<String>)> {
         unread = unread
             .checked_sub(entry.compressed_size())
             .ok_or_else(|| io::Error::other("its files overlap"))?;
-        // Some tools on Windows write backslashes.
-        let name = String::from_utf8_lossy(entry.name_raw()).replace('\\', "/");
+        // Some tools on Windows write backslashes, or names in code page 437.
+        let name = entry.name()?.replace('\\', "/");
         let path = name.trim_start_matches('/');
         let size = entry.size();
         let too_large = || io::Error::other(format!("its files have more than {UNZIPPED_MAX_BYTES} bytes"));
@@ -156,5 +156,39 @@ fn architecture_of(start: &[u8]) -> Option<&'static str> {
         [0x7f, b'E', b'L', b'F', .., 0x3e, 0] => Some("x86_64"),
         [0x7f, b'E', b'L', b'F', .., 0xb7, 0] => Some("arm64"),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flate2::read::GzDecoder;
+    use zip::write::SimpleFileOptions;
+    use zip::{CompressionMethod, System, ZipWriter};
+
+    use super::*;
+
+    #[test]
+    fn names_from_windows_stay_distinct() {
+        let mut zip = ZipWriter::new(Cursor::new(Vec::new()));
+        let options =
+            SimpleFileOptions::default().system(System::Dos).compression_method(CompressionMethod::Stored);
+        for name in ["first-?", "first-!", r"below\ü"] {
+            zip.start_file(name, options).unwrap();
+        }
+        let mut zip = zip.finish().unwrap().into_inner();
+        // The writer takes only UTF-8, so the bytes of code page 437 replace placeholders.
+        for (placeholder, byte) in [(b"first-?", 0x84), (b"first-!", 0x94)] {
+            while let Some(at) = zip.windows(placeholder.len()).position(|window| window == placeholder) {
+                zip[at + placeholder.len() - 1] = byte;
+            }
+        }
+        let (package, _) = repack(&zip).unwrap();
+        let mut tar = tar::Archive::new(GzDecoder::new(package.as_slice()));
+        let names: Vec<String> = tar
+            .entries()
+            .unwrap()
+            .map(|entry| entry.unwrap().path().unwrap().display().to_string())
+            .collect();
+        assert_eq!(names, ["first-ä", "first-ö", "below/ü"]);
     }
 }
