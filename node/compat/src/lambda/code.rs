@@ -176,7 +176,7 @@ mod tests {
             zip.start_file(name, options).unwrap();
         }
         let mut zip = zip.finish().unwrap().into_inner();
-        // The writer takes only UTF-8, so the bytes of code page 437 replace placeholders.
+        // `start_file` takes only UTF-8, so the bytes of code page 437 replace placeholders.
         for (placeholder, byte) in [(b"first-?", 0x84), (b"first-!", 0x94)] {
             while let Some(at) = zip.windows(placeholder.len()).position(|window| window == placeholder) {
                 zip[at + placeholder.len() - 1] = byte;
