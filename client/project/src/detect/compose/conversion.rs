@@ -181,6 +181,12 @@ impl<'d> Converter<'_, 'd> {
             let mut words = self.join_app(service, true, app);
             // A release runs without the image's entrypoint, which may be the program.
             if service.words("entrypoint").is_none() {
+                if !service.is_built() {
+                    self.note(
+                        service,
+                        "runs as `release`, without its image's ENTRYPOINT: if its command needs that, repeat it in the service's `entrypoint`",
+                    );
+                }
                 let text = service.dockerfile_text();
                 let last_stage = text.rsplit("\nFROM ").next().unwrap_or_default();
                 let entrypoint = capture(r"^\s*ENTRYPOINT\s+(\[.*)", last_stage).unwrap_or_default();

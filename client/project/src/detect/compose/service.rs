@@ -70,7 +70,11 @@ impl<'d> Service<'d> {
         self.context().join(self.build["dockerfile"].as_str().unwrap_or("Dockerfile"))
     }
 
+    /// Empty unless the service is built.
     pub(super) fn dockerfile_text(&self) -> String {
+        if !self.is_built() {
+            return String::new();
+        }
         self.build["dockerfile_inline"].as_str().map_or_else(|| tree::read(&self.dockerfile()), str::to_owned)
     }
 

@@ -346,6 +346,24 @@ fn a_condition_is_met_or_named() {
 }
 
 #[test]
+fn a_release_has_its_entrypoint_or_a_warning() {
+    for (image, entrypoint, release, is_warned) in [
+        ("image: a", "", "sync", true),
+        ("image: a", ", entrypoint: tool", "tool sync", false),
+        ("image: a", ", entrypoint: []", "sync", false),
+        ("build: .", "", "shop sync", false),
+    ] {
+        let text = format!(
+            "services:\n  web: {{{image}, ports: [80], depends_on: {{schema: {{condition: service_completed_successfully}}}}}}\n  \
+             schema: {{{image}, command: sync{entrypoint}}}"
+        );
+        let files = [("compose.yaml", text.as_str()), ("Dockerfile", "FROM a\nENTRYPOINT [\"shop\"]")];
+        assert_eq!(Written::new(&files).spec.release.as_deref(), Some(release), "{text}");
+        assert_eq!(said(&files).contains("without its image's ENTRYPOINT"), is_warned, "{text}");
+    }
+}
+
+#[test]
 fn a_mounted_directory_has_data_unless_it_has_sources_or_settings() {
     for (mount, file, is_data) in [
         ("./a:/var/lib/postgresql/data", "a/postgresql.conf", true),
