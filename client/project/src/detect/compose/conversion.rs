@@ -17,6 +17,8 @@ use crate::detect::usage::{Usage, entries, items};
 
 /// The default of `startup_timeout_ms`, to which a health check's `start_period` is added.
 const STARTUP_MS: i64 = 60_000;
+/// The memory of a service without a limit. It is also the default of an accessory.
+pub(super) const MEMORY_MB: u32 = 512;
 
 /// The settings of the app or of one accessory.
 #[derive(Default)]
@@ -280,7 +282,7 @@ impl<'d> Converter<'_, 'd> {
     }
 
     /// The limits that workers have too. `prefix` begins their keys.
-    fn limits(&self, service: &Service<'d>, prefix: &str, part: &mut Part) {
+    fn limits(&mut self, service: &Service<'d>, prefix: &str, part: &mut Part) {
         let keys = service.keys;
         for limit in [&keys["mem_limit"], &keys["deploy"]["resources"]["limits"]["memory"]] {
             if let Some(memory_mb) = mebibytes(&scalar(limit)) {
@@ -290,6 +292,26 @@ impl<'d> Converter<'_, 'd> {
         }
         if let Some(grace) = self.duration_ms(&keys["stop_grace_period"]) {
             part.set(&format!("{prefix}stop_grace_ms"), grace);
+        }
+        let limit = part.keys.get(&format!("{prefix}memory_mb")).or(part.keys.get("memory_mb"));
+        self.shared_memory(service, limit.and_then(Toml::as_integer).unwrap_or(i64::from(MEMORY_MB)));
+    }
+
+    /// `/dev/shm` has half of an instance's memory. Memory is reserved and billed, so the user decides whether to raise it.
+    fn shared_memory(&mut self, service: &Service<'d>, memory_mb: i64) {
+        let keys = service.keys;
+        let Some(size_mb) = mebibytes(&scalar(&keys["shm_size"])) else { return };
+        let needed_mb = i64::from(size_mb) * 2;
+        if needed_mb <= memory_mb {
+            self.usage.take(&keys["shm_size"]);
+        } else {
+            self.note(
+                service,
+                &format!(
+                    "gets only {} MiB in /dev/shm, which is half of its memory: its `shm_size` needs `mem_limit: {needed_mb}m`",
+                    memory_mb / 2
+                ),
+            );
         }
     }
 

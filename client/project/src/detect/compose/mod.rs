@@ -28,7 +28,7 @@ use super::{Found, dockerfile, from_sources, name_of, project_below, sleep};
 use crate::compose::{self, Model};
 use crate::failure::Failure;
 use crate::{document, platform, random_secrets, volumes};
-use conversion::{Converted, Part, convert};
+use conversion::{Converted, MEMORY_MB, Part, convert};
 pub(crate) use refresh::refresh;
 pub(super) use refresh::with_header;
 use roles::{Stack, USUAL_NAMES, is_store};
@@ -76,7 +76,7 @@ fn settings<'d>(
         )));
     }
     let web = stack.web();
-    let mut found = Detected::new(&format!("the web service `{}` in {files}", web.name), "", 512, 16);
+    let mut found = Detected::new(&format!("the web service `{}` in {files}", web.name), "", MEMORY_MB, 16);
     found.notes.push(sleep::stays_off(sleep::UNKNOWN));
     let mut converted = convert(dir, name, earlier, model, stack);
     if !converted.refusals.is_empty() {

@@ -364,6 +364,26 @@ fn a_release_has_its_entrypoint_or_a_warning() {
 }
 
 #[test]
+fn shared_memory_fits_or_its_memory_limit_is_named() {
+    for (service, fits) in [
+        ("image: postgres, shm_size: 256m", true),
+        ("image: postgres, shm_size: 1gb", false),
+        ("image: postgres, shm_size: 1gb, mem_limit: 2048m", true),
+        // A worker has the memory of its app, unless it has a limit of its own.
+        ("image: a, command: work, shm_size: 1gb", true),
+        ("image: a, command: work, shm_size: 1gb, mem_limit: 512m", false),
+    ] {
+        let text =
+            format!("services: {{web: {{image: a, ports: [80], mem_limit: 2g}}, other: {{{service}}}}}");
+        let files = [("compose.yaml", text.as_str())];
+        let notes = said(&files);
+        assert_eq!(notes.contains("only 256 MiB in /dev/shm"), !fits, "{service}\n{notes}");
+        assert_eq!(notes.contains("`mem_limit: 2048m`"), !fits, "{service}\n{notes}");
+        assert_eq!(Written::new(&files).unused().contains("shm_size"), !fits, "{service}");
+    }
+}
+
+#[test]
 fn a_mounted_directory_has_data_unless_it_has_sources_or_settings() {
     for (mount, file, is_data) in [
         ("./a:/var/lib/postgresql/data", "a/postgresql.conf", true),
