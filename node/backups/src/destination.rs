@@ -6,6 +6,7 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use muster_files::atomic::behind_link;
 use muster_s3::{Bucket, Download, Location, Object};
 
 use crate::names::{self, PREFIX, UNVERIFIED};
@@ -47,7 +48,8 @@ impl Destination {
         if !is_url(path) {
             let is_dir =
                 path.as_os_str().is_empty() || path.is_dir() || path.to_string_lossy().ends_with('/');
-            return Ok(Destination { path: path.to_owned(), is_dir, bucket: None });
+            let path = if is_dir { path.to_owned() } else { behind_link(path) };
+            return Ok(Destination { path, is_dir, bucket: None });
         }
         let location = location(path)?;
         let is_dir = location.key.is_empty() || location.key.ends_with('/');

@@ -20,6 +20,15 @@ pub fn write_shared(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     Partial::unique(path, mode)?.commit_with(content, path)
 }
 
+/// The file to which a user's symbolic link leads. Any other path is unchanged.
+#[must_use]
+pub fn behind_link(path: &Path) -> PathBuf {
+    match fs::canonicalize(path) {
+        Ok(target) if path.is_symlink() => target,
+        _ => path.to_owned(),
+    }
+}
+
 /// Checks a target that a user has named. A rename would replace a link, a pipe or a device instead of writing to it.
 ///
 /// # Errors

@@ -12,7 +12,7 @@ use futures_util::Stream;
 use muster_client::ResponseBody;
 use muster_client::api::Volume;
 use muster_core::volumes::is_database;
-use muster_files::atomic::{PRIVATE, Partial, ensure_replaceable};
+use muster_files::atomic::{PRIVATE, Partial, behind_link, ensure_replaceable};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -125,6 +125,7 @@ pub(super) async fn write(body: ResponseBody, file: &Path) -> Result<(), Failure
         return copy(body, &mut io::stdout().lock()).await;
     }
     let cannot = |why: io::Error| Failure::failed(format!("cannot write {}: {why}", file.display()));
+    let file = &behind_link(file);
     ensure_replaceable(file).map_err(cannot)?;
     let mut partial = Partial::create(file.with_added_extension("partial"), PRIVATE).map_err(cannot)?;
     copy(body, partial.file()).await?;

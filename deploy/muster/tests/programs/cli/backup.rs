@@ -72,21 +72,26 @@ fn only_a_complete_backup_is_renamed_to_the_target_file() {
 }
 
 #[test]
-fn a_backup_replaces_a_regular_file_but_not_a_link() {
+fn a_backup_follows_a_link_and_replaces_only_a_regular_file() {
     let node = FakeNode::new(move |_, _| Reply::raw(200, backup(b"content")));
     let dir = tempfile::tempdir().unwrap();
-    let [file, link] = ["file", "link"].map(|name| dir.path().join(name));
-    fs::write(&file, "old").unwrap();
+    let [file, link, socket] = ["file", "link", "socket"].map(|name| dir.path().join(name));
     std::os::unix::fs::symlink(&file, &link).unwrap();
+    std::os::unix::net::UnixListener::bind(&socket).unwrap();
 
-    let refused = finish(muster(&node.url).args(["cluster", "backup"]).arg(&link));
-    assert!(refused.status == 1 && refused.stderr.contains("not a regular file"), "{}", refused.stderr);
-    assert!(link.is_symlink());
-    assert_eq!(fs::read(&file).unwrap(), b"old");
-
-    let ran = finish(muster(&node.url).args(["cluster", "backup"]).arg(&file));
-    assert_eq!(ran.status, 0, "{}", ran.stderr);
-    assert_eq!(fs::read(&file).unwrap(), backup(b"content"));
+    // The link leads nowhere yet.
+    for target in [&link, &socket] {
+        let refused = finish(muster(&node.url).args(["cluster", "backup"]).arg(target));
+        assert!(refused.status == 1 && refused.stderr.contains("not a regular file"), "{}", refused.stderr);
+        assert!(!target.is_file());
+    }
+    for target in [&link, &file] {
+        fs::write(&file, "old").unwrap();
+        let ran = finish(muster(&node.url).args(["cluster", "backup"]).arg(target));
+        assert_eq!(ran.status, 0, "{}", ran.stderr);
+        assert_eq!(fs::read(&file).unwrap(), backup(b"content"));
+        assert!(link.is_symlink());
+    }
 }
 
 #[test]
