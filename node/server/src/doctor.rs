@@ -172,7 +172,7 @@ async fn examine(subject: Subject, requests: Requests, report: &mut Report) {
     } else {
         checks.extend([
             ("firewall", ports::check_firewall(&subject).boxed()),
-            ("peers", peers::check(&subject).boxed()),
+            ("peers", peers::check(&subject, state).boxed()),
             ("engine", engines::check(&subject, &requests, state).boxed()),
             ("volumes", disk::check_volumes(Arc::clone(&subject), state).boxed()),
             ("limits", blocking(service::check_limits)),

@@ -57,7 +57,7 @@ async fn sandboxes(
     requests: &Requests,
     state: NodeState,
 ) -> Vec<Outcome> {
-    if state == (NodeState::Reported { starts_instances: false }) {
+    if matches!(state, NodeState::Reported { starts_instances: false, .. }) {
         return vec![Outcome::Skipped("the network of sandboxes is tried once the node starts one".into())];
     }
     let mut outcomes = Vec::new();

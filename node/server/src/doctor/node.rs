@@ -16,6 +16,7 @@ pub(super) enum NodeState {
     Unknown,
     Reported {
         starts_instances: bool,
+        has_quorum: bool,
     },
 }
 
@@ -44,6 +45,7 @@ pub(super) fn add(asked: Result<SelfReport, NoReport>, report: &mut Report) -> N
     if problems.is_empty() && !trials.iter().any(Trial::has_failed) {
         report.add("cluster", vec![Outcome::Passed("the cluster has no problem".into())]);
     }
+    let has_quorum = problems.iter().all(|problem| problem.code != ClusterProblem::NO_QUORUM);
     // The trial has the same code, and is newer.
     let is_shown = |code: &str| trials.iter().any(|trial| trial.has_failed() && trial.offer.code() == code);
     problems.retain(|problem| problem.node != Some(node.0) || !is_shown(&problem.code));
@@ -59,7 +61,7 @@ pub(super) fn add(asked: Result<SelfReport, NoReport>, report: &mut Report) -> N
         };
         report.add(topic, vec![of_trial(trial)]);
     }
-    NodeState::Reported { starts_instances }
+    NodeState::Reported { starts_instances, has_quorum }
 }
 
 fn explain(why: &NoReport) -> Outcome {
@@ -116,6 +118,16 @@ mod tests {
             let line = format!("{}  cluster  {}: why", if fails { "FAIL" } else { "WARN" }, problem.code);
             add(Ok(SelfReport { node: NodeId(1), trials: Vec::new(), problems: vec![problem] }), &mut report);
             assert!(report.has_failed() == fails && report.to_string().contains(&line), "{report}");
+        }
+    }
+
+    #[test]
+    fn the_state_says_whether_the_node_has_a_quorum() {
+        for (code, has_quorum) in [("no_quorum", false), ("not_ready", true)] {
+            let problems = vec![ClusterProblem::failure(code, None, "why")];
+            let own = SelfReport { node: NodeId(1), trials: Vec::new(), problems };
+            let state = add(Ok(own), &mut Report::default());
+            assert_eq!(state, NodeState::Reported { starts_instances: false, has_quorum }, "{code}");
         }
     }
 

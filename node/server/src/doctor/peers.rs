@@ -1,7 +1,7 @@
 //! Whether the other nodes of the configuration resolve, respond, belong to the same cluster, and have the same time.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
-use super::{Origin, Outcome, Subject, clock};
+use super::{NodeState, Origin, Outcome, Subject, clock};
 use crate::{Config, join};
 
 /// The limit of each step. It allows one repetition of a lost packet.
@@ -42,13 +42,13 @@ impl Peer {
     }
 }
 
-pub(super) async fn check(subject: &Subject) -> Vec<Outcome> {
+pub(super) async fn check(subject: &Subject, state: NodeState) -> Vec<Outcome> {
     let Subject { config, peers, origin } = subject;
     let tls = cluster_tls(config);
     let own = config.peer_address();
     let visits = join_all(peers.iter().map(|peer| visit(peer, tls.as_ref(), config.is_https())));
-    let (own, visits) = tokio::join!(resolve(&own), visits);
-    let mut outcomes: Vec<Outcome> = own.err().into_iter().collect();
+    let (of_own, visits) = tokio::join!(check_own(&own, state), visits);
+    let mut outcomes: Vec<Outcome> = of_own.into_iter().collect();
     let reached = visits.iter().filter(|visit| visit.is_ok()).count();
     outcomes.extend(visits.into_iter().flat_map(|visit| visit.unwrap_or_else(|unreached| vec![unreached])));
     // A node that has run knows the members from its log, and the configuration may be outdated.
@@ -64,6 +64,24 @@ pub(super) async fn check(subject: &Subject) -> Vec<Outcome> {
         ));
     }
     outcomes
+}
+
+/// Checks the address that this node advertises. Behind NAT it is not the host's own, so that is a finding only without a quorum.
+async fn check_own(address: &str, state: NodeState) -> Option<Outcome> {
+    let resolved = match resolve(address).await {
+        Ok(resolved) => resolved,
+        Err(unresolved) => return Some(unresolved),
+    };
+    let is_foreign = |address: &SocketAddr| {
+        UdpSocket::bind((address.ip(), 0)).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
+    };
+    let lacks_quorum = matches!(state, NodeState::Reported { has_quorum: false, .. });
+    (lacks_quorum && resolved.iter().all(is_foreign)).then(|| {
+        Outcome::warning(
+            format!("the other nodes look for this node at {address}, which is not an address of this host"),
+            "If the host's address has changed, correct `advertise` in `[peer]` and `[http]`, and restart the node",
+        )
+    })
 }
 
 /// Accepts the nodes of this node's cluster. `None` if this user can read no secret, certificate or token.
@@ -166,4 +184,25 @@ async fn time_of(stream: impl AsyncRead + AsyncWrite + Unpin, host: &str) -> Opt
 async fn within<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no response within {STEP_LIMIT:?}"));
     timeout(STEP_LIMIT, step).await.map_err(late)?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_address_that_the_host_lacks_is_reported_without_a_quorum() {
+        let running = |has_quorum| NodeState::Reported { starts_instances: true, has_quorum };
+        for (address, state, warns) in [
+            ("203.0.113.7:9081", running(false), true),
+            ("203.0.113.7:9081", running(true), false),
+            ("203.0.113.7:9081", NodeState::Stopped, false),
+            ("127.0.0.1:9081", running(false), false),
+        ] {
+            match check_own(address, state).await {
+                Some(Outcome::Warning(finding)) if warns => assert!(finding.problem.contains(address)),
+                other => assert!(other.is_none() && !warns, "{address}, {state:?}: {other:?}"),
+            }
+        }
+    }
 }
