@@ -252,6 +252,10 @@ impl Node {
         if tokio::time::timeout(limit, self.services.tasks.finished()).await.is_err() {
             tracing::warn!("some tasks did not stop in time");
         }
+        // After the agent has stopped, which would replace an instance whose request was aborted without a response.
+        if tokio::time::timeout(SETTLE_LIMIT, self.services.gateway.instances().abort_all()).await.is_err() {
+            tracing::warn!("some aborted requests did not end in time, so their usage is not recorded");
+        }
         if !self.services.meter.journal(SETTLE_LIMIT).await {
             tracing::warn!("the usage of the last requests could not be written to the journal");
         }

@@ -266,6 +266,15 @@ impl Instances {
         }
     }
 
+    /// Breaks off the requests on all instances, and waits until the meter has their usage. To be called before the
+    /// process exits, because a request records its usage only when it ends.
+    pub async fn abort_all(&self) {
+        for entry in self.instances.lock().values() {
+            entry.instance.removal.token.cancel();
+        }
+        self.drain_all().await;
+    }
+
     /// Removes an instance. Requests that still run on it get a 502.
     pub fn remove(&self, id: InstanceId) {
         let removed = self.instances.lock().remove(&id);

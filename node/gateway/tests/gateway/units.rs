@@ -192,6 +192,32 @@ async fn with_cancel_on_disconnect_the_server_sees_its_caller_leave() {
 }
 
 #[tokio::test]
+async fn a_node_that_stops_records_the_streams_that_it_aborts() {
+    let sent = [EVENTS, USAGE, TOKEN].concat();
+    for entry in [0, 1] {
+        for is_caller_waiting in [true, false] {
+            let model = Model::start(false).await;
+            let response = spawn(request(&model.url(entry), ASKED));
+            let (mut server, _) = model.accept().await;
+            server.write_all(sent.as_bytes()).await.unwrap();
+            drop(server);
+            read(response.await.unwrap()).await;
+            assert_eq!(model.counted().await, ALL, "a stream that ends costs what it has reported");
+
+            let mut caller = model.caller(entry).await;
+            let (mut server, _) = model.accept().await;
+            server.write_all(sent.as_bytes()).await.unwrap();
+            read_tokens(&mut caller, 1).await;
+            let _waiting_caller = is_caller_waiting.then_some(caller);
+            assert_eq!(model.cluster.usage().0, 0);
+            done(model.cluster.nodes[0].gateway.instances().abort_all()).await;
+            assert_eq!(model.cluster.usage().0, 1, "{entry} {is_caller_waiting}");
+            assert_eq!(model.counted().await, "completion_tokens=10 prompt_tokens=3");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_function_that_breaks_off_costs_only_what_it_has_reported() {
     let model = Model::start(false).await;
     let head = "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ncontent-length: 9999\r\n\r\n";
