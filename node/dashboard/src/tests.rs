@@ -1,3 +1,4 @@
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::response::IntoResponse;
@@ -5,6 +6,7 @@ use http::Request;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, COOKIE, HOST, LOCATION, SET_COOKIE};
 use http::{HeaderMap, StatusCode};
 use http_body_util::BodyExt;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tower::ServiceExt;
 
@@ -84,6 +86,94 @@ async fn a_person_signs_in_with_a_key() {
     let (status, headers, page) = answer(&settings, signed_in("/ui/"), "").await;
     assert!(status == StatusCode::OK && page.contains("none that you may see"), "{status}: {page}");
     assert!(headers[CONTENT_SECURITY_POLICY].to_str().unwrap().contains("frame-ancestors 'none'"));
+}
+
+/// Like [`FakeApi`], but each sign-in gets another session.
+#[derive(Default)]
+struct ApiWithSessions {
+    begun: Mutex<Vec<String>>,
+    ended: Mutex<BTreeSet<String>>,
+}
+
+#[async_trait::async_trait]
+impl Api for ApiWithSessions {
+    async fn answer(&self, mut request: Request<Body>) -> Response<Body> {
+        if request.uri().path() == "/v1/sessions" {
+            let token = format!("mk_{}_session", self.begun.lock().len());
+            self.begun.lock().push(token.clone());
+            let session = json!({"id": "9", "account": "ada", "token": token, "expires_at": ""});
+            return session.to_string().into_response();
+        }
+        if request.uri().path() == "/v1/sessions/current" {
+            let bearer = request.headers()[AUTHORIZATION].to_str().unwrap();
+            self.ended.lock().insert(bearer.replace("Bearer ", ""));
+            return StatusCode::NO_CONTENT.into_response();
+        }
+        request.headers_mut().insert(AUTHORIZATION, HeaderValue::from_static("Bearer mk_1_secret"));
+        FakeApi.answer(request).await
+    }
+}
+
+struct Browser {
+    pages: Router,
+    cookies: BTreeMap<String, String>,
+}
+
+impl Browser {
+    fn new(api: &Arc<ApiWithSessions>) -> Self {
+        let api: Arc<dyn Api> = api.clone();
+        Browser { pages: router(api, Settings::default()), cookies: BTreeMap::new() }
+    }
+
+    /// Returns the page, and keeps the response's cookies.
+    async fn send(&mut self, request: http::request::Builder, form: &str) -> String {
+        let pairs: Vec<_> = self.cookies.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let request = request
+            .header(HOST, "dashboard.localhost")
+            .header("sec-fetch-site", "same-origin")
+            .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
+            .header(COOKIE, pairs.join("; "));
+        let request = request.body(Body::from(form.to_owned())).unwrap();
+        let response = self.pages.clone().oneshot(request).await.unwrap();
+        for line in response.headers().get_all(SET_COOKIE) {
+            let pair = line.to_str().unwrap().split(';').next().unwrap();
+            let (name, value) = pair.split_once('=').unwrap();
+            self.cookies.insert(name.to_owned(), value.to_owned());
+        }
+        self.cookies.retain(|_, value| !value.is_empty());
+        String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().to_vec()).unwrap()
+    }
+
+    async fn sign_in(&mut self) {
+        self.send(Request::post("/ui/sign-in"), "key=mk_1_secret").await;
+    }
+}
+
+#[tokio::test]
+async fn the_sign_out_ends_all_sessions_of_its_browser_and_no_others() {
+    let api = Arc::new(ApiWithSessions::default());
+    let mut phone = Browser::new(&api);
+    phone.sign_in().await;
+    let mut laptop = Browser::new(&api);
+    for _tab in 0..3 {
+        laptop.sign_in().await;
+    }
+    assert!(api.ended.lock().is_empty(), "the apps in the earlier tabs stay open");
+
+    let page = laptop.send(Request::get("/ui/sign-out"), "").await;
+    laptop.send(Request::post("/ui/sign-out"), &format!("token={}", token_of(&page))).await;
+    let ended: Vec<_> = api.ended.lock().iter().cloned().collect();
+    assert_eq!(ended, ["mk_1_session", "mk_2_session", "mk_3_session"]);
+    assert!(laptop.cookies.is_empty(), "{:?}", laptop.cookies);
+}
+
+#[tokio::test]
+async fn sign_ins_do_not_pile_up_cookies() {
+    let mut browser = Browser::new(&Arc::new(ApiWithSessions::default()));
+    for _ in 0..20 {
+        browser.sign_in().await;
+    }
+    assert_eq!(browser.cookies.keys().filter(|name| name.starts_with("muster_session_")).count(), 16);
 }
 
 /// Like [`FakeApi`], with this role and this status of the cluster.

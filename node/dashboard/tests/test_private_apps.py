@@ -179,6 +179,19 @@ def test_many_tabs_at_the_provider_all_finish(company: Cluster, stranger: Page) 
         expect(page.get_by_text("Hello, ann")).to_be_visible()
 
 
+def test_the_sign_out_also_closes_an_app_that_an_earlier_tab_has_opened(company: Cluster, stranger: Page) -> None:
+    other = stranger.context.new_page()
+    other.goto(dashboard("/ui/", base=BASE))
+    go_to_provider(other)
+    stranger.goto(app("/"))
+    sign_in(stranger, "/")
+    other.get_by_role("link", name="Approve").click()
+    expect(other.get_by_role("button", name="Sign out")).to_be_visible()
+    assert stranger.evaluate("fetch('/api').then(response => response.status)") == 200
+    end_session(stranger)
+    assert stranger.evaluate("fetch('/api').then(response => response.status)") == 401
+
+
 def test_a_refusal_names_the_person_who_can_then_use_another_account(company: Cluster, stranger: Page) -> None:
     page = stranger
     page.goto(app("/runs#7"))

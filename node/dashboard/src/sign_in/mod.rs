@@ -1,5 +1,6 @@
 //! Signing in and out. An API key is exchanged for a session, so the browser never keeps the key.
 
+mod begun;
 mod link;
 mod local_sessions;
 mod pending;
@@ -15,6 +16,7 @@ use http::header::SET_COOKIE;
 use http::{Extensions, HeaderMap, HeaderName, Method, StatusCode};
 use maud::{Markup, html};
 use muster_api::{Cluster, CreatedSession};
+use muster_in_process::Refusal;
 use muster_in_process::handler::{get, post};
 use serde::Deserialize;
 
@@ -145,8 +147,11 @@ fn signed_in(
     (token, seconds): (&str, u32),
     link: &Link,
 ) -> Response {
-    let cookies = [(SESSION_COOKIE, token, seconds), (ACTING_COOKIE, "", 0)];
-    let cookies = cookies.map(|(name, value, seconds)| set_cookie(dashboard, headers, name, value, seconds));
+    let mut cookies = vec![
+        set_cookie(dashboard, headers, SESSION_COOKIE, token, seconds),
+        set_cookie(dashboard, headers, ACTING_COOKIE, "", 0),
+    ];
+    cookies.extend(begun::remember(dashboard, headers, token, seconds));
     let to = if link.is_unasked { link.path().to_owned() } else { visit::with_consent(link.path(), token) };
     (AppendHeaders(cookies), Redirect::to(&to)).into_response()
 }
@@ -210,20 +215,36 @@ async fn sign_out(
     VerifiedForm { visitor, fields }: VerifiedForm,
 ) -> Response {
     let link = Link::from(fields.text("next").to_owned());
-    let removed = [set_cookie(&dashboard, &headers, SESSION_COOKIE, "", 0)];
+    let mut removed = vec![set_cookie(&dashboard, &headers, SESSION_COOKIE, "", 0)];
     let token = cookie(&dashboard, &headers, SESSION_COOKIE).unwrap_or_default();
-    let ended = match dashboard.local_sessions.end(token) {
-        true => Ok(()),
-        false => visitor.in_person().delete("/v1/sessions/current").await,
-    };
-    match ended {
-        // 404: the cookie is of an earlier release, and holds a key.
-        Err(Failure::Problem(problem)) if problem.status != 404 => {
-            let text =
-                format!("This browser is signed out, but its session was not revoked: {}", problem.detail);
-            (removed, form(&dashboard, extensions, &link, Some(&text)).await).into_response()
+    let mut refusal = end_session(&dashboard, &visitor.in_person(), token).await.err();
+    for session in begun::sessions(&dashboard, &headers) {
+        removed.push(set_cookie(&dashboard, &headers, &session.cookie, "", 0));
+        if session.token == token {
+            continue;
         }
-        _ => (removed, Redirect::to(&link.through(PATH))).into_response(),
+        let holder = Visitor::new(&dashboard, session.token.to_owned(), extensions.clone());
+        if let Err(problem) = end_session(&dashboard, &holder, session.token).await {
+            refusal = Some(problem);
+        }
+    }
+    let Some(problem) = refusal else {
+        return (AppendHeaders(removed), Redirect::to(&link.through(PATH))).into_response();
+    };
+    let text = format!("This browser is signed out, but its session was not revoked: {}", problem.detail);
+    let page = form(&dashboard, extensions, &link, Some(&text)).await;
+    (AppendHeaders(removed), page).into_response()
+}
+
+/// Also succeeds if the session has already ended.
+async fn end_session(dashboard: &Dashboard, holder: &Visitor, token: &str) -> Result<(), Refusal> {
+    if dashboard.local_sessions.end(token) {
+        return Ok(());
+    }
+    match holder.delete("/v1/sessions/current").await {
+        // 404: the cookie is of an earlier release, and holds a key.
+        Err(Failure::Problem(problem)) if problem.status != 404 => Err(problem),
+        _ => Ok(()),
     }
 }
 
