@@ -86,6 +86,8 @@ pub struct Plan {
     pub disk: Option<PathBuf>,
     /// Files and their content.
     pub files: BTreeMap<PathBuf, Vec<u8>>,
+    /// Those of `files` that only the function's user may read, unless it has `layers`. An image may change its user.
+    pub private_files: Vec<PathBuf>,
     /// Symbolic links and their targets.
     pub links: BTreeMap<PathBuf, PathBuf>,
     /// Empty writable folders, besides `/dev/shm`.

@@ -96,6 +96,12 @@ fn mount_proc() -> anyhow::Result<()> {
 /// Builds the root, and leaves the host's file system. `owner`: the only user of a package, if the node is root.
 pub(crate) fn enter(plan: &Plan, users: Option<&Users>, owner: Option<&Users>) -> anyhow::Result<()> {
     fill_top(plan).context("cannot create the mount points")?;
+    if plan.layers.is_empty() {
+        for path in &plan.private_files {
+            // The node may lack the capabilities for it.
+            let _stays_readable = make_private(&below(TOP, path), owner);
+        }
+    }
     let size = plan.volume_mb.unwrap_or(VOLUME_MB);
     match &plan.disk {
         Some(device) => mount_disk(device, Path::new(SCRATCH)).context("cannot mount the disk")?,
@@ -170,6 +176,12 @@ fn fill_top(plan: &Plan) -> io::Result<()> {
         symlink(target, create_parent(&below(TOP, path))?)?;
     }
     Ok(())
+}
+
+/// OpenSSH and libpq refuse a key that others could read.
+fn make_private(file: &Path, owner: Option<&Users>) -> io::Result<()> {
+    give(file, owner)?;
+    fs::set_permissions(file, Permissions::from_mode(0o600))
 }
 
 fn mount_image(Plan { layers, working_dir, .. }: &Plan, users: Option<&Users>) -> io::Result<()> {

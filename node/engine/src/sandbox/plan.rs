@@ -387,7 +387,9 @@ pub(super) fn complete(
     plan.shared.extend(cgroups.views());
     plan.shared.extend(Path::new(PROCESSORS).exists().then(|| (PROCESSORS.into(), PROCESSORS.into())));
     for (name, value) in &launch.secrets {
-        plan.files.insert(Path::new(secrets::IN_CONTAINER).join(name.as_str()), value.reveal().into());
+        let path = Path::new(secrets::IN_CONTAINER).join(name.as_str());
+        plan.files.insert(path.clone(), value.reveal().into());
+        plan.private_files.push(path);
     }
     if !launch.secrets.is_empty() {
         plan.env.insert(secrets::VARIABLE.into(), secrets::IN_CONTAINER.into());

@@ -96,6 +96,19 @@ pub(crate) async fn serve(bench: &Bench, launch: &Launch) -> SocketAddr {
 }
 
 #[test(needs(SANDBOX))]
+async fn the_secrets_of_a_command_are_private_to_its_user() {
+    let bench = Bench::sandbox().await;
+    let script = "exec 2>&1; stat -c %a /run/secrets/key /etc/hostname; cat /run/secrets/key";
+    let command = ["bash", "-c", script].map(str::to_owned).to_vec();
+    let mut launch = bench.launch_of(Program::Command(command).into(), "");
+    launch.secrets = [("key".parse().unwrap(), SecretValue::new(*b"value\n"))].into();
+    bench.engine.launch(&launch).await.unwrap();
+    ended(&bench, &launch).await;
+    let output = String::from_utf8(bench.engine.output(launch.instance).await.unwrap()).unwrap();
+    assert_eq!(output.lines().collect::<Vec<_>>(), ["600", "644", "value"]);
+}
+
+#[test(needs(SANDBOX))]
 async fn an_image_may_reset_its_entry_point_and_override_default_variables() {
     let bench = Bench::sandbox().await;
     let launch = load(&bench, &[], |image| {
