@@ -22,6 +22,9 @@ const VISITED_MAX: usize = 200_000;
 /// More would not be read.
 const PATHS_MAX: usize = 20;
 const SHOWN_CHARS_MAX: usize = 200;
+const CODE_ENDINGS: [&str; 8] = ["cjs", "jar", "js", "mjs", "php", "py", "rb", "ts"];
+/// How many levels of subdirectories are searched for code. Each level takes from the time of the listing.
+const CODE_LEVELS: usize = 3;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Written {
@@ -103,7 +106,7 @@ impl Search<'_> {
         let mut found = Found::default();
         self.is_partial |= self.read(place, directory, path, &mut found).is_err();
         parent.has_shipped |= found.has_shipped;
-        let is_whole = self.is_whole(path, &found);
+        let is_whole = self.is_whole(place, directory, path, &found);
         let single =
             |(file, bytes): (PathBuf, u64)| WrittenPath { path: self.files.shown(&file), files: 1, bytes };
         let paths: Vec<_> = found.own.into_iter().map(single).chain(found.below).collect();
@@ -117,14 +120,40 @@ impl Search<'_> {
         });
     }
 
-    fn is_whole(&self, path: &Path, found: &Found) -> bool {
+    fn is_whole(&self, place: &Place, directory: &File, path: &Path, found: &Found) -> bool {
         if path.parent().is_none() || path == Path::new(HOME) || is_temporary_directory(path) {
             return false;
         }
-        match self.files.working_dir.starts_with(path) {
-            true => path == self.files.working_dir && !found.has_shipped,
-            false => !found.has_shipped || !found.own.is_empty(),
+        if self.files.working_dir.starts_with(path) {
+            return path == self.files.working_dir && !found.has_shipped;
         }
+        if !found.has_shipped {
+            return true;
+        }
+        // A volume would keep the code as it is now, and hide that of every later deployment.
+        !found.own.is_empty() && !self.has_code(place, directory, path, CODE_LEVELS)
+    }
+
+    /// Whether the package or image has code in the directory, or in that many `levels` below it.
+    fn has_code(&self, place: &Place, directory: &File, path: &Path, levels: usize) -> bool {
+        let Ok(entries) = self.files.entries(directory) else { return false };
+        for Entry { name, metadata, is_written } in entries.map_while(Result::ok) {
+            if Instant::now() > self.deadline {
+                break;
+            }
+            let own = path.join(&name);
+            // An empty file, such as `__init__.py`, often comes with a directory for data.
+            if metadata.is_file() && !is_written && metadata.len() > 0 && is_code(&own) {
+                return true;
+            }
+            if metadata.is_dir() && metadata.dev() == place.device && levels > 0 {
+                let Ok(below) = open(directory, &name, OFlags::DIRECTORY) else { continue };
+                if self.has_code(place, &below, &own, levels - 1) {
+                    return true;
+                }
+            }
+        }
+        false
     }
 
     fn read(&mut self, place: &Place, directory: &File, path: &Path, found: &mut Found) -> io::Result<()> {
@@ -163,6 +192,12 @@ impl Search<'_> {
     fn skips(&self, path: &Path, is_directory: bool) -> bool {
         self.skipped.iter().any(|skipped| skipped == path) || is_disposable(path, is_directory)
     }
+}
+
+/// A source file, or a program in `bin`. The mode does not decide, because some file systems make every file executable.
+fn is_code(file: &Path) -> bool {
+    let is_source = file.extension().is_some_and(|ending| CODE_ENDINGS.iter().any(|code| ending == *code));
+    is_source || file.parent().is_some_and(|directory| directory.ends_with("bin"))
 }
 
 /// The journal of a file that can be a volume counts as part of that file.

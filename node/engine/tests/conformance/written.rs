@@ -39,7 +39,15 @@ fn volume_at(path: &str, directory: &TempDir) -> Mount {
 async fn asleep_after(bench: &Bench, volume: &TempDir, script: &str) -> Launch {
     let command =
         ["sh", "-ec", &format!("{script}; echo finished; exec sleep 300")].map(str::to_owned).to_vec();
-    let files = [("data/db", &b"shipped "[..], 0o644), ("public/index.html", b"code", 0o644)];
+    let files = [
+        ("data/db", &b"shipped "[..], 0o644),
+        ("public/index.html", b"code", 0o644),
+        ("shop/views.py", b"code", 0o644),
+        ("src/routes/cart.js", b"code", 0o644),
+        ("bin/server", b"code", 0o755),
+        ("store/__init__.py", b"", 0o644),
+        ("store/seed", b"shipped", 0o755),
+    ];
     let mut launch = bench.launch_of(take(bench, Program::Command(command), &files).await, "");
     launch.volumes.push(volume_at("volume", volume));
     bench.engine.launch(&launch).await.unwrap();
@@ -114,6 +122,29 @@ async fn the_data_of_a_process_is_listed_and_archived() {
 #[test(needs(SANDBOX))]
 async fn the_data_of_a_sandbox_is_listed_and_archived() {
     data_is_listed_and_archived(&Bench::sandbox().await).await;
+}
+
+/// The CLI offers each listed directory as a volume, in which later deployments would change nothing.
+async fn a_directory_with_code_is_not_listed_whole(bench: &Bench) {
+    let volume = TempDir::new().unwrap();
+    let script = "mkdir shop/uploads
+        for file in shop/app.db shop/uploads/photo src/state bin/state store/state store/upload.js; do echo x >$file; done";
+    let launch = asleep_after(bench, &volume, script).await;
+    assert_eq!(
+        listed(&files_of(bench, &launch).await, &[]),
+        ["bin/state 1 2", "shop/app.db 1 2", "shop/uploads/ 1 2", "src/state 1 2", "store/ 2 4"]
+    );
+    bench.engine.stop(launch.instance, NO_GRACE).await.unwrap();
+}
+
+#[test]
+async fn the_code_of_a_process_is_not_listed_with_its_data() {
+    a_directory_with_code_is_not_listed_whole(&Bench::process()).await;
+}
+
+#[test(needs(SANDBOX))]
+async fn the_code_of_a_sandbox_is_not_listed_with_its_data() {
+    a_directory_with_code_is_not_listed_whole(&Bench::sandbox().await).await;
 }
 
 #[test]
