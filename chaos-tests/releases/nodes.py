@@ -133,6 +133,11 @@ class Node:
     def get(self, path: str) -> Any:
         return self.call("GET", path).json()
 
+    def create_account(self, name: str) -> str:
+        """Returns a key of the new account."""
+        self.call("POST", "/v1/accounts", {"name": name})
+        return str(self.call("POST", f"/v1/accounts/{name}/keys").json()["key"])
+
     def metric(self, name: str) -> float:
         lines = self.call("GET", "/metrics").body.decode().splitlines()
         return next((float(line.split()[1]) for line in lines if line.startswith(f"{name} ")), 0.0)

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Upgrades three nodes from an earlier release to this one under load, goes back, and upgrades for good.
 
-From 75e0889 on, the cluster also holds the app of app.py.
+From 75e0889 on, the cluster also holds the app of app.py with its waiting jobs. From 1.1.0 on, it holds the volume, the
+team and the billed units of volume.py, team.py and units.py too.
 
 Exit code 1: a request failed, something acknowledged is missing, replicas differ, or a step did not do what
 docs/operations/upgrade.md says. The nodes' logs and data are kept then.
@@ -18,14 +19,20 @@ import sys
 import tempfile
 import time
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 from app import App
 from load import Load
 from nodes import ROOT, TARGET, Failure, Node, build, check, run, until
+from team import Team
+from units import Units
+from volume import Volume
 
 # Workers, release commands and secrets as variables need this cluster version.
 APPS_SINCE = 10
+UNITS_SINCE = 14
+VOLUMES_SINCE = 15
+TEAMS_SINCE = 17
 # Frequent snapshots and a short log, so that each release has to read snapshots of the other.
 SETTINGS = ["raft.snapshot_after_entries = 100", "raft.keep_entries = 20"]
 HOLD = "raft.hold_version = true"
@@ -66,12 +73,27 @@ def recorded_releases() -> dict[str, int]:
 RELEASES = {"d51ae4f": 1, "3cc5843": 7, "75e0889": 10} | recorded_releases()
 
 
+class Content(Protocol):
+    """Something that the old release stores, and that must be whole after each restart."""
+
+    def create(self) -> None: ...
+
+    def verify(self) -> None: ...
+
+
+def contents_of(version: int, node: Node) -> list[Content]:
+    """All that a cluster of this version can hold."""
+    contents: list[tuple[int, Content]] = [(UNITS_SINCE, Units(node)), (VOLUMES_SINCE, Volume(node)), (TEAMS_SINCE, Team(node))]
+    return [content for since, content in contents if since <= version]
+
+
 class Upgrade:
     def __init__(self, directory: Path, release: str, old: Path, new: Path, port_base: int) -> None:
         self.release, self.old, self.new = release, old, new
         self.nodes = [Node(directory, number, port_base) for number in (1, 2, 3)]
         self.load = Load(self.nodes, "echo")
         self.app = App(self.nodes[0], self.muster) if RELEASES[release] >= APPS_SINCE else None
+        self.contents = contents_of(RELEASES[release], self.nodes[0])
         self.restarts = 0
         self.comparisons = 0
         self.began = time.monotonic()
@@ -88,6 +110,9 @@ class Upgrade:
         self.deploy("echo", SPEC)
         if self.app:
             self.app.create(self.old)
+        for content in self.contents:
+            content.create()
+        self.verify_contents()
         with self.load:
             self.say("upgrade with raft.hold_version")
             self.roll(self.new, HOLD)
@@ -120,6 +145,7 @@ class Upgrade:
                 self.app.run_jobs()
                 self.app.deploy(self.new)
         self.load.verify(first)
+        self.verify_contents()
         self.compare_digests()
 
         self.say("lose the quorum")
@@ -165,7 +191,12 @@ class Upgrade:
             self.make_leader(node)
             if self.app:
                 self.app.verify()
+            self.verify_contents()
             self.compare_digests()
+
+    def verify_contents(self) -> None:
+        for content in self.contents:
+            content.verify()
 
     def make_leader(self, node: Node) -> None:
         def leads() -> object:
