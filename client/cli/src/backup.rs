@@ -39,7 +39,7 @@ pub(super) struct Arguments {
     /// Verify this file or S3 object, or the newest in a directory or prefix, instead of writing a backup; needs no cluster
     #[arg(long, value_name = "FILE", conflicts_with = "file")]
     pub(super) verify: Option<PathBuf>,
-    /// Leave out the files of packages, from which functions run. They must be uploaded again after a restore
+    /// Leave out the files of packages and volumes. After a restore, functions must be uploaded again
     #[arg(long)]
     no_packages: bool,
     /// Afterwards, delete all but the newest N backups of this cluster in the directory or prefix FILE
