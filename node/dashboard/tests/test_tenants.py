@@ -51,8 +51,8 @@ def test_a_manager_finds_inspects_and_deletes_a_tenant(cluster: Cluster, page: P
 def test_a_viewer_sees_no_tenant_and_no_output(cluster: Cluster, stranger: Page) -> None:
     page = stranger
     team = cluster.account("clinic", "developer")["key"]
-    key = cluster.account("vic")["key"]
-    cluster.cli("members", "add", "clinic", "vic", "--role", "viewer")
+    key = cluster.account("nurse")["key"]
+    cluster.cli("members", "add", "clinic", "nurse", "--role", "viewer")
     cluster.deploy("charts", SCRIPT, key=team, volumes=DATA, tenants={"from": "account"})
     cluster.account("patient-zero")
     assert cluster.invoke("charts", headers={"Muster-Tenant": "patient-zero"}) == (200, "hello patient-zero\n")
