@@ -40,7 +40,9 @@ impl Wire<'_> {
             let fallback = function.fallback_version;
             let gave_up = |mut why: String| {
                 if let Some(version) = fallback {
-                    why = format!("{why}\n  invocations go to version {version}, which worked last");
+                    let what =
+                        if function.spec.is_worker() { "the worker stays at" } else { "invocations go to" };
+                    why = format!("{why}\n  {what} version {version}, which worked last");
                     if !function.spec.accessories.is_empty() {
                         why += "\n  its accessories keep any new settings until a rollback";
                     }

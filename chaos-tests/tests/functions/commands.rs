@@ -191,8 +191,12 @@ async fn a_worker_is_restarted_and_replaced_gracefully() {
     assert!(desk.shell("muster up a; touch end; ! muster invoke a").1.contains("takes no requests"));
     has_lived("SS").await;
     desk.shell("muster up a");
-    assert!(desk.shell("echo 'echo no broker' >a/work; ! muster up a").1.contains("no broker"));
-    has_lived("SS").await;
+    for broken in ["echo no broker", "sleep 6; echo no broker"] {
+        desk.write("a", &[("work", broken)]);
+        let said = desk.shell("! muster up a").1;
+        assert!(said.contains("no broker") && said.contains("the worker stays at version 1"), "{said}");
+        has_lived("SS").await;
+    }
     desk.write("a", &[("work", &script)]);
     desk.shell("muster up a");
     has_lived("SSST").await;

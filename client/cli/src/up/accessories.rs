@@ -54,7 +54,8 @@ pub(crate) async fn wait(
             last_failure.or(blocked).unwrap_or_else(|| format!("its accessory `{accessory}` is starting"));
         if health == "release_failed" || began.elapsed() >= within {
             let mut lines = vec![format!("version {version} of `{app}` has not started: {why}")];
-            lines.extend(fallback_version.map(|serving| format!("invocations go to version {serving}")));
+            let what = if spec.is_worker() { "the worker stays at" } else { "invocations go to" };
+            lines.extend(fallback_version.map(|serving| format!("{what} version {serving}")));
             // The failure is reported even if its log cannot be read.
             lines.extend(last_output(&context.client, &accessory).await.unwrap_or_default());
             lines.push(format!("`muster logs {accessory}` shows its output"));

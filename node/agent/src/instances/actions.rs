@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_core::authority::ConnectionToken;
-use muster_core::functions::{EngineKind, Protocol, Source, Spec};
+use muster_core::functions::{EngineKind, PROVEN_AFTER, Protocol, Source, Spec};
 use muster_core::ids::{FunctionName, Generation, InstanceId};
 use muster_core::instances::{self, Instance};
 use muster_core::load::SIGNALS_SINCE;
@@ -41,8 +41,8 @@ const RETRY: Retry = Retry::every(Duration::from_millis(500));
 /// and the function's back-off applies. Docker also reports permanent problems as internal errors, such as an image
 /// whose user does not exist, and each attempt delays the launches of other functions.
 const REFUSED_PAUSES: [Duration; 3] = [RETRY.pause(), Duration::from_secs(1), Duration::from_secs(2)];
-/// A worker has no port to probe, so it is ready once it has run for this long.
-const WORKER_READY_AFTER: Duration = Duration::from_secs(3);
+/// A worker has no port to probe, so it is ready once it has run for this long, if its version has worked before.
+const WORKER_READY_AFTER: Millis = Millis::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
@@ -194,8 +194,9 @@ async fn start(
             }
         };
         if is_worker {
+            let trial = context.consensus.with_state(|state| worker_trial(state, instance)).to_duration();
             // If the worker exits during this wait, the agent cancels the start.
-            startup.loading(sleep_until(startup.deadline().min(Instant::now() + WORKER_READY_AFTER))).await;
+            startup.loading(sleep_until(startup.deadline().min(Instant::now() + trial))).await;
             return Ok(addr);
         }
         startup.launched_at(addr);
@@ -254,6 +255,14 @@ async fn start(
         }
         Err(failure) => fail(context, id, instance.generation, instance.engine, failure).await,
     }
+}
+
+/// How long a worker must run to be ready. A new version then stops the old one, so it must outlast its imports and its first
+/// connections. Later instances wait less, so that a worker that exits after some jobs does not look like a crash loop.
+fn worker_trial(state: &ClusterState, instance: &Instance) -> Millis {
+    let function = state.functions.get(instance.function.as_str());
+    let version = function.and_then(|function| function.version(instance.version));
+    if version.is_some_and(|version| version.has_worked) { WORKER_READY_AFTER } else { PROVEN_AFTER }
 }
 
 /// Waits until this host has the package of an instance, however long it takes to fetch and unpack. Gives up if the attempts

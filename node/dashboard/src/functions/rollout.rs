@@ -29,7 +29,8 @@ pub(super) async fn section(visitor: &Visitor, function: &Function, versions: &[
     let path = path_of(&function.name);
     let version = function.version;
     let has_started = versions.iter().any(|known| known.version == version && known.worked);
-    let serving = function.fallback_version.map(|earlier| format!(" Version {earlier} serves the requests."));
+    let work = if function.spec.is_worker() { "runs instead" } else { "serves the requests" };
+    let serving = function.fallback_version.map(|earlier| format!(" Version {earlier} {work}."));
     let serving = serving.unwrap_or_default();
     let output = timeout(OUTPUT_WAIT_MAX, failed_output(visitor, function)).await.ok().flatten();
     let state = html! {

@@ -2,6 +2,7 @@
 
 use super::FunctionPlanner;
 use crate::autoscaler::{self, ScalingReason};
+use crate::functions::PROVEN_AFTER;
 use crate::ids::{InstanceId, NodeId};
 use crate::instances::{Command as C, DecidedAction, InstanceTotals, LaunchCause, Reason, Trigger};
 use crate::planner::function_memory::FunctionMemory;
@@ -107,7 +108,9 @@ impl FunctionPlanner<'_, '_> {
 
     /// Whether another version has to serve because the current one, which has never been ready, cannot start.
     pub(super) fn needs_fallback(&self) -> bool {
-        let is_slow = |m: &WantedInstance<'_>| self.context.now.since(m.instance.placed_at) >= SLOW_START;
+        // A new worker is not ready before it has run for a while, however fast it starts.
+        let limit = if self.called.version.spec.is_worker() { SLOW_START + PROVEN_AFTER } else { SLOW_START };
+        let is_slow = |m: &WantedInstance<'_>| self.context.now.since(m.instance.placed_at) >= limit;
         self.callee.version.is_none()
             && !self.called.is_tenant
             && self.called.function.current().release.has_passed()

@@ -168,6 +168,35 @@ fn a_worker_has_its_minimum_and_at_least_one_instance() {
 }
 
 #[test]
+fn a_new_worker_is_not_slow_while_it_proves_itself() {
+    for (protocol, starting_s, falls_back) in
+        [(Protocol::None, 15, false), (Protocol::None, 25, true), (Protocol::Http1, 15, true)]
+    {
+        let put = |world: &mut World, memory_mb: u32| {
+            world.put("f", |spec| {
+                spec.protocol = protocol;
+                spec.memory_mb = memory_mb;
+                spec.scaling.min = 1;
+                spec.startup_timeout = Millis::from_secs(60);
+            });
+        };
+        let mut world = upgraded(2);
+        put(&mut world, 100);
+        world.ticks(Millis::from_secs(5));
+        let (instance, old) = world.of("f", Phase::Ready)[0];
+        let generation = old.generation;
+        put(&mut world, 50);
+        world.tick();
+        world.frozen = true;
+        world.ticks(SECOND);
+        let failed = C::MarkFailed { instance, generation, reason: "killed".into(), observed: None };
+        world.apply(vec![Command::Instances(failed)]);
+        world.ticks(Millis::from_secs(starting_s));
+        assert_eq!(serving(&world).contains(&1), falls_back, "{protocol:?} after {starting_s} s");
+    }
+}
+
+#[test]
 fn a_paused_cluster_starts_no_worker_and_no_connector() {
     let mut world = upgraded(2);
     world.put("web", |spec| spec.scaling.min = 1);
