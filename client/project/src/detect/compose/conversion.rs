@@ -189,10 +189,7 @@ impl<'d> Converter<'_, 'd> {
                         "runs as `release`, without its image's ENTRYPOINT: if its command needs that, repeat it in the service's `entrypoint`",
                     );
                 }
-                let text = service.dockerfile_text();
-                let last_stage = text.rsplit("\nFROM ").next().unwrap_or_default();
-                let entrypoint = capture(r"^\s*ENTRYPOINT\s+(\[.*)", last_stage).unwrap_or_default();
-                words.extend(serde_json::from_str::<Vec<String>>(entrypoint).unwrap_or_default());
+                words.extend(service.built_entrypoint());
             }
             words.extend(service.line());
             self.usage.take(&service.keys["entrypoint"]);

@@ -9,6 +9,8 @@ use crate::detect::usage::{entries, items};
 
 /// The condition with which services wait for a one-off command.
 pub(super) const COMPLETED: &str = "service_completed_successfully";
+/// The base image of a Dockerfile's stage, and its name.
+const STAGE: &str = r"(?i)\A\s*FROM\s+(?:--\S+\s+)*(\S+)(?:\s+AS\s+(\S+))?\s*\z";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
@@ -28,6 +30,13 @@ pub(super) struct Service<'d> {
     pub(super) role: Role,
     /// The text of the configuration files that it mounts.
     pub(super) mounted: String,
+}
+
+/// One stage of a Dockerfile.
+struct Stage<'t> {
+    /// Empty if it has none.
+    name: &'t str,
+    entrypoint: Option<Vec<String>>,
 }
 
 impl<'d> Service<'d> {
@@ -91,6 +100,14 @@ impl<'d> Service<'d> {
     /// `command` or `entrypoint`, if it is set.
     pub(super) fn words(&self, key: &str) -> Option<Vec<String>> {
         Some(self.keys[key].as_array()?.iter().filter_map(Value::as_str).map(str::to_owned).collect())
+    }
+
+    /// The entrypoint that its Dockerfile names as a list.
+    pub(super) fn built_entrypoint(&self) -> Vec<String> {
+        let target = self.build["target"].as_str().filter(|target| !target.is_empty());
+        let words = stage_entrypoint(&self.dockerfile_text(), target).unwrap_or_default();
+        // `[""]` resets the entrypoint of a base image.
+        if words == [""] { Vec::new() } else { words }
     }
 
     /// `entrypoint` and `command` together.
@@ -185,6 +202,27 @@ impl<'d> Service<'d> {
         lines.extend(self.variables().into_iter().map(|(_, value)| value.to_owned()));
         lines.join("\n") + "\n" + &self.mounted
     }
+}
+
+/// The entrypoint of the stage `target`, or of the last one. A stage inherits that of its base.
+fn stage_entrypoint(dockerfile: &str, target: Option<&str>) -> Option<Vec<String>> {
+    let without_comments = tree::regex(r"^[ \t]*#.*\n").replace_all(dockerfile, "");
+    let text = tree::regex(r"\\[ \t\r]*\n").replace_all(&without_comments, "");
+    let from = tree::regex(STAGE);
+    let instruction = tree::regex(r"(?i)\A\s*ENTRYPOINT\s+(.*)");
+    let mut stages: Vec<Stage<'_>> = Vec::new();
+    for line in text.lines() {
+        if let Some(found) = from.captures(line) {
+            let base = &found[1];
+            let earlier = stages.iter().find(|stage| stage.name.eq_ignore_ascii_case(base));
+            let entrypoint = earlier.and_then(|stage| stage.entrypoint.clone());
+            stages.push(Stage { name: found.get(2).map_or("", |name| name.as_str()), entrypoint });
+        } else if let Some(found) = instruction.captures(line) {
+            stages.last_mut()?.entrypoint = serde_json::from_str(&found[1]).ok();
+        }
+    }
+    let is_target = |stage: &Stage<'_>| target.is_none_or(|name| stage.name.eq_ignore_ascii_case(name));
+    stages.into_iter().rfind(is_target)?.entrypoint
 }
 
 fn alternatives(hosts: &[String]) -> String {

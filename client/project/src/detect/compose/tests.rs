@@ -346,6 +346,27 @@ fn a_condition_is_met_or_named() {
 }
 
 #[test]
+fn a_release_has_the_entrypoint_of_its_stage() {
+    let stages = "FROM a AS base\nENTRYPOINT [\"shop\"]\nfrom base as app\nFROM a\nENTRYPOINT [\"other\"]";
+    let continued = "FROM a\r\nENTRYPOINT [\"old\"]\r\nentrypoint [\"tini\", \\\r\n# why\r\n \"shop\"]\r\n";
+    for (build, dockerfile, release) in [
+        (".", "FROM a", "sync"),
+        (".", "FROM a\nENTRYPOINT [\"\"]", "sync"),
+        (".", "FROM a\nENTRYPOINT [\"shop\"]\nFROM --platform=linux/amd64 node:22", "sync"),
+        (".", continued, "tini shop sync"),
+        (".", stages, "other sync"),
+        ("{target: app}", stages, "shop sync"),
+    ] {
+        let text = format!(
+            "services:\n  web: {{build: {build}, ports: [80], depends_on: {{schema: {{condition: service_completed_successfully}}}}}}\n  \
+             schema: {{build: {build}, command: sync}}"
+        );
+        let files = [("compose.yaml", text.as_str()), ("Dockerfile", dockerfile)];
+        assert_eq!(Written::new(&files).spec.release.as_deref(), Some(release), "{dockerfile}");
+    }
+}
+
+#[test]
 fn a_release_has_its_entrypoint_or_a_warning() {
     for (image, entrypoint, release, is_warned) in [
         ("image: a", "", "sync", true),
