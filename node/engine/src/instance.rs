@@ -68,7 +68,10 @@ pub struct Progress {
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const MB: u64 = 1_000_000;
-        write!(f, "{} of {} MB", self.done / MB, self.all.div_ceil(MB))
+        match self.all {
+            0 => write!(f, "{} MB", self.done / MB),
+            all => write!(f, "{} of {} MB", self.done / MB, all.div_ceil(MB)),
+        }
     }
 }
 
@@ -180,6 +183,13 @@ impl Launch {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn progress_names_only_a_known_size() {
+        for (done, all, text) in [(0, 0, "0 MB"), (0, 1, "0 of 1 MB"), (2_500_000, 7_000_000, "2 of 7 MB")] {
+            assert_eq!(Progress { done, all }.to_string(), text);
+        }
+    }
 
     #[test]
     fn an_exit_reads_as_a_sentence() {
