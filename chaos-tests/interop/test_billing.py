@@ -72,11 +72,12 @@ def test_openmeter_accepts_usage_with_a_token_from_a_secret(node):
 @pytest.fixture(scope="module")
 def accounts(node):
     """Statements without lines, with whole numbers only, with a credit only, and with names that look like other types."""
-    node.api("PUT", "/v1/plans/yen", {"model": "instance_time", "currency": "JPY", "minimum": "500"})
+    node.api("PUT", "/v1/plans/yen", {"model": "instance_time", "currency": "JPY"})
     node.api("PUT", "/v1/plans/dinar", {"model": "per_invocation", "currency": "KWD", "prices": {"million_invocations": "1000000"}})
     keys = {name: node.account(name)["key"] for name in ("empty", "whole", "credit", "1234", "null")}
     for name, plan in [("whole", "yen"), ("1234", "dinar"), ("null", "dinar")]:
         node.api("PUT", f"/v1/accounts/{name}/plan", {"plan": plan})
+    node.api("POST", "/v1/statements/whole/corrections", {"amount": "500", "reason": "setup"})
     node.api("POST", "/v1/statements/credit/corrections", {"amount": "-12", "reason": 'an outage, "sorry"'})
     node.script("42", "echo")
     node.api("PUT", "/v1/accounts/1234/grants/42", {"actions": ["invoke"]})

@@ -94,7 +94,7 @@ use crate::members::Members;
 use crate::mutant;
 use crate::nodes::Nodes;
 use crate::packages::Packages;
-use crate::plans::Plans;
+use crate::plans::{MINIMUM_FROM_CREATION_SINCE, Plans};
 use crate::references::{REFERENCES_SINCE, References};
 use crate::rejection::Rejection;
 use crate::rotation::Rotation;
@@ -382,6 +382,9 @@ impl ClusterState {
                 if before < Version::THIRD && self.version >= Version::THIRD {
                     self.calls.pool_ended();
                     self.plans.prorate_from(self.clock.month());
+                }
+                if before < *to && *to == MINIMUM_FROM_CREATION_SINCE {
+                    self.plans.prorate_creation_from(self.clock.month());
                 }
                 Ok(Reply::Done)
             }

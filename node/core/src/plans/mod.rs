@@ -26,7 +26,7 @@ pub use function_prices::{FunctionPrices, PRICED_FUNCTIONS_MAX};
 pub use prices::{MemorySize, Model, Prices, STEPS_MAX, Tier, TieredPrice};
 pub(crate) use schedule::Edit;
 pub use schedule::{RESCHEDULING_SINCE, Schedule};
-pub(crate) use tenures::Tenure;
+pub(crate) use tenures::{MINIMUM_FROM_CREATION_SINCE, Tenure};
 pub use timeline::Timeline;
 
 use tenures::Proration;

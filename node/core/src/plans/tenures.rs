@@ -11,7 +11,10 @@ use crate::layout::Since;
 use crate::mutant;
 use crate::statement::Minimum;
 use crate::units::{Month, Timestamp};
+use crate::version::Version;
 
+/// From the month in which this cluster version begins, no minimum is due for the time before an account was created.
+pub(crate) const MINIMUM_FROM_CREATION_SINCE: Version = Version(19);
 const NEVER: Timestamp = Timestamp(u64::MAX);
 
 /// The time in which one account had a name.
@@ -46,6 +49,9 @@ pub(super) struct Proration {
     deleted: OrdMap<AccountName, Vec<(Timestamp, Timestamp)>>,
     #[serde(with = "Since::<9>")]
     first_created: FirstCreated,
+    /// The first month in which the minimum of a name's first account begins with its creation. Earlier ones stay as issued.
+    #[serde(with = "Since::<19>")]
+    from_creation: Option<Month>,
 }
 
 /// When the first account with each name was created, if it is deleted.
@@ -67,6 +73,14 @@ impl Plans {
 
     pub(crate) fn is_prorated(&self, month: Month) -> bool {
         self.proration.from.is_some_and(|from| from <= month) && !mutant!("last-minimum-counts")
+    }
+
+    pub(crate) fn prorate_creation_from(&mut self, month: Month) {
+        self.proration.from_creation = Some(month);
+    }
+
+    pub(crate) fn is_creation_prorated(&self, month: Month) -> bool {
+        self.proration.from_creation.is_some_and(|from| from <= month)
     }
 
     pub(crate) fn end_tenure(&mut self, account: &AccountName, from: Timestamp, now: Timestamp) {

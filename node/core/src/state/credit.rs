@@ -120,7 +120,7 @@ impl ClusterState {
         };
         let charge_before = |end| Amount::from(terms.charge(&rows_before(end)).1);
         let end = month.next().start();
-        let minimums = self.plans.minimums(account, tenure.from.max(month.start())..tenure.until.min(end));
+        let minimums = self.prorated_minimums(account, tenure, month);
         let lines = terms.charge_at_least(&rows_before(end), &TenantRows::new(), month, &minimums);
         let mut parts = Vec::new();
         for span in credit.spans.iter().filter(|span| span.time.start <= end) {

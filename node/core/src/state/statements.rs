@@ -98,7 +98,7 @@ impl ClusterState {
                 _ if plan.is_none() && self.version >= TEAMS_SINCE && self.began_after(account, month) => {
                     Vec::new()
                 }
-                true => self.plans.minimums(account, span.clone()),
+                true => self.prorated_minimums(account, tenure, month),
                 false => vec![Minimum {
                     span: span.clone(),
                     monthly: prices(last).1.minimum,
@@ -126,6 +126,23 @@ impl ClusterState {
             covered,
             closed: month < self.ledger.billable.open(),
         })
+    }
+
+    /// The minimums that one of the accounts with a name owes for a month.
+    pub(super) fn prorated_minimums(
+        &self,
+        account: &AccountName,
+        tenure: Tenure,
+        month: Month,
+    ) -> Vec<Minimum> {
+        let mut from = tenure.from.max(month.start());
+        // The first tenure has no start, and its plan may be backdated.
+        if self.plans.is_creation_prorated(month)
+            && let Some(created_at) = self.first_created(account)
+        {
+            from = from.max(created_at);
+        }
+        self.plans.minimums(account, from..tenure.until.min(month.next().start()))
     }
 
     /// The times of the accounts with a name that are in the scope, the oldest first.

@@ -228,6 +228,23 @@ fn a_minimum_is_taken_when_its_month_ends() {
 }
 
 #[test]
+fn credit_covers_a_minimum_only_from_the_creation_of_its_account() {
+    let mut shop = Shop::new();
+    let december = NOVEMBER.next();
+    let carol = account("carol");
+    let create = accounts::Command::Create { name: carol.clone(), role: Role::User };
+    let plan = PlanName::new("least").unwrap();
+    let assign = plans::Command::Assign { account: carol.clone(), plan, from: Some(december.start()) };
+    let amount = "100".parse().unwrap();
+    let top_up = ledger::Command::TopUp { account: carol.clone(), reference: "a".to_owned(), amount };
+    for command in [Command::Accounts(create), Command::Plans(assign), Command::Ledger(top_up)] {
+        shop.world.apply(december.start().0 + 21 * DAY, command);
+    }
+    let left = shop.world.state.credit_left(&carol, december.next().start());
+    assert_eq!(left.unwrap().to_string(), "90");
+}
+
+#[test]
 fn a_deleted_account_owes_its_overdraft_and_passes_nothing_on() {
     for (used, covered) in [(4, "4 of 4"), (12, "10 of 12")] {
         let mut shop = Shop::new();

@@ -134,5 +134,5 @@ fn the_default_plan_has_no_minimum_before_an_account_existed() {
         let scope = muster_core::state::AccountScope::Present;
         world.state.statement(&account(name), month, None, scope, Timestamp(0)).unwrap().total.to_string()
     };
-    assert_eq!([total("late", 1), total("late", 40), total("bob", 1)], ["0", "620", "620"]);
+    assert_eq!([total("late", 1), total("late", 40), total("bob", 1)], ["0", "460", "620"]);
 }

@@ -8,6 +8,7 @@ use muster_core::plans::{self, Currency, Prices};
 use muster_core::state::AccountScope;
 use muster_core::statement::Statement;
 use muster_core::units::Timestamp;
+use muster_core::version::{self, Version};
 use muster_core::{ClusterState, Command, CommandResult};
 use proptest::prelude::*;
 
@@ -126,6 +127,42 @@ fn a_new_account_is_not_bound_to_the_currency_of_a_deleted_one() {
     assign(&mut world, december(22), "dollars", None).unwrap();
     let both = [AccountScope::Deleted, AccountScope::Present];
     assert_eq!(both.map(|scope| owed(&world, "alice", scope)), ["200", "11"]);
+}
+
+/// Creates Carol on 22 December. Her first plan has another currency, so it begins with the month.
+fn with_late_account(mut world: World) -> World {
+    put_plan(&mut world, december(2), "dollars", "USD", "31");
+    let create = accounts::Command::Create { name: account("carol"), role: Role::User };
+    world.apply(december(22), Command::Accounts(create));
+    for name in ["carol", "owner"] {
+        let plan = PlanName::new("dollars").unwrap();
+        let assign = plans::Command::Assign { account: account(name), plan, from: None };
+        world.apply(december(23), Command::Plans(assign));
+    }
+    world
+}
+
+#[test]
+fn no_minimum_is_due_for_the_days_before_an_account_was_created() {
+    let mut world = with_late_account(example().upgraded());
+    assert_eq!(owed(&world, "carol", AccountScope::Present), "10");
+    assert_eq!(owed(&world, "owner", AccountScope::Present), "31", "it has existed for the whole month");
+    world.apply(december(25), Command::Accounts(accounts::Command::Delete { name: account("carol") }));
+    assert_eq!(owed(&world, "carol", AccountScope::Deleted), "3");
+}
+
+#[test]
+fn a_new_account_keeps_its_whole_minimum_in_a_month_before_the_upgrade() {
+    for (upgrade_day, total) in [(31, "10"), (32, "31")] {
+        let mut world = example();
+        for to in 2..=18 {
+            world.apply(december(1), Command::Version(version::Command::Raise { to: Version(to) }));
+        }
+        let mut world = with_late_account(world);
+        put_plan(&mut world, december(upgrade_day), "other", "EUR", "0");
+        assert_eq!(owed(&world, "carol", AccountScope::Present), "31");
+        assert_eq!(owed(&world.upgraded(), "carol", AccountScope::Present), total);
+    }
 }
 
 #[test]
