@@ -1,6 +1,7 @@
 //! Records when this node was last alive. Instances that ended with it are not charged for the time until its restart,
 //! which may be days if the whole cluster was down. The cluster clock also measures downtime from then.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -9,6 +10,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use muster_consensus::{Consensus, Identity};
+use muster_core::ids::Generation;
 use muster_core::nodes::PreviousRun;
 use muster_core::units::Timestamp;
 use muster_engine::RunState;
@@ -29,14 +31,28 @@ pub fn previous_run(data_dir: &Path) -> Option<PreviousRun> {
     parse(&fs::read_to_string(data_dir.join(FILE)).ok()?, boot_id())
 }
 
+/// The generations of the instances that still run on this host. `None` if an engine does not list them.
+pub async fn survivors(engines: &Engines) -> Option<BTreeSet<Generation>> {
+    let mut survivors = BTreeSet::new();
+    for engine in engines.values() {
+        let listed = timeout(LIST_LIMIT, engine.list()).await.ok()?.ok()?;
+        for found in listed {
+            if matches!(found.state, RunState::Starting | RunState::Running { .. }) {
+                survivors.insert(found.generation);
+            }
+        }
+    }
+    Some(survivors)
+}
+
 /// Treats the host as restarted if no instance has survived, so that its instances are lost and their functions have not
 /// failed. The boot id misses a restart of the container that the node runs in, and a power cut may take the file.
-pub async fn with_survivors(recorded: Option<PreviousRun>, engines: &Engines) -> Option<PreviousRun> {
-    for engine in engines.values() {
-        let Ok(Ok(listed)) = timeout(LIST_LIMIT, engine.list()).await else { return recorded };
-        if listed.iter().any(|found| matches!(found.state, RunState::Starting | RunState::Running { .. })) {
-            return recorded;
-        }
+pub fn with_survivors(
+    recorded: Option<PreviousRun>,
+    survivors: Option<&BTreeSet<Generation>>,
+) -> Option<PreviousRun> {
+    if survivors.is_none_or(|survivors| !survivors.is_empty()) {
+        return recorded;
     }
     // Instances are never charged beyond the time of the command.
     let last_alive = recorded.map_or(Timestamp(u64::MAX), |run| run.last_alive);

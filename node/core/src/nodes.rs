@@ -9,7 +9,7 @@ pub use crate::resources::Resources;
 
 use crate::functions::{EngineKind, Source, Spec};
 use crate::health::Impairment;
-use crate::ids::{Incarnation, NodeId, StoreId};
+use crate::ids::{Generation, Incarnation, NodeId, StoreId};
 use crate::interpreters::{HostInterpreters, Installed, Need};
 use crate::layout::Since;
 use crate::rejection::{Rejection, ResourceKind};
@@ -18,6 +18,8 @@ use crate::version::Version;
 
 /// From this cluster version on, a node that is away keeps its instances and its orders, and a drain costs no request.
 pub const RETURNS_SINCE: Version = Version(13);
+/// From this cluster version on, a restarted node says which of its instances still run.
+pub const SURVIVORS_SINCE: Version = Version(19);
 /// Labels per node. Every snapshot contains them.
 pub const LABELS_MAX: usize = 64;
 /// The [`Node::reason`] from the start of a node until its condition changes. It is stored, so it must stay as it is.
@@ -33,7 +35,14 @@ pub enum Command {
     /// id and other data is refused.
     Claim { node: NodeId, store: StoreId },
     /// Sent by a node that has started again, before it registers.
-    EndPreviousRun { node: NodeId, incarnation: Incarnation, run: PreviousRun },
+    EndPreviousRun {
+        node: NodeId,
+        incarnation: Incarnation,
+        run: PreviousRun,
+        /// The generations of the instances that still run. The others end with the previous run. `None` if that is unknown.
+        #[serde(with = "Since::<19>")]
+        survivors: Option<BTreeSet<Generation>>,
+    },
     /// Sent by a node that begins to stop. It drains, but only until it registers again.
     Stop { node: NodeId, incarnation: Incarnation },
     /// Proposed by the leader. Refused if the node has restarted since.

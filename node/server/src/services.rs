@@ -542,13 +542,27 @@ async fn register_host(
         stopping: services.stopping.clone(),
     };
     services.proof.spawn(proven, &services.tasks);
-    if let Some(run) = last_alive::with_survivors(startup.previous_run, &engines).await {
-        let Identity { node, incarnation, .. } = identity;
-        let ended = nodes::Command::EndPreviousRun { node, incarnation, run };
-        propose_until_committed(consensus, Command::Nodes(ended)).await?;
-    }
+    end_previous_run(startup.previous_run, identity, consensus, &engines).await?;
     register(config, identity, consensus, &engines).await?;
     Ok((cluster, engines))
+}
+
+/// Ends the instances that have not survived, at the time when this node was last alive.
+async fn end_previous_run(
+    recorded: Option<PreviousRun>,
+    identity: Identity,
+    consensus: &Consensus,
+    engines: &BTreeMap<EngineKind, Arc<dyn Engine>>,
+) -> anyhow::Result<()> {
+    // Instances may exit while this node waits for a quorum, and its cluster version may be stale until then.
+    consensus.catch_up(RETRY).await;
+    let survivors = last_alive::survivors(engines).await;
+    let Some(run) = last_alive::with_survivors(recorded, survivors.as_ref()) else { return Ok(()) };
+    let is_allowed = consensus.with_state(|state| state.version >= nodes::SURVIVORS_SINCE);
+    let survivors = if is_allowed { survivors } else { None };
+    let Identity { node, incarnation, .. } = identity;
+    let ended = nodes::Command::EndPreviousRun { node, incarnation, run, survivors };
+    propose_until_committed(consensus, Command::Nodes(ended)).await
 }
 
 /// The cluster's id, once this node has read it from its log. A node that remembers its cluster waits for that id: at

@@ -29,10 +29,14 @@ impl ClusterState {
                     self.nodes.set_condition(*node, *incarnation, Condition::Draining, reason, self.clock)?;
                 }
             }
-            Command::EndPreviousRun { node, incarnation, run } => {
+            Command::EndPreviousRun { node, incarnation, run, survivors } => {
                 // A repeated command must not end the instances of the new run.
                 if self.nodes.get(*node).is_some_and(|known| known.incarnation < *incarnation) {
-                    let ended = |i: &Instance| run.host_restarted || !i.engine.survives_node();
+                    let has_exited = |i: &Instance| {
+                        survivors.as_ref().is_some_and(|running| !running.contains(&i.generation))
+                    };
+                    let ended =
+                        |i: &Instance| run.host_restarted || !i.engine.survives_node() || has_exited(i);
                     self.lose(*node, "its node restarted", run.last_alive, ended);
                 }
             }

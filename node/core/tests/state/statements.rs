@@ -5,7 +5,7 @@ mod tenants;
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_core::accounts::{self, Role};
-use muster_core::functions::{self, Program, Spec};
+use muster_core::functions::{self, EngineKind, Program, Spec};
 use muster_core::ids::{AccountName, ChangeId, FunctionName, Incarnation, InstanceId, NodeId, PlanName};
 use muster_core::instances::{self, LaunchCause, Trigger};
 use muster_core::ledger::{self, Usage, UsageRow};
@@ -211,10 +211,65 @@ fn the_time_while_a_node_was_off_is_not_charged() {
     let back = LAUNCH + 3 * 24 * 3_600_000;
     for incarnation in [1, 2] {
         let incarnation = Incarnation(incarnation);
-        world.apply(back, Command::Nodes(nodes::Command::EndPreviousRun { node, incarnation, run }));
+        world.apply(
+            back,
+            Command::Nodes(nodes::Command::EndPreviousRun { node, incarnation, run, survivors: None }),
+        );
         let ended_at = world.state.instances.get(instance).unwrap().ended_at;
         let is_new = incarnation == Incarnation(2);
         assert_eq!(ended_at, is_new.then_some(run.last_alive), "only a new run ends the previous one");
+    }
+}
+
+#[test]
+fn a_container_that_exits_while_its_node_is_off_ends_when_that_was_last_alive() {
+    let node = NodeId(1);
+    let last_alive = Timestamp(LAUNCH + 12_000);
+    let containers = [InstanceId(2), InstanceId(3)];
+    for (running, version, ended_at) in [
+        (Some(&containers[..1]), 19, [None, Some(last_alive)]),
+        (Some(&containers[..]), 19, [None, None]),
+        (None, 1, [None, None]),
+    ] {
+        let mut world = example().upgraded();
+        let at = LAUNCH + 10_000;
+        let mut profile = world.state.nodes.get(node).unwrap().profile.clone();
+        profile.engines.insert(EngineKind::Docker);
+        world.apply(
+            at,
+            Command::Nodes(nodes::Command::Register { node, incarnation: Incarnation(1), profile }),
+        );
+        let function = FunctionName::new("boxed").unwrap();
+        let put = functions::Command::Put {
+            name: function.clone(),
+            spec: Spec::new(Program::Image("alpine".into()).into()),
+            owner: account("owner"),
+            change: ChangeId(2),
+            image: None,
+            restart: false,
+            if_version: None,
+        };
+        world.apply(at, Command::Functions(put));
+        for instance in containers {
+            let place = instances::Command::Place {
+                instance,
+                function: function.clone(),
+                version: 1,
+                by_version: false,
+                node,
+                cause: LaunchCause { trigger: Trigger::Minimum, accounts: Vec::new() },
+                tenant: None,
+            };
+            world.apply(at, Command::Instances(place));
+        }
+        let generation = |id: &InstanceId| world.state.instances.get(*id).unwrap().generation;
+        let survivors = running.map(|running| running.iter().map(generation).collect());
+        let run = nodes::PreviousRun { last_alive, host_restarted: false };
+        let incarnation = Incarnation(2);
+        let end = Command::Nodes(nodes::Command::EndPreviousRun { node, incarnation, run, survivors });
+        assert_eq!(end.required_version().0, version);
+        world.apply(LAUNCH + 3 * 24 * 3_600_000, end);
+        assert_eq!(containers.map(|id| world.state.instances.get(id).unwrap().ended_at), ended_at);
     }
 }
 

@@ -99,7 +99,7 @@ fn a_lost_instance_is_charged_for_exactly_its_life() {
     let node = NodeId(1);
     let incarnation = Incarnation(2);
     let run = nodes::PreviousRun { last_alive, host_restarted: true };
-    cluster.apply(Command::Nodes(nodes::Command::EndPreviousRun { node, incarnation, run }));
+    cluster.apply(Command::Nodes(nodes::Command::EndPreviousRun { node, incarnation, run, survivors: None }));
     assert_eq!(paid(&cluster, |time| time.millis), [3000, 0, 0]);
     let lost = cluster.world.state.instances.get(InstanceId(1)).unwrap();
     assert_eq!(lost.ended_at.unwrap().since(lost.placed_at).0, 3000);
