@@ -28,6 +28,8 @@ pub(crate) enum Route {
     TextCompletions,
     /// The other routes of llama.cpp that generate text.
     LlamaCpp,
+    /// The reranker of llama.cpp, which has no report in the format of Text Embeddings Inference.
+    Rerank,
 }
 
 /// A server that can report tokens during a stream. Others may refuse the options that ask for it.
@@ -46,6 +48,8 @@ pub(crate) enum Uncountable {
         "this server counts only the first of several prompts: send one in each request, or set `stream`"
     )]
     SeveralPrompts,
+    #[error("this server counts no tokens for `texts`: send them as `documents`")]
+    Texts,
 }
 
 /// What was learned from a request, and what was changed in it.
@@ -71,6 +75,7 @@ impl Units {
             _ if path.ends_with("/v1/completions") => Some(Route::TextCompletions),
             "completions" => Some(Route::Completions),
             "completion" | "infill" => Some(Route::LlamaCpp),
+            "rerank" | "reranking" if self.is_llama_cpp.load(Relaxed) => Some(Route::Rerank),
             _ => None,
         }
     }
@@ -80,19 +85,26 @@ impl Units {
     ///
     /// # Errors
     /// If the body for a model server is no JSON object. A more lenient server might still generate text for it. Also
-    /// if the server would report only a part of its work.
+    /// if the server would not report all of its work.
     pub(crate) fn ask_for_usage(
         &self,
         route: Route,
         body: &[u8],
         may_be_cancelled: bool,
     ) -> Result<Asked, Uncountable> {
-        let is_completion = route != Route::LlamaCpp;
+        let is_completion = matches!(route, Route::Completions | Route::TextCompletions);
         let is_llama_cpp = self.is_llama_cpp.load(Relaxed);
         let mut request: Object = match serde_json::from_slice(body) {
             Err(error) if !body.is_empty() && (is_completion || is_llama_cpp) => return Err(error.into()),
             parsed => parsed.unwrap_or_default(),
         };
+        if route == Route::Rerank {
+            return if request.contains_key("texts") {
+                Err(Uncountable::Texts)
+            } else {
+                Ok(Asked::default())
+            };
+        }
         let model: String = field(&request, "model");
         let choices_key = if request.contains_key("n_cmpl") { "n_cmpl" } else { "n" };
         let choices_per_prompt = requested_count(&field(&request, choices_key)).unwrap_or_default();
@@ -240,6 +252,22 @@ mod tests {
             [r#"{"prompt": ["a", "b"], "stream": true}"#, r#"{"prompt": [1, "a"]}"#, r#"{"prompt": ["a"]}"#]
         {
             assert!(!is_refused("/v1/completions", counted), "{counted}");
+        }
+    }
+
+    #[test]
+    fn texts_that_llama_cpp_would_not_count_are_refused() {
+        let units = super::super::for_test(&["prompt_tokens"]).0;
+        assert_eq!(units.route(&Method::POST, "/rerank"), None, "other servers may accept only `texts`");
+        units.is_llama_cpp.store(true, Relaxed);
+        for path in ["/rerank", "/reranking", "/v1/rerank", "/v1/reranking"] {
+            let route = units.route(&Method::POST, path).unwrap();
+            let ask = |body: &str| units.ask_for_usage(route, body.as_bytes(), false);
+            for refused in [r#"{"texts": ["a"]}"#, r#"{"documents": ["a"], "texts": null}"#] {
+                assert!(matches!(ask(refused), Err(Uncountable::Texts)), "{path} {refused}");
+            }
+            assert!(ask("\u{feff}{\"texts\": [\"a\"]}").is_err(), "{path}");
+            assert_eq!(ask(r#"{"query": "texts", "documents": ["a"]}"#).unwrap().body, None, "{path}");
         }
     }
 
