@@ -71,8 +71,9 @@ pub fn now() -> Duration {
     clock_gettime(ClockId::Boottime).try_into().expect("the time since the boot is not negative")
 }
 
-/// Becomes a guard and never returns, if this process was started as one. Call it early in `main`.
+/// Becomes a guard or a firewall's keeper and never returns, if this process was started as one. Call it early in `main`.
 pub fn run_if_asked() {
+    muster_hostnet::firewall::keeper::run_if_asked();
     let mut arguments = std::env::args_os().skip(1);
     if arguments.next().is_none_or(|first| first != ARGUMENT) {
         PROGRAM.get_or_init(|| std::env::current_exe().unwrap_or_default());

@@ -117,6 +117,7 @@ fn host_address(range: Ipv4Net) -> Ipv4Addr {
 
 /// Removes the device and the firewall of the engine with this folder.
 pub async fn remove(folder: &Path) {
+    firewall::keeper::dismiss(folder).await;
     let device = device(folder);
     if devices::remove(&device).is_ok() {
         // The kernel would remove the links of sandboxes only a moment after their end.

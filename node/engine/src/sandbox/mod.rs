@@ -41,6 +41,7 @@ use muster_core::ids::{FunctionName, InstanceId, PackageDigest};
 use muster_core::load::cpu::CpuTimes;
 use muster_core::units::{Millis, Timestamp};
 use muster_hostnet::Reach;
+use muster_hostnet::firewall::keeper::Keeper;
 use muster_hostnet::names::Resolver;
 use muster_hostnet::network;
 use muster_sandbox::Request;
@@ -87,6 +88,7 @@ pub struct SandboxEngine {
 struct Inner {
     host: Arc<SandboxHost>,
     guard: Guard,
+    keeper: Keeper,
     planner: Planner,
     store: Arc<ImageStore>,
     rules: ImageRules,
@@ -113,6 +115,7 @@ impl SandboxEngine {
         let inner = Arc::new(Inner {
             host: Arc::new(host),
             guard: Guard::new(settings.program.clone(), settings.folder.clone()),
+            keeper: Keeper::new(settings.program.clone(), settings.folder.clone()),
             planner: Planner::new(&settings),
             store: Arc::new(store),
             rules: settings.images,
@@ -515,6 +518,8 @@ impl Engine for SandboxEngine {
     async fn close_ports(&self, names: BTreeSet<String>) {
         if let Some(network) = &self.inner.host.network {
             network.firewall.close(muster_hostnet::firewall::resolve(names).await).await;
+            // Until now, only the keeper of the last run knew the ports of the nodes.
+            self.inner.keeper.keep(&network.firewall).await;
         }
     }
 
@@ -537,6 +542,7 @@ impl Engine for SandboxEngine {
     async fn open_port(&self, port: SocketAddr) {
         if let Some(network) = &self.inner.host.network {
             network.firewall.open(port).await;
+            self.inner.keeper.update(&network.firewall).await;
         }
     }
 

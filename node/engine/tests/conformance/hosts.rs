@@ -194,6 +194,52 @@ fn sandboxes_work_beside_iptables_chains_that_refuse_everything() {
 
 #[test(needs(SANDBOX, NFT))]
 #[ignore = "left to .ci/full: waits for the firewall's periodic check"]
+fn lost_rules_are_restored_while_the_node_is_stopped() {
+    for tools in ["", WITHOUT_IPTABLES] {
+        on_own_host(tools, async || {
+            let remote = StandIn::remote();
+            let node = StandIn::remote();
+            let before = settings();
+            let mut bench = Bench::sandbox().await;
+            let (_, own) = bench.serving("serve").await;
+            let (_, other) = bench.serving("serve").await;
+            let listeners = [(); 2].map(|()| TcpListener::bind("0.0.0.0:0").unwrap());
+            let host = bench.engine.host_address().await.unwrap();
+            let [calls, private] =
+                listeners.each_ref().map(|it| SocketAddr::new(host, it.local_addr().unwrap().port()));
+            bench.engine.close_ports([node.address.to_string()].into()).await;
+            bench.engine.open_port(calls).await;
+            let reached = async || {
+                let mut reached = Vec::new();
+                for to in [remote.address, calls, private, other, node.address] {
+                    reached.push(connects(own, to).await);
+                }
+                reached
+            };
+            let expected = [true, true, false, false, false];
+
+            // The node stops. The engine in its place sets no rules once it is cleared.
+            bench.engine = sandbox_engine(&bench.folder().join("other"), |_| ()).await;
+            bench.engine.clear().await.unwrap();
+            assert_eq!(reached().await, expected, "{tools}");
+            shell("nft flush ruleset");
+            until("the rules are back", async || (reached().await == expected).then_some(())).await;
+
+            // The node returns, and has not closed any port yet.
+            bench.engine = sandbox_engine(&bench.folder().join("own"), |_| ()).await;
+            assert_eq!(reached().await, expected, "{tools}");
+
+            let lock = std::fs::File::open(bench.folder().join("own/firewall.lock")).unwrap();
+            assert!(lock.try_lock().is_err(), "the keeper still works");
+            drop(bench);
+            assert!(lock.try_lock().is_ok(), "the keeper has exited");
+            assert_eq!(settings(), before);
+        });
+    }
+}
+
+#[test(needs(SANDBOX, NFT))]
+#[ignore = "left to .ci/full: waits for the firewall's periodic check"]
 fn a_host_that_did_not_forward_becomes_no_router() {
     for tools in ["", WITHOUT_IPTABLES] {
         on_own_host(&format!("{tools}echo 0 >/proc/sys/net/ipv4/conf/all/accept_redirects"), async || {

@@ -10,6 +10,7 @@
 //!
 //! The rules are set with `iptables` where that works, and otherwise with `nftables`. They name the engine's devices, so
 //! they affect nothing else. They are checked every few seconds, because they are lost when a firewall is reloaded.
+//! While the node is stopped, a [`keeper`] checks those of sandboxes.
 //!
 //! A packet must pass every table of the host, so the instances are also admitted to `other_tables`. For sandboxes, the node
 //! does what Docker does for its containers: it blocks connections from elsewhere, turns on `forwarding`, and gives their
@@ -21,6 +22,7 @@
 mod copy;
 mod forwarding;
 mod iptables;
+pub mod keeper;
 mod nftables;
 mod other_tables;
 mod rules;
