@@ -31,6 +31,8 @@ const SOCKET: &str = "guard.sock";
 /// How often the guard checks the leases, and how long it waits for a request that has begun.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+/// How often a request is sent again before the guard counts as failing.
+const REPEATS_MAX: usize = 3;
 const START_LIMIT: Duration = Duration::from_secs(5);
 const START_POLL: Duration = Duration::from_millis(5);
 /// The pause after a guard has failed to start.
@@ -167,7 +169,20 @@ fn is_absent(answer: &io::Result<Vec<InstanceId>>) -> bool {
         .is_err_and(|error| matches!(error.kind(), ConnectionRefused | NotFound | PermissionDenied))
 }
 
+/// The guard cannot wait long for a request, because a node that hangs must not delay a freeze. So a node that was only slow
+/// repeats a request that the guard has not read.
 async fn ask(directory: &Path, request: &Request) -> io::Result<Vec<InstanceId>> {
+    use ErrorKind::{BrokenPipe, ConnectionReset};
+    for _ in 0..REPEATS_MAX {
+        match ask_once(directory, request).await {
+            Err(error) if matches!(error.kind(), BrokenPipe | ConnectionReset) => {}
+            answer => return answer,
+        }
+    }
+    ask_once(directory, request).await
+}
+
+async fn ask_once(directory: &Path, request: &Request) -> io::Result<Vec<InstanceId>> {
     let request = serde_json::to_vec(request)?;
     // The path of a socket can have only 107 bytes.
     let directory = File::open(directory)?;

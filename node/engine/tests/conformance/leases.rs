@@ -11,8 +11,8 @@ use muster_engine::guard::{self, Guard};
 use muster_engine::{Mount, ProcessEngine};
 use muster_testing::wait::{DEADLINE, done};
 use tempfile::TempDir;
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpStream, UnixListener};
 use tokio::time::timeout;
 
 use crate::bench::{Bench, NO_GRACE, NODE, get, logs_in, try_get, until};
@@ -90,6 +90,27 @@ pub(crate) async fn a_paused_instance_that_gets_no_grace_never_runs_again(bench:
     waiting.write_all(b"GET /writedata/late HTTP/1.1\r\n\r\n").await.unwrap();
     done(bench.engine.stop(writer.id, NO_GRACE)).await.unwrap();
     assert!(!writer.volume.path().join("late").exists());
+}
+
+#[test]
+async fn a_request_that_the_guard_has_not_read_is_repeated() {
+    for (unread, is_renewed) in [(0, true), (3, true), (4, false)] {
+        let bench = Bench::process();
+        let directory = bench.folder().join("guard");
+        fs::create_dir_all(&directory).unwrap();
+        let listener = UnixListener::bind(directory.join("guard.sock")).unwrap();
+        let impatient = tokio::spawn(async move {
+            for _ in 0..unread {
+                drop(listener.accept().await.unwrap());
+            }
+            let (mut node, _) = listener.accept().await.unwrap();
+            node.read_to_end(&mut Vec::new()).await.unwrap();
+            node.write_all(b"[]").await.unwrap();
+        });
+        let renewed = guard::renew(bench.engine.as_ref(), Vec::new(), guard::now()).await;
+        impatient.abort();
+        assert_eq!(renewed.is_ok(), is_renewed, "{unread}: {renewed:?}");
+    }
 }
 
 #[test]
