@@ -325,11 +325,17 @@ async fn delete_function(
     if exists().is_err() {
         // It may have been created through another node a moment ago.
         app.consensus.linearize().await?;
-        exists()?;
     }
-    must_manage(&app, &caller, &name).await?;
-    let command = Command::Delete { name, force: params.force };
-    caller.change(&app, Any::Functions(command)).await?;
+    let command = Any::Functions(Command::Delete { name: name.clone(), force: params.force });
+    if let Err(missing) = exists() {
+        // A deployment may be about to create it. The command cancels that, and then returns the same error.
+        if app.consensus.with_state(|state| state.check_rights(&caller.actor(), &command)).is_err() {
+            return Err(missing);
+        }
+    } else {
+        must_manage(&app, &caller, &name).await?;
+    }
+    caller.change(&app, command).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

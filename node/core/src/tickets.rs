@@ -2,7 +2,7 @@
 //!
 //! A client takes a ticket before it builds, and sends it with each change. A change marks its function, plan or account with
 //! the ticket, and is refused if that has a later mark. A change without a ticket counts as later than all tickets so far. Marks
-//! outlive a deletion.
+//! outlive a deletion. Deleting a function that does not exist yet cancels the deployments that would create it.
 
 use std::fmt;
 
@@ -10,11 +10,15 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{AccountName, FunctionName, PlanName};
+use crate::layout::Since;
+use crate::maps::Map;
 use crate::rejection::Rejection;
 use crate::units::{Millis, Timestamp};
 use crate::version::Version;
 
 pub const TICKETS_SINCE: Version = Version(9);
+/// Before this cluster version, deleting a function that does not exist has no effect.
+pub(crate) const CANCELLATIONS_SINCE: Version = Version(19);
 /// Names in one [`Command::Claim`], which must fit into a log entry.
 pub const CLAIMED_MAX: usize = 400;
 /// Longer than CI systems let a job run.
@@ -64,6 +68,9 @@ pub struct Tickets {
     minute: u64,
     #[serde(deserialize_with = "crate::maps::map")]
     commands: OrdMap<AccountName, u64>,
+    /// Marks of free names. Each refuses only one account, so that a tenant cannot stop the deployments of another.
+    #[serde(with = "Since::<19>")]
+    cancellations: Map<(FunctionName, AccountName), TicketId>,
 }
 
 impl TicketId {
@@ -118,20 +125,60 @@ impl Tickets {
         later.map_or(Ok(()), |subject| Err(subject.overtaken()))
     }
 
+    /// Refuses a deployment that was [cancelled](Self::cancel).
+    pub(crate) fn check_not_cancelled(
+        &self,
+        id: TicketId,
+        subject: &Subject,
+        account: &AccountName,
+    ) -> Result<(), Rejection> {
+        let Subject::Function(name) = subject else { return Ok(()) };
+        match self.cancellations.get(&(name.clone(), account.clone())) {
+            Some(mark) if *mark > id => Err(Rejection::Stale(format!(
+                "this deployment was overtaken: {subject} was deleted after it began"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// `by`: `None` for a change without a ticket.
     pub(crate) fn mark(&mut self, subject: Subject, by: Option<TicketId>, now: Timestamp) {
-        // Without a valid ticket, nobody can be overtaken.
-        let Some(last) = self.last.filter(|last| !last.has_expired(now)) else { return };
-        let latest = TicketId(last.0.saturating_add(1));
+        let Some(latest) = self.latest_mark(now) else { return };
         let mark = self.marks.entry(subject).or_default();
         *mark = by.unwrap_or(latest).max(*mark);
-        if self.marks.len() > MARKS_MAX {
+        self.limit_marks(latest);
+    }
+
+    /// As [`mark`](Self::mark), but only for the deployments of one account.
+    pub(crate) fn cancel(
+        &mut self,
+        name: FunctionName,
+        account: AccountName,
+        by: Option<TicketId>,
+        now: Timestamp,
+    ) {
+        let Some(latest) = self.latest_mark(now) else { return };
+        let mark = self.cancellations.entry((name, account)).or_default();
+        *mark = by.unwrap_or(latest).max(*mark);
+        self.limit_marks(latest);
+    }
+
+    /// The mark of a change without a ticket. `None` if no ticket is valid, so that nobody can be overtaken.
+    fn latest_mark(&self, now: Timestamp) -> Option<TicketId> {
+        let last = self.last.filter(|last| !last.has_expired(now))?;
+        Some(TicketId(last.0.saturating_add(1)))
+    }
+
+    fn limit_marks(&mut self, latest: TicketId) {
+        if self.marks.len() + self.cancellations.len() > MARKS_MAX {
             self.forget_before(TicketId(latest.0.saturating_add(1)));
         }
     }
 
     fn forget_before(&mut self, floor: TicketId) {
         self.marks = std::mem::take(&mut self.marks).into_iter().filter(|(_, mark)| *mark >= floor).collect();
+        let cancellations = std::mem::take(&mut *self.cancellations);
+        *self.cancellations = cancellations.into_iter().filter(|(_, mark)| *mark >= floor).collect();
         self.floor = floor;
     }
 }

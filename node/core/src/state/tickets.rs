@@ -4,9 +4,9 @@ use super::facts::Subjects;
 use super::{Actor, ClusterState, Command, CommandResult, Reply};
 use crate::accounts::{self, Action, Right};
 use crate::functions::{self, PutOutcome};
-use crate::ids::AccountName;
-use crate::rejection::Rejection;
-use crate::tickets::{self, Subject, Ticket};
+use crate::ids::{AccountName, FunctionName};
+use crate::rejection::{Rejection, ResourceKind};
+use crate::tickets::{self, CANCELLATIONS_SINCE, Subject, Ticket};
 
 impl Command {
     /// Adds a ticket to a [request](Self::by).
@@ -24,6 +24,22 @@ impl ClusterState {
         self.may_deploy(account) || self.accounts.has(account, Right::ManageBilling)
     }
 
+    /// The accounts that could create a function with this free name, which `account` would then manage as theirs: itself and its
+    /// teams.
+    pub(super) fn cancellable_creators(
+        &self,
+        account: &AccountName,
+        name: &FunctionName,
+    ) -> Vec<AccountName> {
+        if !self.is_cancellable(name) || !self.may_manage_any(account) {
+            return Vec::new();
+        }
+        let teams = self.teams.of(account).map(|(team, _)| team);
+        let managed =
+            teams.filter(|team| self.has_team_that(account, Action::Manage, |other| other == *team));
+        managed.chain([account]).filter(|creator| self.may_put(creator, name)).cloned().collect()
+    }
+
     /// Executes a request that the caller has the right to make.
     pub(super) fn execute_in_order(
         &mut self,
@@ -32,6 +48,12 @@ impl ClusterState {
         command: &Command,
     ) -> CommandResult {
         let account = &actor.account;
+        if let Command::Functions(functions::Command::Delete { name, .. }) = command
+            && self.is_cancellable(name)
+        {
+            self.cancel_creation(account, name, ticket)?;
+            return Err(Rejection::missing(ResourceKind::Function, name));
+        }
         let is_claim = matches!(command, Command::Tickets(_));
         let mut subjects = self.subjects(command);
         if is_claim {
@@ -42,7 +64,10 @@ impl ClusterState {
             // Two deployments of the same code do not conflict.
             let changed = if self.repeats_spec(command) { &[] } else { subjects.as_slice() };
             self.tickets.check(ticket.id, changed, self.clock)?;
-            changed.iter().try_for_each(|subject| self.check_not_taken(subject, account, ticket))?;
+            for subject in changed {
+                self.tickets.check_not_cancelled(ticket.id, subject, account)?;
+                self.check_not_taken(subject, account, ticket)?;
+            }
             if !ticket.force {
                 self.check_nothing_unfinished(command)?;
             }
@@ -63,6 +88,30 @@ impl ClusterState {
             tickets::Command::Issue => Reply::Issued { ticket: self.tickets.issue(self.clock) },
             tickets::Command::Claim { .. } => Reply::Done,
         }
+    }
+
+    fn is_cancellable(&self, name: &FunctionName) -> bool {
+        self.version >= CANCELLATIONS_SINCE && self.functions.get(name.as_str()).is_none()
+    }
+
+    /// Overtakes the deployments under way whose function `account` could delete once they have created it.
+    fn cancel_creation(
+        &mut self,
+        account: &AccountName,
+        name: &FunctionName,
+        ticket: Option<Ticket>,
+    ) -> Result<(), Rejection> {
+        let by = ticket.map(|ticket| ticket.id);
+        if let Some(id) = by {
+            self.tickets.check(id, &[], self.clock)?;
+        }
+        if self.allows(account, Action::Manage, name) {
+            self.tickets.mark(Subject::Function(name.clone()), by, self.clock);
+        }
+        for creator in self.cancellable_creators(account, name) {
+            self.tickets.cancel(name.clone(), creator, by, self.clock);
+        }
+        Ok(())
     }
 
     fn subjects(&self, command: &Command) -> Vec<Subject> {

@@ -125,6 +125,27 @@ fn a_change_is_refused_after_a_later_one() {
 }
 
 #[test]
+fn deleting_a_free_name_cancels_the_deployments_that_the_caller_would_manage() {
+    for (version, who, line, is_cancelled) in [
+        (CANCELLATIONS_SINCE, "ann", "delete f", true),
+        (CANCELLATIONS_SINCE, "root", "delete f", true),
+        (CANCELLATIONS_SINCE, "bob", "delete f", false),
+        (CANCELLATIONS_SINCE, "ann", "delete g", false),
+        (TICKETS_SINCE, "root", "delete f", false),
+    ] {
+        let state = &mut ClusterState { version, ..cluster() };
+        let earlier = issue(state);
+        let deleted = send(state, who, None, line);
+        assert!(matches!(deleted, Err(Rejection::NotFound { .. })), "{who} {line}: {deleted:?}");
+        let later = issue(state);
+        let put = send(state, "ann", earlier, "put f a");
+        assert_eq!(matches!(put, Err(Rejection::Stale(_))), is_cancelled, "{who} {line}: {put:?}");
+        assert_eq!(state.functions.get("f").is_none(), is_cancelled, "{who} {line}");
+        send(state, "ann", later, "put f b").unwrap();
+    }
+}
+
+#[test]
 fn tickets_expire_and_are_limited() {
     let state = &mut cluster();
     let old = issue(state);

@@ -31,6 +31,17 @@ fn an_overtaken_run_is_refused() {
 }
 
 #[test]
+fn a_function_that_is_deleted_during_its_first_build_is_not_created() {
+    let live = Live::start();
+    live.ok("accounts create ci --role developer --key-file ci.key");
+    let delete = format!("\"{}\" delete a-pr-1 --key-file ci.key", env!("CARGO_BIN_EXE_muster"));
+    live.write("a/function.toml", &function("a", &format!("build = 'cd .. && {delete} || true'")));
+    live.fails("up a --name a-pr-1 --key-file ci.key", 1, "was deleted after it began");
+    live.ok("up a --name a-pr-2 --key-file ci.key");
+    assert_eq!(live.names("functions"), "a-pr-2");
+}
+
+#[test]
 fn a_rename_that_a_later_run_prunes_was_overtaken() {
     let live = Live::start();
     let route = "routes = [{ host = 'shop.test' }]";

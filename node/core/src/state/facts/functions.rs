@@ -5,6 +5,7 @@ use std::fmt::Write;
 use super::Permission::{Admins, Manages, Nobody};
 use super::Subjects::{Function, Nothing, Routes};
 use super::{FIRST, Facts, audited, manager, unaudited, when};
+use crate::accounts::Action;
 use crate::audit::Change;
 use crate::functions::{self, Alias, Edit, Program, Protocol, Spec, SpecEdit, WORKERS_SINCE};
 use crate::ids::{FunctionName, VolumeId};
@@ -31,9 +32,15 @@ pub(super) fn function(command: &functions::Command) -> Facts<'_> {
                 Change::new("function.put", name, spec_text(spec))
             })
         }
-        C::Delete { name, force } => audited(FIRST, Manages(name), Function(name), move |_| {
-            Change::new("function.delete", name, if *force { "with its live instances" } else { "" })
-        }),
+        C::Delete { name, force } => {
+            let permission = when(move |state, caller| {
+                state.allows(&caller.account, Action::Manage, name)
+                    || !state.cancellable_creators(&caller.account, name).is_empty()
+            });
+            audited(FIRST, permission, Function(name), move |_| {
+                Change::new("function.delete", name, if *force { "with its live instances" } else { "" })
+            })
+        }
         C::SetOwner { name, owner } => audited(FIRST, Admins, Function(name), move |_| {
             Change::new("function.owner", name, format_args!("`{owner}`"))
         }),
