@@ -330,6 +330,7 @@ impl ClusterState {
     pub fn begin_term(&mut self, previous: u64, term: u64) {
         if era(term) > era(previous) && self.version >= RESUMPTION_SINCE {
             self.reverted_to.get_or_insert(self.clock);
+            self.fence_lost_writes();
         }
     }
 

@@ -114,7 +114,14 @@ impl Tickets {
             self.forget_before(TicketId::first_at(Timestamp(now.0 - LIFETIME.0)));
         }
         let next = TicketId(self.last.unwrap_or_default().0.saturating_add(2));
-        *self.last.insert(next.max(TicketId::first_at(now)))
+        let id = next.max(TicketId::first_at(now));
+        self.floor = self.floor.min(id);
+        *self.last.insert(id)
+    }
+
+    /// Refuses every ticket before the next one that is issued, including those that this state does not know.
+    pub(crate) fn expire_all(&mut self) {
+        self.forget_before(TicketId(u64::MAX));
     }
 
     pub(crate) fn check(&self, id: TicketId, subjects: &[Subject], now: Timestamp) -> Result<(), Rejection> {

@@ -84,6 +84,8 @@ pub const FUNCTIONS_MAX: usize = 100_000;
 pub const START_MARGIN: Millis = Millis::from_secs(30);
 /// Versions that are kept of one function, besides published ones. A live instance has its own copy of what it needs.
 pub const VERSIONS_MAX: usize = 10;
+/// The numbers that each function skips when writes were lost. Far more than its changes between two backups.
+const LOST_CHANGES_MAX: u64 = 10_000;
 
 #[expect(clippy::large_enum_variant, reason = "nearly all commands are `Put`, so a box would save nothing")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -288,6 +290,9 @@ pub struct Function {
     /// Whether it is a worker or accessory that the state has derived from an app, and deletes with it.
     #[serde(with = "Since::<16>")]
     follows_app: bool,
+    /// The numbers after that of the current version which lost writes may have used.
+    #[serde(with = "Since::<19>")]
+    skipped_numbers: u64,
 }
 
 impl Function {
@@ -380,8 +385,13 @@ impl Function {
         self.is_published(number) || self.is_aliased(number) || self.has_worked_last(number)
     }
 
+    fn next_number(&self) -> u64 {
+        self.current().number + self.skipped_numbers + 1
+    }
+
     fn add_version(&mut self, version: Version) {
         self.versions.push(version);
+        self.skipped_numbers = 0;
         self.follow_current();
         if self.versions.iter().filter(|version| !self.is_published(version.number)).count() > VERSIONS_MAX {
             self.drop_oldest_version();
@@ -543,6 +553,7 @@ impl Functions {
                 fallback_health: LaunchHealth::default(),
                 qualified: None,
                 follows_app: false,
+                skipped_numbers: 0,
             };
             self.check_new(&function, limits)?;
             self.replace(name, Some(function));
@@ -564,7 +575,7 @@ impl Functions {
             }
             return Ok((number, PutOutcome::Unchanged));
         }
-        let number = current.number + 1;
+        let number = existing.next_number();
         let same_source = current.spec.source == spec.source;
         let source_by = if same_source && !deployment.by_admin { &current.source_by } else { owner };
         let mut function = Function::clone(existing);
@@ -595,6 +606,15 @@ impl Functions {
             function.versions.retain(|version| version.number != number);
             function.health_by_version.remove(&number);
             self.replace(name, Some(function));
+        }
+    }
+
+    /// Skips the version numbers and revisions that clients may have seen in lost writes, like etcd's `--bump-revision`.
+    pub(crate) fn skip_lost_numbers(&mut self) {
+        let names: Vec<FunctionName> = self.by_name.keys().cloned().collect();
+        for name in names {
+            let function = self.by_name.get_mut(&name).expect("it was just listed");
+            Arc::make_mut(function).skipped_numbers += LOST_CHANGES_MAX;
         }
     }
 

@@ -15,7 +15,7 @@ impl Functions {
         let mut function =
             Function::clone(self.by_name.get(name).expect("the caller has found the function"));
         let current = function.current().clone();
-        let number = current.number + 1;
+        let number = function.next_number();
         function.add_version(Version {
             number,
             change,

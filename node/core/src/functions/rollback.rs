@@ -90,7 +90,7 @@ impl Functions {
         now: Timestamp,
     ) -> Result<u64, Rejection> {
         let mut function = self.copy_of(name)?;
-        let number = function.current().number + 1;
+        let number = function.next_number();
         let restored = Version {
             number,
             change,

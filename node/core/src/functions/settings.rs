@@ -114,9 +114,10 @@ impl Settings {
 }
 
 impl Function {
-    /// Rises with each new version and each edit.
+    /// Rises with each new version and each edit, and when writes were lost.
     pub fn revision(&self) -> u64 {
-        self.current().number + self.qualified.as_ref().map_or(0, |qualified| qualified.edits)
+        let edits = self.qualified.as_ref().map_or(0, |qualified| qualified.edits);
+        self.current().number + self.skipped_numbers + edits
     }
 
     pub fn all_settings(&self) -> impl Iterator<Item = (&Qualifier, &Settings)> {

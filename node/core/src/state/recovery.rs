@@ -7,6 +7,10 @@ use imbl::OrdMap;
 use super::{ClusterState, CommandResult, Reply};
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::rejection::Rejection;
+use crate::version::Version;
+
+/// Before this cluster version, the numbers that lost writes have used are given out again.
+const FENCING_SINCE: Version = Version(19);
 
 impl ClusterState {
     /// Removes all nodes but `founder`. Their instances end as lost and are charged until the last time that the
@@ -38,7 +42,16 @@ impl ClusterState {
         self.ledger.keep_batch_mark_of(founder);
         // The lost cluster may have sent these, and they would have other ids now.
         self.ledger.export.drop_unsent();
+        self.fence_lost_writes();
         Ok(Reply::Done)
+    }
+
+    /// Keeps the versions, revisions and tickets that clients have from lost writes from matching later ones.
+    pub(super) fn fence_lost_writes(&mut self) {
+        if self.version >= FENCING_SINCE {
+            self.functions.skip_lost_numbers();
+            self.tickets.expire_all();
+        }
     }
 
     /// The latest incarnation of a node that appears anywhere in the state.

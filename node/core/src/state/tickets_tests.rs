@@ -3,7 +3,7 @@
 use super::*;
 use crate::accounts::{Caller, KeyHash, Role};
 use crate::functions::{Program, Route, Spec};
-use crate::ids::{ChangeId, ClusterId, KeyId};
+use crate::ids::{ChangeId, ClusterId, KeyId, NodeId};
 use crate::tickets::{LIFETIME, PER_MINUTE_MAX, TICKETS_SINCE, TicketId, Tickets};
 use crate::units::Millis;
 
@@ -143,6 +143,19 @@ fn deleting_a_free_name_cancels_the_deployments_that_the_caller_would_manage() {
         assert_eq!(state.functions.get("f").is_none(), is_cancelled, "{who} {line}");
         send(state, "ann", later, "put f b").unwrap();
     }
+}
+
+#[test]
+fn a_ticket_that_a_restore_has_lost_stays_invalid() {
+    let backup = ClusterState { version: crate::version::SUPPORTED.newest, ..cluster() };
+    let old = &mut backup.clone();
+    let lost = issue(old);
+    let restored = &mut ClusterState { clock: old.clock, ..backup };
+    restored.execute(&Command::Recover { cluster: ClusterId(2), founder: NodeId(1) }).unwrap();
+    send(restored, "root", None, "put f a").unwrap();
+    let fresh = issue(restored);
+    assert!(matches!(send(restored, "root", lost, "put f b"), Err(Rejection::Stale(_))));
+    send(restored, "root", fresh, "put f b").unwrap();
 }
 
 #[test]

@@ -6,7 +6,8 @@ use muster_core::functions::{
     self, Alias, Background, Destination, Edit, Function, PUBLISHED_MAX, Qualifier, Settings, Spec, SpecEdit,
     VERSIONS_MAX,
 };
-use muster_core::ids::{ChangeId, FunctionName};
+use muster_core::ids::{ChangeId, ClusterId, FunctionName, KeyId, NodeId};
+use muster_core::integrity::next_era;
 use muster_core::rejection::Rejection;
 use muster_core::version::Version;
 use muster_core::{Command, CommandResult, Reply};
@@ -115,6 +116,30 @@ fn an_edit_is_made_once_for_one_revision_and_as_a_whole() {
     let spec = Some(SpecEdit::Deploy { spec, image: None });
     edit(&mut world, Edit { spec, ..settings("9", Settings::default()) }).unwrap_err();
     assert_eq!(world.state.functions, before);
+}
+
+#[test]
+fn the_versions_and_revisions_of_lost_writes_are_not_used_again() {
+    let unharmed: fn(&mut World) = |world| world.state.begin_term(1, 2);
+    let reverted: fn(&mut World) = |world| world.state.begin_term(1, next_era(1));
+    let restored: fn(&mut World) = |world| {
+        world.apply(world.state.clock.0, Command::Recover { cluster: ClusterId(2), founder: NodeId(1) });
+    };
+    for (event, revision, versions) in [
+        (unharmed, 1, [1, 2, 3]),
+        (reverted, 10_001, [1, 10_002, 10_003]),
+        (restored, 10_001, [1, 10_002, 10_003]),
+    ] {
+        let mut world = example().upgraded();
+        let hash = accounts::KeyHash::of("x");
+        world.apply(world.state.clock.0, Command::Bootstrap { cluster: ClusterId(1), key: KeyId(1), hash });
+        event(&mut world);
+        assert_eq!((numbers(&world), f(&world).revision()), (vec![1], revision));
+        deploy(&mut world);
+        deploy(&mut world);
+        assert_eq!(numbers(&world), versions);
+        assert_eq!(f(&world).revision(), revision + 4);
+    }
 }
 
 #[test]
