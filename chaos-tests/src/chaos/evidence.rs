@@ -195,7 +195,7 @@ pub struct FinalState {
     pub panics: Vec<(u64, String)>,
     /// Nodes whose process ended without being killed.
     pub ended: Vec<u64>,
-    /// Why the run was stopped early after nodes had panicked or ended. Nothing else is judged then.
+    /// Why the run was stopped early. Only `panics`, `ended` and `tenants` are judged then.
     #[serde(default)]
     pub cut_short: Option<String>,
 }

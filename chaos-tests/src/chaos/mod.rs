@@ -17,6 +17,7 @@ pub mod background;
 pub mod catalog;
 pub mod clients;
 pub mod collect;
+mod deadline;
 pub mod disturbance;
 pub mod evidence;
 pub mod execute;

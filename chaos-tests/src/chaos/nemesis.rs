@@ -10,6 +10,7 @@ use muster_testing::wait::until_within;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 
+use super::deadline::{STEP_LIMIT, within};
 use super::evidence::Window;
 use super::faults::{self, Fault, Impact, Layer, Target};
 use super::members::REBUILDS_MAX;
@@ -55,7 +56,8 @@ pub async fn run(context: RunContext, plan: &Plan) -> Result<InjectedFaults> {
             let planned = planned.clone();
             tasks.spawn(async move {
                 tokio::time::sleep(Duration::from_millis(planned.at_ms.saturating_sub(planned_ms))).await;
-                let injected = nemesis.inject(&planned).await;
+                let limit = Duration::from_millis(planned.span_ms) + STEP_LIMIT;
+                let injected = within(limit, nemesis.inject(&planned)).await;
                 injected.with_context(|| format!("the fault {} at {} ms", planned.fault, planned.at_ms))
             });
         }

@@ -61,7 +61,7 @@ impl Report {
         able.retain(|invariant| cut_short.is_none() || invariant.judges_cut_short());
         let findings: Vec<CheckResult> = able.into_iter().map(judge).collect();
         let mut too_little = too_little(run);
-        too_little.extend(cut_short.map(|why| format!("only panics were checked: {why}")));
+        too_little.extend(cut_short.map(|why| format!("the run was stopped early: {why}")));
         for checked in findings.iter().filter(|checked| !checked.finding.saw_enough()) {
             let name = checked.name;
             let seen = checked.finding.examined;
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_panic_nothing_else_is_checked() {
+    fn after_a_panic_the_missing_final_state_is_not_checked() {
         let mut run = evidence();
         run.liveness.clear();
         run.final_state =
@@ -285,7 +285,21 @@ mod tests {
         assert_eq!(report.verdict(), "VIOLATED");
         let broken = report.findings.iter().filter(|checked| !checked.finding.holds());
         assert_eq!(broken.map(|checked| checked.name).collect::<Vec<_>>(), ["panics"]);
-        assert!(report.text(&run).contains("only panics were checked: node 2 does not run"));
+        assert!(report.text(&run).contains("the run was stopped early: node 2 does not run"));
+    }
+
+    #[test]
+    fn what_tenants_have_seen_counts_even_if_the_run_was_stopped_early() {
+        use super::super::tenants::history::tests::{history, read};
+        for (rows, verdict) in [([6, 11], "INCONCLUSIVE"), ([6, 7], "VIOLATED")] {
+            let mut run = evidence();
+            run.final_state = FinalState {
+                tenants: Some(history(vec![read(1, &rows, 10)])),
+                cut_short: Some("a step did not end".into()),
+                ..FinalState::default()
+            };
+            assert_eq!(Report::new(&run).verdict(), verdict, "{rows:?}");
+        }
     }
 
     #[test]

@@ -11,6 +11,7 @@ use muster_client::Client;
 use muster_testing::wait::DEADLINE;
 
 use super::catalog::{self, ACCOUNTS};
+use super::deadline::{STEP_LIMIT, within};
 use super::evidence::{Bounds, Evidence, FinalState, LivenessCheck};
 use super::execution_log::ExecutionLog;
 use super::history::Recorder;
@@ -20,7 +21,7 @@ use super::machine::Machine;
 use super::nemesis::{self, InjectedFaults};
 use super::plan::Plan;
 use super::workload::{RunContext, Workload};
-use super::{collect, faults, tenants, volume};
+use super::{collect, faults, invariants, tenants, volume};
 use crate::cluster::programs;
 use crate::{Cluster, Engine, Settings, functions};
 
@@ -123,8 +124,9 @@ async fn on(
         bounds: bounds.clone(),
         engine: plan.engine,
     };
-    prepare(&context, &plan, &executions).await.context("cannot prepare the cluster")?;
-    let hosts: Vec<muster_api::Node> = cluster.get(1, "/v1/nodes").await?;
+    within(STEP_LIMIT, prepare(&context, &plan, &executions)).await.context("cannot prepare the cluster")?;
+    let hosts: Vec<muster_api::Node> =
+        within(DEADLINE, cluster.get(1, "/v1/nodes")).await.context("cannot list the nodes")?;
     let version = hosts.first().map(|host| host.version.clone()).unwrap_or_default();
 
     let machine = Machine::here();
@@ -132,7 +134,8 @@ async fn on(
     let nemesis = nemesis::run(context.clone(), &plan);
     let (affected, ()) = tokio::join!(nemesis, tokio::time::sleep(Duration::from_secs(plan.seconds)));
     let busy_until_us = context.recorder.now_us();
-    let seen = workload.stop().await?;
+    let stop_limit = Duration::from_millis(bounds.invocation_ms()) + STEP_LIMIT;
+    let seen = within(stop_limit, workload.stop()).await.context("the workload has failed")?;
     let (affected, (liveness, final_state)) = match affected {
         Ok(affected) => (affected, end(&context, &plan, &executions).await?),
         Err(error) => (InjectedFaults::default(), cut_short(&context, &plan, Vec::new(), error)?),
@@ -172,17 +175,23 @@ async fn end(
         let why = anyhow!("nodes {ended:?} ended without being killed");
         return cut_short(context, plan, ended, why);
     }
+    // Each of these checks has a deadline of its own.
     let liveness = collect::liveness(context, plan).await?;
-    match collect::final_state(context, plan, executions).await.context("cannot collect the final state") {
+    context.recorder.note("collecting the final state")?;
+    // Several waits may each last until their end, and a long run leaves more to read.
+    let limit = 2 * STEP_LIMIT + Duration::from_secs(plan.seconds);
+    let collected = within(limit, collect::final_state(context, plan, executions)).await;
+    match collected.context("cannot collect the final state") {
         Ok(final_state) => Ok((liveness, final_state)),
         Err(error) => cut_short(context, plan, collect::ended(context, plan).await, error),
     }
 }
 
-/// The final state of a run that was stopped early because nodes had panicked or ended by themselves.
+/// The final state of a run that was stopped early after nodes had panicked or ended by themselves, or tenants had seen a
+/// violation.
 ///
 /// # Errors
-/// With `why`, if no node did.
+/// With `why`, if none of that has happened.
 fn cut_short(
     context: &RunContext,
     plan: &Plan,
@@ -190,12 +199,14 @@ fn cut_short(
     why: anyhow::Error,
 ) -> Result<(Vec<LivenessCheck>, FinalState)> {
     let panics = collect::panics(context, plan);
-    if panics.is_empty() && ended.is_empty() {
+    let tenants = plan.has_tenants().then(|| context.tenants.lock().clone());
+    let tenants_hold = tenants.iter().flat_map(invariants::of_tenants).all(|finding| finding.holds());
+    if panics.is_empty() && ended.is_empty() && tenants_hold {
         return Err(why);
     }
     Ok((
         Vec::new(),
-        FinalState { panics, ended, cut_short: Some(format!("{why:#}")), ..FinalState::default() },
+        FinalState { panics, ended, tenants, cut_short: Some(format!("{why:#}")), ..FinalState::default() },
     ))
 }
 

@@ -18,6 +18,10 @@ impl Invariant for TenantFiles {
     fn check(&self, run: &Evidence) -> Finding {
         run.final_state.tenants.as_ref().map(judge).unwrap_or_default()
     }
+
+    fn judges_cut_short(&self) -> bool {
+        true
+    }
 }
 
 pub(super) fn judge(history: &TenantHistory) -> Finding {

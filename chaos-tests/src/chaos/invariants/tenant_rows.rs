@@ -23,6 +23,10 @@ impl Invariant for TenantRows {
     fn check(&self, run: &Evidence) -> Finding {
         run.final_state.tenants.as_ref().map(judge).unwrap_or_default()
     }
+
+    fn judges_cut_short(&self) -> bool {
+        true
+    }
 }
 
 pub(super) fn judge(history: &TenantHistory) -> Finding {

@@ -6,7 +6,7 @@
 pub mod history;
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use http::Method;
@@ -96,23 +96,26 @@ pub(super) async fn redeploy(context: RunContext, stop: CancellationToken) -> Re
     }
 }
 
-/// Reads the files of all tenants. What fails is recorded for the invariants.
+/// Reads the files of all tenants, within one deadline. The first failure ends that, and is recorded for the invariants.
 ///
 /// # Errors
 /// If a record of the writers cannot be read.
 pub(super) async fn finish(context: &RunContext) -> Result<TenantHistory> {
     let within = Duration::from_millis(context.bounds.settle_ms) + LAUNCH_PAUSE;
+    let began = Instant::now();
     for tenant in 0..TENANTS {
         let id = history::id(tenant);
         let what = format!("{id} returns its files");
-        if let Err(error) = until_within(&what, within, || send(context, 1, tenant, None)).await {
+        let left = within.saturating_sub(began.elapsed());
+        if let Err(error) = until_within(&what, left, || send(context, 1, tenant, None)).await {
             context.tenants.lock().unread.push(format!("{error:#}"));
-            continue;
+            break;
         }
         let writers = app::writers(&writers_file(context.cluster.dir()).with_extension(&id))?;
         context.tenants.lock().writers.insert(id, writers);
     }
-    Ok(std::mem::take(&mut *context.tenants.lock()))
+    // A copy, because the history is still judged if a later step fails.
+    Ok(context.tenants.lock().clone())
 }
 
 fn spec(context: &RunContext) -> Result<FullSpec> {
