@@ -13,23 +13,19 @@ use muster_backups::{Checker, Contents, Destination, Draft, Error, is_url};
 use muster_client::archive::{GapKind, INCOMPLETE, Metadata, Report, Summary};
 use muster_core::with_causes;
 use tokio::runtime::{Handle, Runtime};
-use tokio::sync::Notify;
 use tokio::task::block_in_place;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::bytes;
+use super::interrupt::{self, abort_if_interrupted, unless_interrupted};
 use super::output::{Output, Table, note};
 use super::packages;
 
 const DOING: &str = "back up the cluster";
 /// The longest pause between two parts of the backup. The node may fetch a package of gigabytes from another one first.
 const STALL_LIMIT: Duration = Duration::from_secs(600);
-/// The time for aborting an upload after Ctrl-C or SIGTERM.
-const ABORT_LIMIT: Duration = Duration::from_secs(5);
-
-static INTERRUPTED: Notify = Notify::const_new();
 
 #[derive(clap::Args)]
 pub(super) struct Arguments {
@@ -71,16 +67,16 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let destination =
         if keep.is_some() { Destination::directory(&target) } else { Destination::new(&target) };
     let destination = destination.map_err(unusable)?;
-    if is_url(&target) {
-        tokio::spawn(abort_if_interrupted());
-    }
+    abort_if_interrupted()?;
     // Backups without packages get another extension, so that `--keep` counts them separately and they displace no full backup.
     let extension = if no_packages && keep.is_some() { "no-packages.backup" } else { "backup" };
     let (file, contents) = block_in_place(|| {
         let failed = |error: Error| cannot("write the backup to", &target, &error);
         let mut draft = Draft::begin(&destination, "muster.backup", extension).map_err(failed)?;
         receive(context, !no_packages, |chunk| draft.write_all(chunk).map_err(|error| failed(error.into())))?;
-        draft.finish(&|| Ok(())).map_err(failed)
+        // An object that is not read back would be deleted, and may already have replaced an older backup.
+        let progress = || if is_url(&target) { Ok(()) } else { interrupt::check() };
+        draft.finish(&progress).map_err(failed)
     })?;
     note(&format!("backup written to {}", file.display()));
     note_gaps(context, &contents.report).await;
@@ -171,41 +167,17 @@ fn receive(
     mut take: impl FnMut(&[u8]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let runtime = Handle::current();
-    let mut body = runtime.block_on(context.client.lenient_backup(packages)).doing(DOING)?;
+    let requested = unless_interrupted(DOING, context.client.lenient_backup(packages));
+    let mut body = runtime.block_on(requested)?.doing(DOING)?;
+    let stalled = |_elapsed| {
+        Failure::failed(format!("cannot {DOING}: the node sent nothing for {} s", STALL_LIMIT.as_secs()))
+    };
     loop {
-        let arrived = runtime.block_on(async {
-            tokio::select! {
-                biased;
-                () = INTERRUPTED.notified() => Err("it was interrupted".to_owned()),
-                chunk = timeout(STALL_LIMIT, body.chunk()) => {
-                    chunk.map_err(|_elapsed| format!("the node sent nothing for {} s", STALL_LIMIT.as_secs()))
-                }
-            }
-        });
-        let chunk = arrived.map_err(|why| Failure::failed(format!("cannot {DOING}: {why}")))?;
+        let arriving = unless_interrupted(DOING, timeout(STALL_LIMIT, body.chunk()));
+        let chunk = runtime.block_on(arriving)?.map_err(stalled)?;
         let Some(chunk) = chunk.doing(DOING)? else { return Ok(()) };
         take(&chunk)?;
     }
-}
-
-/// A bucket would keep the parts of an upload that merely ends, and charge for them.
-async fn abort_if_interrupted() {
-    let code = tokio::select! {
-        Ok(()) = tokio::signal::ctrl_c() => 130,
-        Some(()) = terminated() => 143,
-        else => return,
-    };
-    INTERRUPTED.notify_one();
-    sleep(ABORT_LIMIT).await;
-    std::process::exit(code);
-}
-
-/// Waits for SIGTERM, which systemd and `timeout` send. `None` if it cannot be caught.
-async fn terminated() -> Option<()> {
-    #[cfg(unix)]
-    return tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate()).ok()?.recv().await;
-    #[cfg(not(unix))]
-    None
 }
 
 fn note_harmless_gaps(report: &Report) {

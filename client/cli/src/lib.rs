@@ -35,6 +35,7 @@ mod grants;
 mod help;
 mod human;
 mod instances;
+mod interrupt;
 mod invoke;
 mod keys;
 mod limit;

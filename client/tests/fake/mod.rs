@@ -143,6 +143,29 @@ impl FakeNode {
         })
     }
 
+    /// Returns `document` for the path `known`. Any other response has a head, and a body that never arrives.
+    pub(crate) fn stalling(known: &str, document: &Value) -> Self {
+        let known = format!("GET {known} ");
+        let whole = format!(
+            "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\nconnection: close\r\n\r\n{document}"
+        );
+        Self::start(|listener, _seen| async move {
+            let mut stalled = tokio::task::JoinSet::new();
+            loop {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let mut head = [0; 4096];
+                let count = stream.read(&mut head).await.unwrap_or(0);
+                let head = String::from_utf8_lossy(&head[..count]).into_owned();
+                if head.starts_with(&known) || head.contains(PROBE_AGENT) {
+                    let _client_gone = stream.write_all(whole.as_bytes()).await;
+                    continue;
+                }
+                let _client_gone = stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\n").await;
+                stalled.spawn(async move { stream.read_to_end(&mut Vec::new()).await });
+            }
+        })
+    }
+
     pub(crate) fn seen(&self) -> Vec<RecordedRequest> {
         self.seen.lock().unwrap().clone()
     }

@@ -17,6 +17,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::failure::{ErrorContext, Failure};
+use crate::interrupt::{abort_if_interrupted, unless_interrupted};
 
 const SQLITE: &[u8] = b"SQLite format 3\0";
 const STALL_LIMIT: Duration = Duration::from_secs(600);
@@ -127,8 +128,9 @@ pub(super) async fn write(body: ResponseBody, file: &Path) -> Result<(), Failure
     let cannot = |why: io::Error| Failure::failed(format!("cannot write {}: {why}", file.display()));
     let file = &behind_link(file);
     ensure_replaceable(file).map_err(cannot)?;
+    abort_if_interrupted()?;
     let mut partial = Partial::create(file.with_added_extension("partial"), PRIVATE).map_err(cannot)?;
-    copy(body, partial.file()).await?;
+    unless_interrupted("export the volume", copy(body, partial.file())).await??;
     partial.commit(file).map(drop).map_err(cannot)
 }
 

@@ -1,12 +1,16 @@
-//! `muster cluster backup`.
+//! `muster cluster backup`, and what it shares with `muster volume export`.
 
 use std::fs;
 use std::io::Write;
+use std::process::Stdio;
 
+use muster_testing::wait::holds_blocking;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::{Value, json};
 
 use crate::cli::fake::{FakeNode, Reply, THEN};
-use crate::cli::{finish, muster};
+use crate::cli::{Run, finish, muster};
 
 fn backup(content: &[u8]) -> Vec<u8> {
     let metadata = muster_client::archive::Metadata {
@@ -68,6 +72,41 @@ fn only_a_complete_backup_is_renamed_to_the_target_file() {
         };
         assert!(ran.status == 1 && ran.stderr.contains(want), "{name}: {}", ran.stderr);
         assert!(!path.exists(), "{name}: an incomplete backup has the final name");
+    }
+}
+
+#[test]
+fn an_interrupted_backup_or_export_leaves_only_the_old_file() {
+    let id = "vol-00000000000000aa";
+    let volume = json!({"id": id, "function": "shop", "name": "data", "owner": "root", "detached": false,
+        "state": "open", "size_mb": 1, "used_bytes": 0, "unsaved_ms": 0, "snapshot_due": false,
+        "created_at": THEN, "snapshots": []});
+    let volume_path = format!("/v1/volumes/{id}");
+    let stalling = FakeNode::stalling(&volume_path, &volume);
+    let healthy = FakeNode::new(move |seen, _| {
+        if seen.target == volume_path {
+            Reply::json(200, &volume)
+        } else {
+            Reply::raw(200, backup(b"content"))
+        }
+    });
+    for arguments in [&["cluster", "backup"][..], &["volume", "export", "--snapshot", "1", id]] {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("out");
+        fs::write(&file, "old").unwrap();
+        for signal in [Signal::SIGINT, Signal::SIGTERM] {
+            let child =
+                muster(&stalling.url).args(arguments).arg(&file).stderr(Stdio::piped()).spawn().unwrap();
+            holds_blocking(|| dir.path().join("out.partial").exists());
+            kill(Pid::from_raw(child.id().try_into().unwrap()), signal).unwrap();
+            let ran = Run::from(child.wait_with_output().unwrap());
+            assert!(ran.status == 1 && ran.stderr.contains("interrupted"), "{signal}: {}", ran.stderr);
+            assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "{arguments:?}, {signal}");
+            assert_eq!(fs::read(&file).unwrap(), b"old");
+        }
+        let ran = finish(muster(&healthy.url).args(arguments).arg(&file));
+        assert_eq!(ran.status, 0, "{arguments:?}: {}", ran.stderr);
+        assert_eq!(fs::read(&file).unwrap(), backup(b"content"));
     }
 }
 
