@@ -43,7 +43,9 @@ impl Failure {
         let hint = match permission_hint::of(client, &problem).await {
             Some(hint) => hint,
             // Nodes of earlier releases have no separate code for this.
-            None if problem.code == ErrorCode::InvalidBody && problem.detail.contains("unknown field") => {
+            None if matches!(problem.code, ErrorCode::InvalidBody | ErrorCode::InvalidQuery)
+                && problem.detail.contains("unknown field") =>
+            {
                 "the nodes are older than this `muster`: upgrade them, or remove that setting".to_owned()
             }
             None if problem.code == ErrorCode::NoPath => {

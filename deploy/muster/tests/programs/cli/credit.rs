@@ -99,3 +99,20 @@ fn a_node_without_credit_is_named_as_too_old() {
     }
     assert_eq!(run(&node, "limit alice").status, 0);
 }
+
+#[test]
+fn a_node_that_does_not_know_a_field_or_a_parameter_is_named_as_too_old() {
+    for (code, detail, is_too_old) in [
+        ("invalid_body", "the body is invalid: unknown field `a`", true),
+        ("invalid_query", "the query is invalid: unknown field `a`", true),
+        ("invalid_query", "the query is invalid: a: invalid digit found in string", false),
+    ] {
+        let node = FakeNode::new(move |_, _| {
+            let problem = json!({"status": 400, "title": "bad request", "code": code, "detail": detail});
+            Reply::raw(400, problem.to_string()).with("content-type", "application/problem+json")
+        });
+        let ran = run(&node, "credit alice");
+        assert!(ran.status == 1 && ran.stderr.contains(detail), "{}", ran.stderr);
+        assert_eq!(ran.stderr.contains("upgrade them"), is_too_old, "{}", ran.stderr);
+    }
+}
