@@ -2,6 +2,7 @@
 
 use http::Method;
 use muster_chaos::Settings;
+use muster_client::Request;
 use reqwest::Response;
 
 use super::projects::Desk;
@@ -79,6 +80,34 @@ impl Desk {
         assert_eq!(response.status(), status, "{url} {headers:?}");
         assert_eq!(response.headers()["content-type"], "text/html; charset=utf-8", "{url} {headers:?}");
         response.text().await.unwrap()
+    }
+}
+
+#[test]
+async fn no_shared_cache_may_keep_the_result_of_a_job() {
+    let script = "[ \"$QUERY_STRING\" = plain ] ||\n\
+                  printf 'Cache-Control: max-age=60\\nCDN-Cache-Control: max-age=60\\n' >\"$MUSTER_HEADERS\"\n\
+                  echo report\n";
+    let spec = "command = ['sh', 'app.sh']\nprotocol = 'stdio'\ncpu_millis = 50\n";
+    let desk = Desk::with(Settings::default()).await;
+    desk.write("report", &[("function.toml", spec), ("app.sh", script)]);
+    desk.shell("muster up report");
+    let client = desk.cluster.client();
+    let get = |path: &str| desk.cluster.request(1, Method::GET, path, Some(desk.cluster.root_key())).send();
+
+    // The function's own response stays as it is.
+    let direct = get("/function/report").await.unwrap();
+    assert_eq!(direct.status(), 200, "{direct:?}");
+    assert_eq!(direct.headers()["cache-control"], "max-age=60");
+    assert_eq!(direct.headers()["cdn-cache-control"], "max-age=60");
+
+    for (query, expected) in [("?plain", "no-store, private"), ("?cached", "max-age=60, private")] {
+        let id = client.invoke_async("report", Request::get().path(query)).await.unwrap();
+        let result = get(&format!("/v1/invocations/{id}/result?wait=60s")).await.unwrap();
+        assert_eq!(result.status(), 200, "{result:?}");
+        assert_eq!(result.headers()["cache-control"], expected, "{query}");
+        assert!(!result.headers().contains_key("cdn-cache-control"), "{result:?}");
+        assert_eq!(result.text().await.unwrap(), "report\n");
     }
 }
 
