@@ -1,7 +1,7 @@
 //! Whether the other nodes of the configuration resolve, respond, belong to the same cluster, and have the same time.
 
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use http::header::{DATE, HOST};
 use http_body_util::Empty;
 use hyper_util::rt::TokioIo;
 use muster_tls::{Credentials, JoinTls};
+use nix::ifaddrs::getifaddrs;
 use rustls::CertificateError;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, lookup_host};
@@ -72,8 +73,10 @@ async fn check_own(address: &str, state: NodeState) -> Option<Outcome> {
         Ok(resolved) => resolved,
         Err(unresolved) => return Some(unresolved),
     };
+    let own = host_addresses()?;
     let is_foreign = |address: &SocketAddr| {
-        UdpSocket::bind((address.ip(), 0)).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
+        let ip = address.ip().to_canonical();
+        !(ip.is_loopback() || ip.is_unspecified() || own.contains(&ip))
     };
     let lacks_quorum = matches!(state, NodeState::Reported { has_quorum: false, .. });
     (lacks_quorum && resolved.iter().all(is_foreign)).then(|| {
@@ -82,6 +85,16 @@ async fn check_own(address: &str, state: NodeState) -> Option<Outcome> {
             "If the host's address has changed, correct `advertise` in `[peer]` and `[http]`, and restart the node",
         )
     })
+}
+
+/// The addresses of all interfaces. A successful `bind` would prove nothing: with `ip_nonlocal_bind`, it accepts any address.
+fn host_addresses() -> Option<Vec<IpAddr>> {
+    let mut all = Vec::new();
+    for address in getifaddrs().ok()?.filter_map(|interface| interface.address) {
+        all.extend(address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip())));
+        all.extend(address.as_sockaddr_in6().map(|v6| IpAddr::V6(v6.ip())));
+    }
+    Some(all)
 }
 
 /// Accepts the nodes of this node's cluster. `None` if this user can read no secret, certificate or token.
@@ -198,11 +211,19 @@ mod tests {
             ("203.0.113.7:9081", running(true), false),
             ("203.0.113.7:9081", NodeState::Stopped, false),
             ("127.0.0.1:9081", running(false), false),
+            ("127.0.0.2:9081", running(false), false),
+            ("[2001:db8::7]:9081", running(false), true),
         ] {
             match check_own(address, state).await {
                 Some(Outcome::Warning(finding)) if warns => assert!(finding.problem.contains(address)),
                 other => assert!(other.is_none() && !warns, "{address}, {state:?}: {other:?}"),
             }
+        }
+        let own = host_addresses().unwrap();
+        assert!(own.contains(&IpAddr::from([127, 0, 0, 1])), "{own:?}");
+        for ip in own {
+            let outcome = check_own(&SocketAddr::new(ip, 9081).to_string(), running(false)).await;
+            assert!(outcome.is_none(), "{ip}: {outcome:?}");
         }
     }
 }
