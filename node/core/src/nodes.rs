@@ -1,6 +1,7 @@
 //! The nodes of the cluster: addresses, capacity and condition.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -13,13 +14,17 @@ use crate::ids::{Generation, Incarnation, NodeId, StoreId};
 use crate::interpreters::{HostInterpreters, Installed, Need};
 use crate::layout::Since;
 use crate::rejection::{Rejection, ResourceKind};
-use crate::units::Timestamp;
+use crate::units::{Millis, Timestamp};
 use crate::version::Version;
 
 /// From this cluster version on, a node that is away keeps its instances and its orders, and a drain costs no request.
 pub const RETURNS_SINCE: Version = Version(13);
-/// From this cluster version on, a restarted node says which of its instances still run.
+/// From this cluster version on, a restarted node says which of its instances still run, and no instance is charged for an outage.
 pub const SURVIVORS_SINCE: Version = Version(19);
+/// A leader marks a node as down well within this time.
+const OUTAGE_MIN: Millis = Millis::from_secs(15);
+/// The time after an outage in which the leader finds out which nodes have not returned.
+const AFTER_OUTAGE_MAX: Millis = Millis::from_secs(60);
 /// Labels per node. Every snapshot contains them.
 pub const LABELS_MAX: usize = 64;
 /// The [`Node::reason`] from the start of a node until its condition changes. It is stored, so it must stay as it is.
@@ -176,9 +181,26 @@ pub struct Nodes {
     /// because it may have forgotten votes and acknowledged writes.
     #[serde(deserialize_with = "crate::maps::map")]
     stores: OrdMap<NodeId, StoreId>,
+    /// The last time without a leader that a restarted node has revealed.
+    #[serde(with = "Since::<19>")]
+    outage: Option<Range<Timestamp>>,
 }
 
 impl Nodes {
+    /// Notes that a node is back. If it was away for long and is not down, there was no leader in that time.
+    pub(crate) fn note_return(&mut self, node: NodeId, last_alive: Timestamp, now: Timestamp) {
+        let was_missed = self.get(node).is_none_or(|known| known.condition == Condition::Down);
+        if !was_missed && now.since(last_alive) >= OUTAGE_MIN {
+            self.outage = Some(last_alive..now);
+        }
+    }
+
+    /// When the instances of a node end that is marked as down. Soon after an outage, the node has probably not returned from it.
+    pub(crate) fn down_since(&self, now: Timestamp) -> Timestamp {
+        let recent = self.outage.as_ref().filter(|outage| now.since(outage.end) <= AFTER_OUTAGE_MAX);
+        recent.map_or(now, |outage| outage.start)
+    }
+
     pub fn get(&self, id: NodeId) -> Option<&Node> {
         self.by_id.get(&id)
     }

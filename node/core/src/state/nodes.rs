@@ -3,7 +3,7 @@
 use super::{ClusterState, CommandResult, Reply};
 use crate::ids::NodeId;
 use crate::instances::Instance;
-use crate::nodes::{Command, Condition, Node, RETURNS_SINCE};
+use crate::nodes::{Command, Condition, Node, RETURNS_SINCE, SURVIVORS_SINCE};
 use crate::rejection::Rejection;
 
 impl ClusterState {
@@ -38,6 +38,9 @@ impl ClusterState {
                     let ended =
                         |i: &Instance| run.host_restarted || !i.engine.survives_node() || has_exited(i);
                     self.lose(*node, "its node restarted", run.last_alive, ended);
+                    if self.version >= SURVIVORS_SINCE {
+                        self.nodes.note_return(*node, run.last_alive, self.clock);
+                    }
                 }
             }
             Command::Stop { node, incarnation } => self.nodes.stop(*node, *incarnation, self.clock),
@@ -74,7 +77,7 @@ impl ClusterState {
                 let changed =
                     self.nodes.set_condition(*node, *incarnation, *condition, reason, self.clock)?;
                 if changed && *condition == Condition::Down {
-                    self.lose(*node, "its node went down", self.clock, |_| true);
+                    self.lose(*node, "its node went down", self.nodes.down_since(self.clock), |_| true);
                 }
             }
         }

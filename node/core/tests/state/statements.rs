@@ -222,6 +222,52 @@ fn the_time_while_a_node_was_off_is_not_charged() {
 }
 
 #[test]
+fn a_node_that_returns_late_from_an_outage_of_all_is_not_charged_for_it() {
+    const WEEKEND: u64 = 3 * 24 * 3_600_000;
+    let late = NodeId(1);
+    let early = NodeId(2);
+    let stopped = LAUNCH + 12_000;
+    let down = |node| {
+        let reason = "no report".to_owned();
+        let condition = nodes::Condition::Down;
+        Command::Nodes(nodes::Command::SetCondition { node, incarnation: Incarnation(1), condition, reason })
+    };
+    for (case, away, was_missed, down_after, is_backdated) in [
+        ("an outage", WEEKEND, false, 15_000, true),
+        ("a failure long after an outage", WEEKEND, false, 600_000, false),
+        ("the others ran on", WEEKEND, true, 15_000, false),
+        ("a quick restart", 3000, false, 15_000, false),
+    ] {
+        let mut world = example().upgraded();
+        let profile = world.state.nodes.get(late).unwrap().profile.clone();
+        let register = nodes::Command::Register { node: early, incarnation: Incarnation(1), profile };
+        world.apply(LAUNCH + 10_000, Command::Nodes(register));
+        let instance = InstanceId(2);
+        let place = instances::Command::Place {
+            instance,
+            function: FunctionName::new("f").unwrap(),
+            version: 1,
+            by_version: false,
+            node: late,
+            cause: LaunchCause { trigger: Trigger::Minimum, accounts: Vec::new() },
+            tenant: None,
+        };
+        world.apply(LAUNCH + 10_000, Command::Instances(place));
+        if was_missed {
+            world.apply(stopped + 5000, down(early));
+        }
+        let run = nodes::PreviousRun { last_alive: Timestamp(stopped), host_restarted: true };
+        let end =
+            nodes::Command::EndPreviousRun { node: early, incarnation: Incarnation(2), run, survivors: None };
+        world.apply(stopped + away, Command::Nodes(end));
+        let noticed = stopped + away + down_after;
+        world.apply(noticed, down(late));
+        let expected = Timestamp(if is_backdated { stopped } else { noticed });
+        assert_eq!(world.state.instances.get(instance).unwrap().ended_at, Some(expected), "{case}");
+    }
+}
+
+#[test]
 fn a_container_that_exits_while_its_node_is_off_ends_when_that_was_last_alive() {
     let node = NodeId(1);
     let last_alive = Timestamp(LAUNCH + 12_000);
