@@ -19,6 +19,7 @@ const UNITS: [(&str, &str); 3] = [
 ];
 const FOR_DOCKER: &str = include_str!("../../../../deploy/systemd/docker.conf");
 const FOR_SANDBOX: &str = include_str!("../../../../deploy/systemd/sandbox.conf");
+const FOR_STATE_DISK: &str = include_str!("../../../../deploy/systemd/state-disk.conf");
 const FOR_SLICE: &str = include_str!("../../../../deploy/systemd/slice.conf");
 
 const SYSTEM: &str = "/etc/systemd/system";
@@ -80,9 +81,16 @@ pub(super) fn install(tree: &Tree, config: &Config) -> anyhow::Result<()> {
     let real = if tree.is_this_host() { config.data_dir.canonicalize().ok() } else { None };
     let mut dirs: Vec<&Path> = [&*config.data_dir].into_iter().chain(real.as_deref()).collect();
     dirs.dedup();
-    match dirs == [Path::new(STATE).join("data")] {
+    let mut for_disks = String::new();
+    if tree.is_this_host() && is_state_mounted() {
+        for_disks += FOR_STATE_DISK;
+    }
+    if dirs != [Path::new(STATE).join("data")] {
+        for_disks += for_data(&dirs, config.engine.kind)?.as_str();
+    }
+    match for_disks.is_empty() {
         true => tree.remove(DATA_DROP_IN),
-        false => tree.write(DATA_DROP_IN, for_data(&dirs, config.engine.kind)?.as_bytes(), 0o644),
+        false => tree.write(DATA_DROP_IN, for_disks.as_bytes(), 0o644),
     }
 }
 
@@ -152,6 +160,12 @@ pub(super) fn quote(path: &Path) -> anyhow::Result<String> {
 fn systemd_release() -> Option<u32> {
     let output = Command::new("systemctl").arg("--version").output().ok()?;
     String::from_utf8_lossy(&output.stdout).split_whitespace().nth(1)?.parse().ok()
+}
+
+/// The same check as in [`FOR_STATE_DISK`].
+fn is_state_mounted() -> bool {
+    let mounts = fs::read("/proc/self/mounts").unwrap_or_default();
+    String::from_utf8_lossy(&mounts).contains(&format!(" {STATE} "))
 }
 
 /// The drop-in for a data directory. `dirs` has its path, and its real path if that is another.

@@ -126,6 +126,32 @@ async fn doctor_notices_a_data_directory_that_the_unit_may_not_write_to() {
     assert_says(&text, "ok", "the unit may write to /srv/data");
 }
 
+/// On a host of namespaces, where the shell takes the place of systemd (scylladb/scylladb#3441).
+#[test(needs(ROOT, NAMESPACES))]
+#[tokio::main(flavor = "current_thread")]
+async fn the_unit_does_not_start_without_the_disk_that_it_was_installed_on() {
+    let script = r#"
+        ip link set lo up
+        for dir in /run /var/lib /usr/local/bin; do mount -t tmpfs none $dir; done
+        mkdir /run/upper /run/work /var/lib/muster
+        mount -t overlay none -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/work /etc
+        rm -rf /etc/muster /etc/systemd/system/muster*
+        start() {
+            check=$(sed -n 's/^ExecStartPre=+//p' /etc/systemd/system/muster.service.d/*.conf)
+            if sh -c "$check"; then echo starts; else echo waits; fi
+        }
+        mount -t tmpfs none /var/lib/muster
+        "$0" install --address 127.0.0.1 --engine process >/dev/null 2>&1
+        start
+        umount /var/lib/muster
+        start
+        "$0" install --keep-config >/dev/null 2>&1
+        start"#;
+    let namespaces = ["--net", "--mount", "--pid", "--fork", "--mount-proc"];
+    let (code, text) = run(Command::new("unshare").args(namespaces).args(["sh", "-ec", script, PROGRAM]));
+    assert_eq!((code, text.as_str()), (0, "starts\n/var/lib/muster is not mounted\nwaits\nstarts\n"));
+}
+
 #[test]
 #[tokio::main(flavor = "current_thread")]
 async fn the_zone_becomes_a_label() {
