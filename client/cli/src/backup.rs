@@ -93,7 +93,12 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
 pub(super) fn verify(output: &Output, given: &Path) -> Result<(), Failure> {
     let runtime = Runtime::new().map_err(|error| Failure::failed(format!("cannot start: {error}")))?;
     let _for_buckets = runtime.enter();
-    let (destination, file) = input::find(given)?;
+    let (destination, choice) = input::find(given)?;
+    input::note_choice(given, &choice);
+    for other in &choice.of_other_clusters {
+        note(&format!("warning: {} is of another cluster, and is not verified", other.display()));
+    }
+    let file = choice.path;
     let shown = file.display();
     let contents = destination.check(&file, &|| Ok(())).map_err(|error| match error {
         Error::Damaged(damage) => {

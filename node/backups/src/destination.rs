@@ -32,9 +32,23 @@ pub struct Destination {
 pub struct Choice {
     pub path: PathBuf,
     passed_over: Option<PathBuf>,
+    /// The newest backup of each other cluster in the directory.
+    pub of_other_clusters: Vec<PathBuf>,
 }
 
 impl Choice {
+    /// Must pass before a restore. The cluster that has written last may be a staging one, or an empty one on a replaced host.
+    pub fn ensure_one_cluster(&self) -> Result<(), Error> {
+        if self.of_other_clusters.is_empty() {
+            return Ok(());
+        }
+        let mut list = format!("\n  {}, which was written last", self.path.display());
+        for other in &self.of_other_clusters {
+            list += &format!("\n  {}", other.display());
+        }
+        Err(Error::SeveralClusters(list))
+    }
+
     /// Says that there is a newer backup, which may have more of what the user needs.
     pub fn warning(&self) -> Option<String> {
         let later = self.passed_over.as_ref()?.display();
@@ -70,12 +84,14 @@ impl Destination {
     /// The backup itself, or the newest complete one in the directory. A URL may lack the directory's last slash.
     pub fn newest(&self) -> Result<Choice, Error> {
         if !self.is_dir && !self.is_prefix() {
-            return Ok(Choice { path: self.path.clone(), passed_over: None });
+            return Ok(Choice { path: self.path.clone(), passed_over: None, of_other_clusters: Vec::new() });
         }
         let stored = Destination::directory(&self.path)?.list()?;
         let newest = names::newest(&stored).ok_or(Error::NoBackup)?;
         let passed_over = names::passed_over(&stored, newest).map(|later| later.path.clone());
-        Ok(Choice { path: newest.path.clone(), passed_over })
+        let others = names::of_other_clusters(&stored, newest);
+        let of_other_clusters = others.iter().map(|other| other.path.clone()).collect();
+        Ok(Choice { path: newest.path.clone(), passed_over, of_other_clusters })
     }
 
     /// Whether a URL names no object, but has backups below it. A key that may not list can still read an object.

@@ -36,6 +36,8 @@ pub enum Error {
     Differs,
     #[error("it has no complete backup")]
     NoBackup,
+    #[error("it has backups of several clusters, so name one. The newest of each:{0}")]
+    SeveralClusters(String),
 }
 
 pub fn is_url(path: &Path) -> bool {

@@ -1,5 +1,6 @@
 //! The backups in a directory, each named `muster-CLUSTER-INDEX.EXTENSION`, and which of them are kept.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -42,6 +43,11 @@ impl Stored {
             modified,
         })
     }
+
+    /// Whether it is complete, and has the packages.
+    fn is_whole(&self) -> bool {
+        self.is_complete && !self.extension.starts_with("no-packages")
+    }
 }
 
 /// The backups beyond `keep`. `stored` is sorted by index.
@@ -61,9 +67,20 @@ pub(crate) fn surplus<'a>(stored: &'a [Stored], newest: &Stored, keep: NonZeroUs
 
 /// The latest complete backup with packages, of the cluster that has written last.
 pub(crate) fn newest(stored: &[Stored]) -> Option<&Stored> {
-    let complete = stored.iter().filter(|it| it.is_complete && !it.extension.starts_with("no-packages"));
+    let complete = stored.iter().filter(|it| it.is_whole());
     let last_written = complete.clone().max_by_key(|backup| backup.modified)?;
     complete.filter(|backup| backup.cluster == last_written.cluster).max_by_key(|backup| backup.index)
+}
+
+/// The latest backup of each cluster other than that of `chosen`, a whole one if it has any.
+pub(crate) fn of_other_clusters<'a>(stored: &'a [Stored], chosen: &Stored) -> Vec<&'a Stored> {
+    let mut others: Vec<&Stored> = stored.iter().filter(|it| it.cluster != chosen.cluster).collect();
+    others.sort_by_key(|it| (it.is_whole(), it.index));
+    let mut by_cluster = BTreeMap::new();
+    for other in others {
+        by_cluster.insert(other.cluster.as_str(), other);
+    }
+    by_cluster.into_values().collect()
 }
 
 /// The latest incomplete backup that is newer than `chosen`.
@@ -124,5 +141,21 @@ mod tests {
         ] {
             assert_eq!(newest(&stored(names)).map(|backup| backup.index), want, "{names:?}");
         }
+    }
+
+    #[test]
+    fn each_other_cluster_is_named_by_its_best_backup() {
+        let all = stored(&[
+            "muster-a-1.backup",
+            "muster-a-2.backup",
+            "muster-a-3.backup.incomplete",
+            "muster-b-4.backup.incomplete",
+            "muster-c-5.backup",
+            "muster-c-6.backup",
+        ]);
+        let chosen = newest(&all).unwrap();
+        let indexes: Vec<u64> = of_other_clusters(&all, chosen).iter().map(|backup| backup.index).collect();
+        assert_eq!(indexes, [2, 4]);
+        assert!(of_other_clusters(&all[4..], chosen).is_empty());
     }
 }

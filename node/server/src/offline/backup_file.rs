@@ -47,6 +47,7 @@ impl BackupFile {
     fn read(archive: &Path, other_dirs: &[PathBuf]) -> anyhow::Result<Self> {
         let destination = Destination::new(archive)?;
         let newest = destination.newest().with_context(|| format!("cannot read {}", archive.display()))?;
+        newest.ensure_one_cluster().with_context(|| format!("cannot use {}", archive.display()))?;
         let warning = newest.warning().map(|text| text + "\n").unwrap_or_default();
         let path = newest.path;
         let choice = if path == archive { String::new() } else { format!("{warning}{}: ", path.display()) };

@@ -157,3 +157,24 @@ fn backups_go_to_stdout_or_to_a_default_name() {
     let checked = finish(muster("not a url").args(["cluster", "backup", "--verify"]).arg(&bad));
     assert!(checked.status == 1 && checked.stderr.contains("cut off after 80 bytes"), "{}", checked.stderr);
 }
+
+#[test]
+fn a_restore_does_not_choose_between_the_backups_of_two_clusters() {
+    let node = FakeNode::new(|_, _| Reply::raw(404, ""));
+    let dir = tempfile::tempdir().unwrap();
+    let names = ["muster-c-aa-812.backup", "muster-c-bb-3.backup"];
+    for name in names {
+        fs::write(dir.path().join(name), backup(b"content")).unwrap();
+    }
+    let restore = || finish(muster(&node.url).args(["restore", "--app", "shop"]).arg(dir.path()));
+    let refused = restore();
+    assert!(refused.status == 1 && refused.stderr.contains("several clusters"), "{}", refused.stderr);
+    assert!(names.iter().all(|name| refused.stderr.contains(name)), "{}", refused.stderr);
+    assert!(node.lines().iter().all(|line| line.starts_with("GET ")), "{:?}", node.lines());
+    let checked = finish(muster("not a url").args(["cluster", "backup", "--verify"]).arg(dir.path()));
+    assert!(checked.status == 0 && checked.stderr.contains("of another cluster"), "{}", checked.stderr);
+
+    fs::remove_file(dir.path().join(names[1])).unwrap();
+    let sent = restore();
+    assert!(sent.stderr.contains("cannot restore `shop` from"), "{}", sent.stderr);
+}
