@@ -159,10 +159,15 @@ fn print(context: &Context, packages: bool) -> Result<Contents, Failure> {
     let mut out = io::stdout().lock();
     receive(context, packages, |chunk| {
         checker.push(chunk).map_err(damaged)?;
-        Ok(out.write_all(chunk)?)
+        out.write_all(chunk).map_err(cut_short)
     })?;
-    out.flush()?;
+    out.flush().map_err(cut_short)?;
     checker.finish().map_err(damaged)
+}
+
+/// For errors of writing an archive. Unlike with a listing, a closed pipe is a failure: a part of an archive is of no use.
+pub(crate) fn cut_short(error: io::Error) -> Failure {
+    Failure::failed(format!("cannot write the whole archive: {error}"))
 }
 
 /// Passes a backup to `take` while it arrives. Blocks the thread.

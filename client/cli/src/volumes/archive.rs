@@ -16,6 +16,7 @@ use muster_files::atomic::{PRIVATE, Partial, behind_link, ensure_replaceable};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
+use crate::backup::cut_short;
 use crate::failure::{ErrorContext, Failure};
 use crate::interrupt::{abort_if_interrupted, unless_interrupted};
 
@@ -139,9 +140,9 @@ async fn copy(mut body: ResponseBody, out: &mut impl Write) -> Result<(), Failur
     while let Some(chunk) =
         timeout(STALL_LIMIT, body.chunk()).await.map_err(stalled)?.doing("export the volume")?
     {
-        out.write_all(&chunk)?;
+        out.write_all(&chunk).map_err(cut_short)?;
     }
-    Ok(out.flush()?)
+    out.flush().map_err(cut_short)
 }
 
 #[cfg(test)]

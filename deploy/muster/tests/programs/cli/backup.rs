@@ -1,7 +1,7 @@
 //! `muster cluster backup`, and what it shares with `muster volume export`.
 
 use std::fs;
-use std::io::Write;
+use std::io::{Read, Write};
 use std::process::Stdio;
 
 use muster_testing::wait::holds_blocking;
@@ -75,12 +75,40 @@ fn only_a_complete_backup_is_renamed_to_the_target_file() {
     }
 }
 
+fn volume(id: &str) -> Value {
+    json!({"id": id, "function": "shop", "name": "data", "owner": "root", "detached": false,
+        "state": "open", "size_mb": 1, "used_bytes": 0, "unsaved_ms": 0, "snapshot_due": false,
+        "created_at": THEN, "snapshots": []})
+}
+
+#[test]
+fn a_backup_or_export_into_a_pipe_that_closes_early_fails() {
+    let id = "vol-00000000000000aa";
+    // More than a pipe holds.
+    let whole = backup(&vec![7; 4 << 20]);
+    let sent = whole.clone();
+    let node = FakeNode::new(move |seen, _| {
+        if seen.target == format!("/v1/volumes/{id}") {
+            Reply::json(200, &volume(id))
+        } else {
+            Reply::raw(200, sent.clone())
+        }
+    });
+    for arguments in [&["cluster", "backup", "-"][..], &["volume", "export", "--snapshot", "1", id, "-"]] {
+        let mut child =
+            muster(&node.url).args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        child.stdout.take().unwrap().read_exact(&mut [0; 1]).unwrap();
+        let ran = Run::from(child.wait_with_output().unwrap());
+        assert!(ran.status == 1 && ran.stderr.contains("the whole archive"), "{arguments:?}: {}", ran.stderr);
+        let output = muster(&node.url).args(arguments).output().unwrap();
+        assert!(output.status.success() && output.stdout == whole, "{arguments:?}");
+    }
+}
+
 #[test]
 fn an_interrupted_backup_or_export_leaves_only_the_old_file() {
     let id = "vol-00000000000000aa";
-    let volume = json!({"id": id, "function": "shop", "name": "data", "owner": "root", "detached": false,
-        "state": "open", "size_mb": 1, "used_bytes": 0, "unsaved_ms": 0, "snapshot_due": false,
-        "created_at": THEN, "snapshots": []});
+    let volume = volume(id);
     let volume_path = format!("/v1/volumes/{id}");
     let stalling = FakeNode::stalling(&volume_path, &volume);
     let healthy = FakeNode::new(move |seen, _| {
