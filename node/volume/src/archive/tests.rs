@@ -135,6 +135,29 @@ fn a_tar_gives_the_files_that_its_maker_has_meant() {
 }
 
 #[test]
+fn a_directory_without_an_entry_gets_the_owner_of_all_files() {
+    for (script, want) in [
+        ("pack 999 600 list", (999, 999, 0o700)),
+        ("pack 999 640 list", (999, 999, 0o750)),
+        ("pack 999 644 list", (999, 999, 0o777)),
+        ("mkdir -p a/b; mv list a/b; pack 999 600 a/b/list", (999, 999, 0o700)),
+        ("pack 0 600 list", (0, 0, 0o777)),
+        ("touch b; pack 999 600 list; pack 998 600 b", (0, 0, 0o777)),
+        ("pack 999 751 .", (999, 999, 0o751)),
+    ] {
+        let dir = workspace();
+        let pack = "pack() { tar --owner=:$1 --group=:$1 --mode=$2 -cf - $3; }";
+        let archive = output_in(&dir, &format!("{pack}; cd data; {script}"));
+        let disk = Disk::new(dir.path(), Reserve::default());
+        let (draft, _) = import_upload(archive.as_slice(), &[], SIZE, dir.path(), &disk).unwrap();
+        assert_eq!(draft.entries[0].kind, Kind::Directory);
+        for entry in draft.entries.iter().filter(|entry| entry.kind == Kind::Directory) {
+            assert_eq!((entry.user, entry.group, entry.mode), want, "{script}");
+        }
+    }
+}
+
+#[test]
 fn a_replaced_file_does_not_count_towards_the_size() {
     let script = "yes | head -c 800000 >big; tar -cf a big; tar -rf a big; cat a";
     assert_eq!(imported(&output_of(script)).unwrap().files["big"].len(), 800_000);

@@ -1,9 +1,11 @@
-//! Removes what archivers add to the files that a person means: a directory around them, and the metadata of macOS.
+//! Removes what archivers add to the files that a person means: a directory around them, and the metadata of macOS. Gives an
+//! owner to the directories that they leave out.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use super::files::Files;
-use crate::tree::{self, Entry, invalid};
+use crate::tree::{self, Entry, Kind, invalid};
 
 /// The start of a file in which macOS keeps the attributes of another (RFC 1740).
 const APPLE_DOUBLE: &[u8] = &[0x00, 0x05, 0x16, 0x07];
@@ -21,7 +23,39 @@ impl Files {
             return Err(invalid("the archive has no files. To empty the volume, import an empty directory"));
         }
         self.unwrap_directory(volume_names);
+        self.own_implied_directories();
         Ok(())
+    }
+
+    /// `tar -cf FILE *` has no entry for the top directory, and PostgreSQL refuses one that it does not own or that others can
+    /// enter. So if all entries have one owner, the implied directories get it too. They stay open to everyone unless all entries
+    /// are closed to others, because that owner may not be the app's user.
+    fn own_implied_directories(&mut self) {
+        let mut owners = BTreeSet::new();
+        let mut any_mode = 0;
+        for found in self.found.values().filter(|found| !found.is_implied) {
+            let entry = &found.file.entry;
+            owners.insert((entry.user, entry.group));
+            if !matches!(entry.kind, Kind::Symlink(_)) {
+                any_mode |= entry.mode;
+            }
+        }
+        let Some((user, group)) = owners.pop_first() else { return };
+        // Root also stands for an unknown owner, as in a zip.
+        if user == 0 || !owners.is_empty() {
+            return;
+        }
+        let mode = match any_mode & 0o077 {
+            0 => 0o700,
+            0o040 | 0o050 => 0o750,
+            _ => 0o777,
+        };
+        for found in self.found.values_mut().filter(|found| found.is_implied) {
+            let entry = &mut found.file.entry;
+            entry.user = user;
+            entry.group = group;
+            entry.mode = mode;
+        }
     }
 
     fn remove_apple_metadata(&mut self) -> io::Result<()> {
