@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -225,6 +225,9 @@ fn now_ms() -> i64 {
 }
 
 fn refuses_what_it_should(cluster: &Cluster, archive: &Path, config: &str) {
+    let mut verify = Command::new(programs::built().join("muster-node"));
+    let piped = verify.args(["verify", "--archive", "/dev/stdin"]).stdin(Stdio::piped()).output().unwrap();
+    assert!(!piped.status.success() && text(&piped).contains("is a pipe"), "{}", text(&piped));
     let good = fs::read(archive).unwrap();
     let bad = cluster.dir().join("bad.backup");
     let mut flipped = good.clone();

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufReader, Write};
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
@@ -51,6 +52,12 @@ impl BackupFile {
         let warning = newest.warning().map(|text| text + "\n").unwrap_or_default();
         let path = newest.path;
         let choice = if path == archive { String::new() } else { format!("{warning}{}: ", path.display()) };
+        let is_pipe = fs::metadata(&path).is_ok_and(|found| found.file_type().is_fifo());
+        ensure!(
+            !is_pipe,
+            "{} is a pipe, but a backup is read more than once: save it as a file",
+            path.display()
+        );
         let mut file = destination.open(&path).with_context(|| format!("cannot open {}", path.display()))?;
         let invalid = || format!("{} is not a valid backup", path.display());
         let decoded = read_archive(BufReader::new(&mut file)).with_context(invalid)?;
