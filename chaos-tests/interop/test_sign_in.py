@@ -17,7 +17,7 @@ from urllib.parse import parse_qsl, unquote_plus, urlencode, urlsplit
 import pytest
 import requests
 from single_node import Node, server
-from support import BIN, run
+from support import BIN, run, until
 
 SECRET = "a+b%41:c~ d"
 BOTH = ["client_secret_post", "client_secret_basic"]
@@ -235,6 +235,25 @@ def test_claims_of_another_person_or_none_at_all(tmp_path):
         provider.registered = ()
         assert "invalid_client" in log_in(node)
         assert [account["name"] for account in node.http("GET", "/v1/accounts").json()] == ["guest", "root"]
+
+
+def test_the_log_says_whose_sign_in_was_refused_and_why(tmp_path, capfd):
+    provider, logged = thin(), []
+
+    def refusals():
+        logged.append(capfd.readouterr().err)
+        return [line for line in "".join(logged).splitlines() if "sign-in was refused" in line]
+
+    with signing_in_at(provider, tmp_path) as node:
+        assert "signed in as `ann`" in log_in(node)
+        provider.id_token["sub"] = provider.user_info["sub"] = "8"
+        assert "is taken" in log_in(node)
+        provider.user_info |= {"preferred_username": "eva\nlee", "groups": ["sales"]}
+        assert "no rule" in press_the_button(requests.Session(), node).text
+        until(lambda: any("no rule" in line for line in refusals()))
+    taken, no_rule = refusals()
+    assert "`8` (`ann`)" in taken and "is taken" in taken
+    assert r"`8` (`eva\nlee`)" in no_rule
 
 
 def test_access_tokens(tmp_path):

@@ -28,7 +28,7 @@ use parking_lot::RwLock;
 use tokio::sync::Semaphore;
 
 use self::config::ProviderConfig;
-use self::people::Person;
+use self::people::{Person, log_refusal};
 use self::provider::Provider;
 use self::tokens::{TokenCache, unverified_issuer};
 
@@ -171,7 +171,7 @@ impl Identities {
         let _permit = self.0.sign_ins.try_acquire().map_err(busy)?;
         let state = self.0.consensus.cluster_state();
         let Person { identity, name, teams, doubt } = provider.person(code, &state.accounts).await?;
-        let admission = self.admit(&identity).await?;
+        let admission = self.admit(&identity).await.inspect_err(|error| log_refusal(&name, error))?;
         if self.0.consensus.version() < TEAMS_SINCE {
             return Ok((admission, None));
         }
@@ -179,7 +179,8 @@ impl Identities {
         if admission.is_shared {
             return Ok((admission, Some(name)));
         }
-        self.follow_teams(&admission.account, teams, doubt).await?;
+        let followed = self.follow_teams(&admission.account, teams, doubt).await;
+        followed.inspect_err(|error| log_refusal(&name, error))?;
         Ok((admission, None))
     }
 

@@ -102,7 +102,9 @@ impl Provider {
             }
         }
         let refuse = |why: &str| failure.clone().unwrap_or_else(|| self.refusal(why, &claims));
-        let identity = self.config.identity(&claims, refuse)?;
+        let name = name_of(&claims);
+        let identity =
+            self.config.identity(&claims, refuse).inspect_err(|error| log_refusal(&name, error))?;
         let overflow =
             || claims.has("_claim_names.groups").then(|| self.refusal("your teams are unknown", &claims));
         let doubt = if self.config.team_claims().any(|name| !claims.has(name)) {
@@ -110,7 +112,7 @@ impl Provider {
         } else {
             None
         };
-        Ok(Person { identity, name: name_of(&claims), teams: self.config.teams_of(&claims), doubt })
+        Ok(Person { identity, name, teams: self.config.teams_of(&claims), doubt })
     }
 
     fn refusal(&self, why: &str, claims: &Claims) -> IdentityError {
@@ -164,6 +166,13 @@ impl Provider {
             Err(error) => Err(self.unavailable(endpoint, &error)),
         }
     }
+}
+
+/// Names someone whom the provider has signed in. The listener's line has only an address, and omits repetitions.
+pub(super) fn log_refusal(person: &str, error: &IdentityError) {
+    // As strings, both fields are escaped.
+    let why = error.to_string();
+    tracing::warn!(person, why = why.as_str(), "a person's sign-in was refused");
 }
 
 /// People may choose their names, so the subject comes first.
