@@ -280,8 +280,13 @@ impl Provider {
 
     pub(super) fn unavailable(&self, url: &str, error: &dyn std::fmt::Display) -> IdentityError {
         let why = muster_outbound::rule().explain(url, error);
+        let remedy = if why.contains("UnknownIssuer") {
+            ". If it has a private CA, add that to the system's or to `ca_file` in `[[oidc]]`, and then restart the node"
+        } else {
+            ""
+        };
         IdentityError::Unavailable(format!(
-            "the identity provider {} cannot be read: {why}",
+            "the identity provider {} cannot be read: {why}{remedy}",
             self.config.issuer
         ))
     }
@@ -302,4 +307,20 @@ fn http_client(config: &ProviderConfig) -> anyhow::Result<reqwest::Client> {
     let client = muster_outbound::rule().apply(client);
     let _valid: Url = config.issuer.parse().context("`issuer` is not a URL")?;
     client.build().context("cannot create an HTTP client")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unknown_authority_asks_for_a_restart() {
+        let config = "issuer = 'https://localhost'\nclient_id = 'muster'\nrules = []";
+        let provider = Provider::new(&toml::from_str(config).unwrap()).unwrap();
+        for (cause, asks) in [("UnknownIssuer", true), ("Expired", false)] {
+            let error = format!("invalid peer certificate: {cause}");
+            let message = provider.unavailable("https://localhost", &error).to_string();
+            assert_eq!(message.contains("restart the node"), asks, "{message}");
+        }
+    }
 }
