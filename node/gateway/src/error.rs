@@ -1,12 +1,13 @@
 //! All errors of invocations, and the HTTP responses for them.
 
-use http::header::{HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
+use http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderMap, Response, StatusCode};
 use muster_api::{ErrorCode, ErrorSummary, InvocationState, ProblemDetails, ProblemSubject};
 use muster_core::accounts::{Action, Role};
 use muster_core::ids::{AccountName, FunctionName, InstanceId, NodeId};
 use muster_core::private::{Clearance, Private};
 use muster_net::{Body, BoxError};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
 use crate::deps::MeterError;
@@ -15,6 +16,9 @@ use crate::headers::{COLD_START, INSTANCE, INVOCATION_ID, NODE, VERSION};
 
 /// The clients of OpenAI and Anthropic repeat a request after 5xx, unless this header forbids it.
 const SHOULD_RETRY: &str = "x-should-retry";
+const GRPC_DEADLINE_EXCEEDED: &str = "4";
+/// What must be percent-encoded in `grpc-message`, besides all that is not ASCII.
+const GRPC_ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
 /// Why an authenticated caller was refused, in the extensions of a response, for the node's log.
 #[derive(Clone, Debug)]
@@ -267,6 +271,22 @@ impl InvocationError {
         self
     }
 
+    /// gRPC clients take a 504 for `UNAVAILABLE`, which they commonly retry. So a request that may have run until its deadline
+    /// gets `DEADLINE_EXCEEDED` instead, in a response without a body ("Trailers-Only").
+    pub(crate) fn into_grpc_response(self, invocation: &str) -> Response<Body> {
+        if self.kind != ErrorKind::Deadline || self.state == InvocationState::NotStarted {
+            return self.into_response(invocation);
+        }
+        let message = utf8_percent_encode(&self.detail, GRPC_ESCAPED).to_string();
+        let mut response = self.into_response(invocation).map(|_| Body::empty());
+        *response.status_mut() = StatusCode::OK;
+        let to = response.headers_mut();
+        to.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        to.insert("grpc-status", HeaderValue::from_static(GRPC_DEADLINE_EXCEEDED));
+        to.insert("grpc-message", printable(&message));
+        response
+    }
+
     pub(crate) fn into_response(self, invocation: &str) -> Response<Body> {
         let mut problem = ProblemDetails::new(self.code(), self.kind.row().1, self.detail);
         problem.subject = self.cause.map(|cause| cause.1).unwrap_or_default();
@@ -339,6 +359,20 @@ mod tests {
         for (index, kind) in ErrorKind::ALL.into_iter().enumerate() {
             assert_eq!(kind.index(), index, "{kind:?}");
             assert!(kind.status().is_client_error() || kind.status().is_server_error());
+        }
+    }
+
+    #[test]
+    fn grpc_clients_may_retry_a_timeout_only_if_the_function_has_not_run() {
+        for (error, status, grpc_status) in [
+            (InvocationError::started(ErrorKind::Deadline, "late"), 200, Some("4")),
+            (InvocationError::unknown(ErrorKind::Deadline, "one\nand ü"), 200, Some("4")),
+            (InvocationError::not_started(ErrorKind::Deadline, "queued"), 504, None),
+            (InvocationError::started(ErrorKind::Broken, "crashed"), 502, None),
+        ] {
+            let response = error.into_grpc_response("id");
+            let found = response.headers().get("grpc-status").map(|value| value.to_str().unwrap());
+            assert_eq!((response.status().as_u16(), found), (status, grpc_status));
         }
     }
 

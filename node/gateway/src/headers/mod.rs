@@ -166,6 +166,12 @@ pub(crate) fn accept_trailers(headers: &HeaderMap) -> bool {
     values.any(|value| value.split(',').any(|coding| coding.trim().eq_ignore_ascii_case("trailers")))
 }
 
+/// Whether a request is gRPC. gRPC-Web is another protocol.
+pub(crate) fn is_grpc_request(headers: &HeaderMap) -> bool {
+    let kind = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
+    kind == b"application/grpc" || kind.starts_with(b"application/grpc+")
+}
+
 /// Announces the trailers of a gRPC answer. gRPC servers do not do it, and HTTP/1, which nodes speak with each other,
 /// passes only announced trailers on.
 pub(crate) fn announce_grpc_trailers(headers: &mut HeaderMap) {

@@ -74,6 +74,8 @@ impl Gateway {
         let mut timer = InvocationTimer::start(self.local_metrics.local(), summary);
         let expects_continue = head.headers.contains_key(EXPECT);
         let is_http1 = head.version < Version::HTTP_2;
+        let is_grpc =
+            !is_http1 && matches!(unread, UnreadBody::Body(_)) && headers::is_grpc_request(&head.headers);
         let navigation = Navigation::of(&head.headers);
         let served = invoke(self, invocation, &mut head, &mut unread, remote, client, &mut timer).await;
         let mut response = match served {
@@ -104,6 +106,7 @@ impl Gateway {
                 }
                 let mut response = match navigation {
                     Some(navigation) => self.page_for(navigation, &head, error, invocation),
+                    None if is_grpc => error.into_grpc_response(invocation),
                     None => error.into_response(invocation),
                 };
                 response

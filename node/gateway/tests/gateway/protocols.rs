@@ -188,6 +188,34 @@ async fn grpc(request: Request<Incoming>) -> Result<Response<Messages>, Infallib
 }
 
 #[tokio::test]
+async fn a_grpc_request_that_times_out_gets_deadline_exceeded() {
+    let cluster = Cluster::start(2).await;
+    let alpha = Function::start().await;
+    cluster.deploy("alpha", |spec| spec.timeout = Millis(400));
+    cluster.run(0, "alpha", alpha.addr);
+    for (entry, kind, status, grpc_status) in [
+        (0, "application/grpc", 200, Some("4")),
+        (1, "application/grpc+proto", 200, Some("4")),
+        (0, "application/grpc-web", 504, None),
+        (0, "application/json", 504, None),
+    ] {
+        let stream = TokioIo::new(TcpStream::connect(cluster.nodes[entry].public).await.unwrap());
+        let (mut client, connection) =
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+        tokio::spawn(connection);
+        let mut request = request(&cluster.url(entry, "alpha/hold"), "");
+        request.headers_mut().insert("content-type", kind.parse().unwrap());
+        let response = done(client.send_request(request)).await.unwrap();
+        let found = response.headers().get("grpc-status").map(|value| value.to_str().unwrap());
+        assert_eq!((response.status().as_u16(), found), (status, grpc_status), "{kind}");
+        // Clients read a status in the headers only if these end the stream.
+        assert_eq!(hyper::body::Body::is_end_stream(response.body()), grpc_status.is_some(), "{kind}");
+        alpha.gate.add_permits(1);
+        holds(|| cluster.in_flight() == 0).await;
+    }
+}
+
+#[tokio::test]
 async fn grpc_with_trailers() {
     let cluster = Cluster::start(2).await;
     let (listener, addr) = listen().await;
