@@ -1,5 +1,6 @@
 //! What Muster knows about the servers that commands start.
 
+use super::python;
 use super::settings::{Detected, Server};
 use super::shell::{self, ADDRESS};
 use super::tree::{Tree, capture, matches};
@@ -17,6 +18,10 @@ const SOCKETS: &str = "@fastify/websocket channels express-ws flask-sock github.
 pub(super) const SESSION_SLOTS: u32 = 100;
 /// Their clients may send a request that gets no response until something happens.
 const LONG_POLL: &str = "5m";
+/// The tasks of FastAPI and Starlette that run after a response. After SIGTERM, the server waits for them and then exits.
+const AFTER_RESPONSE: &str = r"\bBackgroundTasks?\b";
+/// As for a worker.
+const TASK_GRACE: &str = "30s";
 const WORKER_MB: u32 = 128;
 /// Servers, with the spellings of their option for the address and of that for the port. Some have one option for both.
 const OPTIONS: [(&str, &str, Option<&str>); 6] = [
@@ -78,6 +83,15 @@ pub(super) fn fit(tree: &Tree, found: &mut Detected) {
     found.memory_mb = found.memory_mb.max(libraries) + workers.saturating_sub(1) * WORKER_MB;
     if found.server == Server::Worker {
         return;
+    }
+    if found.server == Server::Known
+        && let Some(file) = tree.find(python::SOURCES, AFTER_RESPONSE)
+    {
+        found.set("stop_grace_ms", TASK_GRACE);
+        found.notes.push(format!(
+            "the background tasks in {file} get {TASK_GRACE} to finish when an instance stops, as in a deployment; raise \
+             `stop_grace_ms` for longer ones"
+        ));
     }
     if let Some(library) = tree.needs(SESSIONS) {
         found.single_instance(&format!("{library} keeps its sessions in one process"));

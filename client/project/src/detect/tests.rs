@@ -370,6 +370,16 @@ fn only_known_servers_without_background_work_sleep() {
 }
 
 #[test]
+fn tasks_that_follow_a_response_get_time_to_finish() {
+    let app = ("main.py", "app = FastAPI()");
+    let tasks = ("mail.py", "def send(tasks: BackgroundTasks): tasks.add_task(deliver)");
+    check(&[NEEDS, app, tasks], &["stop_grace_ms = \"30s\"", "background tasks in mail.py"]);
+    check(&[NEEDS, app], &["!stop_grace_ms"]);
+    // A thread that never ends would use up any grace period.
+    check(&[NEEDS, app, ("poll.py", "Thread(target=poll).start()")], &["!stop_grace_ms"]);
+}
+
+#[test]
 fn what_is_declared_and_unused_is_named_without_its_values() {
     let dir = folder(&[
         ("Procfile", "web: a\nrelease: b\nworker: c"),
