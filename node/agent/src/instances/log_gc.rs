@@ -40,7 +40,10 @@ async fn remove_deleted_tenants(context: &Context, engine: &dyn Engine) {
         for origin in engine.logged(&name).await.unwrap_or_default() {
             let Some(tenant) = &origin.tenant else { continue };
             // The state is read after the list, so it has every tenant that was created meanwhile.
-            if context.consensus.with_state(|state| state.tenants.get(&name, tenant).is_none()) {
+            let is_owned = context.consensus.with_state(|state| {
+                state.tenants.get(&name, tenant).is_some_and(|known| known.owns(origin.generation))
+            });
+            if !is_owned {
                 engine.remove_logs(origin).await;
             }
         }

@@ -103,7 +103,7 @@ impl ClusterState {
     pub(super) fn add_tenant(&mut self, name: &FunctionName, tenant: &TenantId) {
         let Some(function) = self.functions.get(name.as_str()).cloned() else { return };
         let Some(tenancy) = function.tenancy() else { return };
-        self.tenants.add(name, tenant, tenancy.from, self.clock);
+        self.tenants.add(name, tenant, tenancy.from, self.clock, self.instances.last_generation());
         self.provide_tenant_volumes(name, tenant, &function.of_tenants().spec);
     }
 

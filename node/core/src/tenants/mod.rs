@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::spec::{TENANTS_DEFAULT, TENANTS_MAX, Tenancy, TenantSource};
 use crate::functions::LaunchHealth;
-use crate::ids::{FunctionName, InvalidId, TenantId};
+use crate::ids::{FunctionName, Generation, InvalidId, TenantId};
 use crate::mutant;
 use crate::units::{Millis, Timestamp};
 use crate::version::Version;
@@ -77,9 +77,16 @@ pub struct Tenant {
     pub(crate) fenced_until: Timestamp,
     /// With the version whose launches have failed.
     failures: Option<Box<(u64, LaunchHealth)>>,
+    /// The cluster's newest placement when it was created.
+    created_after: Generation,
 }
 
 impl Tenant {
+    /// Whether an instance with its id was placed for it, and not for a deleted tenant with the same id.
+    pub fn owns(&self, instance: Generation) -> bool {
+        instance > self.created_after
+    }
+
     /// That of the version that it has tried last.
     pub fn health(&self) -> &LaunchHealth {
         self.failures.as_ref().map_or(HEALTHY, |failures| &failures.1)
@@ -161,6 +168,7 @@ impl Tenants {
         tenant: &TenantId,
         from: TenantSource,
         now: Timestamp,
+        created_after: Generation,
     ) {
         let empty = || Roster { from, released: 0, expiry: None, by_id: OrdMap::new() };
         self.0.entry(function.clone()).or_insert_with(empty).by_id.entry(tenant.clone()).or_insert(Tenant {
@@ -172,6 +180,7 @@ impl Tenants {
             is_mid_release: false,
             fenced_until: Timestamp(0),
             failures: None,
+            created_after,
         });
     }
 

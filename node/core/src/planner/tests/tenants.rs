@@ -304,6 +304,23 @@ fn a_deleted_tenant_stops_before_its_id_is_used_again() {
 }
 
 #[test]
+fn a_new_tenant_does_not_own_the_instances_of_a_deleted_one_with_its_id() {
+    let placed =
+        |world: &World| world.state.instances.of_tenant(&app(), &id("a")).next().unwrap().1.generation;
+    let owns = |world: &World, instance| world.state.tenants.get(&app(), &id("a")).unwrap().owns(instance);
+    let mut world = with(|_| {});
+    request(&mut world, "f/a");
+    let old = placed(&world);
+    world.apply(vec![Command::Tenants(T::Create { function: app(), tenant: id("a") })]);
+    assert!(owns(&world, old));
+
+    world.apply(vec![Command::Tenants(T::Delete { function: app(), tenant: id("a") })]);
+    request(&mut world, "f/a");
+    assert!(!owns(&world, old));
+    assert!(owns(&world, placed(&world)));
+}
+
+#[test]
 fn only_time_in_which_a_tenant_could_be_used_expires_it() {
     let expiring = |spec: &mut Spec| {
         spec.app.tenants = Some(Tenancy { delete_after: Some(Millis::from_secs(20)), ..HEADER });

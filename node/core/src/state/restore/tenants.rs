@@ -80,7 +80,7 @@ impl ClusterState {
         let id = &saved.id;
         let is_orphaned = self.check_restored_tenant(name, *from, saved)?;
         let now = self.clock;
-        self.tenants.add(name, id, *from, now);
+        self.tenants.add(name, id, *from, now, self.instances.last_generation());
         self.tenants.update(name, id, |tenant| {
             tenant.is_orphaned |= is_orphaned;
             tenant.used_at = now;
