@@ -53,6 +53,13 @@ def test_each_member_has_a_jupyterlab_and_a_line_on_the_statement(tmp_path):
         page = cluster.http("GET", "/lab", key=key, headers={"Host": f"lab.localhost:{cluster.base + 1}"})
         assert "jupyter-config-data" in page.text
 
+        as_ada = {"key": key, "headers": XSRF | {"Host": f"lab.localhost:{cluster.base + 1}"}}
+        large = {"type": "file", "format": "text", "content": "x" * 8_000_000}
+        assert cluster.api("PUT", "/api/contents/large.txt", large, **as_ada)["size"] == 8_000_000
+        cluster.api("DELETE", "/api/contents/large.txt", **as_ada)
+        code = "import pathlib; print([file.name for file in pathlib.Path.home().rglob('*.txt')])"
+        assert execute(cluster, key, code) == "['draft.txt']", "a deleted file takes no space in a trash"
+
         def charged():
             lines = csv.DictReader(cluster.cli("statement", "research", "--csv").splitlines())
             return {line.get("tenant") for line in lines if line["item"] == "instance_time"}
