@@ -68,6 +68,31 @@ async fn a_key_that_ends_during_the_release_leaves_no_doubt_about_the_deployment
     desk.eventually("muster invoke shop -X GET", "one");
 }
 
+/// Deploys edition `one`, and leaves edition `two` in the directory. Its release waits for the file `gate-two`.
+async fn with_a_held_release() -> Desk {
+    let desk = Desk::new(Engine::Process).await;
+    let file = format!(
+        "{WEB}secrets = ['token']\n\
+         release = 'echo migrating $(cat edition); until [ -e {}/gate-$(cat edition) ]; do sleep 0.1; done'",
+        desk.dir.path().display()
+    );
+    desk.shell("touch gate-one; echo old | muster secret set token");
+    assert_eq!(desk.up("shop", &[("function.toml", &file), ("edition", "one")]).0, "one");
+    desk.write("shop", &[("edition", "two")]);
+    desk
+}
+
+#[test]
+async fn a_deployment_that_is_rolled_back_during_its_release_fails() {
+    let desk = with_a_held_release().await;
+    let (_, said) = desk.shell(
+        "muster up shop & until muster logs shop | grep 'migrating two'; do sleep 0.2; done
+         muster rollback shop; touch gate-two; ! wait $!",
+    );
+    assert!(said.contains("version 2 of `shop` was overtaken: version 3 serves instead"), "{said}");
+    assert_eq!(desk.shell("muster invoke shop -X GET").0.trim(), "one");
+}
+
 #[test]
 async fn a_scheduled_command_runs_with_the_code_of_the_version_in_service() {
     let desk = Desk::new(Engine::Process).await;

@@ -166,8 +166,25 @@ pub(super) async fn wait_for_one(context: &Context, function: &Function) -> Resu
         Err(error @ Error::NotReady { .. }) => Err(Failure::failed(format!(
             "{error}\n  `muster logs {name}` shows its output; the function stays deployed"
         ))),
-        ready => ready.map_err(|error| unobserved(name, function.version, error)),
+        Err(error) => Err(unobserved(name, function.version, error)),
+        Ok(ready) => unless_overtaken(ready, function.version, &function.spec),
     }
+}
+
+/// A wait ends when the current version is ready, which may be a later one than `version`. A new secret makes one with the same
+/// `spec`, and that counts.
+pub(super) fn unless_overtaken(
+    ready: Function,
+    version: u64,
+    spec: &FunctionSpec,
+) -> Result<Function, Failure> {
+    if ready.version == version || ready.spec == *spec {
+        return Ok(ready);
+    }
+    let Function { name, version: later, .. } = ready;
+    Err(Failure::failed(format!(
+        "version {version} of `{name}` was overtaken: version {later} serves instead\n  `muster versions {name}` shows what differs"
+    )))
 }
 
 /// For a wait that ends early, as when the token of a CI job expires. That does not stop the deployment.

@@ -229,7 +229,7 @@ async fn deploy_with(
         app_url: app.url.map(|url| address::as_reached(client, url)),
         accessories: accessories::declared(&name, &spec).collect(),
         name,
-        version: version.number,
+        version: app.version,
         unchanged: version.unchanged,
         workers,
         spec,
@@ -299,9 +299,10 @@ async fn wait(
         }
         ready => ready.map_err(|error| super::deploy::unobserved(name, version.number, error))?,
     };
+    let function = super::deploy::unless_overtaken(function, version.number, &version.spec)?;
     note(&match version.unchanged {
-        true => format!("`{name}` is unchanged: version {} is ready", version.number),
-        false => format!("`{name}` is ready, version {}", version.number),
+        true => format!("`{name}` is unchanged: version {} is ready", function.version),
+        false => format!("`{name}` is ready, version {}", function.version),
     });
     Ok(function)
 }

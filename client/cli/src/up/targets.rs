@@ -26,6 +26,8 @@ pub(super) struct Version {
     pub(super) number: u64,
     /// Whether the cluster had it already.
     pub(super) unchanged: bool,
+    /// As the cluster has completed it.
+    pub(super) spec: Box<FunctionSpec>,
 }
 
 impl Targets {
@@ -129,7 +131,11 @@ impl Targets {
 
     pub(super) fn version_of(&self, function: &Function) -> Version {
         let is_same = |before: &Function| before.name == function.name && before.version == function.version;
-        Version { number: function.version, unchanged: self.present().any(is_same) }
+        Version {
+            number: function.version,
+            unchanged: self.present().any(is_same),
+            spec: Box::new(function.spec.clone()),
+        }
     }
 
     fn present(&self) -> impl Iterator<Item = &Function> {
