@@ -18,7 +18,7 @@ impl Wire<'_> {
         mut observed: impl FnMut(&str),
     ) -> Result<Function, Error> {
         let mut began = Instant::now();
-        let mut started = false;
+        let mut started = None;
         let mut last = None;
         loop {
             let mut function = self.function(name).await?;
@@ -56,9 +56,10 @@ impl Wire<'_> {
             if function.health == "release_failed" {
                 return gave_up(function.last_failure.unwrap_or_default());
             }
-            if !started {
+            // A new secret makes another version during the wait, which nothing else would start.
+            if started != Some(function.version) {
                 self.start_function(name).await?;
-                started = true;
+                started = Some(function.version);
             }
             let cause = instances.iter().filter(|i| matches!(i.phase.as_str(), "placed" | "starting"));
             let cause = cause.filter_map(|instance| instance.reason.clone()).next().or(release);

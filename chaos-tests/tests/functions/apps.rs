@@ -94,6 +94,17 @@ async fn a_deployment_that_is_rolled_back_during_its_release_fails() {
 }
 
 #[test]
+async fn a_deployment_succeeds_although_its_secret_changes_during_its_release() {
+    let desk = with_a_held_release().await;
+    let (_, said) = desk.shell(
+        "muster up shop & until muster logs shop | grep 'migrating two'; do sleep 0.2; done
+         echo new | muster secret set token; touch gate-two; wait $!",
+    );
+    assert!(said.contains("`shop` is ready, version 3"), "{said}");
+    assert_eq!(desk.shell("muster invoke shop -X GET").0.trim(), "two");
+}
+
+#[test]
 async fn a_scheduled_command_runs_with_the_code_of_the_version_in_service() {
     let desk = Desk::new(Engine::Process).await;
     let file = |more: &str| {
