@@ -43,6 +43,9 @@ impl Wire<'_> {
                     let what =
                         if function.spec.is_worker() { "the worker stays at" } else { "invocations go to" };
                     why = format!("{why}\n  {what} version {version}, which worked last");
+                    if function.health != "release_failed" {
+                        why += "\n  the new version takes over if it starts later, unless you roll back";
+                    }
                     if !function.spec.accessories.is_empty() {
                         why += "\n  its accessories keep any new settings until a rollback";
                     }

@@ -468,6 +468,21 @@ async fn wait_ready_explains_what_is_missing() {
 }
 
 #[tokio::test]
+async fn wait_ready_says_whether_the_version_may_still_take_over() {
+    for (health, may_take_over) in [("ok", true), ("crash_loop", true), ("release_failed", false)] {
+        let node = FakeNode::new(move |seen, _| {
+            let mut function = fake::function("alpha", 2);
+            function["health"] = health.into();
+            function["fallback_version"] = 1.into();
+            Reply::json(200, &if seen.target.starts_with("/v1/instances") { json!([]) } else { function })
+        });
+        let error = client(&[&node.url]).wait_ready("alpha", Duration::ZERO).await.unwrap_err().to_string();
+        assert!(error.contains("invocations go to version 1"), "{health}: {error}");
+        assert_eq!(error.contains("takes over if it starts later"), may_take_over, "{health}: {error}");
+    }
+}
+
+#[tokio::test]
 #[expect(deprecated, reason = "programs that use the earlier names must keep working")]
 async fn the_earlier_names_still_work() {
     for (patient, requests) in [(true, 2), (false, 1)] {

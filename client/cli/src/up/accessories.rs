@@ -56,6 +56,9 @@ pub(crate) async fn wait(
             let mut lines = vec![format!("version {version} of `{app}` has not started: {why}")];
             let what = if spec.is_worker() { "the worker stays at" } else { "invocations go to" };
             lines.extend(fallback_version.map(|serving| format!("{what} version {serving}")));
+            if fallback_version.is_some() && health != "release_failed" {
+                lines.push("the new version takes over if it starts later, unless you roll back".to_owned());
+            }
             // The failure is reported even if its log cannot be read.
             lines.extend(last_output(&context.client, &accessory).await.unwrap_or_default());
             lines.push(format!("`muster logs {accessory}` shows its output"));
