@@ -290,6 +290,12 @@ impl<'d> Converter<'_, 'd> {
         if let Some(grace) = self.duration_ms(&keys["stop_grace_period"]) {
             part.set(&format!("{prefix}stop_grace_ms"), grace);
         }
+        if keys["stop_signal"].as_str().is_some_and(|signal| !matches(r"(?i)\A((SIG)?TERM|15)\z", signal)) {
+            self.note(
+                service,
+                "is stopped with SIGTERM or its image's STOPSIGNAL, not its `stop_signal`: make it finish its work on that signal, or a deployment interrupts it",
+            );
+        }
         let limit = part.keys.get(&format!("{prefix}memory_mb")).or(part.keys.get("memory_mb"));
         self.shared_memory(service, limit.and_then(Toml::as_integer).unwrap_or(i64::from(MEMORY_MB)));
     }

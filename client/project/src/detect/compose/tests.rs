@@ -405,6 +405,20 @@ fn shared_memory_fits_or_its_memory_limit_is_named() {
 }
 
 #[test]
+fn another_stop_signal_gets_a_warning() {
+    for (service, is_warned) in [
+        ("image: a, command: work, stop_signal: SIGINT", true),
+        ("image: postgres, stop_signal: QUIT", true),
+        ("image: a, command: work, stop_signal: SIGTERM", false),
+        ("image: a, command: work", false),
+    ] {
+        let text = format!("services: {{web: {{image: a, ports: [80]}}, other: {{{service}}}}}");
+        let notes = said(&[("compose.yaml", text.as_str())]);
+        assert_eq!(notes.contains("`other` is stopped with SIGTERM"), is_warned, "{service}\n{notes}");
+    }
+}
+
+#[test]
 fn a_mounted_directory_has_data_unless_it_has_sources_or_settings() {
     for (mount, file, is_data) in [
         ("./a:/var/lib/postgresql/data", "a/postgresql.conf", true),
