@@ -1,11 +1,12 @@
 //! The address and the credentials of a bucket, and single requests to it.
 
-use std::iter;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use data_encoding::BASE64;
 use jiff::Timestamp;
+use md5::{Digest, Md5};
 use muster_outbound::trust::{self, CaFile};
 use reqwest::header::{CONTENT_LENGTH, RANGE};
 use reqwest::{Response, Url};
@@ -136,6 +137,10 @@ impl Bucket {
 
     /// Makes one attempt. Fails unless the status is 2xx.
     pub(crate) fn send(&self, request: &Request<'_>) -> Result<Response, Error> {
+        // A bucket with Object Lock refuses an upload without a checksum.
+        let is_upload = matches!(request.method, Method::Put);
+        let checksum = is_upload.then(|| BASE64.encode(&Md5::digest(&request.body)));
+        let signed = checksum.iter().map(|checksum| ("content-md5", checksum.as_str()));
         let url = rusty_s3::signing::sign(
             &Timestamp::now(),
             request.method,
@@ -146,10 +151,13 @@ impl Bucket {
             self.address.region(),
             SIGNATURE_LASTS_S,
             request.query.iter().copied(),
-            iter::empty(),
+            signed.clone(),
         );
         let method: reqwest::Method = request.method.to_str().parse().expect("it is a method of HTTP");
         let mut builder = self.http.request(method, url);
+        for (name, value) in signed {
+            builder = builder.header(name, value);
+        }
         if matches!(request.method, Method::Post | Method::Put) {
             builder = builder.header(CONTENT_LENGTH, request.body.len()).body(request.body.clone());
         }

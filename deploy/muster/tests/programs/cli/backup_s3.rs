@@ -222,6 +222,20 @@ fn a_backup_survives_passing_failures_and_displaces_only_its_own_kind() {
 }
 
 #[test]
+fn a_bucket_with_object_lock_gets_a_signed_checksum_with_each_upload() {
+    let store = Store::new(|request| {
+        let is_signed = request.target.contains("X-Amz-SignedHeaders=content-md5");
+        let has_checksum = request.header("content-md5").is_some_and(|sum| sum.len() == 24);
+        (request.method == "PUT" && !(is_signed && has_checksum)).then(|| error(400, "InvalidRequest"))
+    });
+    for bytes in [1, LARGE] {
+        let sent = backup(11, bytes, Flaw::None);
+        let ran = store.run(&sent, &["s3://b/locked.backup"]);
+        assert!(ran.status == 0 && store.has("locked.backup", &sent), "{}", ran.stderr);
+    }
+}
+
+#[test]
 fn a_backup_that_fails_or_is_not_read_back_replaces_nothing() {
     type Fault = fn(&RecordedRequest) -> Option<Reply>;
     fn is_download(request: &RecordedRequest) -> bool {
