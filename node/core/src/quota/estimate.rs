@@ -2,8 +2,8 @@
 
 use crate::functions::Spec;
 use crate::ids::{FunctionName, UnitName};
-use crate::ledger::{Quantities, Size, UNIT_COUNT_MAX};
-use crate::plans::{Decimal, Model, Prices, TieredPrice};
+use crate::ledger::{Quantities, Size, UNIT_COUNT_MAX, UnitCounts};
+use crate::plans::{Decimal, FunctionPrices, Model, Prices, TieredPrice};
 use crate::references::Owner;
 use crate::statement::{GIB_SECOND, MILLION, amount};
 use crate::units::Millis;
@@ -111,6 +111,17 @@ pub(crate) fn busy_cost(
     let of_size = prices.of_memory(Size::of(memory_mb).above_mb());
     let price = dearest(&prices.gib_second, used, mb_ms * calls, GIB_SECOND, of_size);
     amount(mb_ms, price, GIB_SECOND)
+}
+
+/// The price of the units that one call has reported.
+pub(crate) fn units_cost(prices: &FunctionPrices, units: &UnitCounts) -> Decimal {
+    let mut cost = Decimal::ZERO;
+    for (unit, count) in units.iter() {
+        if let Some(price) = prices.million_units.get(unit) {
+            cost = cost.plus(amount(count.into(), *price, MILLION));
+        }
+    }
+    cost
 }
 
 /// Whether the next call is free, whichever function it invokes, as long as it is short.

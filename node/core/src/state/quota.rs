@@ -7,9 +7,9 @@ use super::{AccountScope, ClusterState};
 use crate::accounts::{Action, AtEnd};
 use crate::functions::{Function, Payer, Spec};
 use crate::ids::{AccountName, FunctionName};
-use crate::ledger::{Quantities, UNITS_SINCE};
+use crate::ledger::{Quantities, UNITS_SINCE, UnitCounts};
 use crate::plans::{Amount, Decimal, Model, Prices};
-use crate::quota::estimate::{Call, TokenLimits, busy_cost, is_next_free};
+use crate::quota::estimate::{Call, TokenLimits, busy_cost, is_next_free, units_cost};
 use crate::quota::{Balance, Funds, Limit, Limits, RESERVATIONS_SINCE, Refusal, Subject};
 use crate::statement::Terms;
 use crate::units::{Millis, Month, Timestamp};
@@ -137,24 +137,36 @@ impl ClusterState {
         call.cost(self.prices_of(caller, now))
     }
 
-    /// Whether budgets and credit let a response go on that is `overtime` past its time limit. No reservation covers that time,
-    /// and it is recorded only at the end, so what is left must cover it.
+    /// Whether budgets and credit let a response go on that is `overtime` past its time limit, and has reported `units` so far.
+    /// Both are recorded only at its end, so what is left must cover them.
     pub fn affords_overtime(
         &self,
         caller: &AccountName,
         function: &FunctionName,
         memory_mb: u32,
         overtime: Millis,
+        units: &UnitCounts,
         now: Timestamp,
     ) -> bool {
         let now = now.max(self.clock);
-        self.limited_subjects(caller, function).iter().all(|subject| match self.funds(subject, now) {
-            Funds::UsedUp(refusal) => matches!(refusal.limit, Limit::Throttled(_)),
-            Funds::Left(left) if matches!(subject, Subject::Caller(_)) => {
-                let used = self.recorded(caller, None, now.month());
-                busy_cost(self.prices_of(caller, now), &used, memory_mb, overtime, 1) <= left
-            }
-            Funds::Left(_) | Funds::Unlimited => true,
+        let cost = || {
+            let prices = self.prices_of(caller, now);
+            let used = self.recorded(caller, None, now.month());
+            let owner = self.owner_of(function);
+            let own = prices.functions.get(function).filter(|own| Some(&own.owner) == owner.as_ref());
+            let of_units = own.map_or(Decimal::ZERO, |own| units_cost(own, units));
+            busy_cost(prices, &used, memory_mb, overtime, 1).plus(of_units)
+        };
+        // A budget that throttles ends no response.
+        let throttles = self.money_limits(caller).budget.is_some_and(|it| it.at_end == AtEnd::Throttle);
+        self.limited_subjects(caller, function).iter().all(|subject| {
+            let left = match (self.funds(subject, now), subject) {
+                (Funds::UsedUp(refusal), _) if !matches!(refusal.limit, Limit::Throttled(_)) => return false,
+                (_, Subject::Caller(_)) if throttles => self.credit_left(caller, now),
+                (Funds::Left(left), Subject::Caller(_)) => Some(left),
+                _ => None,
+            };
+            left.is_none_or(|left| cost() <= left)
         })
     }
 

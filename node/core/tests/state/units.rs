@@ -7,7 +7,7 @@ use muster_core::functions::{self, Program, Protocol, Spec};
 use muster_core::ids::{AccountName, ChangeId, FunctionName, Incarnation, InstanceId, NodeId, UnitName};
 use muster_core::instances::{self, LaunchCause, Trigger};
 use muster_core::ledger::{
-    self, ROWS_PER_BATCH_MAX, UNIT_COUNT_MAX, UNITS_MAX, UNITS_SINCE, Usage, UsageRow,
+    self, ROWS_PER_BATCH_MAX, UNIT_COUNT_MAX, UNITS_MAX, UNITS_SINCE, UnitCounts, Usage, UsageRow,
 };
 use muster_core::plans::{self, Currency, FunctionPrices, PRICED_FUNCTIONS_MAX, Prices, TieredPrice};
 use muster_core::quota::estimate::TokenLimits;
@@ -197,15 +197,6 @@ fn a_request_reserves_what_it_may_cost() {
     set_budget(&mut world, "1", AtEnd::Warn);
     assert_eq!(reservation(&world, &[], None, 1), "0", "a warning holds nothing back");
     set_budget(&mut world, "1", AtEnd::Stop);
-    for (overtime_ms, expected) in [(500, true), (2000, false)] {
-        let state = &world.state;
-        let function = "f".parse().unwrap();
-        let overtime = Millis(overtime_ms);
-        assert_eq!(
-            state.affords_overtime(&account("alice"), &function, 128, overtime, state.clock),
-            expected
-        );
-    }
     // The invocation costs 2, and its 30 seconds of 128 MB cost 30.
     for (units, generated, choices, expected) in [
         (&[][..], None, 1, "32"),
@@ -228,6 +219,49 @@ fn a_request_reserves_what_it_may_cost() {
     );
     world.apply(world.state.clock.month().next().start().0 + 1, Command::SetPaused { paused: false });
     assert_eq!(reservation(&world, &["unpriced"], None, 1), "152", "a new month forgets nothing");
+}
+
+#[test]
+fn overtime_needs_the_money_for_its_time_and_the_reported_units() {
+    let mut world = without_usage().upgraded();
+    let of_f = FunctionPrices {
+        owner: world.state.as_owner(&account("owner")),
+        million_invocations: None,
+        million_units: [("tokens".parse().unwrap(), "100000".parse().unwrap())].into(),
+    };
+    let functions = [("f".parse().unwrap(), of_f)].into();
+    let gib_second = TieredPrice::flat("8".parse().unwrap());
+    set_plan(&mut world, "alice", Prices { gib_second, functions, ..generator::prices(FREE + 1) });
+    let affords = |world: &World, overtime_ms: u64, unit: &str, count: u64| {
+        let unit: UnitName = unit.parse().unwrap();
+        let units: UnitCounts = [(&unit, count)].into_iter().collect();
+        let function = "f".parse().unwrap();
+        let state = &world.state;
+        state.affords_overtime(&account("alice"), &function, 128, Millis(overtime_ms), &units, state.clock)
+    };
+    assert!(affords(&world, 2000, "tokens", UNIT_COUNT_MAX), "without a limit");
+    // A second costs 1, and so do ten tokens.
+    for (at_end, overtime_ms, unit, count, expected) in [
+        (AtEnd::Stop, 500, "tokens", 0, true),
+        (AtEnd::Stop, 2000, "tokens", 0, false),
+        (AtEnd::Stop, 500, "tokens", 5, true),
+        (AtEnd::Stop, 500, "tokens", 6, false),
+        (AtEnd::Stop, 500, "unpriced", 6, true),
+        (AtEnd::Warn, 2000, "tokens", 100, true),
+        (AtEnd::Throttle, 2000, "tokens", 100, true),
+    ] {
+        set_budget(&mut world, "1", at_end);
+        assert_eq!(
+            affords(&world, overtime_ms, unit, count),
+            expected,
+            "{at_end:?} {overtime_ms} {unit} {count}"
+        );
+    }
+    let amount = "5".parse().unwrap();
+    let top_up = ledger::Command::TopUp { account: account("alice"), reference: "a".to_owned(), amount };
+    run(&mut world, Command::Ledger(top_up));
+    assert!(affords(&world, 0, "tokens", 50));
+    assert!(!affords(&world, 0, "tokens", 51), "credit is a limit beside a budget that throttles");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use muster_core::access::Via;
+use muster_core::ledger::UnitCounts;
 use muster_core::units::Millis;
 
 use super::{Invocation, Origin};
@@ -46,6 +47,8 @@ impl Invocation<'_> {
                     function,
                     memory_mb,
                     Millis::from_secs(overtime.as_secs()),
+                    // Only the host sees the units, and checks them there.
+                    &UnitCounts::default(),
                     now,
                 )
         })

@@ -10,14 +10,19 @@ use http::header::{ACCEPT_ENCODING, CONTENT_LENGTH};
 use http::{HeaderMap, HeaderValue};
 use http_body_util::BodyExt;
 use hyper::body::{Frame, SizeHint};
+use muster_core::units::Millis;
+use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
 use crate::error::{ErrorKind, InvocationError, ResponseError, SOON_S};
+use crate::gateway::Gateway;
 use crate::instance::Instance;
 use crate::limits::{Interruption, Limits};
 use crate::proxy::attempt::Message;
 use crate::proxy::incoming::Incoming;
+use crate::proxy::metering::Billing;
+use crate::proxy::progress::Streaming;
 use crate::proxy::request_body::RequestBody;
 use crate::units::Units;
 use crate::units::request::Asked;
@@ -39,7 +44,7 @@ impl CountedRequest {
         may_be_cancelled: bool,
         message: &mut Message<'_>,
         limits: &mut Limits,
-    ) -> Result<(Box<CountedRequest>, Box<ReportedUnits>), InvocationError> {
+    ) -> Result<(Box<CountedRequest>, Arc<Mutex<ReportedUnits>>), InvocationError> {
         let mut request =
             CountedRequest { headers: message.headers.clone(), unasked: Unasked::default(), room: None };
         request.headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
@@ -54,7 +59,8 @@ impl CountedRequest {
             request.unasked = asked.unasked;
             message.body = RequestBody::Whole(asked.body.take().unwrap_or(body));
         }
-        Ok((Box::new(request), Box::new(ReportedUnits::new(Arc::clone(units), asked))))
+        let tally = Arc::new(Mutex::new(ReportedUnits::new(Arc::clone(units), asked)));
+        Ok((Box::new(request), tally))
     }
 
     async fn collect(&mut self, units: &Units, body: &mut RequestBody) -> Result<Bytes, InvocationError> {
@@ -104,6 +110,30 @@ impl CountedRequest {
             next: None,
         }))
     }
+}
+
+/// Allows overtime only while the caller can also pay for the units that the response has reported so far.
+pub(crate) fn require_funds(
+    gateway: &Gateway,
+    instance: &Instance,
+    billing: &Billing,
+    tally: &Arc<Mutex<ReportedUnits>>,
+    streaming: &mut Streaming,
+) {
+    let control = gateway.local_control.local().clone();
+    let memory_mb = u32::try_from(instance.memory_mb).unwrap_or(u32::MAX);
+    let account = billing.account.clone();
+    let function = billing.function.clone();
+    let tally = Arc::downgrade(tally);
+    let mut permission = streaming.permission.take();
+    streaming.permission = Some(Box::new(move |overtime: Duration| {
+        let is_affordable = tally.upgrade().is_none_or(|tally| {
+            let units = tally.lock().charged();
+            let overtime = Millis::from_secs(overtime.as_secs());
+            control.state().affords_overtime(&account, &function, memory_mb, overtime, &units, control.now())
+        });
+        is_affordable && permission.as_mut().is_none_or(|allows| allows(overtime))
+    }));
 }
 
 fn interrupted(interruption: Interruption) -> InvocationError {

@@ -29,7 +29,7 @@ use crate::instance::h2c::H2cClient;
 use crate::instance::sessions::Session;
 use crate::limits::{Interruption, Limits};
 use crate::proxy::attempt::{Attempt, Message};
-use crate::proxy::counted::CountedRequest;
+use crate::proxy::counted::{CountedRequest, require_funds};
 use crate::proxy::direct_call;
 use crate::proxy::h2c_response::H2cResponse;
 use crate::proxy::held::{HeldResponse, await_head};
@@ -78,8 +78,6 @@ pub(crate) async fn forward(
             require_lease(gateway, streaming);
         }
     }
-    let idle = attempt.streaming.as_ref().map(|streaming| streaming.idle);
-    let progress = attempt.take_progress();
     instance.note_deadline(attempt.deadline);
     let mut limits = Limits::new(attempt.deadline, Arc::clone(&instance.removal));
     if job.is_some() {
@@ -94,6 +92,11 @@ pub(crate) async fn forward(
         let prepared = Box::pin(CountedRequest::prepare(units, cancels, &mut message, &mut limits)).await;
         (counted, tally) = Some(prepared.map_err(|error| error.at(location))?).unzip();
     }
+    if let Some((tally, streaming)) = tally.as_ref().zip(attempt.streaming.as_mut()) {
+        require_funds(gateway, &instance, &attempt.billing, tally, streaming);
+    }
+    let idle = attempt.streaming.as_ref().map(|streaming| streaming.idle);
+    let progress = attempt.take_progress();
     let mut message =
         Message { headers: counted.as_ref().map_or(message.headers, |it| &it.headers), ..message };
     // Before metering starts, so that callers are not billed for it.

@@ -11,6 +11,7 @@ use muster_core::ids::{AccountName, FunctionName, TenantId};
 use muster_core::ledger::{UnitCounts, Usage, UsageRow};
 use muster_core::plans::Decimal;
 use muster_net::shards::Local;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::deps::{BoxFuture, ControlPlane, Meter, MeterError};
@@ -102,8 +103,8 @@ pub(crate) struct AttemptMeter {
     pub(crate) job: Option<Box<RunningJob>>,
     pub(crate) run: Option<RunGuard>,
     pub(crate) turn: Option<Turn>,
-    /// Set if the function has units.
-    pub(crate) tally: Option<Box<ReportedUnits>>,
+    /// Set if the function has units. Other references are weak, so that recorded units never count a second time.
+    pub(crate) tally: Option<Arc<Mutex<ReportedUnits>>>,
     /// Set while the response should report some of them.
     pub(crate) sold: Option<Box<SoldRequest>>,
     /// Whether the adapter may return the request, and whether it has.
@@ -159,18 +160,18 @@ impl AttemptMeter {
 
     /// The response will not be read to its end, for a reason that is not the function's.
     pub(crate) fn cut(&mut self) {
-        self.tally.iter_mut().for_each(|tally| tally.is_cut = true);
+        self.tally.iter().for_each(|tally| tally.lock().is_cut = true);
     }
 
     #[inline]
     pub(crate) fn read_frame(&mut self, frame: &Frame<Bytes>) {
-        self.tally.iter_mut().for_each(|tally| tally.read_frame(frame));
+        self.tally.iter().for_each(|tally| tally.lock().read_frame(frame));
     }
 
     /// Notes the units, and what the adapter says about a request that may have waited in the instance.
     pub(crate) fn read_head(&mut self, response: &Parts) {
-        if let Some(tally) = &mut self.tally {
-            tally.read_head(response);
+        if let Some(tally) = &self.tally {
+            tally.lock().read_head(response);
             if let Some(slot) = &self.slot {
                 self.sold.take_if(|sold| !sold.read_head(response, &self.billing, &slot.instance));
             }
@@ -232,11 +233,11 @@ impl AttemptMeter {
         if let Some(tally) = &self.tally
             && let Some(sold) = &self.sold
             && outcome == Outcome::Answered
-            && tally.is_uncounted()
+            && tally.lock().is_uncounted()
         {
             sold.note_unreported(&self.billing, &slot.instance);
         }
-        let units = self.tally.take().map(|tally| tally.close());
+        let units = self.tally.take().map(|tally| tally.lock().charged());
         let row = self.row(&slot, outcome, busy, units.unwrap_or_default());
         let recording = match self.billing.is_result_kept && self.billing.is_forwarded {
             true => self.meter.record_before_result(row, self.billing.durability),

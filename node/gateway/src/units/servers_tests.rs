@@ -87,7 +87,7 @@ impl Case<'_> {
     fn check(self, body: &str, expected: &[u64]) {
         for at in 0..body.len() {
             let (first, rest) = body.as_bytes().split_at(at);
-            let counts = self.read(&for_test(self.units).0, &[first, rest]).close();
+            let counts = self.read(&for_test(self.units).0, &[first, rest]).charged();
             let count_of = |unit: &&str| {
                 counts.iter().find(|(name, _)| name.as_str() == *unit).map_or(0, |(_, count)| count)
             };
@@ -189,7 +189,7 @@ fn every_choice_is_charged() {
     two.check(&merged.replace("timings", "other"), &[37, 5]);
 
     let many: Vec<_> = (0..3000).map(|index| chat_token(index, 2)).collect();
-    let counts = two.read(&for_test(TWO).0, &[many.concat().as_bytes()]).close();
+    let counts = two.read(&for_test(TWO).0, &[many.concat().as_bytes()]).charged();
     assert_eq!(counts.iter().map(|(_, count)| count).collect::<Vec<_>>(), [6000, 111_000]);
 }
 

@@ -90,8 +90,8 @@ impl ReportedUnits {
         self.is_success && !self.is_cut && self.counts().is_empty()
     }
 
-    /// The units that are charged for the response.
-    pub(crate) fn close(self) -> UnitCounts {
+    /// The units that are charged if the response ends now.
+    pub(crate) fn charged(&self) -> UnitCounts {
         self.counts().iter().map(|(name, count)| (name, *count)).collect()
     }
 
@@ -233,7 +233,7 @@ mod tests {
         tally.read_head(&head.body(()).unwrap().into_parts().0);
         tally.read_frame(&Frame::data(Bytes::copy_from_slice(body.as_bytes())));
         tally.is_cut = is_cut;
-        let counts = tally.close();
+        let counts = tally.charged();
         (
             counts.iter().map(|(name, count)| format!("{name}={count}")).collect::<Vec<_>>().join(" "),
             complaints.len(),
@@ -289,7 +289,7 @@ mod tests {
                 tally.read_frame(&Frame::data(TEXT.into()));
             }
             assert_eq!(
-                tally.close().iter().map(|(name, count)| (name.as_str(), count)).collect::<Vec<_>>(),
+                tally.charged().iter().map(|(name, count)| (name.as_str(), count)).collect::<Vec<_>>(),
                 [(name, 2)]
             );
         }

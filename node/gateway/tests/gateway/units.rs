@@ -1,8 +1,20 @@
 //! Units are counted whatever the caller does, and a server sees its caller leave only if it wants to.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use futures_util::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
+use muster_core::Command;
+use muster_core::accounts::{self, AtEnd, Budget, Limits};
+use muster_core::functions::Spec;
+use muster_core::ids::AccountName;
+use muster_core::ledger::UNITS_SINCE;
+use muster_core::plans::{self, Currency, Decimal, FunctionPrices, Prices, TieredPrice};
+use muster_core::units::Millis;
+use muster_core::version::{Version, raises};
+use muster_gateway::ControlPlane;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -22,16 +34,56 @@ struct Model {
 
 impl Model {
     async fn start(cancel_on_disconnect: bool) -> Model {
+        Model::with(|spec| spec.traffic.cancel_on_disconnect = cancel_on_disconnect).await
+    }
+
+    async fn with(edit: impl FnOnce(&mut Spec)) -> Model {
         let cluster = Cluster::start(2).await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         cluster.deploy("llm", |spec| {
             spec.traffic.units =
                 ["prompt_tokens", "completion_tokens"].map(|name| name.parse().unwrap()).into();
             spec.memory_mb = 4;
-            spec.traffic.cancel_on_disconnect = cancel_on_disconnect;
+            edit(spec);
         });
         cluster.run(0, "llm", listener.local_addr().unwrap());
         Model { cluster, listener }
+    }
+
+    /// Lets Alice pay 1 for each generated token.
+    async fn sell(&self, budget: Option<&str>) {
+        let Cluster { plane, .. } = &self.cluster;
+        let alice = AccountName::new("alice").unwrap();
+        self.cluster.apply(raises(Version::FIRST, UNITS_SINCE).collect());
+        let of_llm = FunctionPrices {
+            owner: plane.state().owner_of(&function("llm")).unwrap(),
+            million_invocations: None,
+            million_units: BTreeMap::from([(
+                "completion_tokens".parse().unwrap(),
+                "1000000".parse().unwrap(),
+            )]),
+        };
+        let prices = Prices {
+            model: plans::Model::PerInvocation,
+            gib_second: TieredPrice::default(),
+            million_invocations: TieredPrice::default(),
+            burst_startup_gib_second: Decimal::ZERO,
+            package_gib_month: Decimal::ZERO,
+            memory_sizes: Vec::new(),
+            minimum: Decimal::ZERO,
+            sleep_gib_second: Decimal::ZERO,
+            functions: BTreeMap::from([(function("llm"), of_llm)]),
+        };
+        let currency = Currency::new("EUR").unwrap();
+        let put =
+            plans::Command::Put { name: "p".parse().unwrap(), currency, prices, from: None, private: None };
+        let assign =
+            plans::Command::Assign { account: alice.clone(), plan: "p".parse().unwrap(), from: None };
+        self.cluster.apply(vec![Command::Plans(put), Command::Plans(assign)]);
+        holds(|| !plane.state().has_free_calls(&alice, now())).await;
+        let budget = budget.map(|amount| Budget { amount: amount.parse().unwrap(), at_end: AtEnd::Stop });
+        let limits = Limits { budget, ..Limits::default() };
+        self.cluster.apply(vec![Command::Accounts(accounts::Command::SetLimits { name: alice, limits })]);
     }
 
     fn url(&self, entry: usize) -> String {
@@ -187,6 +239,30 @@ async fn with_cancel_on_disconnect_the_server_sees_its_caller_leave() {
             let _may_be_closed = server.write_all(TOKEN.repeat(tokens).as_bytes()).await;
             drop(server);
             assert_eq!(model.counted().await, counted, "{entry}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn overtime_ends_once_the_reported_units_cost_more_than_is_left() {
+    for entry in [0, 1] {
+        for (budget, is_cut) in [(None, false), (Some("9"), false), (Some("8"), true)] {
+            let model = Model::with(|spec| {
+                spec.timeout = Millis::from_secs(5);
+                spec.traffic.stream_idle = Some(Millis::from_secs(3600));
+            })
+            .await;
+            model.sell(budget).await;
+            let response = spawn(request(&model.url(entry), ASKED));
+            let (mut server, _) = model.accept().await;
+            server.write_all([EVENTS, USAGE].concat().as_bytes()).await.unwrap();
+            let mut body = response.await.unwrap().into_body();
+            done(body.frame()).await.unwrap().unwrap();
+            tokio::time::advance(Duration::from_secs(6)).await;
+            let _may_be_closed = server.write_all(b"data: [DONE]\n\n").await;
+            drop(server);
+            assert_eq!(done(body.collect()).await.is_err(), is_cut, "{entry} {budget:?}");
+            assert_eq!(model.counted().await, ALL, "{entry} {budget:?}");
         }
     }
 }
