@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use crate::cli::fake::{FakeNode, Reply, THEN};
 use crate::cli::{Run, finish, muster};
 
-fn backup(content: &[u8]) -> Vec<u8> {
-    let metadata = muster_client::archive::Metadata {
+fn metadata() -> muster_client::archive::Metadata {
+    muster_client::archive::Metadata {
         cluster: "c-00000000000000aa".into(),
         index: 812,
         term: 3,
@@ -21,7 +21,11 @@ fn backup(content: &[u8]) -> Vec<u8> {
         node: 1,
         version: "0.1.0".into(),
         counts: muster_client::archive::Counts { packages: 1, ..Default::default() },
-    };
+    }
+}
+
+fn backup(content: &[u8]) -> Vec<u8> {
+    let metadata = metadata();
     let mut bytes = Vec::new();
     let mut writer = muster_client::archive::Writer::new(&mut bytes, &metadata).expect("memory takes it");
     writer.write_all(content).expect("memory takes it");
@@ -79,6 +83,41 @@ fn volume(id: &str) -> Value {
     json!({"id": id, "function": "shop", "name": "data", "owner": "root", "detached": false,
         "state": "open", "size_mb": 1, "used_bytes": 0, "unsaved_ms": 0, "snapshot_due": false,
         "created_at": THEN, "snapshots": []})
+}
+
+#[test]
+fn a_backup_by_an_older_node_names_the_open_volumes() {
+    let metadata = metadata();
+    let inventory = Some(muster_client::archive::Inventory::default());
+    let mut archive = Vec::new();
+    let mut writer =
+        muster_client::archive::Writer::with_inventory(&mut archive, &metadata, inventory).unwrap();
+    writer.write_all(b"state").unwrap();
+    writer.finish().unwrap();
+    // Node 1 wrote the backup.
+    for (first, second, state, is_named) in
+        [(18, 19, "open", true), (18, 19, "closed", false), (19, 18, "open", false)]
+    {
+        let member = |id: u64, newest: u16| {
+            json!({"id": id, "address": "n:8081", "role": "voter", "condition": "ready", "applied": 12,
+                "versions": {"oldest": 1, "newest": newest}})
+        };
+        let cluster = json!({"cluster_id": "c-1", "leader": 1, "term": 4, "version": 18,
+            "nodes": [member(1, first), member(2, second)]});
+        let mut listed = volume("vol-00000000000000aa");
+        listed["state"] = json!(state);
+        let sent = archive.clone();
+        let node = FakeNode::new(move |seen, _| match seen.target.as_str() {
+            "/v1/cluster/backup" => Reply::raw(200, sent.clone()),
+            "/v1/cluster" => Reply::json(200, &cluster),
+            _ => Reply::json(200, &json!([listed])),
+        });
+        let dir = tempfile::tempdir().unwrap();
+        let ran = finish(muster(&node.url).args(["cluster", "backup"]).arg(dir.path().join("b.backup")));
+        assert_eq!(ran.status, 0, "{}", ran.stderr);
+        let names_it = ran.stderr.contains("muster volume snapshot shop/data");
+        assert_eq!(names_it, is_named, "{first} {state}: {}", ran.stderr);
+    }
 }
 
 #[test]
