@@ -183,7 +183,8 @@ async fn confirm_date(context: &Context, date: Date, confirmation: &Confirmation
 
 pub(super) async fn remove(context: &Context, arguments: RemoveArguments) -> Result<(), Failure> {
     let RemoveArguments { id, force, no_wait, confirmation } = arguments;
-    let lost = if force { ", with its instances and the usage that it has not reported" } else { "" };
+    let lost =
+        if force { ", and lose its unreported usage and the unsaved writes to its volumes" } else { "" };
     confirmation.require(&format!("remove node {id} permanently{lost}"))?;
     context.client.remove_node(id, force).await.changing(format_args!("remove node {id}"))?;
     if no_wait {
