@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use muster_consensus::Consensus;
+use muster_core::accounts::Link;
 use muster_core::authority::AuthoritySeed;
 use muster_core::ids::AccountName;
 use muster_core::teams::{self, MemberRole, TEAMS_SINCE};
@@ -170,7 +171,19 @@ impl Identities {
         let busy = |_| IdentityError::Unavailable("too many people sign in at the moment".into());
         let _permit = self.0.sign_ins.try_acquire().map_err(busy)?;
         let state = self.0.consensus.cluster_state();
-        let Person { identity, name, teams, doubt } = provider.person(code, &state.accounts).await?;
+        let Person { identity, link, name, teams, doubt } = provider.person(code, &state.accounts).await?;
+        let identity = match identity {
+            Ok(identity) => identity,
+            Err(refusal) => {
+                log_refusal(&name, &refusal);
+                if let Some(link) = link
+                    && let Err(error) = self.reduce_teams(&link, teams, doubt).await
+                {
+                    tracing::warn!(person = &*name, %error, "the memberships of a refused person were not updated");
+                }
+                return Err(refusal);
+            }
+        };
         let admission = self.admit(&identity).await.inspect_err(|error| log_refusal(&name, error))?;
         if self.0.consensus.version() < TEAMS_SINCE {
             return Ok((admission, None));
@@ -182,6 +195,30 @@ impl Identities {
         let followed = self.follow_teams(&admission.account, teams, doubt).await;
         followed.inspect_err(|error| log_refusal(&name, error))?;
         Ok((admission, None))
+    }
+
+    /// Ends or lowers the memberships that a refused person has lost, and adds none. Those whose entries still match stay, so
+    /// that a mistake in `rules` does not end the keys that managers have made for their teams.
+    async fn reduce_teams(
+        &self,
+        person: &Link,
+        teams: BTreeMap<AccountName, MemberRole>,
+        doubt: Option<IdentityError>,
+    ) -> Result<(), IdentityError> {
+        let consensus = &self.0.consensus;
+        if consensus.version() < TEAMS_SINCE {
+            return Ok(());
+        }
+        consensus.linearize().await.map_err(|error| IdentityError::Unavailable(error.to_string()))?;
+        let state = consensus.cluster_state();
+        let Some(member) = state.accounts.of_person(person, None) else { return Ok(()) };
+        let mut kept = BTreeMap::new();
+        for (team, role) in teams {
+            if let Some(present) = state.teams.get(&team, member).map(|it| it.role) {
+                kept.insert(team, role.min(present));
+            }
+        }
+        self.follow_teams(member, kept, doubt).await
     }
 
     /// In doubt, the sign-in fails rather than end a membership, and with it the keys that its manager has made.

@@ -26,9 +26,12 @@ pub struct Endpoints {
     pub scope: String,
 }
 
-/// Someone who has signed in.
+/// Someone whom the provider has signed in.
 pub(super) struct Person {
-    pub(super) identity: Identity,
+    /// An error if the rules refuse them.
+    pub(super) identity: Result<Identity, IdentityError>,
+    /// Their issuer and subject.
+    pub(super) link: Option<Link>,
     /// For the audit log.
     pub(super) name: Box<str>,
     /// Their teams by the claims that were read.
@@ -103,8 +106,8 @@ impl Provider {
         }
         let refuse = |why: &str| failure.clone().unwrap_or_else(|| self.refusal(why, &claims));
         let name = name_of(&claims);
-        let identity =
-            self.config.identity(&claims, refuse).inspect_err(|error| log_refusal(&name, error))?;
+        let identity = self.config.identity(&claims, refuse);
+        let link = claims.text("sub").map(|subject| Link::subject(&self.config.issuer, &subject));
         let overflow =
             || claims.has("_claim_names.groups").then(|| self.refusal("your teams are unknown", &claims));
         let doubt = if self.config.team_claims().any(|name| !claims.has(name)) {
@@ -112,7 +115,7 @@ impl Provider {
         } else {
             None
         };
-        Ok(Person { identity, name, teams: self.config.teams_of(&claims), doubt })
+        Ok(Person { identity, link, name, teams: self.config.teams_of(&claims), doubt })
     }
 
     fn refusal(&self, why: &str, claims: &Claims) -> IdentityError {

@@ -284,3 +284,56 @@ async fn each_sign_in_follows_the_groups_and_the_audit_log_names_the_person() {
     );
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refused_sign_in_ends_lost_memberships_and_adds_none() {
+    let provider = Provider::start().await;
+    let dir = tempfile::tempdir().unwrap();
+    let oidc = format!(
+        r#"
+        [[oidc]]
+        issuer = "{}"
+        client_id = "muster"
+        rules = [{{ claims.groups = "staff", account_claim = "sub" }}]
+        teams = [
+            {{ claims.groups = "leads", team = "shop", role = "manager" }},
+            {{ claims.groups = "readers", team = "shop", role = "viewer" }},
+        ]
+        "#,
+        provider.issuer
+    );
+    let (node, url, root, _) = crate::rights::start_with(dir.path(), &oidc).await;
+    for team in ["shop", "other"] {
+        root.create_account(team, Role::Developer).await.unwrap();
+    }
+    let anonymous = Client::new([&url], None).unwrap();
+    let request = SignIn {
+        code: code_of("bob"),
+        code_verifier: VERIFIER.into(),
+        redirect_uri: "http://127.0.0.1:1/callback".into(),
+    };
+    *provider.claims.lock() = json!({ "groups": ["staff", "leads"] });
+    let signed_in = anonymous.sign_in(&request).await.unwrap();
+    let bob = Client::new([&url], Some(Key::new(&signed_in.key.key).unwrap())).unwrap();
+    root.put_member("other", "bob", MemberRole::Developer).await.unwrap();
+
+    for (claims, expected) in [
+        (json!({ "groups": ["leads"] }), "other developer, shop manager"),
+        (json!({ "sub": "stranger" }), "other developer, shop manager"),
+        // He is in too many groups for a token, so they are unknown.
+        (json!({ "_claim_names": { "groups": "source" } }), "other developer, shop manager"),
+        (json!({ "groups": ["readers"] }), "other developer, shop viewer"),
+        (json!({ "groups": ["leads"] }), "other developer, shop viewer"),
+        // Okta sends no claim for a person without groups.
+        (json!({}), "other developer"),
+        (json!({ "groups": ["leads"] }), "other developer"),
+    ] {
+        *provider.claims.lock() = claims.clone();
+        let Err(error) = anonymous.sign_in(&request).await else { panic!("{claims} is accepted") };
+        assert_eq!(error.status(), Some(401), "{claims}");
+        let teams = bob.caller().await.unwrap().teams;
+        let teams: Vec<_> = teams.iter().map(|it| format!("{} {}", it.team, it.role)).collect();
+        assert_eq!(teams.join(", "), expected, "{claims}");
+    }
+    node.stop().await;
+}
