@@ -241,3 +241,21 @@ async fn the_versions_of_a_worker_name_who_deployed_its_app() {
     let versions = desk.by("root", "COLUMNS=200 muster versions till-idle").0;
     assert_eq!(versions.matches("dan as shop").count(), 2, "{versions}");
 }
+
+#[test]
+async fn a_team_whose_volumes_fill_its_limit_still_deploys_the_code_that_it_has_stored() {
+    let desk = company(Settings::default().nodes(1).patient()).await;
+    let file = format!(
+        "command = ['cat', 'edition']\n{SMALL}volumes = [{{ name = 'data', path = 'data', size_mb = 8 }}]"
+    );
+    desk.write("notes", &[("function.toml", &file), ("edition", "one")]);
+    desk.by("shop", "muster up notes");
+    desk.by("root", "muster limit shop --package-bytes 8000000");
+    let said = desk.by("shop", "muster up notes --env A=1").1;
+    assert!(said.contains("version 2"), "{said}");
+
+    desk.write("notes", &[("edition", "two")]);
+    desk.is_refused("shop", "muster up notes", "bytes of packages in use");
+    desk.shell("head -c 8000001 /dev/zero >notes/large");
+    desk.is_refused("shop", "muster up notes", "the project is too large");
+}

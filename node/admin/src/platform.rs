@@ -67,7 +67,7 @@ async fn get_platform(
     details.package_bytes_max = Some(app.packages.bytes_max);
     details.body_max_bytes = Some(app.gateway.largest_body_limit());
     details.account_package_bytes =
-        app.consensus.with_state(|state| state.limits_for_packages(&caller.account).package_bytes);
+        app.consensus.with_state(|state| state.limits_of(&caller.account).package_bytes);
     Json(details)
 }
 
