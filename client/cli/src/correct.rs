@@ -33,17 +33,16 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let mut correction = NewCorrection::new(amount, reason);
     (correction.period, correction.deleted, correction.holder) = (month, deleted, holder);
     let statement = context.client.add_correction(&account, &correction).await;
-    let chosen = match (holder, deleted) {
-        (Some(holder), _) => Some(format!("holder {holder} of the name")),
-        (None, true) => Some("deleted account".to_owned()),
-        (None, false) => correction.period.as_ref().map(|_| "account".to_owned()),
-    };
-    if let Some(chosen) = chosen
-        && statement.as_ref().is_err_and(|error| error.status() == Some(404))
-    {
+    if statement.as_ref().is_err_and(|error| error.status() == Some(404)) {
+        let list = "`muster statement list` shows the statements";
+        let (chosen, hint) = match (holder, deleted) {
+            (Some(holder), _) => (format!("holder {holder} of the name"), list),
+            (None, true) => ("deleted account".to_owned(), list),
+            (None, false) => ("present account".to_owned(), "if it was deleted, add --deleted"),
+        };
         let month = correction.period.as_deref().unwrap_or("this month");
         return Err(Failure::failed(format!(
-            "there is no {chosen} `{account}` with a statement for {month}\n  `muster statement list` shows the statements"
+            "there is no {chosen} `{account}` with a statement for {month}\n  {hint}"
         )));
     }
     let statement = statement.changing(format_args!("correct the statement of account `{account}`"))?;

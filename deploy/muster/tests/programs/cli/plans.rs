@@ -78,6 +78,7 @@ fn what_is_scheduled_is_seen_moved_and_cancelled() {
 
     live.fails("correct dave -1 --reason late --month 2020-01", 1, "closed");
     live.ok("accounts delete dave --yes");
+    live.fails("correct dave -7 --reason goodwill", 1, "add --deleted");
     live.ok("correct dave -7 --reason goodwill --deleted");
     assert_eq!(live.json("statement dave --deleted")["total"], "-7");
 }
