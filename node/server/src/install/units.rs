@@ -40,6 +40,9 @@ pub(super) const COPIES: &str = "/usr/local/bin";
 const SUBGROUP: &str = "DelegateSubgroup=node\n";
 const SUBGROUP_SINCE: u32 = 254;
 
+/// The data directory is private to the node's user, and root enters it only with this capability.
+const TO_READ_CA_FILE: &str = "CapabilityBoundingSet=CAP_DAC_READ_SEARCH\n";
+
 /// What `ProtectHome=` hides.
 const HOMES: [&str; 3] = ["/home", "/root", "/run/user"];
 /// What `PrivateTmp=` hides.
@@ -67,6 +70,7 @@ pub(super) fn install(tree: &Tree, config: &Config) -> anyhow::Result<()> {
     if config.http.cluster_tls {
         let file = quote(&crate::cluster_tls::ca_file(config))?;
         for_backups += &format!("Environment=\"MUSTER_CA_FILE={}\"\n", file.trim_matches('"'));
+        for_backups += TO_READ_CA_FILE;
     }
     tree.write(BACKUP_DROP_IN, for_backups.as_bytes(), 0o644)?;
     let for_engine = match config.engine.kind {

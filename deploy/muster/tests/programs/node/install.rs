@@ -13,6 +13,7 @@ use super::checks::{NAMESPACES, assert_says, run};
 
 const UNITS: &str = "etc/systemd/system";
 const DROP_IN: &str = "etc/systemd/system/muster.service.d/data.conf";
+const BACKUP_DROP_IN: &str = "etc/systemd/system/muster-backup.service.d/node.conf";
 const CONFIG: &str = "etc/muster/node.toml";
 
 fn below(root: &Path, arguments: &[&str]) -> (i32, String) {
@@ -206,6 +207,18 @@ async fn bad_invitations_and_tokens_are_refused_before_anything_is_written() {
         assert!(code != 0 && text.contains(why), "{options}: {text}");
     }
     assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
+}
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn the_backup_service_may_read_the_ca_file_of_the_nodes_user() {
+    for (options, has_capability) in [(&["--tls"][..], true), (&[][..], false)] {
+        let root = tempfile::tempdir().unwrap();
+        install(root.path(), &[&["--address=127.0.0.1", "--engine=process"][..], options].concat());
+        let drop_in = fs::read_to_string(root.path().join(BACKUP_DROP_IN)).unwrap();
+        let may_read = drop_in.lines().any(|line| line == "CapabilityBoundingSet=CAP_DAC_READ_SEARCH");
+        assert_eq!(may_read, has_capability, "{drop_in}");
+    }
 }
 
 #[test(needs(Need::program("systemd-analyze")))]
