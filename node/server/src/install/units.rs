@@ -121,10 +121,15 @@ pub(super) fn remove(tree: &Tree) -> anyhow::Result<()> {
 
 /// The URL at which programs of this host reach the node.
 pub(super) fn local_url(config: &Config) -> String {
-    match config.is_https() {
+    // Loopback is never sent through a proxy, and stays valid when the host's address changes.
+    let local = on_this_host(config.http.listen);
+    if config.http.cluster_tls {
+        format!("https://{local}")
+    } else if config.is_https() {
         // A public certificate names no loopback address.
-        true => format!("https://{}", config.http_address()),
-        false => format!("http://{}", on_this_host(config.http.listen)),
+        format!("https://{}", config.http_address())
+    } else {
+        format!("http://{local}")
     }
 }
 
@@ -212,6 +217,22 @@ mod tests {
         ] {
             let text = for_data(&[Path::new(dir)], engine).unwrap();
             assert!(text.ends_with(want), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_local_url_is_loopback_if_the_listener_and_its_certificate_allow_it() {
+        for (listen, cluster_tls, want) in [
+            ("0.0.0.0:8081", true, "https://127.0.0.1:8081"),
+            ("[::]:8081", true, "https://[::1]:8081"),
+            ("10.0.0.2:8081", true, "https://10.0.0.2:8081"),
+            ("0.0.0.0:8081", false, "http://127.0.0.1:8081"),
+        ] {
+            let mut config = crate::install::default_config().unwrap();
+            config.http.listen = listen.parse().unwrap();
+            config.http.advertise = Some("10.0.0.1:8081".to_owned());
+            config.http.cluster_tls = cluster_tls;
+            assert_eq!(local_url(&config), want);
         }
     }
 
