@@ -2,7 +2,7 @@
 
 use muster_agent::proof::{Trial, Verdict};
 use muster_api::ClusterProblem;
-use muster_core::health::Offer;
+use muster_core::health::{Cause, Offer};
 use muster_core::ids::NodeId;
 
 use super::{Outcome, Report};
@@ -16,7 +16,8 @@ pub(super) enum NodeState {
     Unknown,
     Reported {
         starts_instances: bool,
-        has_quorum: bool,
+        /// It has a quorum, and no node fails to reach its peer port.
+        is_connected: bool,
     },
 }
 
@@ -45,7 +46,7 @@ pub(super) fn add(asked: Result<SelfReport, NoReport>, report: &mut Report) -> N
     if problems.is_empty() && !trials.iter().any(Trial::has_failed) {
         report.add("cluster", vec![Outcome::Passed("the cluster has no problem".into())]);
     }
-    let has_quorum = problems.iter().all(|problem| problem.code != ClusterProblem::NO_QUORUM);
+    let is_connected = !problems.iter().any(|problem| shows_disconnection(problem, node));
     // The trial has the same code, and is newer.
     let is_shown = |code: &str| trials.iter().any(|trial| trial.has_failed() && trial.offer.code() == code);
     problems.retain(|problem| problem.node != Some(node.0) || !is_shown(&problem.code));
@@ -61,7 +62,13 @@ pub(super) fn add(asked: Result<SelfReport, NoReport>, report: &mut Report) -> N
         };
         report.add(topic, vec![of_trial(trial)]);
     }
-    NodeState::Reported { starts_instances, has_quorum }
+    NodeState::Reported { starts_instances, is_connected }
+}
+
+fn shows_disconnection(problem: &ClusterProblem, own: NodeId) -> bool {
+    let code = problem.code.as_str();
+    let is_unreachable = code == Cause::Unreachable.code() || code == Cause::PartlyUnreachable.code();
+    code == ClusterProblem::NO_QUORUM || (is_unreachable && problem.node == Some(own.0))
 }
 
 fn explain(why: &NoReport) -> Outcome {
@@ -122,12 +129,18 @@ mod tests {
     }
 
     #[test]
-    fn the_state_says_whether_the_node_has_a_quorum() {
-        for (code, has_quorum) in [("no_quorum", false), ("not_ready", true)] {
-            let problems = vec![ClusterProblem::failure(code, None, "why")];
+    fn the_state_says_whether_the_node_is_connected() {
+        for (code, node, is_connected) in [
+            ("no_quorum", None, false),
+            ("not_ready", None, true),
+            ("unreachable", Some(1), false),
+            ("partly_unreachable", Some(1), false),
+            ("partly_unreachable", Some(2), true),
+        ] {
+            let problems = vec![ClusterProblem::failure(code, node, "why")];
             let own = SelfReport { node: NodeId(1), trials: Vec::new(), problems };
             let state = add(Ok(own), &mut Report::default());
-            assert_eq!(state, NodeState::Reported { starts_instances: false, has_quorum }, "{code}");
+            assert_eq!(state, NodeState::Reported { starts_instances: false, is_connected }, "{code}");
         }
     }
 

@@ -67,7 +67,8 @@ pub(super) async fn check(subject: &Subject, state: NodeState) -> Vec<Outcome> {
     outcomes
 }
 
-/// Checks the address that this node advertises. Behind NAT it is not the host's own, so that is a finding only without a quorum.
+/// Checks the address that this node advertises. Behind NAT it is not the host's own, so that is a finding only if
+/// the node lacks a quorum or cannot be reached.
 async fn check_own(address: &str, state: NodeState) -> Option<Outcome> {
     let resolved = match resolve(address).await {
         Ok(resolved) => resolved,
@@ -78,8 +79,8 @@ async fn check_own(address: &str, state: NodeState) -> Option<Outcome> {
         let ip = address.ip().to_canonical();
         !(ip.is_loopback() || ip.is_unspecified() || own.contains(&ip))
     };
-    let lacks_quorum = matches!(state, NodeState::Reported { has_quorum: false, .. });
-    (lacks_quorum && resolved.iter().all(is_foreign)).then(|| {
+    let is_disconnected = matches!(state, NodeState::Reported { is_connected: false, .. });
+    (is_disconnected && resolved.iter().all(is_foreign)).then(|| {
         Outcome::warning(
             format!("the other nodes look for this node at {address}, which is not an address of this host"),
             "If the host's address has changed, correct `advertise` in `[peer]` and `[http]`, and restart the node",
@@ -204,8 +205,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_address_that_the_host_lacks_is_reported_without_a_quorum() {
-        let running = |has_quorum| NodeState::Reported { starts_instances: true, has_quorum };
+    async fn an_address_that_the_host_lacks_is_reported_if_the_node_is_disconnected() {
+        let running = |is_connected| NodeState::Reported { starts_instances: true, is_connected };
         for (address, state, warns) in [
             ("203.0.113.7:9081", running(false), true),
             ("203.0.113.7:9081", running(true), false),
