@@ -48,6 +48,7 @@ impl<'d> Converter<'_, 'd> {
             self.usage.take(&service.keys["user"]);
             text += &format!("USER {user}\n");
         }
+        self.warn_of_ignored(service, &context, copies);
         if copies.iter().any(|copy| copy.source.is_dir()) {
             self.leave_out_data(&context);
         }

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use muster_core::volumes::is_database;
 use muster_wire::VolumeSpec;
 use serde_json::Value;
@@ -191,6 +192,39 @@ impl<'d> Converter<'_, 'd> {
         }
     }
 
+    /// Compose mounts a file whatever `.dockerignore` says, but `COPY` skips it without a word.
+    pub(super) fn warn_of_ignored(&mut self, service: &Service<'_>, context: &Path, copies: &[Copied<'_>]) {
+        let rules = docker_rules(context);
+        let is_ignored = |path: &String| {
+            let last =
+                rules.iter().rfind(|(rule, _)| rule.matched_path_or_any_parents(path, false).is_ignore());
+            last.is_some_and(|(_, is_exception)| !is_exception)
+        };
+        let mut files = Vec::new();
+        // The rules in a mounted directory are meant for its files.
+        for copy in copies.iter().filter(|copy| copy.source != context) {
+            if !copy.source.is_dir() {
+                files.push(copy.source.clone());
+            } else if let Ok(tree) = Tree::read(&copy.source) {
+                files.extend(tree.paths(".").into_iter().map(|path| copy.source.join(path)));
+            }
+        }
+        for other in &self.stack.services {
+            for mount in items(&other.keys["volumes"]).filter(|mount| has_data(self.dir, other, mount)) {
+                if let Some(data) = mount["source"].as_str().filter(|_| mount["type"] == "bind") {
+                    files.retain(|file| !file.starts_with(data));
+                }
+            }
+        }
+        if let Some(path) = files.iter().map(|file| relative(context, file)).find(is_ignored) {
+            let file = relative(self.dir, &context.join(".dockerignore"));
+            self.note(
+                service,
+                &format!("does not get the mounted files that {file} lists, such as `{path}`\n  to include one, end that file with a line such as: !{path}"),
+            );
+        }
+    }
+
     /// An image that is built has the project's files already, and mounts them only for development.
     fn copy(&mut self, service: &Service<'d>, mount: &'d Value, source: PathBuf) -> Option<Copied<'d>> {
         let target = mount["target"].as_str()?;
@@ -261,6 +295,23 @@ pub(super) fn has_data(dir: &Path, service: &Service<'_>, mount: &Value) -> bool
         || service.is_built() && matches(&declared, &service.dockerfile_text())
         || has(path, OF_DATABASE) && !has(path, CODE)
         || !matches(READ, target) && !has(path, AUTHORED) && !has_committed(path)
+}
+
+/// Each line of a build's `.dockerignore`, and whether it is an exception. Unlike in Git, every pattern begins at the top.
+fn docker_rules(context: &Path) -> Vec<(Gitignore, bool)> {
+    let text = std::fs::read_to_string(context.join(".dockerignore")).unwrap_or_default();
+    let mut rules = Vec::new();
+    for line in text.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
+        let pattern = line.trim_start_matches('!').trim_start_matches("./").trim_matches('/');
+        let mut builder = GitignoreBuilder::new(".");
+        if !pattern.is_empty()
+            && builder.add_line(None, &format!("/{pattern}")).is_ok()
+            && let Ok(rule) = builder.build()
+        {
+            rules.push((rule, line.starts_with('!')));
+        }
+    }
+    rules
 }
 
 fn has(directory: &Path, pattern: &str) -> bool {

@@ -453,6 +453,26 @@ fn local_data_stays_out_of_a_build() {
 }
 
 #[test]
+fn a_mounted_file_that_docker_ignores_gets_a_warning() {
+    let text = "services:\n  web: {image: a, ports: [80]}\n  db: {image: mysql, volumes: \
+                ['./sql:/docker-entrypoint-initdb.d', './my.cnf:/etc/my.cnf', './sql/live:/var/lib/mysql']}";
+    let local = [("sql/init.sql", ""), ("sql/live/ibdata1", ""), ("my.cnf", "")];
+    for (rules, missing) in [
+        ("**/*.sql", Some("sql/init.sql")),
+        ("./sql/", Some("sql/init.sql")),
+        ("**\n!sql", Some("my.cnf")),
+        ("**\n!sql\n!*.cnf", None),
+        ("**/*.sql\n!sql/init.sql", None),
+        ("*.sql\n\n# my.cnf", None),
+        ("sql/live/*", None),
+    ] {
+        let notes = said(&[&local[..], &[("compose.yaml", text), (".dockerignore", rules)]].concat());
+        assert_eq!(notes.contains("`db` does not get the mounted"), missing.is_some(), "{rules}\n{notes}");
+        assert!(missing.is_none_or(|path| notes.contains(&format!(": !{path}"))), "{rules}\n{notes}");
+    }
+}
+
+#[test]
 fn writes_beside_the_sources_are_kept_or_named() {
     let code = "app = Flask(__name__)\ndb = sqlite3.connect('store/shop.db')";
     for (volumes, paths, is_warned) in [
