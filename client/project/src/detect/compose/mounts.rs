@@ -240,6 +240,14 @@ impl<'d> Converter<'_, 'd> {
         if is_written {
             self.note(service, &format!("gets a copy of the files at `{target}`. {UNSAVED}"));
         }
+        // A mount hides the image's own files, but `COPY` cannot remove them.
+        if target.trim_end_matches('/') == "/etc/nginx/conf.d" && !source.join("default.conf").exists() {
+            let empty = relative(self.dir, &source.join("default.conf"));
+            self.note(
+                service,
+                &format!("keeps the image's default.conf, whose welcome page may answer in place of your site\n  to replace it, create an empty {empty}"),
+            );
+        }
         // A Dockerfile would expand these.
         if matches(r"[$*?\[\n]", &format!("{}{target}", source.display())) {
             return None;

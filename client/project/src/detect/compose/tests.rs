@@ -473,6 +473,20 @@ fn a_mounted_file_that_docker_ignores_gets_a_warning() {
 }
 
 #[test]
+fn the_default_site_of_nginx_gets_a_warning_unless_it_is_replaced() {
+    for (mount, file, is_warned) in [
+        ("./a:/etc/nginx/conf.d", "a/site.conf", true),
+        ("./a:/etc/nginx/conf.d/:ro", "a/site.conf", true),
+        ("./a:/etc/nginx/conf.d", "a/default.conf", false),
+        ("./a/site.conf:/etc/nginx/conf.d/site.conf", "a/site.conf", false),
+    ] {
+        let text = format!("services: {{web: {{image: nginx, ports: [80], volumes: ['{mount}']}}}}");
+        let notes = said(&[("compose.yaml", text.as_str()), (file, "")]);
+        assert_eq!(notes.contains("create an empty a/default.conf"), is_warned, "{mount}\n{notes}");
+    }
+}
+
+#[test]
 fn writes_beside_the_sources_are_kept_or_named() {
     let code = "app = Flask(__name__)\ndb = sqlite3.connect('store/shop.db')";
     for (volumes, paths, is_warned) in [
