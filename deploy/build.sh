@@ -11,7 +11,7 @@ shopt -s inherit_errexit
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 source .ci/tools.bash
 
-readonly gcc=13 glibc=2.28
+readonly gcc=14 glibc=2.28
 architecture=${1:-$(uname -m)}
 case $architecture in
     x86_64) platform=linux-64 ;;
