@@ -1,6 +1,6 @@
 # The image of a node, for compose.yaml and kubernetes.yaml. Build it in a directory with the three binaries of the package `muster`:
 #
-#     docker build -t muster/node:1.1.0 -f deploy/container/Dockerfile DIRECTORY
+#     docker build -t muster/node:1.2.0 -f deploy/container/Dockerfile DIRECTORY
 ARG BASE=debian:bookworm-slim
 FROM ${BASE}
 # Functions with a `command` use the interpreters of this image. e2fsprogs makes volumes, and tini reaps the sandboxes that have ended.

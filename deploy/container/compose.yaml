@@ -1,7 +1,7 @@
 # One node. Run this file on each of three hosts, with node.toml and peer.secret beside it: see docs/operations/install.md.
 services:
   node:
-    image: ${MUSTER_IMAGE:-muster/node:1.1.0}
+    image: ${MUSTER_IMAGE:-muster/node:1.2.0}
     # The node builds sandboxes, which needs the rights of a container engine.
     privileged: true
     # So that the node sees the addresses of its clients.

@@ -93,7 +93,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: muster }
       containers:
         - name: node
-          image: muster/node:1.1.0
+          image: muster/node:1.2.0
           args: ["--config", "/etc/muster/$(POD).toml"]
           env:
             - name: POD
