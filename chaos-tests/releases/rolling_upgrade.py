@@ -39,6 +39,7 @@ HOLD = "raft.hold_version = true"
 SPEC = {"command": ["faulty"], "memory_mb": 16, "cpu_millis": 20, "concurrency": 8, "scaling": {"min": 3, "max": 3}}
 NEW_SPEC = SPEC | {"serve_without_quorum": True}
 RELEASE_SPEC = SPEC | {"release": "true"}
+VOLUME = {"name": "data", "path": "data", "size_mb": 8}
 PUBLISH = {"if_revision": 1, "settings": {"1": {"description": "before the upgrade"}}}
 # Requests that the cluster refuses before a cluster version.
 GATED = [
@@ -48,7 +49,7 @@ GATED = [
     (10, "PUT", "/v1/functions/released", RELEASE_SPEC),
     (11, "PUT", "/v1/functions/closed", {**NEW_SPEC, "close_old_versions": True}),
     (14, "PUT", "/v1/functions/counted", {**NEW_SPEC, "units": ["pages"]}),
-    (15, "PUT", "/v1/functions/kept", {"command": ["faulty"], "volumes": [{"name": "data", "path": "data", "size_mb": 8}]}),
+    (15, "PUT", "/v1/functions/kept", {"command": ["faulty"], "volumes": [VOLUME]}),
     (16, "PUT", "/v1/functions/whole", {**NEW_SPEC, "workers": {"idle": {"command": ["true"], "count": 0}}}),
     (17, "PUT", "/v1/plans/private", {"model": "per_invocation", "currency": "EUR", "private": True}),
     (17, "DELETE", "/v1/notifications", None),
@@ -56,6 +57,14 @@ GATED = [
     (19, "PUT", "/v1/functions/limited", {**NEW_SPEC, "allowed_paths": ["/v1"]}),
     (19, "PUT", "/v1/functions/half-open", {**NEW_SPEC, "public_paths": ["/health"]}),
     (19, "PUT", "/v1/functions/streamed", {**NEW_SPEC, "stream_idle_ms": 60_000}),
+    (19, "PUT", "/v1/functions/hooked", {**SPEC, "webhook": {"scheme": "github", "secret": "token", "paths": ["/hook"]}}),
+    (19, "PUT", "/v1/functions/divided", {"command": ["faulty"], "tenants": {"from": "header"}}),
+    (19, "PUT", "/v1/functions/replicated", {"command": ["faulty"], "volumes": [VOLUME | {"durability": "replicated"}]}),
+    (19, "PUT", "/v1/functions/equipped", {**SPEC, "accessories": {"db": {"command": ["faulty"], "port": 5432}}}),
+    (19, "PUT", "/v1/functions/server", {"command": ["faulty"], "protocol": "tcp"}),
+    (19, "PUT", "/v1/functions/echo/protection", None),
+    (19, "POST", "/v1/accounts/root/credit", {"amount": "1.00", "reference": "payment-1"}),
+    (19, "DELETE", "/v1/accounts/root/link", None),
 ]
 
 

@@ -13,16 +13,17 @@ import subprocess
 import tarfile
 import time
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 from nodes import Node, check, package, until
+from version_19 import Studio
 from versions_8_to_10 import Tenant
 from versions_11_to_18 import Team
 
 # The store holds what the cluster versions up to this one add.
-COVERED_VERSION = 18
+COVERED_VERSION = 19
 # Usage of the first date is rolled up by month at the last one, and usage of the second by day.
 DATES = ["2026-01-15T12:00:00+00:00", "2026-05-20T12:00:00+00:00", "2026-06-15T12:00:00+00:00"]
 SETTINGS = [
@@ -66,6 +67,19 @@ class Release:
         self.node.start(self.binaries, self.node.founding([self.node]) + self.settings, self.env)
         self.starts += 1
         self.node.await_ready(self.starts)
+        self.confirm_date()
+
+    def skip(self, seconds: int) -> None:
+        """Advances the clock of the running node."""
+        self.shift_s += seconds
+        # The node has mapped the file, so it must not be truncated.
+        with Path(self.env["MUSTER_CLOCK_FILE"]).open("r+b") as file:
+            file.write(struct.pack("q", int(self.shift_s * 1e9)))
+        self.confirm_date()
+
+    def confirm_date(self) -> None:
+        """By itself, the cluster's clock skips only a downtime of up to five days."""
+        self.node.call("POST", f"/v1/cluster/resume?date={datetime.fromtimestamp(time.time() + self.shift_s, UTC).date()}")
 
     def add_accounts(self) -> None:
         call = self.node.call
@@ -161,6 +175,9 @@ class Release:
         """Writes a backup, and the responses for the same log index."""
         paths = [*paths, *(f"/v1/functions/{function['name']}/versions" for function in self.node.get("/v1/functions"))]
         paths = ["/v1/functions", "/v1/accounts", "/v1/packages", "/v1/decisions", "/v1/usage?by=hour", *paths]
+        # Reading one adds an audit record, so it cannot follow the backup.
+        secrets = {path: self.node.get(path) for path in paths if path.endswith("/webhook-secret")}
+        paths = [path for path in paths if path not in secrets]
 
         def attempt() -> bool:
             backup = self.node.call("GET", "/v1/cluster/backup")
@@ -173,7 +190,7 @@ class Release:
             responses = {path: self.node.call("GET", path) for path in [*paths, "/v1/instances?all=true"]}
             if any(int(r.headers["Muster-Applied"]) != metadata["index"] for r in responses.values()):
                 return False
-            bodies = {path: stable(response.json()) for path, response in responses.items()}
+            bodies = secrets | {path: stable(response.json()) for path, response in responses.items()}
             for instance in bodies["/v1/instances?all=true"]:
                 if instance["ended_at"] is None:
                     # A restore ends it.
@@ -183,7 +200,7 @@ class Release:
             for path, body in bodies.items():
                 if path.startswith("/v1/volumes/"):
                     # After a restore, no host has its files.
-                    del body["node"]
+                    body.pop("node", None)
             golden = {"time_ms": int((time.time() + self.shift_s) * 1000), "last_node_id": self.last_node_id}
             text = json.dumps(golden | {"keys": self.keys, **facts, "responses": bodies, "seen_by": seen_by}, indent=1)
             check(str(self.node.directory) not in text, "a response contains a path of this host")
@@ -301,6 +318,9 @@ def write(release: Release) -> None:
     """The store has what the cluster versions from 8 on add twice: in its snapshot, and in the log entries after it."""
     node = release.node
     release.settings.append("callbacks.allow_private = true")
+    # Links need a provider. Nothing listens on the port below those of the nodes.
+    issuer = f"http://127.0.0.1:{release.port_base}"
+    release.settings.append(f'oidc = [{{ issuer = "{issuer}", client_id = "muster", rules = [{{ account_claim = "name" }}] }}]')
     paths, facts = add_all_of_fa31001e(release)
     version = node.get("/v1/cluster")["version"]
     check(version == COVERED_VERSION, f"the release has cluster version {version}, but the writer covers {COVERED_VERSION}")
@@ -311,7 +331,8 @@ def write(release: Release) -> None:
     release.readers["auditor"] = ["/v1/decisions", "/v1/instances?all=true"]
     for name in release.readers:
         release.keys[name] = node.call("POST", f"/v1/accounts/{name}/keys").json()["key"]
-    early, late = ([Team(release, f"team-{place}"), Tenant(release, place)] for place in ["in-snapshot", "in-log"])
+    places = ["in-snapshot", "in-log"]
+    early, late = ([Studio(release, f"studio-{place}"), Team(release, f"team-{place}"), Tenant(release, place)] for place in places)
     for tenant in early:
         tenant.add_all()
     release.await_snapshot()
@@ -324,6 +345,7 @@ def write(release: Release) -> None:
     for tenant in early + late:
         paths += tenant.paths
         facts[tenant.name] = tenant.facts
-    release.record(f"version-{version}", [*paths, "/v1/plan-changes", "/v1/grants", "/v1/months/2026-05"], facts)
+    until(lambda: all(volume["state"] == "closed" for volume in node.get("/v1/volumes")), "the volumes are closed")
+    release.record(f"version-{version}", [*paths, "/v1/plan-changes", "/v1/grants", "/v1/months/2026-05", "/v1/links"], facts)
     check(node.metric("muster_raft_snapshot_index") <= applied, "a snapshot has replaced the log entries")
     release.keep_data()
