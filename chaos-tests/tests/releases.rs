@@ -3,6 +3,7 @@
 mod host;
 mod version_10;
 mod version_18;
+mod version_19;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -238,6 +239,12 @@ async fn responds_as_recorded(host: &Host, key: &str, responses: &Value) {
         if path == "/v1/audit" {
             // A restore and an upgrade add records.
             found.as_array_mut().unwrap().truncate(recorded.as_array().unwrap().len());
+        }
+        if path == "/v1/notifications" {
+            // A new leader adds the problems that it finds, and the ends of those that it does not.
+            let unsent = recorded["unsent"].as_array().unwrap();
+            let was_unsent = |event: &Value| unsent.iter().any(|earlier| earlier["text"] == event["text"]);
+            found["unsent"].as_array_mut().unwrap().retain(was_unsent);
         }
         let mut recorded = recorded.clone();
         if path == "/v1/accounts" {

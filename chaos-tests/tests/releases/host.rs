@@ -21,6 +21,8 @@ pub(super) struct Host {
     /// What the release responded, and more: see `chaos-tests/releases/write_golden.py`.
     pub(super) golden: Value,
     pub(super) backup: PathBuf,
+    /// Whether deployments may still use the tickets in `golden`.
+    pub(super) has_valid_tickets: bool,
     node: Option<Child>,
     address: String,
     clock: Clock,
@@ -44,6 +46,7 @@ impl Host {
         let mut host = Host {
             golden: serde_json::from_slice(&fs::read(files.join(format!("{backup}.json"))).unwrap()).unwrap(),
             backup: files.join(format!("{backup}.backup")),
+            has_valid_tickets: true,
             node: None,
             address: String::new(),
             clock: Clock::new(dir.path().join("clock"), programs::clock().unwrap()).unwrap(),

@@ -10,6 +10,7 @@ use muster_testing::wait::until;
 use serde_json::{Value, json};
 
 use super::version_18::has_versions_11_to_18;
+use super::version_19::{expect_fencing, has_version_19};
 use super::{Host, PLACES, assert_includes, echoed, has_everything, runs_secrets_and_aliases};
 
 #[test]
@@ -35,8 +36,11 @@ async fn the_stores_of_later_releases_open() {
 #[test]
 async fn the_backups_of_later_releases_restore() {
     for (release, version) in later_releases() {
-        let host = Host::of(&release, &format!("version-{version}")).await;
+        let mut host = Host::of(&release, &format!("version-{version}")).await;
         host.restore(&[]);
+        if version >= 19 {
+            expect_fencing(&mut host);
+        }
         opens(host, version).await;
     }
 }
@@ -79,6 +83,7 @@ fn later_releases() -> Vec<(String, u16)> {
     }
     found.retain(|(release, version)| *version >= 10 && release != "75e0889");
     assert!(found.iter().any(|(release, _)| release == "0a340d4e"), "{found:?}");
+    assert!(found.iter().any(|(_, version)| *version == 19), "{found:?}");
     found
 }
 
@@ -105,7 +110,10 @@ async fn opens(mut host: Host, version: u16) {
         delivers_what_waited(&host, name).await;
     }
     if version >= 18 {
-        has_versions_11_to_18(&host).await;
+        has_versions_11_to_18(&host, version).await;
+    }
+    if version >= 19 {
+        has_version_19(&host).await;
     }
 }
 
@@ -138,7 +146,8 @@ async fn keeps_targets(host: &Host, name: &str) {
 
 /// The later of two tickets has claimed the function.
 async fn keeps_tickets(host: &Host, name: &str) {
-    for (ticket, status) in [(0, 409), (1, 200)] {
+    let not_overtaken = if host.has_valid_tickets { 200 } else { 409 };
+    for (ticket, status) in [(0, 409), (1, not_overtaken)] {
         let request = host.request(Method::PUT, &format!("/v1/functions/{name}-closed"));
         let request = request.header("muster-ticket", host.golden[name]["tickets"][ticket].to_string());
         let response = request.bearer_auth(host.key(name)).body(r#"{"command":["faulty"]}"#).send().await;

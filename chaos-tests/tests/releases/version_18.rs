@@ -9,13 +9,15 @@ use muster_testing::wait::until;
 use super::{Host, PLACES};
 
 /// Checks what the recorded responses do not show.
-pub(super) async fn has_versions_11_to_18(host: &Host) {
+pub(super) async fn has_versions_11_to_18(host: &Host, version: u16) {
     for place in PLACES {
         let team = format!("team-{place}");
         host.call("root", Method::PUT, &format!("/v1/accounts/{team}/limits"), "{}").await.unwrap();
         keeps_access(host, &team).await;
         keeps_files(host, &team).await;
-        keeps_its_maximum_and_is_warned(host, &team).await;
+        if version == 18 {
+            keeps_its_maximum_and_is_warned(host, &team).await;
+        }
         runs_worker_and_scheduled_command(host, &team).await;
     }
 }
@@ -49,7 +51,7 @@ async fn keeps_files(host: &Host, team: &str) {
     assert_eq!(contents, "milk ", "the earlier snapshot of {team}");
 }
 
-/// The app has a volume, and its release has filled in a `scaling.max` of 10.
+/// The app has a volume, and release 1.1 has filled in a `scaling.max` of 10.
 async fn keeps_its_maximum_and_is_warned(host: &Host, team: &str) {
     let app = host.get(&format!("/v1/functions/{team}-shop")).await.unwrap();
     assert_eq!(app["spec"]["scaling"]["max"], 10);
