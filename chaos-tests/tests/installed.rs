@@ -1,13 +1,12 @@
 //! `muster dev` from installed binaries, with nothing of the checkout in its environment or its working directory.
 
 use std::fs::{self, Permissions};
-use std::net::TcpListener;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
-use muster_chaos::cluster::{ClusterPermit, programs};
+use muster_chaos::cluster::{ClusterPermit, programs, reserve_port, reserve_ports};
 use muster_testing::{Need, ROOT};
 
 use crate::needs::SANDBOX;
@@ -159,9 +158,8 @@ impl Drop for User {
 
 /// A node's port for clients. Its port for peers is 1000 higher.
 fn free_port() -> u16 {
-    let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    let mut ports = muster_chaos::cluster::reserve_ports(16).unwrap().into_iter();
-    ports.find(|port| *port <= muster_local::PORT_BASE_MAX && is_free(port + 1000)).unwrap()
+    let mut ports = reserve_ports(16).unwrap().into_iter();
+    ports.find(|port| *port <= muster_local::PORT_BASE_MAX && reserve_port(port + 1000).is_ok()).unwrap()
 }
 
 fn succeed(command: &mut Command) -> Output {

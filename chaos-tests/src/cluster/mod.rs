@@ -61,7 +61,7 @@ pub use instances::{InstanceHandle, InstanceSignal, RunningInstance};
 pub use invoke::{NodeHttpResponse, NodeInvoker, send};
 pub use network::Network;
 use node::Node;
-pub use ports::reserve_ports;
+pub use ports::{reserve_port, reserve_ports};
 pub use proxy::{Link, Proxy};
 pub use settings::{Engine, Settings};
 pub use shared::SharedCluster;

@@ -18,17 +18,23 @@ static RESERVED: Mutex<VecDeque<TcpSocket>> = Mutex::new(VecDeque::new());
 /// # Errors
 /// If the system has none left.
 pub fn reserve_ports(count: usize) -> io::Result<Vec<u16>> {
-    let reserve = |_| {
-        let socket = TcpSocket::new_v4()?;
-        socket.set_reuseaddr(true)?;
-        socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
-        let port = socket.local_addr()?.port();
-        let mut reserved = RESERVED.lock();
-        reserved.truncate(RESERVED_MAX - 1);
-        reserved.push_front(socket);
-        Ok(port)
-    };
-    (0..count).map(reserve).collect()
+    (0..count).map(|_| reserve_port(0)).collect()
+}
+
+/// Like [`reserve_ports`], for a certain port, or any if it is 0.
+///
+/// # Errors
+/// If the port is used or reserved.
+pub fn reserve_port(port: u16) -> io::Result<u16> {
+    let socket = TcpSocket::new_v4()?;
+    socket.bind((Ipv4Addr::LOCALHOST, port).into())?;
+    // Only now, or the socket could share the port with another reservation.
+    socket.set_reuseaddr(true)?;
+    let port = socket.local_addr()?.port();
+    let mut reserved = RESERVED.lock();
+    reserved.truncate(RESERVED_MAX - 1);
+    reserved.push_front(socket);
+    Ok(port)
 }
 
 #[cfg(test)]
@@ -42,7 +48,6 @@ mod tests {
         let address = (Ipv4Addr::LOCALHOST, reserve_ports(1).unwrap()[0]);
         drop(TcpListener::bind(address).unwrap());
         assert_eq!(TcpStream::connect(address).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
-        let other = TcpSocket::new_v4().unwrap().bind(address.into());
-        assert_eq!(other.unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        assert_eq!(reserve_port(address.1).unwrap_err().kind(), io::ErrorKind::AddrInUse);
     }
 }
