@@ -17,4 +17,8 @@ mod release_75e0889;
 #[expect(unused, clippy::all, reason = "generated, and only type-checked")]
 #[path = "golden/0a340d4e.rs"]
 mod release_0a340d4e;
+#[rustfmt::skip]
+#[expect(unused, clippy::all, reason = "generated, and only type-checked")]
+#[path = "golden/4ca9bc7e.rs"]
+mod release_4ca9bc7e;
 mod sealed;

@@ -19,10 +19,10 @@ use sha2::{Digest, Sha256};
 
 use self::sampler::{Choices, Sampler};
 
-/// The newest cluster version that a release has: that of 1.1.0.
-const RELEASED: Version = Version(18);
+/// The newest cluster version that a release has: that of 1.2.0.
+const RELEASED: Version = Version(19);
 /// The hash of the golden files up to that version.
-const RELEASED_HASH: &str = "2abd2bc20037158b1746d1b5231a046b2da9a29c1235f8e8e33cc5a46f6ecf7d";
+const RELEASED_HASH: &str = "1e11f4f3ade61c913a2d8e8dbf50000d63e15934fdf370a83a13e094a37da000";
 
 /// A line for a type, and one for each variant in it: the name and the bytes.
 fn samples_of<T: Serialize + DeserializeOwned>(name: &str, lines: &mut BTreeSet<String>) {
