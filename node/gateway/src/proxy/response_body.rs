@@ -65,14 +65,15 @@ impl ResponseBody {
         progress: Option<Box<Progress>>,
         client: Option<Arc<ClientConnection>>,
     ) -> Self {
-        let incoming = (!incoming.is_end_stream()).then(|| CoalescedBody::new(incoming));
-        ResponseBody(Box::new(Delivery {
-            incoming,
-            limits: Some(limits),
-            progress,
-            client,
-            ..Delivery::default()
-        }))
+        // Filled in place: a whole `Delivery` would be copied with the room for its timer.
+        let mut delivery = Box::<Delivery>::default();
+        if !incoming.is_end_stream() {
+            delivery.incoming = Some(CoalescedBody::new(incoming));
+        }
+        delivery.limits = Some(limits);
+        delivery.progress = progress;
+        delivery.client = client;
+        ResponseBody(delivery)
     }
 
     pub(crate) fn empty() -> Self {
