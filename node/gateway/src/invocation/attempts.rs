@@ -141,13 +141,13 @@ impl Invocation<'_> {
             affinity: self.spec.traffic.affinity.as_ref(),
         };
         let message = Message {
-            method: self.request.method.clone(),
-            target: self.request.target.clone(),
+            method: &self.request.method,
+            target: &self.request.target,
             headers: &self.request.headers,
             lines: Some(&self.request.lines),
             body,
             accepts_trailers: self.request.accepts_trailers,
-            upgrade: self.request.upgrade.clone(),
+            upgrade: self.request.upgrade.as_deref(),
             hints_to: if self.request.accepts_hints {
                 self.caller.connection().map(|client| &**client)
             } else {

@@ -147,7 +147,7 @@ async fn invoke(
             let function = invocation.callee.function.clone();
             upgrade.right = Some(Right::new(Arc::clone(gateway), function, invocation.permission()));
         }
-        invocation.request.upgrade = Some(upgrade);
+        invocation.request.upgrade = Some(Box::new(upgrade));
     }
     // nginx, for one, takes a 103 for the final response. Other HTTP versions get none.
     let may_misread_hints =

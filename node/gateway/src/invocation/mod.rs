@@ -94,7 +94,7 @@ struct FunctionRequest {
     accepts_trailers: bool,
     /// False if another API translates the response.
     accepts_hints: bool,
-    upgrade: Option<Upgrade>,
+    upgrade: Option<Box<Upgrade>>,
     payload: Payload,
 }
 

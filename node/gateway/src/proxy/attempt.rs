@@ -37,11 +37,11 @@ impl Attempt<'_> {
     }
 }
 
-/// The request for the function.
+/// The request for the function. It borrows what it can, because each step copies it.
 pub(crate) struct Message<'a> {
-    pub(crate) method: Method,
+    pub(crate) method: &'a Method,
     /// Path and query, as the function sees them.
-    pub(crate) target: Uri,
+    pub(crate) target: &'a Uri,
     /// Filtered by [`headers::strip_from_client`](crate::headers::strip_from_client).
     pub(crate) headers: &'a HeaderMap,
     /// The headers that the entry node adds.
@@ -49,7 +49,7 @@ pub(crate) struct Message<'a> {
     pub(crate) body: RequestBody,
     /// Whether the client can read trailers.
     pub(crate) accepts_trailers: bool,
-    pub(crate) upgrade: Option<Upgrade>,
+    pub(crate) upgrade: Option<&'a Upgrade>,
     /// Where the function's `103 Early Hints` go.
     pub(crate) hints_to: Option<&'a ClientConnection>,
 }

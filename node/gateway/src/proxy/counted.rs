@@ -50,7 +50,7 @@ impl CountedRequest {
         request.headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         message.accepts_trailers = true;
         let mut asked = Asked::default();
-        if let Some(route) = units.route(&message.method, message.target.path()) {
+        if let Some(route) = units.route(message.method, message.target.path()) {
             let body =
                 limits.apply(request.collect(units, &mut message.body)).await.map_err(interrupted)??;
             asked = units

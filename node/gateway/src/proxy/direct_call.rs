@@ -73,7 +73,7 @@ pub(super) fn send<'a>(
     let account = request.caller.map(|account| account.as_str());
     let host = (!headers.contains_key(HOST)).then(|| instance.connections.address().to_string());
     let mut digits = itoa::Buffer::new();
-    let has_length = !body.is_empty() || matches!(method, Method::POST | Method::PUT | Method::PATCH);
+    let has_length = !body.is_empty() || matches!(*method, Method::POST | Method::PUT | Method::PATCH);
     let added = [
         (ACCOUNT, account),
         (INVOCATION_ID, Some(invocation)),

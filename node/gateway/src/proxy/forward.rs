@@ -111,7 +111,7 @@ pub(crate) async fn forward(
         message.hints_to = None;
     }
     let streamed = message.body.streamed().cloned();
-    let upgrade = message.upgrade.take();
+    let upgrade = message.upgrade;
     let billing = attempt.billing;
     let note_response = |headers: &mut HeaderMap| {
         location.write_with(&instance.id_text, headers);
@@ -123,8 +123,9 @@ pub(crate) async fn forward(
             instances.metrics.cold_starts.fetch_add(1, Relaxed);
         }
     };
-    if instance.is_tcp || upgrade.as_ref().is_some_and(Upgrade::is_tcp) {
-        let opened = Box::pin(tcp::open::open(instances, slot, upgrade, billing, cold_start, limits)).await;
+    if instance.is_tcp || upgrade.is_some_and(Upgrade::is_tcp) {
+        let opened =
+            Box::pin(tcp::open::open(instances, slot, upgrade.cloned(), billing, cold_start, limits)).await;
         let mut response = opened.map_err(|error| error.at(location))?;
         note_response(response.headers_mut());
         return Ok(response);
@@ -144,7 +145,7 @@ pub(crate) async fn forward(
     let may_return = may_wait || channel.is_some();
     (meter.job, meter.run, meter.turn, meter.may_return, meter.tally) = (job, run, turn, may_return, tally);
     if meter.tally.is_some() {
-        meter.sold = SoldRequest::new(&gateway.losses, &message.method, message.target.path());
+        meter.sold = SoldRequest::new(&gateway.losses, message.method, message.target.path());
     }
     let reuse = instance.connections.reuse;
     let is_last = !reuse.allows_request(caller.is_none(), message.body.whole().map(|body| &body[..]));
@@ -153,7 +154,7 @@ pub(crate) async fn forward(
         instance: &instance,
         caller: caller.as_ref(),
         invocation: attempt.invocation,
-        protocol: upgrade.as_ref().map(|upgrade| &upgrade.protocol),
+        protocol: upgrade.map(|upgrade| &upgrade.protocol),
         closes: is_last && !instance.connections.is_shared(),
         is_safe,
         may_wait,
@@ -172,7 +173,7 @@ pub(crate) async fn forward(
             direct_call::receive(sent, &*gateway.control, &mut limits).await
         }
         (None, None) => {
-            let is_reusable = !is_last && reuse.allows_method(&message.method);
+            let is_reusable = !is_last && reuse.allows_method(message.method);
             let instance = Arc::clone(&instance);
             let caller = caller.clone();
             let call = InstanceCall::new(instance, meter, caller, attempt.deadline, is_reusable);
@@ -238,7 +239,7 @@ pub(crate) async fn forward(
             return Err(InvocationError::started(ErrorKind::Broken, detail).at(location));
         };
         Upgrade::write(protocol, &mut head.headers);
-        upgrade.connect_instance(upgraded, &instance, limits, progress);
+        upgrade.clone().connect_instance(upgraded, &instance, limits, progress);
         return Ok(Response::from_parts(head, ResponseBody::empty()));
     }
     if let Some(counted) = counted {
@@ -343,7 +344,7 @@ impl InstanceRequest<'_> {
         let request = muster_http1::Request {
             lines,
             added: added.present(),
-            ..muster_http1::Request::new(&method, target, headers)
+            ..muster_http1::Request::new(method, target, headers)
         };
         let mut copy = if self.is_safe { body.whole().cloned() } else { None };
         let mut body = Upload::new(body);
@@ -435,7 +436,8 @@ impl InstanceRequest<'_> {
             headers.insert(TE, HeaderValue::from_static("trailers"));
         }
         let mut request = Request::new(body.into());
-        (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, target, headers);
+        (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) =
+            (method.clone(), target.clone(), headers);
         let error = match limits.apply(client.send(request, || meter.sent = true)).await {
             Ok(Ok(response)) => {
                 self.instance.health.responded();

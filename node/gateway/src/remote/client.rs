@@ -193,16 +193,16 @@ impl RemoteGateways {
         let mut envelope = Vec::with_capacity(ENVELOPE_BYTES);
         serde_json::to_writer(&mut envelope, &self::envelope(&attempt, wait_key, began))
             .expect("an envelope is plain data");
-        let protocol = upgrade.as_ref().map(|upgrade| upgrade.protocol.clone());
+        let protocol = upgrade.map(|upgrade| &upgrade.protocol);
         let added = OptionalHeaders::new([
             (PEER_INVOCATION, Some(&envelope)),
             (PEER_ACCEPTS, flight.accepts.map(|tier| tier_name(tier).as_bytes())),
             (HOST, (!headers.contains_key(HOST)).then(|| peer.address().as_bytes())),
             (TE, accepts_trailers.then_some(b"trailers")),
             (CONNECTION, protocol.is_some().then_some(b"upgrade")),
-            (UPGRADE, protocol.as_ref().map(HeaderValue::as_bytes)),
+            (UPGRADE, protocol.map(HeaderValue::as_bytes)),
         ]);
-        let request = Request { lines, added: added.present(), ..Request::new(&method, &target, headers) };
+        let request = Request { lines, added: added.present(), ..Request::new(method, &target, headers) };
         metrics.forwarded.fetch_add(1, Relaxed);
         let mut limits = Limits::new(give_up_at(&attempt), Arc::clone(&link.removal));
         let is_sent = AtomicBool::new(false);
@@ -262,7 +262,7 @@ impl RemoteGateways {
                 attempt.deadline = limits.deadline();
                 let progress = attempt.take_progress();
                 if let Some((upgrade, node)) = upgrade.zip(incoming.upgrade()) {
-                    upgrade.connect_node(node, limits, progress);
+                    upgrade.clone().connect_node(node, limits, progress);
                     return Ok(Response::from_parts(head, ResponseBody::empty()));
                 }
                 let incoming = Incoming::Node(incoming);
@@ -351,7 +351,7 @@ struct ForwardedAttempt<'a> {
     limits: Limits,
     streamed: Option<Arc<StreamedBody>>,
     attempt: Attempt<'a>,
-    upgrade: Option<Upgrade>,
+    upgrade: Option<&'a Upgrade>,
 }
 
 /// The other node enforces the deadline itself. For a job, it also decides when the time begins.

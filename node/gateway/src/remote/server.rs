@@ -177,13 +177,13 @@ async fn invoke(gateway: Arc<Gateway>, request: Request<Incoming>, caller: Calle
     };
     let streamed = body.streamed().cloned();
     let message = Message {
-        method: head.method,
-        target,
+        method: &head.method,
+        target: &target,
         headers: &headers,
         lines: None,
         body,
         accepts_trailers,
-        upgrade,
+        upgrade: upgrade.as_ref(),
         hints_to: Some(&caller.connection),
     };
     // The request may still have to wait for its turn in the instance.
