@@ -139,7 +139,7 @@ const SHORT_HANDLER: &str = "import sys, time
 def handle(event, context):
     if event: time.sleep(event)
     caller = sys._getframe(1).f_locals['request']
-    return 'direct' if caller['id'] >= 1 << 48 else 'adapter'
+    return 'direct' if caller.id >= 1 << 48 else 'adapter'
 ";
 
 #[test(needs(PYTHON))]
