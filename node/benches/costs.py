@@ -100,14 +100,11 @@ def measure_cluster(hosts: int, seconds: int) -> Figures:
             "idle_bytes_per_second": idle_sent,
         }
         count, began = seconds * WRITES_PER_SECOND, time.monotonic()
-        cpu, sent = rates(pid, lambda: write_steadily(muster, leader, count))
+        _, sent = rates(pid, lambda: write_steadily(muster, leader, count))
         seconds_per_entry = (time.monotonic() - began) / count
         if muster.leader() != leader:
             raise RuntimeError("the leader changed during the measurement")
-        return figures | {
-            "entry_cpu_seconds": (cpu - idle_cpu) * seconds_per_entry,
-            "entry_bytes": (sent - idle_sent) * seconds_per_entry,
-        }
+        return figures | {"entry_bytes": (sent - idle_sent) * seconds_per_entry}
 
 
 def fill(muster: Muster, size: dict[str, int]) -> int:
@@ -149,8 +146,6 @@ def main() -> None:
     rounds = [(measure_cluster(VOTERS, seconds), measure_cluster(HOSTS, seconds)) for _ in range(ROUNDS)]
     small = medians([few for few, _ in rounds])
     costs = {"host": medians([slopes(few, many, HOSTS - VOTERS) for few, many in rounds])}
-    if costs["host"]["entry_cpu_seconds"] <= 0:
-        raise RuntimeError("the leader used less CPU with more hosts: this machine is too noisy")
     base = measure_state(BASE, seconds)
     for unit, option, added in (
         ("function", "functions", arguments.functions),
