@@ -1,9 +1,10 @@
 //! Deployments, rollbacks and aliases while clients call all the time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use futures_util::future::{join, try_join_all};
 use futures_util::{StreamExt, stream};
 use muster_api::{EditFunction, FullSpec, FunctionSpec, PutAlias};
 use muster_chaos::cluster::NodeHttpResponse;
@@ -80,6 +81,30 @@ async fn no_request_fails_while_versions_change() {
         *versions.entry((called, answer.version)).or_default() += 1;
     }
     assert_eq!(versions.len(), 10, "both names were answered by five versions: {versions:?}");
+}
+
+#[test]
+async fn each_of_several_changes_at_once_gets_its_own_version() {
+    let cluster = SharedCluster::join().await.unwrap();
+    let [shop] = cluster.names(["shop"]);
+    let client = cluster.client();
+    let mut versions = BTreeSet::new();
+    for round in [0, 10, 20] {
+        let (_, alone) = client.put_function(shop, &spec(round)).await.unwrap();
+        assert!(versions.insert(alone.version));
+        let (_, next) = client.put_function(shop, &spec(round + 9)).await.unwrap();
+        assert!(versions.insert(next.version));
+        let specs = [1, 2, 3].map(|number| spec(round + number));
+        let puts = try_join_all(specs.iter().map(|spec| client.put_function(shop, spec)));
+        let (rolled_back, deployed) = join(client.roll_back(shop, Some(alone.version)), puts).await;
+        let rolled_back = rolled_back.unwrap();
+        assert_eq!(rolled_back.spec.env, alone.spec.env);
+        assert!(versions.insert(rolled_back.version));
+        for (sent, (_, function)) in specs.iter().zip(deployed.unwrap()) {
+            assert_eq!(function.spec.env, sent.env);
+            assert!(versions.insert(function.version), "version {} was returned twice", function.version);
+        }
+    }
 }
 
 #[test]

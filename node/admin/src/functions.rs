@@ -135,8 +135,8 @@ async fn put_function(
             .or(app.packages.check_usable(&deployed).await)
             .or_else(|| ignored_by_worker(&given));
         let published = app.consensus.state();
-        let mut function =
-            find(&published.state, &caller, &name, app.consensus.now()).unwrap_or_else(|_deleted| {
+        let mut function = find_deployed(&published.state, &caller, &name, version, app.consensus.now())
+            .unwrap_or_else(|_gone| {
                 // The function was put, so the answer is not "not found" even if it was deleted since.
                 deleted_function(&name, &caller.account, version, published.state.clock, given)
             });
@@ -415,6 +415,29 @@ pub(super) fn find(
         shown.warning = warnings.reduce(|first, next| format!("{first}; {next}"));
     }
     Ok(shown)
+}
+
+/// The function with the version that a change has made. Another change may have followed already, and a caller who got that one's
+/// version would take it for its own.
+pub(super) fn find_deployed(
+    state: &ClusterState,
+    caller: &Caller,
+    name: &FunctionName,
+    version: u64,
+    now: Timestamp,
+) -> Result<wire::Function, ApiError> {
+    let shown = find(state, caller, name, now)?;
+    let made = state.functions.get(name.as_str()).and_then(|function| function.version(version));
+    let made = made.ok_or_else(|| {
+        Rejection::Stale(format!("version {version} of `{name}` has been replaced already"))
+    })?;
+    Ok(wire::Function {
+        version,
+        restores: made.restores,
+        changed_at: time(made.created_at),
+        spec: spec::to_api(&made.spec, caller.spec_clearance(state, name)),
+        ..shown
+    })
 }
 
 /// Why the leader does not launch an instance that the function needs: the reason of its last decision to hold, unless

@@ -21,7 +21,7 @@ use super::app::App;
 use super::deployment;
 use super::endpoints::routes;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
-use super::functions::{find, must_manage, must_observe, spec, was_public};
+use super::functions::{find_deployed, must_manage, must_observe, spec, was_public};
 use super::paging::{Page, PageParams, Paged};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
@@ -114,13 +114,15 @@ async fn roll_back(
         let before = app.consensus.with_state(|state| state.functions.get(name.as_str()).cloned());
         let loss = super::unsaved::Loss::of(&app, &name).await;
         let command = Command::RollBack { name: name.clone(), to: body.to, by, change };
-        if let Reply::Put { version, .. } = caller.change(&app, Any::Functions(command)).await? {
-            deployment::record_version(version);
-        }
+        let Reply::Put { version, .. } = caller.change(&app, Any::Functions(command)).await? else {
+            unreachable!("the reply to a rollback is its version")
+        };
+        deployment::record_version(version);
         if app.consensus.with_state(|state| was_public(state, &name)) {
             app.consensus.wait_for_revocations().await;
         }
-        let mut function = find(&app.consensus.state().state, &caller, &name, app.consensus.now())?;
+        let mut function =
+            find_deployed(&app.consensus.state().state, &caller, &name, version, app.consensus.now())?;
         function.warning = before.and_then(|before| warning(&before, &function));
         loss.warn(&app, &name, &mut function);
         Ok(Json(function))
