@@ -75,6 +75,21 @@ async fn each_command_reaches_only_the_tenant_that_it_names() {
 }
 
 #[test]
+async fn a_new_tenant_does_not_show_the_logs_of_a_deleted_one_with_its_id() {
+    let desk = with_notes(BY_HEADER).await;
+    let logs_after = |words: &str| {
+        desk.by("shop", &format!("muster invoke notes --tenant ada -d 'echo {words} >&2'"));
+        desk.eventually("muster logs notes --tenant ada", words);
+        desk.by("shop", "muster logs notes --tenant ada; muster logs notes").0
+    };
+    logs_after("first of the old");
+    assert!(logs_after("last of the old").contains("first of the old"));
+    desk.by("shop", "muster tenants notes --tenant ada --delete --yes");
+    let lines = logs_after("first of the new");
+    assert!(!lines.contains("of the old"), "{lines}");
+}
+
+#[test]
 async fn only_a_member_who_may_change_the_app_opens_the_tenant_of_another() {
     let desk = company(Settings::default().nodes(1).patient()).await;
     desk.write_script("notes", "sh", "tenants.from = 'account'\n");

@@ -9,6 +9,7 @@ use muster_engine::Engine;
 use muster_net::tasks::every;
 
 use super::context::Context;
+use crate::logs::is_of_deleted_tenant;
 
 const COLLECT_EVERY: Duration = Duration::from_secs(60);
 
@@ -38,12 +39,11 @@ async fn remove_deleted_tenants(context: &Context, engine: &dyn Engine) {
     });
     for name in names {
         for origin in engine.logged(&name).await.unwrap_or_default() {
-            let Some(tenant) = &origin.tenant else { continue };
             // The state is read after the list, so it has every tenant that was created meanwhile.
-            let is_owned = context.consensus.with_state(|state| {
-                state.tenants.get(&name, tenant).is_some_and(|known| known.owns(origin.generation))
+            let is_deleted = context.consensus.with_state(|state| {
+                is_of_deleted_tenant(state, &name, origin.tenant.as_ref(), origin.generation)
             });
-            if !is_owned {
+            if is_deleted {
                 engine.remove_logs(origin).await;
             }
         }

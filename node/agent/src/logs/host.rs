@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, SelectAll, StreamExt};
 use muster_consensus::Consensus;
-use muster_core::ids::{InstanceId, NodeId};
-use muster_engine::logs::Line;
+use muster_core::ClusterState;
+use muster_core::ids::{FunctionName, Generation, InstanceId, NodeId, TenantId};
+use muster_engine::logs::{Line, Origin};
 use muster_engine::{Engine, EngineError, LogRead, LogStream};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -27,7 +28,11 @@ const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 const BUFFERED_RECORDS: usize = 64;
 
 /// The output that exists now, ordered by time.
-pub(super) async fn past(engines: &Engines, request: &Request) -> BoxStream<'static, Record> {
+pub(super) async fn past(
+    engines: &Engines,
+    consensus: &Consensus,
+    request: &Request,
+) -> BoxStream<'static, Record> {
     let mut sources = Vec::new();
     for engine in engines.values() {
         let logged = match engine.logged(&request.function).await {
@@ -38,8 +43,7 @@ pub(super) async fn past(engines: &Engines, request: &Request) -> BoxStream<'sta
             }
         };
         let wanted = logged.into_iter().filter(|origin| {
-            origin.born == request.created_at
-                && request.wants_tenant(origin.tenant.as_ref())
+            is_wanted(consensus, request, origin)
                 && request.instance.is_none_or(|instance| instance == origin.instance)
         });
         for origin in wanted {
@@ -53,6 +57,24 @@ pub(super) async fn past(engines: &Engines, request: &Request) -> BoxStream<'sta
         }
     }
     merged(sources, |record| record)
+}
+
+fn is_wanted(consensus: &Consensus, request: &Request, origin: &Origin) -> bool {
+    origin.born == request.created_at
+        && request.wants_tenant(origin.tenant.as_ref())
+        && !consensus.with_state(|state| {
+            is_of_deleted_tenant(state, &origin.function, origin.tenant.as_ref(), origin.generation)
+        })
+}
+
+/// Whether an instance ran for a tenant that has been deleted, even if its id is in use again.
+pub(crate) fn is_of_deleted_tenant(
+    state: &ClusterState,
+    function: &FunctionName,
+    tenant: Option<&TenantId>,
+    instance: Generation,
+) -> bool {
+    tenant.is_some_and(|id| state.tenants.get(function, id).is_none_or(|known| !known.owns(instance)))
 }
 
 /// Existing and new output of present and future instances. Never ends.
@@ -130,12 +152,11 @@ impl LogFollower {
     /// Opens the output that exists, including that of instances which are no longer in the state.
     async fn open_existing(&mut self, open: &mut SelectAll<OutputEvents>, to: &mpsc::Sender<Record>) {
         let engines = Arc::clone(&self.engines);
-        let born = self.request.created_at;
         for engine in engines.values() {
             match engine.logged(&self.request.function).await {
                 Ok(logged) => {
-                    for origin in logged.into_iter().filter(|origin| origin.born == born) {
-                        if self.request.wants_tenant(origin.tenant.as_ref()) {
+                    for origin in logged {
+                        if is_wanted(&self.consensus, &self.request, &origin) {
                             self.open(engine, origin.instance, open).await;
                         }
                     }
@@ -156,6 +177,12 @@ impl LogFollower {
                     && instance.function == self.request.function
                     && instance.placed_at >= self.request.created_at
                     && self.request.wants_tenant(instance.tenant.as_ref())
+                    && !is_of_deleted_tenant(
+                        state,
+                        &instance.function,
+                        instance.tenant.as_ref(),
+                        instance.generation,
+                    )
                     && !self.known.contains(id)
             });
             here.map(|(id, instance)| (id, instance.engine, instance.phase.is_ended())).collect()

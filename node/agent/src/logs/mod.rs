@@ -30,6 +30,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::engines::Engines;
 pub use cluster::Query;
+pub(crate) use host::is_of_deleted_tenant;
 pub use place::Place;
 use record::Request;
 pub use record::{Record, Source, line_of};
@@ -111,7 +112,7 @@ impl Logs {
     async fn read_host(&self, request: Request) -> Result<BoxStream<'static, Record>, String> {
         let engines = self.engines.get().ok_or("its container engine has not responded yet")?;
         Ok(match request.follow {
-            false => host::past(engines, &request).await,
+            false => host::past(engines, &self.consensus, &request).await,
             true => host::follow(Arc::clone(engines), self.consensus.clone(), self.node, request),
         })
     }
