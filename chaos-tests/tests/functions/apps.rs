@@ -94,6 +94,22 @@ async fn a_deployment_that_is_rolled_back_during_its_release_fails() {
 }
 
 #[test]
+async fn a_deployment_fails_if_another_function_has_taken_its_name() {
+    let desk = Desk::new(Engine::Process).await;
+    let gate = desk.dir.path().join("gate");
+    let held = format!("{WEB}release = 'until [ -e {} ]; do sleep 0.1; done'", gate.display());
+    desk.write("first", &[("function.toml", &held), ("edition", "one")]);
+    desk.write("second", &[("function.toml", WEB), ("edition", "one")]);
+    desk.shell("mkdir both; cp -r first second both; echo two >second/edition");
+    let (_, said) = desk.shell(
+        "muster apply both --wait & until muster functions second; do sleep 0.2; done
+         muster delete second --force --yes; muster up second; touch gate; ! wait $!",
+    );
+    assert!(said.contains("function `first` is ready"), "{said}");
+    assert!(said.contains("`second` was deleted meanwhile"), "{said}");
+}
+
+#[test]
 async fn a_deployment_succeeds_although_its_secret_changes_during_its_release() {
     let desk = with_a_held_release().await;
     let (_, said) = desk.shell(

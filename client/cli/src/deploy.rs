@@ -167,21 +167,25 @@ pub(super) async fn wait_for_one(context: &Context, function: &Function) -> Resu
             "{error}\n  `muster logs {name}` shows its output; the function stays deployed"
         ))),
         Err(error) => Err(unobserved(name, function.version, error)),
-        Ok(ready) => unless_overtaken(ready, function.version, &function.spec),
+        Ok(ready) => unless_overtaken(ready, function),
     }
 }
 
-/// A wait ends when the current version is ready, which may be a later one than `version`. A new secret makes one with the same
-/// `spec`, and that counts.
-pub(super) fn unless_overtaken(
-    ready: Function,
-    version: u64,
-    spec: &FunctionSpec,
-) -> Result<Function, Failure> {
-    if ready.version == version || ready.spec == *spec {
+/// A wait ends when the current version is ready, which may be another than the `deployed` one. A new secret makes one with the
+/// same spec, and that counts.
+pub(super) fn unless_overtaken(ready: Function, deployed: &Function) -> Result<Function, Failure> {
+    let Function { name, version, .. } = deployed;
+    // The versions of a new function with the same name begin at 1 again.
+    let is_same_function = ready.created_at == deployed.created_at;
+    if is_same_function && ready.version == *version || ready.spec == deployed.spec {
         return Ok(ready);
     }
-    let Function { name, version: later, .. } = ready;
+    if !is_same_function {
+        return Err(Failure::failed(format!(
+            "`{name}` was deleted meanwhile: another function with its name serves instead"
+        )));
+    }
+    let later = ready.version;
     Err(Failure::failed(format!(
         "version {version} of `{name}` was overtaken: version {later} serves instead\n  `muster versions {name}` shows what differs"
     )))

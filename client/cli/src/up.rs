@@ -299,7 +299,7 @@ async fn wait(
         }
         ready => ready.map_err(|error| super::deploy::unobserved(name, version.number, error))?,
     };
-    let function = super::deploy::unless_overtaken(function, version.number, &version.spec)?;
+    let function = super::deploy::unless_overtaken(function, &version.deployed)?;
     note(&match version.unchanged {
         true => format!("`{name}` is unchanged: version {} is ready", function.version),
         false => format!("`{name}` is ready, version {}", function.version),

@@ -27,7 +27,7 @@ pub(super) struct Version {
     /// Whether the cluster had it already.
     pub(super) unchanged: bool,
     /// As the cluster has completed it.
-    pub(super) spec: Box<FunctionSpec>,
+    pub(super) deployed: Box<Function>,
 }
 
 impl Targets {
@@ -134,7 +134,7 @@ impl Targets {
         Version {
             number: function.version,
             unchanged: self.present().any(is_same),
-            spec: Box::new(function.spec.clone()),
+            deployed: Box::new(function.clone()),
         }
     }
 
