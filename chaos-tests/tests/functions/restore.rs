@@ -6,6 +6,7 @@ use std::io::Write;
 use muster_api::Role;
 use muster_chaos::Engine;
 use muster_chaos::cluster::programs;
+use muster_testing::Need;
 use muster_testing::wait::holds_blocking;
 
 use super::projects::Desk;
@@ -54,6 +55,26 @@ fn assert_says(said: &str, parts: &[&str]) {
     for part in parts {
         assert!(said.contains(part), "`{part}` is missing in: {said}");
     }
+}
+
+#[test(needs(Need::program("python3")))]
+async fn a_restore_that_is_overtaken_before_it_serves_fails() {
+    let desk = Desk::new(Engine::Process).await;
+    let file = format!(
+        "command = ['sh', '-c', 'until [ -e {}/gate-$(cat edition) ]; do sleep 0.1; done; \
+         exec python3 -m http.server --bind 127.0.0.1 $PORT']\n\
+         volumes = [{{ name = 'data', path = 'data', size_mb = 8 }}]",
+        desk.dir.path().display()
+    );
+    desk.write("shop", &[("function.toml", &file), ("edition", "one")]);
+    desk.shell("touch gate-one gate-two; muster up shop; muster cluster backup all.backup; rm gate-one");
+    desk.write("shop", &[("edition", "two")]);
+    let (_, said) = desk.shell(
+        r#"muster up shop; muster restore all.backup --app shop --yes &
+           until muster functions shop -o json | grep '"version": 3'; do :; done
+           muster rollback shop --to 2; ! wait $!"#,
+    );
+    assert_says(&said, &["version 3 of `shop` was overtaken: version 4 serves instead"]);
 }
 
 #[test]

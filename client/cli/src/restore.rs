@@ -4,8 +4,9 @@ use std::io::{self, Read};
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
-use muster_client::RestoreOptions;
 use muster_client::api::RestoredApp;
+use muster_client::{Client, RestoreOptions};
+use muster_wire::Function;
 
 use super::confirm::Confirmation;
 use super::context::Context;
@@ -78,9 +79,21 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     super::volumes::wait_until_restored(client, &target, previous).await?;
     context.output.show(&restored, || describe(&restored))?;
     check_tenants(&restored)?;
-    let function = client.wire().function(&target).await;
-    let function = function.doing(format_args!("wait for function `{target}`"))?;
+    let function = with_version(client, &target, restored.version).await?;
     super::deploy::wait(context, &function).await.map(drop)
+}
+
+/// The function with the version that the restore has made, although a deployment may have followed.
+async fn with_version(client: &Client, name: &str, version: u64) -> Result<Function, Failure> {
+    let function = client.wire().function(name).await.doing(format_args!("wait for function `{name}`"))?;
+    if function.version == version {
+        return Ok(function);
+    }
+    let versions = client.wire().versions(name).await.doing(format_args!("list the versions of `{name}`"))?;
+    match versions.into_iter().find(|kept| kept.version == version) {
+        Some(made) => Ok(Function { version, spec: made.spec, ..function }),
+        None => Err(Failure::failed(format!("version {version} of `{name}` has been replaced already"))),
+    }
 }
 
 fn check_tenants(app: &RestoredApp) -> Result<(), Failure> {
