@@ -6,6 +6,7 @@ mod namesakes;
 use std::io::{self, IsTerminal, Read};
 
 use clap::Subcommand;
+use futures_util::future::join_all;
 use muster_client::api::Secret;
 use muster_client::{Client, List};
 
@@ -65,7 +66,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             namesakes::check(context, &[&name]).await?;
             // It cannot ask, because standard input has the value.
             let present = client.secrets().await.unwrap_or_default();
-            warn_of_files(client, &present, &[&name]).await;
+            warn_of_replacement(client, &present, &[&name]).await;
             set(client, &name, &value).await
         }
         Command::Import(arguments) => import::run(context, arguments).await,
@@ -90,14 +91,28 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
 }
 
 /// A new value replaces the instances of the functions that use a secret.
-async fn warn_of_files(client: &Client, present: &[Secret], names: &[&str]) -> Notice {
+async fn warn_of_replacement(client: &Client, present: &[Secret], names: &[&str]) -> Notice {
     let mut functions = Vec::new();
     for secret in present.iter().filter(|secret| names.contains(&secret.name.as_str())) {
         functions.extend_from_slice(&secret.functions);
     }
     functions.sort();
     functions.dedup();
+    join_all(functions.iter().map(|name| warn_if_failing(client, name))).await;
     Notice::give(client, &functions).await
+}
+
+/// A new value comes with a copy of the current version, which fails like that one.
+async fn warn_if_failing(client: &Client, name: &str) {
+    if let Ok(function) = client.wire().function(name).await
+        && let Some(serving) = function.fallback_version
+        && function.last_failure.is_some()
+    {
+        note(&format!(
+            "warning: `{name}` has a failed deployment, so the instances of version {serving} keep the old value until \
+             `muster rollback {name}` or a deployment succeeds"
+        ));
+    }
 }
 
 async fn set(client: &Client, name: &str, value: &[u8]) -> Result<(), Failure> {

@@ -45,7 +45,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     super::namesakes::check(context, &secrets).await?;
     let present = context.client.secrets().await.doing("list the secrets")?;
     arguments.check(&names, &present)?;
-    let notice = super::warn_of_files(&context.client, &present, &secrets).await;
+    let notice = super::warn_of_replacement(&context.client, &present, &secrets).await;
     notice.confirm(&arguments.confirmation, "import the secrets")?;
     let values = names.iter().map(|(variable, name)| (name.clone(), file.variables[*variable].clone()));
     store(&context.client, &values.collect()).await?;
