@@ -138,6 +138,25 @@ async fn a_new_secret_warns_that_it_does_not_reach_the_instances_behind_a_failed
 }
 
 #[test]
+async fn a_secret_is_in_use_while_its_version_serves_behind_a_failed_deployment() {
+    let desk = Desk::new(Engine::Process).await;
+    let file = "command = ['printenv', 'TOKEN']\nprotocol = 'stdio'\n";
+    desk.shell("printf one | muster secret set old; printf two | muster secret set new");
+    desk.up("shop", &[("function.toml", &format!("{file}secret_env.TOKEN = 'old'"))]);
+    for failing in [format!("{file}release = 'false'\n"), "command = ['false']\n".to_owned()] {
+        desk.write("shop", &[("function.toml", &format!("{failing}secret_env.TOKEN = 'new'"))]);
+        let (shown, said) =
+            desk.shell("! muster up shop >&2; muster secret show old; ! muster secret delete old");
+        assert!(said.contains("its version 1 serves until a deployment succeeds"), "{said}");
+        assert!(shown.contains("shop"), "{shown}");
+        assert_eq!(desk.shell("muster invoke shop -X GET").0.trim(), "one");
+    }
+
+    desk.up("shop", &[("function.toml", &format!("{file}secret_env.TOKEN = 'new'"))]);
+    assert_eq!(desk.shell("muster secret delete old; muster invoke shop -X GET").0.trim(), "two");
+}
+
+#[test]
 async fn a_scheduled_command_runs_with_the_code_of_the_version_in_service() {
     let desk = Desk::new(Engine::Process).await;
     let file = |more: &str| {

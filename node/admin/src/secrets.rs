@@ -10,7 +10,8 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use http::StatusCode;
 use muster_api as api;
-use muster_core::ids::{AccountName, ChangeId};
+use muster_core::functions::Version;
+use muster_core::ids::{AccountName, ChangeId, FunctionName};
 use muster_core::secrets::{Command, PART_MAX, Sealed, SecretName, VALUE_MAX};
 use muster_core::{ClusterState, Command as Any, Rejection};
 use muster_problem::ApiError;
@@ -21,7 +22,7 @@ use utoipa_axum::router::OpenApiRouter;
 
 use super::app::App;
 use super::endpoints::routes;
-use super::extract::{Caller, NoParams, Params, Path, Read, read_body};
+use super::extract::{Caller, Consistency, NoParams, Params, Path, Read, read_body};
 use super::paging::{Page, PageParams, Paged};
 
 /// How often a large value is sent again if the account sets another large one at the same time.
@@ -143,15 +144,47 @@ async fn delete_secret(
     Params(params): Params<DeleteParams>,
 ) -> Result<StatusCode, ApiError> {
     let owner = caller.account.clone();
-    let name = name.parse()?;
+    let name: SecretName = name.parse()?;
+    if !params.force {
+        Consistency::Linearizable.wait_for_state(&app).await?;
+        check_not_behind_failure(&app.consensus.state().state, &owner, &name)?;
+    }
     let command = Command::Delete { owner, name, force: params.force };
     caller.change(&app, Any::Secrets(command)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
+/// The state machine protects only the secrets of current versions and of those with an alias, and its results are frozen.
+fn check_not_behind_failure(
+    state: &ClusterState,
+    owner: &AccountName,
+    name: &SecretName,
+) -> Result<(), ApiError> {
+    for (function, _) in state.secret_uses(owner) {
+        if let Some(version) = behind_failure(state, function)
+            && version.spec.needed_secrets().any(|needed| needed == name)
+        {
+            return Err(ApiError::Rejected(Rejection::Conflict(format!(
+                "the function `{function}` uses the secret `{name}` and `force` is not set: its version {} serves until a \
+                 deployment succeeds",
+                version.number
+            ))));
+        }
+    }
+    Ok(())
+}
+
+/// The earlier version that a function depends on because its latest deployment has failed.
+fn behind_failure<'a>(state: &'a ClusterState, name: &FunctionName) -> Option<&'a Version> {
+    let function = state.functions.get(name.as_str())?;
+    let has_failed = function.health.consecutive_failures > 0 || function.current().release.has_failed();
+    has_failed.then_some(function.fallback()?.version)
+}
+
 fn listed(state: &ClusterState, owner: &AccountName) -> Vec<api::Secret> {
     let mut users = BTreeMap::<_, Vec<String>>::new();
-    for (function, used) in state.secret_uses(owner) {
+    for (function, mut used) in state.secret_uses(owner) {
+        used.extend(behind_failure(state, function).iter().flat_map(|version| version.spec.needed_secrets()));
         used.into_iter().for_each(|secret| users.entry(secret).or_default().push(function.to_string()));
     }
     let secrets = state.secrets.owned_by(owner).map(|(name, secret)| api::Secret {
