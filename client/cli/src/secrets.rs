@@ -9,6 +9,7 @@ use clap::Subcommand;
 use futures_util::future::join_all;
 use muster_client::api::Secret;
 use muster_client::{Client, List};
+use muster_core::secrets::BACKUP_MARK;
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
@@ -98,8 +99,22 @@ async fn warn_of_replacement(client: &Client, present: &[Secret], names: &[&str]
     }
     functions.sort();
     functions.dedup();
+    names.iter().for_each(|name| warn_of_restored(present, name));
     join_all(functions.iter().map(|name| warn_if_failing(client, name))).await;
     Notice::give(client, &functions).await
+}
+
+/// A restored app uses a copy with the backup's value, which a new value does not replace.
+fn warn_of_restored(present: &[Secret], name: &str) {
+    let prefix = format!("{name}{BACKUP_MARK}");
+    for copy in present.iter().filter(|secret| secret.name.starts_with(&prefix)) {
+        for function in &copy.functions {
+            note(&format!(
+                "warning: `{function}` was restored, and uses `{}` instead of `{name}` until its next deployment",
+                copy.name
+            ));
+        }
+    }
 }
 
 /// A new value comes with a copy of the current version, which fails like that one.
@@ -109,8 +124,8 @@ async fn warn_if_failing(client: &Client, name: &str) {
         && function.last_failure.is_some()
     {
         note(&format!(
-            "warning: `{name}` has a failed deployment, so the instances of version {serving} keep the old value until \
-             `muster rollback {name}` or a deployment succeeds"
+            "warning: `{name}` has a failed deployment. Unless the new value fixes it, the instances of version {serving} \
+             keep the old value until `muster rollback {name}` or another deployment"
         ));
     }
 }
