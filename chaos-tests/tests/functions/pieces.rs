@@ -11,8 +11,8 @@ use muster_chaos::cluster::programs;
 use muster_chaos::{Cluster, Engine, Settings};
 use muster_client::Client;
 use muster_pieces::{Manifest, Piece, compress, digest_of};
-use muster_testing::DOCKER;
 use muster_testing::wait::until;
+use muster_testing::{DOCKER, Need};
 
 use super::projects::Desk;
 use crate::needs::SANDBOX;
@@ -316,4 +316,34 @@ async fn backups_contain_each_piece_once() {
         assert_eq!(response, desk.shell("cd a; cat weights data/* line | md5sum").0.trim());
         assert_eq!(said.contains("uploading"), lacks_packages, "{said}");
     }
+}
+
+/// Runs a command while a lease blocks all other processes that open a file, as a very slow disk would.
+const WITH_STALLED_FILE: &str = "
+import fcntl, signal, subprocess, sys, time
+signal.signal(signal.SIGIO, signal.SIG_IGN)
+with open(sys.argv[1]) as file:
+    for _ in range(600):
+        try:
+            fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+            sys.exit(subprocess.call(sys.argv[2:]))
+        except BlockingIOError:
+            time.sleep(0.1)
+sys.exit('another process keeps the file open')
+";
+
+#[test(needs(Need::program("python3")))]
+#[ignore = "left to .ci/full: waits as long as a deployment does"]
+async fn a_deployment_responds_in_time_although_its_package_is_slow_to_read() {
+    let desk = Desk::new(Engine::Process).await;
+    let upload = Upload::of(&["a"]);
+    upload.store(&desk.cluster.client()).await;
+    let spec = format!("command = ['sh', '-c', 'echo *']\nprotocol = 'stdio'\npackage = '{}'", upload.digest);
+    desk.write("list", &[("function.toml", &spec), ("stall.py", WITH_STALLED_FILE)]);
+    let piece = file_of(&desk.cluster, 1, upload.files.keys().next().unwrap());
+    desk.shell(&format!(
+        "unset MUSTER_TIMEOUT; python3 list/stall.py {} muster deploy list",
+        piece.display()
+    ));
+    assert_eq!(desk.shell("muster invoke list -X GET").0.trim(), "a");
 }

@@ -1,11 +1,22 @@
-//! The `deployment` span of the node's log, which covers every request that deploys a spec or rolls one back.
+//! What all requests that deploy a spec or roll one back have in common: a span of the node's log, and a deadline.
+
+use std::time::Duration;
 
 use muster_core::ids::FunctionName;
 use muster_problem::ApiError;
+use tokio::time::Instant;
 use tracing::field::Empty;
 use tracing::{Instrument, Span};
 
 use super::extract::Caller;
+
+/// Clients give up on a node after 10 s by default, and the commit needs some of that.
+const PATIENCE: Duration = Duration::from_secs(7);
+
+/// When a deployment that begins now stops waiting for all of its packages and images together.
+pub(super) fn deadline() -> Instant {
+    Instant::now() + PATIENCE
+}
 
 /// Runs `work` in the span, and logs its outcome. Check the caller's rights first, so that not every key can fill the log.
 pub(super) async fn traced<T>(

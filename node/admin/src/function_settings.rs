@@ -94,7 +94,8 @@ async fn edit_function(
         edit.spec = match spec {
             Some(spec) if in_place => Some(SpecEdit::Amend { spec }),
             Some(spec) => {
-                let image = app.images.look_up(&name, &spec, &caller.account).await.image;
+                let image =
+                    app.images.look_up(&name, &spec, &caller.account, deployment::deadline()).await.image;
                 Some(SpecEdit::Deploy { spec, image })
             }
             None => None,

@@ -92,12 +92,16 @@ async fn put_function(
     let deploying = async {
         app.disk.room_for_change()?;
         launchable::check_secret_env(&app, &name, &spec, &caller.account).await?;
-        for (_, accessory) in spec.accessories(&name).map_err(Rejection::Invalid)? {
-            launchable::check_secret_env(&app, &name, &accessory, &caller.account).await?;
-            app.packages.examine_before_deployment(&accessory.source, &caller.account).await;
+        let accessories = spec.accessories(&name).map_err(Rejection::Invalid)?;
+        for (_, accessory) in &accessories {
+            launchable::check_secret_env(&app, &name, accessory, &caller.account).await?;
         }
-        let looked_up = app.images.look_up(&name, &spec, &caller.account).await;
-        app.packages.examine_before_deployment(&spec.source, &caller.account).await;
+        let deadline = deployment::deadline();
+        let looked_up = app.images.look_up(&name, &spec, &caller.account, deadline).await;
+        app.packages.examine_before_deployment(&spec.source, &caller.account, deadline).await;
+        for (_, accessory) in &accessories {
+            app.packages.examine_before_deployment(&accessory.source, &caller.account, deadline).await;
+        }
         let loss = super::unsaved::Loss::of(&app, &name).await;
         let deployed = spec.clone();
         let command = Command::Put {
@@ -132,7 +136,7 @@ async fn put_function(
         }
         let warning = looked_up
             .warning
-            .or(app.packages.check_usable(&deployed).await)
+            .or(app.packages.check_usable(&deployed, deadline).await)
             .or_else(|| ignored_by_worker(&given));
         let published = app.consensus.state();
         let mut function = find_deployed(&published.state, &caller, &name, version, app.consensus.now())

@@ -23,7 +23,7 @@ use muster_engine::{Engine, EngineError, Progress, WantedImage};
 use muster_net::tasks::{Next, Retry, Tasks, on_change};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::backoff::{Asker, Backoff, Pause};
 pub use self::inspect::NotInspected;
@@ -43,10 +43,8 @@ const RETRY: Retry = Retry::doubling(Duration::from_secs(5), Duration::from_secs
 const PAUSED_CHECK_EVERY: Duration = Duration::from_secs(5);
 /// How often the progress of a pull is logged.
 const LOG_EVERY: Duration = Duration::from_secs(5);
-/// How long a deployment waits for the engine to resolve an image's name. If only the image may have changed, it also waits
-/// for the registry.
+/// How long a deployment waits for the engine to resolve an image's name.
 const ENGINE_LIMIT: Duration = Duration::from_secs(3);
-const REGISTRY_LIMIT: Duration = Duration::from_secs(10);
 
 /// Clones share the same state.
 #[derive(Clone)]
@@ -128,8 +126,15 @@ impl Images {
         }
     }
 
-    /// Resolves the image of a function that is being deployed.
-    pub async fn look_up(&self, name: &FunctionName, spec: &Spec, caller: &AccountName) -> ImageLookup {
+    /// Resolves the image of a function that is being deployed. If only the image may have changed, this waits for the
+    /// registry until the deadline.
+    pub async fn look_up(
+        &self,
+        name: &FunctionName,
+        spec: &Spec,
+        caller: &AccountName,
+        deadline: Instant,
+    ) -> ImageLookup {
         let Some((engine, _)) = self.engine.get() else { return ImageLookup::default() };
         let (wanted, repeated) = self.consensus.with_state(|state| {
             let function = state.functions.get(name.as_str());
@@ -148,7 +153,7 @@ impl Images {
             // The spec is unchanged, so this deployment is for a new image behind the same name. Only the registry
             // knows it.
             Ok(Err(EngineError::NoSuchImage { .. })) if repeated => {
-                match timeout(REGISTRY_LIMIT, self.obtain(&wanted, None)).await {
+                match timeout_at(deadline, self.obtain(&wanted, None)).await {
                     Ok(Ok(image)) => ImageLookup { image: Some(image), warning: None },
                     Ok(Err(missing)) => {
                         ImageLookup { image: None, warning: Some(ProvisionError::from(missing).why) }

@@ -11,22 +11,22 @@ use muster_core::{ClusterState, Command, packages};
 use muster_engine::package::{self, PackageError as ArchiveError};
 use muster_net::tasks::every;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
-use super::{CHECK_LIMIT, PackageError, Packages};
+use super::{PackageError, Packages};
 
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 
 impl Packages {
-    /// Records the linkage of a source that `account` is about to deploy. A large package is finished in the background.
-    pub async fn examine_before_deployment(&self, source: &Source, account: &AccountName) {
+    /// Records the linkage of a source that `account` is about to deploy. After the deadline, this goes on in the background.
+    pub async fn examine_before_deployment(&self, source: &Source, account: &AccountName, deadline: Instant) {
         let wanted = self.consensus.with_state(|state| {
             let is_own = source.package.is_some_and(|package| state.packages.is_owned_by(package, account));
             if is_own { unexamined(state, source) } else { Vec::new() }
         });
         if !wanted.is_empty() {
             let examining = tokio::spawn(self.clone().examine_all(wanted));
-            let _may_continue = timeout(CHECK_LIMIT, examining).await;
+            let _may_continue = timeout_at(deadline, examining).await;
         }
     }
 

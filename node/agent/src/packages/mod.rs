@@ -31,7 +31,7 @@ use muster_pieces::Piece;
 use muster_storage::blobs::{FileGuard, Files};
 use muster_util::shares::Shares;
 use parking_lot::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 pub use self::pieces::PieceSizes;
 pub use self::shares::AddedSizes;
@@ -41,8 +41,6 @@ use crate::images::ProvisionError;
 
 /// The folder in a node's data directory that has the files.
 pub const FOLDER: &str = "packages";
-/// How long a deployment waits to find out whether its package can be used.
-const CHECK_LIMIT: Duration = Duration::from_secs(5);
 /// The most uploads to this node at the same time.
 const UPLOADS_MAX: usize = 16;
 /// The most uploads of one account at the same time.
@@ -225,8 +223,8 @@ impl Packages {
     }
 
     /// Why a function's package cannot be used, for the answer to its deployment. `None` if it can be used, if that is
-    /// not known within [`CHECK_LIMIT`], or if this host may not run the function.
-    pub async fn check_usable(&self, spec: &Spec) -> Option<String> {
+    /// not known by the deadline, or if this host may not run the function.
+    pub async fn check_usable(&self, spec: &Spec, deadline: Instant) -> Option<String> {
         spec.source.package?;
         let now = self.consensus.now();
         if let Some(need) = self.consensus.with_state(|state| state.missing_interpreter(spec, now)) {
@@ -236,9 +234,9 @@ impl Packages {
         self.consensus.with_state(|state| may_run(state, state.nodes.get(self.node)?, spec).then_some(()))?;
         let packages = self.clone();
         let source = spec.source.clone();
-        // A separate task continues after the limit, because a launch will need the package soon.
+        // A separate task continues after the deadline, because a launch will need the package soon.
         let providing = tokio::spawn(async move { packages.provide(&source).await });
-        match timeout(CHECK_LIMIT, providing).await {
+        match timeout_at(deadline, providing).await {
             Ok(Ok(provided)) => provided.err().map(|unready| unready.why),
             Ok(Err(panicked)) => Some(panicked.to_string()),
             Err(_elapsed) => None,
