@@ -16,7 +16,7 @@ use muster_testing::wait::{stays, until};
 /// Several times the interval in which the leader checks the members' versions.
 const A_WHILE: Duration = Duration::from_secs(3);
 /// The newest cluster version of this release.
-const CURRENT: u16 = 19;
+const CURRENT: u16 = 20;
 /// The cluster version that only the made-up next release supports.
 const NEWEST: u16 = CURRENT + 1;
 const OLD: Option<&str> = None;

@@ -79,7 +79,13 @@ pub struct Range {
 /// interpreters of nodes and packages, the confirmation of the date, volumes that keep a copy until its successor has opened,
 /// access by path, `stream_idle_ms`, reservations, prepaid credit, the links of accounts, protection, the authors of versions,
 /// reads and owners in the audit log, accessories, tenants, and replicated volumes. Environments move with their app.
-pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(19) };
+///
+/// Version 20 is that of release 2.0. It adds the rules of [`SAFE_DEFAULTS_SINCE`].
+pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(20) };
+
+/// From this version on, earlier versions of functions are closed, a rollback opens nothing, roles follow the identity provider,
+/// jobs name their senders, and a deleted app keeps its host names and protected secrets.
+pub const SAFE_DEFAULTS_SINCE: Version = Version(20);
 
 /// An entry that raises the cluster to this version or a later one leaves at most one audit record. Earlier releases record each
 /// version on the way, but they never apply such an entry.
