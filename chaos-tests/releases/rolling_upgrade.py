@@ -47,7 +47,6 @@ GATED = [
     (7, "PATCH", "/v1/functions/echo/settings", PUBLISH),
     (8, "POST", "/v1/cluster/rotation/peer-secret", None),
     (10, "PUT", "/v1/functions/released", RELEASE_SPEC),
-    (11, "PUT", "/v1/functions/closed", {**NEW_SPEC, "close_old_versions": True}),
     (14, "PUT", "/v1/functions/counted", {**NEW_SPEC, "units": ["pages"]}),
     (15, "PUT", "/v1/functions/kept", {"command": ["faulty"], "volumes": [VOLUME]}),
     (16, "PUT", "/v1/functions/whole", {**NEW_SPEC, "workers": {"idle": {"command": ["true"], "count": 0}}}),
@@ -65,6 +64,7 @@ GATED = [
     (19, "PUT", "/v1/functions/echo/protection", None),
     (19, "POST", "/v1/accounts/root/credit", {"amount": "1.00", "reference": "payment-1"}),
     (19, "DELETE", "/v1/accounts/root/link", None),
+    (20, "DELETE", "/v1/accounts/root/pinned-role", None),
 ]
 
 

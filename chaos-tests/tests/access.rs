@@ -154,7 +154,9 @@ async fn a_public_path_opens_nothing_else() {
 fn spec(public: bool) -> FullSpec {
     let mut spec = functions::faulty("hello");
     (spec.public, spec.concurrency, spec.scaling.max, spec.cpu_millis) = (public, 32, 1, 100);
-    spec.into()
+    let mut spec = FullSpec::from(spec);
+    spec.set_setting("close_old_versions", false).unwrap();
+    spec
 }
 
 impl<'a> Scene<'a> {

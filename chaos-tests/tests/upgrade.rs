@@ -20,7 +20,7 @@ const CURRENT: u16 = 20;
 /// The cluster version that only the made-up next release supports.
 const NEWEST: u16 = CURRENT + 1;
 const OLD: Option<&str> = None;
-const NEW: Option<&str> = Some("1..20");
+const NEW: Option<&str> = Some("1..21");
 /// How many writes must be acknowledged in each intermediate state.
 const WRITES: usize = 20;
 

@@ -115,7 +115,7 @@ async fn a_program_keeps_the_settings_that_it_could_not_read() {
     new_client().set_secret(secret, "value").await.unwrap();
     let mut whole = FullSpec::from(spec(1));
     whole.secret_env.insert("DB".into(), secret.into());
-    whole.set_setting("close_old_versions", true).unwrap();
+    whole.set_setting("close_old_versions", false).unwrap();
     whole.set_setting("queue.max_wait_ms", 5).unwrap();
     whole.release = Some("true".into());
     new_client().put_full_function(shop, &whole).await.unwrap();

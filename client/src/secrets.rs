@@ -19,12 +19,26 @@ impl Client {
 
     /// Creates or replaces a secret. Returns whether it is new.
     pub async fn set_secret(&self, name: &str, value: impl Into<Body>) -> Result<(bool, Secret), Error> {
+        self.put_secret(name, value.into(), &[]).await
+    }
+
+    /// Like [`set_secret`](Self::set_secret), even for the generated password of a database. Change that in the database first.
+    pub async fn force_secret(&self, name: &str, value: impl Into<Body>) -> Result<(bool, Secret), Error> {
+        self.put_secret(name, value.into(), &[("force", "true")]).await
+    }
+
+    async fn put_secret(
+        &self,
+        name: &str,
+        body: Body,
+        query: &[(&str, &str)],
+    ) -> Result<(bool, Secret), Error> {
         let options = &self.transport.options;
         let call = Call {
             method: Method::PUT,
-            path: route(&["v1", "secrets", name], &[])?,
+            path: route(&["v1", "secrets", name], query)?,
             headers: HeaderMap::new(),
-            body: value.into(),
+            body,
             repeat: RetryRule::Harmless,
             limit: Some(options.attempt_timeout),
             deadline: options.deadline,

@@ -121,23 +121,6 @@ async fn a_deployment_succeeds_although_its_secret_changes_during_its_release() 
 }
 
 #[test]
-async fn a_new_secret_warns_that_it_does_not_reach_the_instances_behind_a_failed_deployment() {
-    let desk = Desk::new(Engine::Process).await;
-    let file = "command = ['printenv', 'TOKEN']\nprotocol = 'stdio'\nsecret_env.TOKEN = 'token'\n";
-    let set = |value: &str| desk.shell(&format!("printf {value} | muster secret set token")).1;
-    set("one");
-    desk.up("shop", &[("function.toml", file)]);
-    assert!(!set("two").contains("warning"));
-    desk.eventually("muster invoke shop -X GET", "two");
-
-    desk.write("shop", &[("function.toml", &format!("{file}release = 'false'"))]);
-    desk.shell("! muster up shop");
-    let said = set("three");
-    assert!(said.contains("version 2 keep the old value until `muster rollback shop`"), "{said}");
-    assert_eq!(desk.shell("muster rollback shop >&2; muster invoke shop -X GET").0.trim(), "three");
-}
-
-#[test]
 async fn a_secret_is_in_use_while_its_version_serves_behind_a_failed_deployment() {
     let desk = Desk::new(Engine::Process).await;
     let file = "command = ['printenv', 'TOKEN']\nprotocol = 'stdio'\n";

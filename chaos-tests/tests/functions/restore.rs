@@ -104,15 +104,11 @@ async fn an_app_returns_as_a_copy_over_itself_and_after_its_deletion() {
     let kept = desk.shell(&format!("muster volume export shop/data --snapshot {replaced} - | tar xO list")).0;
     assert_eq!(kept, "released milk tea ");
 
-    let said =
-        desk.shell("muster delete shop --force --yes; printf newer | muster secret set token --as ann").1;
-    assert!(!said.contains("was restored"), "{said}");
+    desk.shell("muster delete shop --force --yes; printf newer | muster secret set token --as ann");
     let said = desk.shell("muster restore all.backup --app shop").0;
-    assert_says(&said, &["route shop.localhost\n", "secret `token` as `token.backup-"]);
-    assert_eq!(desk.shopping_list_of("shop"), SAVED);
+    assert_says(&said, &["route shop.localhost\n", "its old value is stored as `token.backup-"]);
+    assert_eq!(desk.shopping_list_of("shop"), SAVED.replace("sesame", "newer"));
     assert_says(&desk.shell("muster audit -o json").0, &["function.restore"]);
-    let said = desk.shell("printf newest | muster secret set token --as ann").1;
-    assert_says(&said, &["`shop` was restored, and uses `token.backup-"]);
 }
 
 #[test]

@@ -189,6 +189,32 @@ async fn a_name_from_a_directory_replaces_only_its_own_project() {
     assert!(desk.browse(&host, "/").ends_with("two"));
 }
 
+#[test(needs(CURL))]
+async fn the_host_names_of_a_deleted_app_stay_with_its_owner() {
+    let desk = desk().await;
+    desk.shell("muster accounts create ann --role developer; muster accounts create eve --role developer");
+    let is_served = |host: &str| desk.browse(host, "/").starts_with("HTTP/1.1 200");
+    for name in ["shop", "My_shop", &"s".repeat(40)] {
+        desk.write(name, &[("function.toml", SAYS_NAME)]);
+        let delete = format!("muster delete {name} --force --yes");
+        let wait = format!("timeout 60 sh -c 'until muster up {name} --as eve; do sleep 0.1; done'");
+        let host = desk.up_at(&format!("{name} --public --as ann"));
+        desk.shell(&format!("{delete}; {wait}"));
+        let later = desk.up_at(&format!("{name} --public --as eve"));
+        assert!(is_served(&later) && !is_served(&host), "{later} after {host}");
+        desk.shell(&format!("{delete}; {}", wait.replace("eve", "ann")));
+        assert_eq!(desk.up_at(&format!("{name} --public --as ann")), host);
+        assert!(is_served(&host) && !is_served(&later));
+        desk.shell(&format!("muster owner {name} eve"));
+        assert!(is_served(&host), "a transfer moves it");
+    }
+
+    desk.write("site", &[("function.toml", &format!("{SAYS_NAME}routes = [{{ host = 'www.localhost' }}]"))]);
+    desk.write("www", &[("function.toml", SAYS_NAME)]);
+    desk.shell("muster up site; muster delete site --force --yes");
+    assert!(is_served(&desk.up_at("www --public --as eve")) && !is_served("www.localhost"));
+}
+
 #[test(needs(CURL, PYTHON))]
 async fn cookies_stay_on_the_host_of_their_app() {
     let app = r#"

@@ -176,7 +176,7 @@ fn details(function: &Function) -> String {
         scaling.sleep_after_ms.map(|time| format!(", sleep {}", idle_time(time))).unwrap_or_default(),
     );
     let callers = match (spec.public, &spec.webhook) {
-        (true, _) if spec.close_old_versions => "anyone, without a key; earlier versions are closed",
+        (true, _) if !spec.close_old_versions => "anyone, without a key, also for earlier public versions",
         (true, _) => "anyone, without a key",
         (false, Some(_)) => "accounts with a grant, and a service that signs its requests (webhook)",
         (false, None) => "accounts with a grant",

@@ -6,10 +6,8 @@ mod namesakes;
 use std::io::{self, IsTerminal, Read};
 
 use clap::Subcommand;
-use futures_util::future::join_all;
 use muster_client::api::Secret;
 use muster_client::{Client, List};
-use muster_core::secrets::BACKUP_MARK;
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
@@ -39,6 +37,9 @@ enum Command {
     Set {
         /// The name of the secret: 1 to 64 of A-Z, a-z, 0-9, `-`, `_` and `.`, starting with a letter or digit
         name: String,
+        /// Replace the generated password of a database, once you have changed it there
+        #[arg(long)]
+        force: bool,
     },
     /// Store each variable of a `.env` file as a secret of the same name, and print the `secret_env` for them
     Import(import::Arguments),
@@ -62,13 +63,13 @@ enum Command {
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let Context { client, output, .. } = context;
     match arguments.command.unwrap_or(Command::List(Paging::default())) {
-        Command::Set { name } => {
+        Command::Set { name, force } => {
             let value = read()?;
             namesakes::check(context, &[&name]).await?;
             // It cannot ask, because standard input has the value.
             let present = client.secrets().await.unwrap_or_default();
             warn_of_replacement(client, &present, &[&name]).await;
-            set(client, &name, &value).await
+            set(client, &name, &value, force).await
         }
         Command::Import(arguments) => import::run(context, arguments).await,
         Command::List(paging) => {
@@ -99,39 +100,15 @@ async fn warn_of_replacement(client: &Client, present: &[Secret], names: &[&str]
     }
     functions.sort();
     functions.dedup();
-    names.iter().for_each(|name| warn_of_restored(present, name));
-    join_all(functions.iter().map(|name| warn_if_failing(client, name))).await;
     Notice::give(client, &functions).await
 }
 
-/// A restored app uses a copy with the backup's value, which a new value does not replace.
-fn warn_of_restored(present: &[Secret], name: &str) {
-    let prefix = format!("{name}{BACKUP_MARK}");
-    for copy in present.iter().filter(|secret| secret.name.starts_with(&prefix)) {
-        for function in &copy.functions {
-            note(&format!(
-                "warning: `{function}` was restored, and uses `{}` instead of `{name}` until its next deployment",
-                copy.name
-            ));
-        }
-    }
-}
-
-/// A new value comes with a copy of the current version, which fails like that one.
-async fn warn_if_failing(client: &Client, name: &str) {
-    if let Ok(function) = client.wire().function(name).await
-        && let Some(serving) = function.fallback_version
-        && function.last_failure.is_some()
-    {
-        note(&format!(
-            "warning: `{name}` has a failed deployment. Unless the new value fixes it, the instances of version {serving} \
-             keep the old value until `muster rollback {name}` or another deployment"
-        ));
-    }
-}
-
-async fn set(client: &Client, name: &str, value: &[u8]) -> Result<(), Failure> {
-    let set = patiently(|| client.set_secret(name, value.to_vec())).await;
+async fn set(client: &Client, name: &str, value: &[u8], force: bool) -> Result<(), Failure> {
+    let set = if force {
+        patiently(|| client.force_secret(name, value.to_vec())).await
+    } else {
+        patiently(|| client.set_secret(name, value.to_vec())).await
+    };
     let (is_new, secret) = set.changing(format_args!("set secret `{name}`"))?;
     let users = match secret.functions.as_slice() {
         [] => String::new(),

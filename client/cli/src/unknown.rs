@@ -21,11 +21,6 @@ pub(super) fn warn(client: &Client) {
 /// Call this between reading a function and replacing its spec by a function file, which cannot have these settings. It also
 /// names the known settings whose loss opens something.
 pub(super) fn warn_of_reset(client: &Client, before: Option<&Function>, spec: &FunctionSpec) {
-    if before.is_some_and(|before| before.spec.close_old_versions) && !spec.close_old_versions {
-        note(
-            "warning: this deployment resets `close_old_versions`, so the earlier public versions are not closed any more",
-        );
-    }
     if before.is_some_and(|before| before.spec.allowed_paths.is_some()) && spec.allowed_paths.is_none() {
         note("warning: this deployment resets `allowed_paths`, so callers may request every path");
     }

@@ -86,6 +86,9 @@ struct Options {
     /// The environment whose code is deployed, instead of the directory's.
     #[arg(skip)]
     promoted_from: Option<String>,
+    /// Whether the function must admit nobody whom it refuses now.
+    #[arg(skip)]
+    keeps_access: bool,
 }
 
 struct Files {
@@ -192,10 +195,11 @@ async fn deploy_with(
     kept.apply(client, &name, &dir.join(function_file::NAME), environment.as_deref(), &mut spec).await?;
     random_secrets::create_missing(&ticket, dir, &app_name, &spec, targets.app.as_ref()).await?;
     super::unknown::warn_of_reset(client, targets.app.as_ref(), &spec);
-    let query = match &cloning {
+    let mut query = match &cloning {
         Some(cloning) => cloning.begin(client).await?,
         None => Vec::new(),
     };
+    query.extend(options.keeps_access.then_some(("keep_access", "true")));
     let version = targets.put(&ticket, &name, &spec, query, notice).await?;
     kept.save()?;
     if let Some(cloning) = &cloning {

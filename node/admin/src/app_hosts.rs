@@ -94,7 +94,7 @@ fn routes_of<'a>(
         } => Some((name, &spec.routes)),
         // The rollbacks of other accounts restore no host that the function has given up.
         C::RollBack { name, to, by, .. } if state.accounts.is_admin(by) => {
-            let old = state.functions.get(name.as_str())?.rollback_target(name, *to, true).ok()?;
+            let old = state.functions.get(name.as_str())?.rollback_target(name, *to, state.version).ok()?;
             Some((name, &old.spec.routes))
         }
         _ => None,

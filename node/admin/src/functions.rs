@@ -9,7 +9,7 @@ use axum::extract::State;
 use http::StatusCode;
 use muster_api::ErrorCode;
 use muster_core::accounts::{Action, Right};
-use muster_core::functions::{Command, Function, PutOutcome, Spec};
+use muster_core::functions::{Command, Function, PURPOSES_SINCE, PutOutcome, Spec};
 use muster_core::ids::{AccountName, ChangeId, FunctionName};
 use muster_core::instances::{DecidedAction, Phase};
 use muster_core::rejection::{Rejection, ResourceKind};
@@ -55,6 +55,9 @@ struct PutParams {
     /// Let `clone_data` replace the files of volumes that have some. Those files become snapshots.
     #[param(default = false)]
     replace_data: bool,
+    /// Admit nobody whom the function refuses now, whatever the spec says, as in a rollback. `warning` names the settings that differ.
+    #[param(default = false)]
+    keep_access: bool,
 }
 
 /// Creates or changes a function.
@@ -83,12 +86,14 @@ async fn put_function(
     JsonBody(given): JsonBody<wire::FunctionSpec>,
 ) -> Result<(StatusCode, Json<wire::Function>), ApiError> {
     let name = FunctionName::new(&name)?;
-    let spec = checked(&app, given.clone())?;
+    let mut spec = checked(&app, given.clone())?;
     let may_put = |state: &ClusterState| state.may_put(&caller.account, &name);
     must_be_allowed(&app, &caller, &name, may_put).await?;
     must_pass_protection(&app, &caller, &name).await?;
     // Before the image is looked up: that may take seconds and ask a registry.
     caller.must_have_changes_left(&app)?;
+    let withheld =
+        if params.keep_access { super::versions::keep_access(&app, &name, &mut spec).await? } else { None };
     let deploying = async {
         app.disk.room_for_change()?;
         launchable::check_secret_env(&app, &name, &spec, &caller.account).await?;
@@ -150,6 +155,7 @@ async fn put_function(
             .into_iter()
             .chain(warning)
             .chain(clone_warnings)
+            .chain(withheld)
             .reduce(|first, next| format!("{first}; {next}"));
         loss.warn(&app, &name, &mut function);
         Ok((status, function))
@@ -204,7 +210,9 @@ fn missing_grant(
 
 /// The spec of a request, if it is valid on this node.
 pub(super) fn checked(app: &App, spec: wire::FunctionSpec) -> Result<Spec, ApiError> {
-    let spec = spec::from_api(spec).map_err(Rejection::Invalid)?;
+    let mut spec = spec::from_api(spec).map_err(Rejection::Invalid)?;
+    // An older cluster cannot store the default. Its upgrade to version 20 sets it.
+    spec.close_old_versions &= app.consensus.version() >= PURPOSES_SINCE;
     must_be_understood(app, &spec)?;
     launchable::check_disk(app, &spec)?;
     app.gateway.check_body_limit(&spec).map_err(Rejection::Invalid)?;

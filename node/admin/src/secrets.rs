@@ -2,7 +2,7 @@
 
 mod import;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::Json;
@@ -22,7 +22,7 @@ use utoipa_axum::router::OpenApiRouter;
 
 use super::app::App;
 use super::endpoints::routes;
-use super::extract::{Caller, Consistency, NoParams, Params, Path, Read, read_body};
+use super::extract::{Caller, Consistency, Params, Path, Read, read_body};
 use super::paging::{Page, PageParams, Paged};
 
 /// How often a large value is sent again if the account sets another large one at the same time.
@@ -34,13 +34,23 @@ pub(super) fn routes() -> OpenApiRouter<App> {
         .routes(routes!(put_secret, delete_secret))
 }
 
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields, default)]
+#[into_params(parameter_in = Query)]
+struct SetParams {
+    /// Replace the generated password of a database, which must have the new one already.
+    #[param(default = false)]
+    force: bool,
+}
+
 /// Sets a secret of the caller's account.
 ///
 /// The body is the value, byte by byte. It is stored encrypted and never shown again. Functions that use the secret get
-/// a new version, so their instances are replaced one after another.
+/// a new version, so their instances are replaced one after another. A database's generated password needs `force`.
 #[utoipa::path(
     put,
     path = "/v1/secrets/{name}",
+    params(SetParams),
     request_body(content_type = "application/octet-stream", description = "The value, at most 64 KiB."),
     responses(
         (status = 200, description = "The secret was replaced.", body = api::Secret),
@@ -53,7 +63,7 @@ async fn put_secret(
     State(app): State<App>,
     caller: Caller,
     Path(name): Path<String>,
-    _: Params<NoParams>,
+    Params(params): Params<SetParams>,
     request: Request<Body>,
 ) -> Result<(StatusCode, Json<api::Secret>), ApiError> {
     let name: SecretName = name.parse()?;
@@ -64,6 +74,10 @@ async fn put_secret(
         return Err(ApiError::BadRequest("the body is empty: send the value of the secret".into()));
     }
     let owner = caller.account.clone();
+    if !params.force {
+        app.consensus.linearize().await?;
+        check_no_password(&app, &owner, &name, &value).await?;
+    }
     super::functions::launchable::check_new_values(&app, &owner, &[(name.clone(), value.to_vec())].into())?;
     let sealed = app.secrets.seal(&owner, &name, &value).await;
     let (key, sealed) = sealed.map_err(|error| ApiError::Unavailable(error.to_string()))?;
@@ -99,6 +113,26 @@ async fn put_secret(
     let secret =
         secret.ok_or_else(|| ApiError::Conflict(format!("the secret `{name}` was deleted meanwhile")))?;
     Ok((if existed { StatusCode::OK } else { StatusCode::CREATED }, Json(secret)))
+}
+
+/// A database keeps the password with which it was created, and nobody knows a generated one to set it again.
+async fn check_no_password(
+    app: &App,
+    owner: &AccountName,
+    name: &SecretName,
+    value: &[u8],
+) -> Result<(), ApiError> {
+    let database = app.consensus.with_state(|state| state.database_with_password(owner, name).cloned());
+    let Some(database) = database else { return Ok(()) };
+    // A client repeats a request whose response was lost.
+    let present = app.secrets.reveal(owner, &[name.clone()].into()).await.unwrap_or_default();
+    if present.get(name).is_some_and(|present| present.reveal() == value) {
+        return Ok(());
+    }
+    Err(ApiError::Conflict(format!(
+        "`{name}` is the generated password of `{database}`, whose data would keep the old one: change the password in the \
+         database first, for example through `muster exec`, and then run `muster secret set {name} --force`"
+    )))
 }
 
 /// The secrets of the caller's account, without their values.
@@ -147,7 +181,7 @@ async fn delete_secret(
     let name: SecretName = name.parse()?;
     if !params.force {
         Consistency::Linearizable.wait_for_state(&app).await?;
-        check_not_behind_failure(&app.consensus.state().state, &owner, &name)?;
+        check_unused(&app.consensus.state().state, &owner, &name)?;
     }
     let command = Command::Delete { owner, name, force: params.force };
     caller.change(&app, Any::Secrets(command)).await?;
@@ -155,37 +189,39 @@ async fn delete_secret(
 }
 
 /// The state machine protects only the secrets of current versions and of those with an alias, and its results are frozen.
-fn check_not_behind_failure(
-    state: &ClusterState,
-    owner: &AccountName,
-    name: &SecretName,
-) -> Result<(), ApiError> {
-    for (function, _) in state.secret_uses(owner) {
-        if let Some(version) = behind_failure(state, function)
-            && version.spec.needed_secrets().any(|needed| needed == name)
-        {
-            return Err(ApiError::Rejected(Rejection::Conflict(format!(
-                "the function `{function}` uses the secret `{name}` and `force` is not set: its version {} serves until a \
-                 deployment succeeds",
-                version.number
-            ))));
-        }
+fn check_unused(state: &ClusterState, owner: &AccountName, name: &SecretName) -> Result<(), ApiError> {
+    for (function, used) in state.secret_uses(owner) {
+        let why = match behind_failure(state, function) {
+            Some(version) if version.spec.needed_secrets().any(|needed| needed == name) => {
+                format!("its version {} serves until a deployment succeeds", version.number)
+            }
+            _ if used.iter().any(|copy| copy.original().as_ref() == Some(name)) => {
+                "it was restored, and a new secret with this name would replace its password".to_owned()
+            }
+            _ => continue,
+        };
+        return Err(ApiError::Rejected(Rejection::Conflict(format!(
+            "the function `{function}` uses the secret `{name}` and `force` is not set: {why}"
+        ))));
     }
     Ok(())
 }
 
 /// The earlier version that a function depends on because its latest deployment has failed.
 fn behind_failure<'a>(state: &'a ClusterState, name: &FunctionName) -> Option<&'a Version> {
-    let function = state.functions.get(name.as_str())?;
-    let has_failed = function.health.consecutive_failures > 0 || function.current().release.has_failed();
-    has_failed.then_some(function.fallback()?.version)
+    state.functions.get(name.as_str())?.version_behind_failure()
 }
 
 fn listed(state: &ClusterState, owner: &AccountName) -> Vec<api::Secret> {
     let mut users = BTreeMap::<_, Vec<String>>::new();
     for (function, mut used) in state.secret_uses(owner) {
         used.extend(behind_failure(state, function).iter().flat_map(|version| version.spec.needed_secrets()));
-        used.into_iter().for_each(|secret| users.entry(secret).or_default().push(function.to_string()));
+        // A new value also reaches those that use its copy from a backup.
+        let with_originals =
+            used.into_iter().flat_map(|secret| secret.original().into_iter().chain([secret.clone()]));
+        for secret in with_originals.collect::<BTreeSet<_>>() {
+            users.entry(secret).or_default().push(function.to_string());
+        }
     }
     let secrets = state.secrets.owned_by(owner).map(|(name, secret)| api::Secret {
         name: name.to_string(),

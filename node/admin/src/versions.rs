@@ -6,10 +6,11 @@ use axum::Json;
 use axum::extract::State;
 use http::StatusCode;
 use muster_api as api;
-use muster_core::functions::{Command, Function, Qualifier, Version};
+use muster_core::functions::{Command, Function, Qualifier, Spec, Version};
 use muster_core::ids::{ChangeId, FunctionName};
 use muster_core::private::Clearance;
 use muster_core::rejection::{Rejection, ResourceKind};
+use muster_core::version::SAFE_DEFAULTS_SINCE;
 use muster_core::{Command as Any, Reply};
 use muster_problem::ApiError;
 use muster_util::random;
@@ -86,7 +87,7 @@ async fn delete_version(
 /// Rolls a function back to an earlier version.
 ///
 /// For the function's owner, admins, and accounts with a `manage` grant that matches its name. A new version gets the
-/// whole spec and the exact image of the earlier one, so schedules and the webhook change too. Present routes stay. Instances
+/// spec and the exact image of the earlier one, but admits nobody who is refused now. Present routes and the webhook stay. Instances
 /// are replaced one by one, so no request fails.
 #[utoipa::path(
     post,
@@ -109,6 +110,7 @@ async fn roll_back(
     must_manage(&app, &caller, &name).await?;
     let rolling_back = async {
         app.disk.room_for_change()?;
+        must_stay_closed(&app, &name, body.to)?;
         let by = caller.account.clone();
         let change = ChangeId(random::id());
         let before = app.consensus.with_state(|state| state.functions.get(name.as_str()).cloned());
@@ -130,17 +132,34 @@ async fn roll_back(
     deployment::traced(&name, &caller, rolling_back).await
 }
 
+/// Below cluster version 20, a rollback restores the whole spec.
+fn must_stay_closed(app: &App, name: &FunctionName, to: Option<u64>) -> Result<(), ApiError> {
+    let state = app.consensus.cluster_state();
+    if state.version < SAFE_DEFAULTS_SINCE
+        && let Some(function) = state.functions.get(name.as_str())
+        && let Ok(old) = function.rollback_target(name, to, state.version)
+        && let Some(key) = function
+            .restrict(&mut Spec::clone(&old.spec))
+            .into_iter()
+            .find(|key| *key != "close_old_versions")
+    {
+        let detail = format!(
+            "version {} has another `{key}`, and a rollback that leaves `{name}` closed needs cluster version 20: upgrade all nodes first, or deploy that code",
+            old.number
+        );
+        return Err(ApiError::new(api::ErrorCode::UpgradePending, detail));
+    }
+    Ok(())
+}
+
 /// What a rollback has done that its caller may not expect.
 fn warning(before: &Function, after: &wire::Function) -> Option<String> {
     let mut warnings: Vec<_> = after.warning.clone().into_iter().collect();
-    if before.current().spec.webhook.is_some() && after.spec.webhook.is_none() {
-        warnings.push(unchecked(after.spec.public).to_owned());
-    }
-    let was_private =
-        |path: &&String| !(before.current().spec.public || before.current().spec.has_public_path(path));
-    let opened = after.spec.public_paths.iter().filter(was_private);
-    warnings.extend(opened.map(|path| format!("`{path}` is in `public_paths` again: anyone can request it")));
     let restored = after.restores.and_then(|number| before.version(number));
+    warnings.extend(restored.and_then(|version| withheld(&before.restrict(&mut Spec::clone(&version.spec)))));
+    if before.current().spec.public && !after.spec.public {
+        warnings.push("it is private now, as that version was".to_owned());
+    }
     for route in restored.iter().flat_map(|version| &version.spec.routes) {
         let old = spec::route_to_api(route);
         if !after.spec.routes.iter().any(|new| new.host == old.host && new.path == old.path) {
@@ -152,17 +171,25 @@ fn warning(before: &Function, after: &wire::Function) -> Option<String> {
     (!warnings.is_empty()).then(|| warnings.join("; "))
 }
 
-/// The warning for a rollback from a version with `webhook` to one without.
-fn unchecked(is_public: bool) -> &'static str {
-    match is_public {
-        true => {
-            "signatures are no longer checked, because this version has no `webhook`, and it is `public`: anyone \
-                 can invoke the function"
-        }
-        false => {
-            "this version has no `webhook`: requests that are only signed, without an API key, are refused"
-        }
-    }
+/// Makes a spec admit nobody whom the function refuses now. Returns what the caller should know of that.
+pub(super) async fn keep_access(
+    app: &App,
+    name: &FunctionName,
+    spec: &mut Spec,
+) -> Result<Option<String>, ApiError> {
+    app.consensus.linearize().await?;
+    let state = app.consensus.cluster_state();
+    let Some(function) = state.functions.get(name.as_str()) else { return Ok(None) };
+    Ok(withheld(&function.restrict(spec)))
+}
+
+fn withheld(keys: &[&str]) -> Option<String> {
+    (!keys.is_empty()).then(|| {
+        format!(
+            "it admits nobody who was refused before, so these differ from its spec: `{}`",
+            keys.join("`, `")
+        )
+    })
 }
 
 fn version(function: &Function, version: &Version, clearance: Option<Clearance>) -> wire::Version {

@@ -5,6 +5,7 @@ use crate::ClusterState;
 use crate::accounts::Action;
 use crate::functions::{Function, Qualifier, Spec, Version, Webhook};
 use crate::ids::{AccountName, AliasName, FunctionName};
+use crate::version::SAFE_DEFAULTS_SINCE;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Invoker<'a> {
@@ -30,7 +31,7 @@ pub enum Via<'a> {
 pub enum Denial {
     /// The version needs a grant for this path.
     Private,
-    /// The function is public, but an instance with the code of a private version could get the request.
+    /// The current version admits the request, but an instance with the code of one that does not could get it.
     StillPrivate,
     /// Its deployer may not manage the function any more, and its code could read what the function may read now.
     FormerManager { version: u64 },
@@ -77,19 +78,27 @@ impl ClusterState {
     ) -> Result<(), Denial> {
         let may = |action| invoker.account().is_some_and(|account| self.allows(account, action, name));
         let named = via.version().and_then(|number| function.version(number));
-        if !may(Action::Invoke) {
-            let path = path.unwrap_or("/");
+        let has_grant = may(Action::Invoke);
+        let opened_path = path.unwrap_or("/");
+        if !has_grant {
             let version = named.unwrap_or(function.current());
             // An alias or a later version may be public, but that opens no TCP service.
-            if version.spec.is_tcp() || !function.is_open_to(invoker, via, version, path) {
+            if version.spec.is_tcp()
+                || self.is_closed_by_number(function, via)
+                || !function.is_open_to(invoker, via, version, opened_path)
+            {
                 return Err(Denial::Private);
             }
-            if named.is_none() && self.serves_private_code(invoker, name, function, path) {
-                return Err(Denial::StillPrivate);
-            }
         }
-        if path.is_some_and(|path| !function.allows_path(named, path)) && !may(Action::Manage) {
+        let excludes_path =
+            |spec: &Spec| path.is_some_and(|path| !spec.allows_path(path)) && !may(Action::Manage);
+        if function.admitting_specs().chain(named.map(|version| &*version.spec)).any(excludes_path) {
             return Err(Denial::Path);
+        }
+        let refuses =
+            |spec: &Spec| excludes_path(spec) || !has_grant && !invoker.is_admitted_by(spec, opened_path);
+        if named.is_none() && self.serves_other_code(name, function, refuses) {
+            return Err(Denial::StillPrivate);
         }
         // The version of an alias is a manager's choice.
         match named {
@@ -111,21 +120,30 @@ impl ClusterState {
 
     /// Whether `allowed_paths` lets events and deliveries of `sender` through. They are requests for `/`.
     pub fn allows_root(&self, sender: &AccountName, name: &FunctionName) -> bool {
-        self.functions.get(name.as_str()).is_none_or(|function| function.allows_path(None, "/"))
+        self.functions.get(name.as_str()).is_none_or(|function| function.current().spec.allows_path("/"))
             || self.allows(sender, Action::Manage, name)
     }
 
-    /// Earlier versions serve a function until the current one has replaced them, which never happens if it fails to start.
-    fn serves_private_code(
+    /// Whether a request names an earlier version that needs a grant for that reason alone.
+    fn is_closed_by_number(&self, function: &Function, via: Via<'_>) -> bool {
+        let Via::Number(number) = via else { return false };
+        let is_kept_open = function
+            .settings(&Qualifier::Version(number))
+            .is_some_and(|published| published.public == Some(true) || self.version >= SAFE_DEFAULTS_SINCE);
+        !is_kept_open
+            && function.version(number).is_some()
+            && number != function.current().number
+            && function.admitting_specs().any(|spec| spec.close_old_versions)
+    }
+
+    /// Whether an earlier version that `refuses` a request still has an instance that could get it.
+    fn serves_other_code(
         &self,
-        invoker: Invoker<'_>,
         name: &FunctionName,
         function: &Function,
-        path: &str,
+        refuses: impl Fn(&Spec) -> bool,
     ) -> bool {
-        let is_private = |version: &Version| {
-            !invoker.passes(None, &version.spec, path) && !version.runs_like(function.current())
-        };
+        let is_private = |version: &Version| refuses(&version.spec) && !version.runs_like(function.current());
         // Most public functions have no such version, however many instances they have.
         function.versions().iter().any(is_private)
             && self.instances.serving(&name.clone().into()).any(|(_, instance)| {
@@ -137,17 +155,18 @@ impl ClusterState {
 impl Function {
     /// What checks the signatures of requests for a path of a version. The current secret and paths apply to earlier versions too.
     pub fn webhook_at<'a>(&'a self, version: &'a Version, path: &str) -> Option<&'a Webhook> {
-        let current = &self.current().spec;
-        let webhook = current.webhook.as_deref().or(version.spec.webhook.as_deref())?;
-        (current.needs_signature(path) || version.spec.needs_signature(path)).then_some(webhook)
+        let specs = || self.admitting_specs().chain([&*version.spec]);
+        let webhook = specs().find_map(|spec| spec.webhook.as_deref())?;
+        specs().any(|spec| spec.needs_signature(path)).then_some(webhook)
     }
 
     /// Whether the path and the signature of a request never matter for its admission.
-    pub fn admits_all_paths_alike(&self, version: &Version) -> bool {
-        [self.current(), version].iter().all(|version| version.spec.webhook.is_none())
-            && self.versions().iter().all(|version| {
-                version.spec.traffic.allowed_paths.is_none() && version.spec.traffic.public_paths.is_empty()
-            })
+    pub fn admits_all_paths_alike(&self) -> bool {
+        self.versions().iter().map(|version| &version.spec).all(|spec| {
+            spec.webhook.is_none()
+                && spec.traffic.allowed_paths.is_none()
+                && spec.traffic.public_paths.is_empty()
+        })
     }
 
     /// Whether the current version keeps callers from something that a kept version would allow.
@@ -157,24 +176,17 @@ impl Function {
             let paths = &version.spec.traffic.public_paths;
             version.spec.public || paths.0.iter().any(|path| !current.traffic.public_paths.covers(path))
         };
-        !current.public && self.versions().iter().any(was_more_public) || self.has_closed_access()
+        let allowed = &current.traffic.allowed_paths;
+        let had_other_paths = |version: &Version| version.spec.traffic.allowed_paths != *allowed;
+        !current.public && self.versions().iter().any(was_more_public)
+            || allowed.is_some() && self.versions().iter().any(had_other_paths)
+            || self.has_closed_access()
     }
 
     pub(crate) fn has_closed_access(&self) -> bool {
-        let is_open =
-            |spec: &Spec| spec.public || spec.webhook.is_some() || !spec.traffic.public_paths.is_empty();
-        self.versions().iter().any(|version| self.has_closed(version) && is_open(&version.spec))
-    }
-
-    /// The current list applies to earlier versions too, besides their own.
-    fn allows_path(&self, named: Option<&Version>, path: &str) -> bool {
-        let versions = named.into_iter().chain([self.current()]);
-        let mut lists = versions.filter_map(|version| version.spec.traffic.allowed_paths.as_ref());
-        lists.all(|paths| paths.covers(path))
-    }
-
-    fn has_closed(&self, version: &Version) -> bool {
-        self.current().spec.close_old_versions && version.number != self.current().number
+        let current = self.current();
+        let is_closed = |version: &Version| version.number != current.number && version.spec.is_open();
+        current.spec.close_old_versions && self.versions().iter().any(is_closed)
     }
 
     /// Without a grant, both the function and the version must be open at the path. The setting of the version or alias that the
@@ -184,12 +196,11 @@ impl Function {
         let own = via.version().and_then(|number| setting(Qualifier::Version(number)));
         let named = match via {
             Via::Function => None,
-            Via::Number(_) if own != Some(true) && self.has_closed(version) => return false,
             Via::Number(_) => own,
             Via::Alias(alias, _) => setting(Qualifier::Alias(alias.clone())),
             Via::Admitted(number) => self.has_public_qualifier(number).then_some(true),
         };
-        invoker.passes(named, &self.current().spec, path)
+        self.admitting_specs().all(|spec| invoker.passes(named, spec, path))
             && invoker.passes(named.or(own), &version.spec, path)
             && (invoker != Invoker::Anonymous || self.webhook_at(version, path).is_none())
     }
@@ -203,6 +214,10 @@ impl<'a> Invoker<'a> {
         }
     }
 
+    fn is_admitted_by(self, spec: &Spec, path: &str) -> bool {
+        if self == Invoker::Anonymous { spec.is_open_at(path) } else { self.passes(None, spec, path) }
+    }
+
     fn passes(self, public: Option<bool>, spec: &Spec, path: &str) -> bool {
         let is_signed_for = |webhook: &Webhook| webhook.paths.as_ref().is_none_or(|paths| paths.covers(path));
         public.unwrap_or_else(|| spec.public || spec.has_public_path(path))
@@ -214,6 +229,15 @@ impl Spec {
     /// Whether `public_paths` opens a path.
     pub fn has_public_path(&self, path: &str) -> bool {
         self.traffic.public_paths.covers(path) && !self.needs_signature(path)
+    }
+
+    /// Whether a path needs neither a key nor a signature.
+    pub(crate) fn is_open_at(&self, path: &str) -> bool {
+        (self.public || self.traffic.public_paths.covers(path)) && !self.needs_signature(path)
+    }
+
+    fn allows_path(&self, path: &str) -> bool {
+        self.traffic.allowed_paths.as_ref().is_none_or(|paths| paths.covers(path))
     }
 
     /// Whether a request could reach a path of the webhook. A longer public path overrides that.

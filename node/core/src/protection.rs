@@ -1,14 +1,17 @@
 //! The names of the apps that are protected. `state/protection.rs` has the rules.
 //!
 //! Protection belongs to a name and its owner, and not to a version or a function. So no deployment ends it, and it still covers
-//! the volumes and jobs of an app that was deleted.
+//! the volumes, jobs and secrets of an app that was deleted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{AccountName, FunctionName};
+use crate::layout::Since;
+use crate::maps::Map;
+use crate::secrets::SecretName;
 use crate::units::Timestamp;
 use crate::version::Version;
 
@@ -21,6 +24,9 @@ pub struct Protections {
     /// With each name, when the version was deployed that was current as the protection began. No inner map is empty.
     #[serde(deserialize_with = "crate::maps::map")]
     by_owner: OrdMap<AccountName, BTreeMap<FunctionName, Timestamp>>,
+    /// The secrets that protected apps had when they were deleted.
+    #[serde(with = "Since::<20>")]
+    left_secrets: Map<AccountName, BTreeMap<FunctionName, BTreeSet<SecretName>>>,
 }
 
 impl Protections {
@@ -40,6 +46,24 @@ impl Protections {
         self.by_owner.get(owner).into_iter().flat_map(BTreeMap::keys)
     }
 
+    /// Each with the app that has left it.
+    pub(crate) fn left_secrets(
+        &self,
+        owner: &AccountName,
+    ) -> impl Iterator<Item = (&FunctionName, &SecretName)> + use<'_> {
+        let apps = self.left_secrets.get(owner).into_iter().flatten();
+        apps.flat_map(|(app, secrets)| secrets.iter().map(move |secret| (app, secret)))
+    }
+
+    pub(crate) fn leave_secrets(
+        &mut self,
+        owner: &AccountName,
+        app: &FunctionName,
+        secrets: BTreeSet<SecretName>,
+    ) {
+        self.left_secrets.entry(owner.clone()).or_default().insert(app.clone(), secrets);
+    }
+
     /// Has no effect on a name that is protected already.
     pub(crate) fn insert(&mut self, owner: &AccountName, name: &FunctionName, since: Timestamp) {
         self.by_owner.entry(owner.clone()).or_default().entry(name.clone()).or_insert(since);
@@ -48,6 +72,9 @@ impl Protections {
     pub(crate) fn remove(&mut self, owner: &AccountName, name: &FunctionName) {
         let Some(names) = self.by_owner.get_mut(owner) else { return };
         names.remove(name);
+        if let Some(apps) = self.left_secrets.get_mut(owner) {
+            apps.remove(name);
+        }
         if names.is_empty() {
             self.forget(owner);
         }
@@ -62,5 +89,6 @@ impl Protections {
 
     pub(crate) fn forget(&mut self, owner: &AccountName) {
         self.by_owner.remove(owner);
+        self.left_secrets.remove(owner);
     }
 }

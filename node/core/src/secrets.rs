@@ -90,8 +90,13 @@ impl SecretName {
         &self.0
     }
 
-    /// The secret in whose place a restored app uses this one, until its next deployment.
-    pub(crate) fn original(&self) -> Option<SecretName> {
+    /// Whether `muster up` has made up its value, which no person knows.
+    pub fn is_generated(&self) -> bool {
+        self.0.starts_with("random.")
+    }
+
+    /// The secret in whose place a restored app uses this copy of its value from a backup.
+    pub fn original(&self) -> Option<SecretName> {
         self.0.split_once(BACKUP_MARK)?.0.parse().ok()
     }
 }
@@ -185,6 +190,14 @@ pub struct Secrets {
 impl Secrets {
     pub fn get(&self, owner: &AccountName, name: &SecretName) -> Option<&Arc<Secret>> {
         self.by_name.get(&(owner.clone(), name.clone()))
+    }
+
+    /// The secret whose value a name stands for, with its own name. A value from a backup counts only until its original is set.
+    pub fn in_effect(&self, owner: &AccountName, name: &SecretName) -> Option<(SecretName, &Arc<Secret>)> {
+        let own = self.get(owner, name)?;
+        let original = name.original().and_then(|name| Some((name.clone(), self.get(owner, &name)?)));
+        let newer = original.filter(|(_, original)| original.changed_at > own.changed_at);
+        Some(newer.unwrap_or((name.clone(), own)))
     }
 
     /// The secrets of an account, by name.

@@ -51,6 +51,7 @@ mod recipients;
 mod recovery;
 mod references;
 mod restore;
+mod restored_secrets;
 mod returns;
 mod rotation;
 mod schedules;
@@ -312,6 +313,8 @@ pub struct ClusterState {
     pub protections: crate::protection::Protections,
     #[serde(with = "Since::<19>")]
     pub tenants: crate::tenants::Tenants,
+    #[serde(with = "Since::<20>")]
+    pub(crate) former_hosts: crate::functions::FormerHosts,
 }
 
 impl ClusterState {
@@ -386,6 +389,9 @@ impl ClusterState {
                 }
                 if before < *to && *to == MINIMUM_FROM_CREATION_SINCE {
                     self.plans.prorate_creation_from(self.clock.month());
+                }
+                if before < *to && *to == version::SAFE_DEFAULTS_SINCE {
+                    self.functions.close_all_old_versions();
                 }
                 Ok(Reply::Done)
             }

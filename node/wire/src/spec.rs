@@ -99,9 +99,8 @@ pub struct FunctionSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub public_paths: Vec<String>,
     /// Whether invoking an earlier version by its number needs a grant, even if that version was `public` or had a `webhook`.
-    /// Aliases are not affected, nor are versions whose own settings make them public. A rollback keeps this on. `muster new`
-    /// and `muster up` write it for new projects.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Aliases and published versions are not affected.
+    #[serde(default = "defaults::close_old_versions", skip_serializing_if = "Clone::clone")]
     pub close_old_versions: bool,
     /// The only paths that callers who do not manage the function may request, at most 64: `/v1/models` also allows
     /// `/v1/models/small`. Other requests get 403. If absent, every path is allowed.
@@ -425,6 +424,9 @@ mod defaults {
     /// Stands for an absent `concurrency` while a spec is parsed, because its default depends on the protocol.
     pub(super) fn absent() -> u32 {
         u32::MAX
+    }
+    pub(super) fn close_old_versions() -> bool {
+        true
     }
     pub(super) fn startup_probe() -> bool {
         true

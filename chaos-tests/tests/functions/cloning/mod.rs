@@ -126,3 +126,45 @@ async fn an_accessory_returns_from_a_backup_with_its_package_data_and_password()
     assert_eq!(append(&desk, "shop", "f"), "Raf Raf");
     assert_eq!(variable(&desk, "shop-db", "DB_PASSWORD"), variable(&desk, "shop", "PASSWORD"));
 }
+
+#[test(needs(PYTHON))]
+async fn a_database_keeps_its_password_until_another_is_asked_for() {
+    let desk = deployed_shop().await;
+    desk.shell("muster cluster backup all.backup; echo db=other >shop.env");
+    refuses(&desk, "printf other | muster secret set random.shop.db", "generated password of `shop-db`");
+    refuses(
+        &desk,
+        "muster secret import shop.env --prefix random.shop. --force",
+        "generated password of `shop-db`",
+    );
+    desk.shell(
+        "printf other | muster secret set random.shop.COOKIE_KEY; printf replaced | muster secret set bucket",
+    );
+    desk.shell("muster up shop");
+    assert_eq!(append(&desk, "shop", "b"), "Rab Rab");
+
+    let change_password = |password: &str| {
+        desk.shell(&format!(
+            "muster exec shop-db -- sh -c 'printf {password} >store/password'; \
+             printf {password} | muster secret set random.shop.db --force; muster up shop"
+        ));
+    };
+    change_password("second");
+    assert_eq!(append(&desk, "shop", "c"), "Rabc Rabc");
+
+    // The restored files expect the first password, also after a deployment and a rollback. No other value returns.
+    desk.shell("muster restore all.backup --app shop --yes");
+    assert_eq!(append(&desk, "shop", "d"), "Rad Rad");
+    assert_eq!(variable(&desk, "shop", "COOKIE_KEY"), "other\n");
+    assert_eq!(variable(&desk, "shop-db", "BUCKET_KEY"), "replaced\n");
+    refuses(&desk, "muster secret delete random.shop.db", "it was restored");
+    desk.shell("muster up shop --env EDITION=2");
+    assert_eq!(append(&desk, "shop", "e"), "RadRe RadRe");
+    desk.shell("muster rollback shop");
+    assert_eq!(append(&desk, "shop", "f"), "RadRef RadRef");
+
+    change_password("third");
+    desk.shell("muster rollback shop");
+    assert_eq!(variable(&desk, "shop", "PASSWORD"), "third\n");
+    assert!(append(&desk, "shop", "g").starts_with("RadRef"));
+}

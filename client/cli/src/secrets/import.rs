@@ -62,7 +62,7 @@ async fn store(client: &Client, values: &BTreeMap<String, String>) -> Result<(),
             let stopped = |_: &Failure| {
                 note(&format!("{done} of {} secrets were stored: repeat the import", values.len()))
             };
-            super::set(client, name, value.as_bytes()).await.inspect_err(stopped)?;
+            super::set(client, name, value.as_bytes(), false).await.inspect_err(stopped)?;
         }
         return Ok(());
     }

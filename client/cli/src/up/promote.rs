@@ -18,7 +18,7 @@ use crate::purpose::Fields;
 
 /// Deploy the package that an environment runs to production, without building it again
 ///
-/// The settings are those of production in the directory's `function.toml`.
+/// The settings are those of production in the directory's `function.toml`, but the promotion admits nobody who is refused now.
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  muster up shop --environment staging\n  muster promote shop --from staging"
@@ -33,18 +33,34 @@ pub(crate) struct Arguments {
     /// Deploy to this environment instead of production
     #[arg(long, value_name = "ENVIRONMENT")]
     to: Option<String>,
+    /// Let the promotion have this consequence
+    #[arg(long, value_name = "CONSEQUENCE", value_delimiter = ',')]
+    allow: Vec<Consequence>,
     #[command(flatten)]
     owners: Owners,
     #[command(flatten)]
     confirmation: Confirmation,
 }
 
+#[derive(Clone, Copy, PartialEq, clap::ValueEnum)]
+enum Consequence {
+    /// Admit the callers that the file admits, even those who are refused now
+    Open,
+}
+
 pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
-    let Arguments { dir, from, to, owners, confirmation } = arguments;
+    let Arguments { dir, from, to, allow, owners, confirmation } = arguments;
     if to.as_ref() == Some(&from) {
         return Err(Failure::Usage("--from and --to name the same environment".into()));
     }
-    let options = Options { environment: to, promoted_from: Some(from), confirmation, ..Options::default() };
+    let keeps_access = !allow.contains(&Consequence::Open);
+    let options = Options {
+        environment: to,
+        promoted_from: Some(from),
+        keeps_access,
+        confirmation,
+        ..Options::default()
+    };
     super::deploy_and_report(context, &dir, &owners, &options).await
 }
 

@@ -100,8 +100,7 @@ impl Detected {
             self.image.as_deref().map_or(program, |image| format!("image = {}", Value::from(image)));
         let mut text = format!("name = \"{name}\"\n{program}\nmemory_mb = {}\n", self.memory_mb);
         if self.server != Server::Worker {
-            text +=
-                &format!("concurrency = {}\nclose_old_versions = true\ncompress = true\n", self.concurrency);
+            text += &format!("concurrency = {}\ncompress = true\n", self.concurrency);
         }
         if self.can_stream() && !self.more.contains_key("stream_idle_ms") {
             text += "stream_idle_ms = \"5m\"\n";

@@ -258,10 +258,7 @@ fn go_builds_the_program_that_was_chosen() {
 #[test]
 fn a_dockerfile_wins_if_it_builds_or_is_alone() {
     let files = [("Dockerfile", "FROM a\nEXPOSE 1\nFROM b\nexpose 80/tcp"), ("go.mod", "module a")];
-    check(
-        &files,
-        &["!port = ", "image = ", "close_old_versions = true", "compress = true", "!sleep_after_ms"],
-    );
+    check(&files, &["!port = ", "image = ", "compress = true", "!sleep_after_ms"]);
     assert_eq!(found(&files, |_| false).unwrap().unwrap().what, "a Go program");
     assert_eq!(found(&files[..1], |_| false).unwrap().unwrap().what, "a Dockerfile");
 }

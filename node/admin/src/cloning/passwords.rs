@@ -54,8 +54,9 @@ impl<'a> Passwords<'a> {
                 continue;
             }
             // What a person has given to the accessory alone may open something else, such as a bucket for its backups.
-            let is_password = is_generated(original) || self.function(self.clone).current().spec.reveals(own);
-            if !is_generated(own) || !is_password {
+            let is_password =
+                original.is_generated() || self.function(self.clone).current().spec.reveals(own);
+            if !own.is_generated() || !is_password {
                 let warning = format!(
                     "`{}` keeps its secret `{own}`, although its data may expect the {variable} of `{source_name}`",
                     seed.function
@@ -129,11 +130,6 @@ impl<'a> Passwords<'a> {
         let values = self.app.secrets.reveal(owner, &names).await;
         Ok(values.map_err(|error| ApiError::Conflict(error.to_string()))?[name].reveal().to_vec())
     }
-}
-
-/// No person knows the value of a secret that the CLI has generated, or misses it.
-fn is_generated(name: &SecretName) -> bool {
-    name.as_str().starts_with("random.")
 }
 
 impl Change {

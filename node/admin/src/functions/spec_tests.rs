@@ -79,7 +79,11 @@ fn a_spec_needs_the_cluster_version_of_its_settings() {
         (r#""release":"a""#, 10),
         (r#""protocol":"tcp""#, 19),
     ] {
-        let spec = from_api(serde_json::from_str(&format!(r#"{{"image":"a",{setting}}}"#)).unwrap()).unwrap();
+        let spec = from_api(
+            serde_json::from_str(&format!(r#"{{"image":"a","close_old_versions":false,{setting}}}"#))
+                .unwrap(),
+        )
+        .unwrap();
         let spec = Some(functions::SpecEdit::Deploy { spec: Box::new(spec), image: None });
         let edit = functions::Command::Edit {
             name: "a".parse().unwrap(),

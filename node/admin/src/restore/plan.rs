@@ -8,6 +8,7 @@ use muster_consensus::DecodedBackup;
 use muster_core::accounts::Action;
 use muster_core::functions::{self, Destination, Function, Purpose, Restore, RestoredVolume, Route, Spec};
 use muster_core::ids::{AccountName, ChangeId, FunctionName, TenantId};
+use muster_core::version::SAFE_DEFAULTS_SINCE;
 use muster_core::volumes::{Content, Durability, Volume, VolumeSpec};
 use muster_core::{ClusterState, Command};
 use muster_problem::ApiError;
@@ -53,7 +54,7 @@ impl Plan {
         };
         let version = serving.unwrap_or(function.current());
         let has_source_account = state.accounts.get(version.source_by.as_str()).is_some();
-        let restore = Restore {
+        let mut restore = Restore {
             name: name.clone(),
             source_by: if has_source_account { version.source_by.clone() } else { owner.clone() },
             owner,
@@ -68,6 +69,8 @@ impl Plan {
             origin: origin(backup, original),
             change: ChangeId(random::id()),
         };
+        // The backup's app may have been closed by a deployment that failed.
+        function.restrict(&mut restore.spec);
         let mut report = api::RestoredApp::default();
         report.function = name.to_string();
         report.owner = restore.owner.to_string();
@@ -79,15 +82,14 @@ impl Plan {
             plan.check_readers(&state, original)?;
             plan.make_copy(wanted)?;
         }
+        // Before that version, a stored `false` was the default.
+        plan.restore.spec.close_old_versions |=
+            saved.version < SAFE_DEFAULTS_SINCE && state.version >= SAFE_DEFAULTS_SINCE;
         plan.choose_access(app, &state);
         plan.choose_tenancy(&state);
         plan.add_volumes(&state, saved, original, name, &version.spec.hosting.volumes)?;
         plan.add_accessories(&state, saved, original)?;
-        plan.add_secrets(app, saved, &function.owner).await?;
-        // After the secrets, so that the webhook also keeps the present value of its own.
-        if let Some(present) = state.functions.get(name.as_str()) {
-            plan.restore.spec.webhook.clone_from(&present.current().spec.webhook);
-        }
+        plan.add_secrets(app, &state, saved, &function.owner).await?;
         plan.describe_rest(saved, original);
         Ok(plan)
     }
@@ -173,24 +175,12 @@ impl Plan {
         let Restore { name, spec, by, .. } = &mut self.restore;
         let saved_routes = take(&mut spec.routes);
         if let Some(function) = state.functions.get(name.as_str()) {
-            let present = &function.current().spec;
-            spec.routes.clone_from(&present.routes);
-            if spec.webhook.take() != present.webhook {
-                self.report.omitted.push(format!("`webhook`, because that of `{name}` has changed since"));
+            spec.routes.clone_from(&function.current().spec.routes);
+            for key in function.restrict(spec) {
+                self.report
+                    .omitted
+                    .push(format!("`{key}`, because `{name}` must admit nobody who is refused now"));
             }
-            spec.close_old_versions |= present.close_old_versions;
-            if present.traffic.allowed_paths.is_some() {
-                spec.traffic.allowed_paths.clone_from(&present.traffic.allowed_paths);
-            }
-            if !present.public && take(&mut spec.public) {
-                self.report.omitted.push(format!("`public`, because `{name}` is private now"));
-            }
-            let is_closed = |path: &String| !(present.public || present.has_public_path(path));
-            let (closed, open) =
-                take(&mut spec.traffic.public_paths.0).into_iter().partition::<Vec<_>, _>(is_closed);
-            spec.traffic.public_paths.0 = open;
-            let note = |path: &String| format!("`{path}` in `public_paths`, because it is private now");
-            self.report.omitted.extend(closed.iter().map(note));
         }
         for route in saved_routes {
             let is_same = |known: &Route| known.host == route.host && known.prefix == route.prefix;

@@ -1,11 +1,13 @@
 //! The secrets of a restored app.
 //!
-//! **Invariant.** A restore changes no secret that exists, because other functions of the account may use it.
+//! **Invariant.** A restore changes no secret that exists, because other functions of the account may use it. The app gets the
+//! present values, except for the passwords that the restored files of its accessories expect.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use muster_core::ids::{AccountName, ChangeId};
-use muster_core::secrets::{BACKUP_MARK, Command, PART_MAX, Sealed, SecretName};
+use muster_core::secrets::{BACKUP_MARK, Command, PART_MAX, Sealed, Secret, SecretName};
 use muster_core::{ClusterState, Command as Any};
 use muster_engine::SecretValue;
 use muster_problem::ApiError;
@@ -14,39 +16,73 @@ use muster_util::random;
 use super::plan::Plan;
 use crate::app::App;
 
+/// A shorter password could occur in another secret by chance.
+const DISTINCT_BYTES_MIN: usize = 8;
+
 impl Plan {
     /// `former`: the app's owner in the backup.
     pub(super) async fn add_secrets(
         &mut self,
         app: &App,
+        state: &ClusterState,
         saved: &ClusterState,
         former: &AccountName,
     ) -> Result<(), ApiError> {
-        let needed: BTreeSet<_> = self.restore.spec.needed_secrets().cloned().collect();
+        let mut needed: BTreeSet<_> = self.restore.spec.needed_secrets().cloned().collect();
+        if let Some(present) = state.functions.get(self.restore.name.as_str())
+            && let Some(webhook) = &present.current().spec.webhook
+            && !self.restore.spec.reveals(&webhook.secret)
+        {
+            needed.remove(&webhook.secret);
+        }
+        let mut values = BTreeMap::new();
         let mut unreadable = Vec::new();
-        for name in &needed {
+        for name in needed {
             // If it was deleted with force, the deployment says that it must be set.
-            let Some(secret) = saved.secrets.get(former, name) else { continue };
-            let Some(value) = app.secrets.unseal(former, name, secret).await else {
-                if self.present_value(app, name).await.is_none() {
-                    unreadable.push(format!("`{name}`"));
-                }
-                self.report
-                    .omitted
-                    .push(format!("secret `{name}`, whose key is lost: the app gets the present value"));
+            let Some((sealed_as, secret)) = saved.secrets.in_effect(former, &name) else { continue };
+            if let Some(value) = app.secrets.unseal(former, &sealed_as, secret).await {
+                values.insert(name, value);
                 continue;
-            };
-            if self.provide(app, name, &value).await? {
+            }
+            if self.present_value(app, &name).await.is_none() {
+                unreadable.push(format!("`{name}`"));
+            }
+            self.report
+                .omitted
+                .push(format!("secret `{name}`, whose key is lost: the app gets the present value"));
+        }
+        let expected = self.expected_by_data(&values);
+        for (saved_as, value) in &values {
+            // The app in the backup may have been restored itself.
+            let original =
+                saved_as.original().filter(|it| state.secrets.get(&self.restore.owner, it).is_some());
+            let name = original.as_ref().unwrap_or(saved_as);
+            if self.provide(app, name, value).await? {
                 self.report.restored.push(format!("secret `{name}`"));
+                self.rename_secret(saved_as, name);
                 continue;
             }
-            // A repetition finds the same name. The digest reveals nothing, because it is that of the encrypted value.
-            let digest = muster_pieces::digest_of(&secret.value.0).hex();
-            let other: SecretName = format!("{:.48}{BACKUP_MARK}{digest:.8}", name.as_str()).parse()?;
-            if !self.provide(app, &other, &value).await? {
-                return Err(ApiError::Conflict(format!("the secret `{other}` was changed: delete it first")));
+            let copy = name_of_copy(
+                name,
+                saved.secrets.get(former, saved_as),
+                state.secrets.get(&self.restore.owner, name),
+            )?;
+            if !self.provide(app, &copy, value).await? {
+                return Err(ApiError::Conflict(format!("the secret `{copy}` was changed: delete it first")));
             }
-            self.rename_secret(name, &other);
+            if expected.contains(saved_as) {
+                self.rename_secret(saved_as, &copy);
+                let note = format!(
+                    "secret `{name}` as `{copy}`, because the restored database expects that password"
+                );
+                self.report.restored.push(note);
+            } else {
+                self.rename_secret(saved_as, name);
+                let note = format!(
+                    "secret `{name}`, which was replaced since: its old value is stored as `{copy}`, which nothing uses"
+                );
+                self.report.omitted.push(note);
+            }
         }
         if unreadable.is_empty() {
             return Ok(());
@@ -57,6 +93,29 @@ impl Plan {
             unreadable.join(", "),
             self.restore.owner
         )))
+    }
+
+    /// The passwords of the accessories whose files are restored, and the app's secrets that contain one, such as a URL. What a person
+    /// has given to an accessory alone may open something else, such as a bucket for its backups.
+    fn expected_by_data(&self, values: &BTreeMap<SecretName, SecretValue>) -> BTreeSet<SecretName> {
+        let spec = &self.restore.spec;
+        let with_data = spec.app.accessories.values().filter(|accessory| !accessory.volumes.is_empty());
+        let mut expected = BTreeSet::new();
+        for name in with_data.flat_map(|accessory| accessory.secret_env.values()) {
+            let Some(password) = values.get(name).map(SecretValue::reveal) else { continue };
+            let has_password = |own: &&SecretName| {
+                let value = values.get(*own).map(SecretValue::reveal).unwrap_or_default();
+                value == password
+                    || password.len() >= DISTINCT_BYTES_MIN
+                        && value.windows(password.len()).any(|part| part == password)
+            };
+            let of_app: Vec<_> = spec.app.secret_env.values().filter(has_password).cloned().collect();
+            if name.is_generated() || !of_app.is_empty() {
+                expected.insert(name.clone());
+                expected.extend(of_app);
+            }
+        }
+        expected
     }
 
     /// Plans to set a secret that the owner lacks. Returns false if the owner has it with another value.
@@ -86,19 +145,23 @@ impl Plan {
         app.secrets.reveal(&self.restore.owner, &names).await.ok()?.remove(name)
     }
 
-    /// The file of a secret has the secret's name, so only variables and the webhook can use another one.
+    /// The file of a secret has the secret's name, so only variables can use another one.
     fn rename_secret(&mut self, name: &SecretName, other: &SecretName) {
-        let spec = &mut self.restore.spec;
-        let of_webhook = spec.webhook.as_mut().map(|webhook| &mut webhook.secret);
-        let app = &mut *spec.app;
-        let of_accessories = app.accessories.values_mut().flat_map(|it| it.secret_env.values_mut());
-        let all = app.secret_env.values_mut().chain(of_accessories).chain(of_webhook);
-        for used in all.filter(|used| **used == *name) {
+        for used in self.restore.spec.secret_variables_mut().filter(|used| **used == *name) {
             *used = other.clone();
         }
-        self.report.restored.push(format!("secret `{name}` as `{other}`, because it has another value now"));
-        if spec.secrets.contains(name) || app.accessories.values().any(|it| it.secrets.contains(name)) {
-            self.report.omitted.push(format!("the file of secret `{name}`, which has the present value"));
-        }
     }
+}
+
+/// A repetition finds the same name, unless the secret was set in between, which has ended the earlier copy. The digest reveals nothing,
+/// because it is that of encrypted values.
+fn name_of_copy(
+    name: &SecretName,
+    saved: Option<&Arc<Secret>>,
+    present: Option<&Arc<Secret>>,
+) -> Result<SecretName, ApiError> {
+    let sealed: Vec<u8> =
+        saved.into_iter().chain(present).flat_map(|secret| secret.value.0.iter().copied()).collect();
+    let digest = muster_pieces::digest_of(&sealed).hex();
+    Ok(format!("{:.48}{BACKUP_MARK}{digest:.8}", name.as_str()).parse()?)
 }

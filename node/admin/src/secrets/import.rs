@@ -14,7 +14,7 @@ use muster_core::{Command as Any, Rejection};
 use muster_problem::ApiError;
 use muster_util::random;
 
-use super::ATTEMPTS_MAX;
+use super::{ATTEMPTS_MAX, check_no_password};
 use crate::app::App;
 use crate::extract::{Caller, NoParams, Params, read_body};
 use crate::functions::launchable;
@@ -66,6 +66,9 @@ pub(super) async fn import_secrets(
     }
     if values.is_empty() {
         return Ok(Json(result));
+    }
+    for (name, value) in &values {
+        check_no_password(&app, owner, name, value).await?;
     }
     result.functions = launchable::check_new_values(&app, owner, &values)?;
     for attempt in 1.. {

@@ -103,6 +103,12 @@ impl Spec {
         self.secrets.iter().chain(self.app.secret_env.values())
     }
 
+    /// The secrets in its `secret_env` and in that of its accessories. Unlike a file, a variable does not show its secret's name.
+    pub fn secret_variables_mut(&mut self) -> impl Iterator<Item = &mut SecretName> {
+        let App { secret_env, accessories, .. } = &mut *self.app;
+        secret_env.values_mut().chain(accessories.values_mut().flat_map(|it| it.secret_env.values_mut()))
+    }
+
     pub fn reveals(&self, secret: &SecretName) -> bool {
         self.revealed_secrets().any(|name| name == secret)
     }

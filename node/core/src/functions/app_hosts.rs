@@ -2,15 +2,16 @@
 //!
 //! A name that is a valid DNS label is its own *plain* label. Every name also has an *encoded* label, from which it can be read
 //! back, so no index is needed: `My_app` is `my-app--xa`. A function uses that if it has no plain label, or if that host is taken.
+//! If another account has deleted an app with the same name, both stay with that account, and the function has an *owner's* label.
 
 use std::collections::BTreeSet;
-use std::ops::Bound;
 
 use data_encoding::BASE32_DNSSEC;
 
 use super::{Functions, Protocol, is_host_name};
 use crate::ClusterState;
 use crate::ids::FunctionName;
+use crate::references::Owner;
 
 /// Only encoded labels contain it.
 const MARK: &str = "--x";
@@ -48,53 +49,82 @@ impl AppHosts {
 
     /// Where a function is served. `None` for a worker or a TCP service.
     pub fn host_of(&self, state: &ClusterState, name: &FunctionName) -> Option<String> {
-        let name = name.as_str();
-        state
-            .functions
-            .get(name)
-            .filter(|function| !matches!(function.current().spec.protocol, Protocol::None | Protocol::Tcp))?;
+        let protocol = state.functions.get(name.as_str())?.current().spec.protocol;
+        if matches!(protocol, Protocol::None | Protocol::Tcp) {
+            return None;
+        }
         let if_free = |label: &str| {
             let host = [label, &self.suffix].concat();
-            (self.label_in(state, &host).is_some() && state.functions.leave_host_to(name, &host))
-                .then_some(host)
+            (self.label_in(state, &host).is_some() && state.leaves_host_to(name, &host)).then_some(host)
         };
+        if let Some(label) = state.label_of_later_owner(name) {
+            return if_free(&label);
+        }
+        let name = name.as_str();
         Some(name).filter(|name| is_plain(name)).and_then(if_free).or_else(|| if_free(&encoded(name)))
     }
 
     /// The inverse of [`host_of`](Self::host_of).
     pub fn holder(&self, state: &ClusterState, host: &str) -> Option<FunctionName> {
-        let name = state.functions.named_by(self.label_in(state, host)?)?;
+        let name = state.function_at(self.label_in(state, host)?, host)?;
         (self.host_of(state, &name)? == host).then_some(name)
     }
 }
 
+impl ClusterState {
+    /// The function that gets the requests for `host`, which begins with `label`. It need not exist, unless the label has a hash.
+    pub fn function_at(&self, label: &str, host: &str) -> Option<FunctionName> {
+        let name = match self.functions.named_by(label) {
+            Some(name) if self.label_of_later_owner(&name).is_some() => return None,
+            Some(name) => name,
+            None => self
+                .functions
+                .beginning_like(label)
+                .find(|name| self.label_of_later_owner(name).is_some_and(|own| own == label))?
+                .clone(),
+        };
+        self.leaves_host_to(&name, host).then_some(name)
+    }
+
+    /// `None` unless the function exists, and its other labels are kept for the owner of a deleted one.
+    fn label_of_later_owner(&self, name: &FunctionName) -> Option<String> {
+        if !self.former_hosts.keeps_from(name.as_str(), || self.owner_of(name)) {
+            return None;
+        }
+        let Owner { account, created_at } = self.owner_of(name)?;
+        Some(with_hash(&stem_and_bits(name.as_str()), &format!("{name} {account} {}", created_at.0)))
+    }
+
+    /// Whether a host is neither taken by routes, nor kept for the owner of a deleted app whose route it was.
+    fn leaves_host_to(&self, name: &FunctionName, host: &str) -> bool {
+        self.functions.leave_host_to(name.as_str(), host)
+            && !self.former_hosts.keeps_from(host, || self.owner_of(name))
+    }
+}
+
 impl Functions {
-    /// The name that a label stands for. The function need not exist, unless the label has a hash.
-    pub fn named_by(&self, label: &str) -> Option<FunctionName> {
+    /// The name that a plain or encoded label stands for.
+    fn named_by(&self, label: &str) -> Option<FunctionName> {
         if is_plain(label) {
             return FunctionName::new(label).ok();
         }
-        let (stem, code) = label.rsplit_once(MARK)?;
-        let bits = u32::from_str_radix(code.split('-').next()?, 16).ok()?;
-        let stem = if bits & 1 == 1 { stem.strip_prefix(PADDING)? } else { stem };
-        let restore = |(letter, bit): (char, usize)| match letter {
-            _ if bits & (1 << bit) == 0 => letter,
-            '-' => '_',
-            _ => letter.to_ascii_uppercase(),
-        };
-        let start =
-            FunctionName::new(&stem.chars().zip(1..=STEM_MAX).map(restore).collect::<String>()).ok()?;
-        if !code.contains('-') || stem.len() != STEM_MAX {
-            return (encoded(start.as_str()) == label).then_some(start);
-        }
-        let later = self.by_name.range::<_, FunctionName>((Bound::Excluded(&start), Bound::Unbounded));
-        let mut alike =
-            later.map(|(name, _)| name).take_while(|name| name.as_str().starts_with(start.as_str()));
-        alike.find(|name| encoded(name.as_str()) == label).cloned()
+        let short = beginning_of(label).filter(|start| encoded(start.as_str()) == label);
+        short.or_else(|| self.beginning_like(label).find(|name| encoded(name.as_str()) == label).cloned())
+    }
+
+    /// The functions that a label with a hash may stand for.
+    fn beginning_like(&self, label: &str) -> impl Iterator<Item = &FunctionName> {
+        beginning_of(label).into_iter().flat_map(|start| {
+            let is_cut = start.as_str().len() == STEM_MAX;
+            let names = self.by_name.range(start.clone()..).map(|(name, _)| name);
+            names.take_while(move |name| {
+                **name == start || is_cut && name.as_str().starts_with(start.as_str())
+            })
+        })
     }
 
     /// Whether routes leave a host to a function: it holds the root, or all that there are.
-    pub fn leave_host_to(&self, name: &str, host: &str) -> bool {
+    fn leave_host_to(&self, name: &str, host: &str) -> bool {
         self.routes.get(host).is_none_or(|holders| match holders.get("") {
             Some(root) => root.as_str() == name,
             None => holders.values().all(|holder| holder.as_str() == name),
@@ -119,8 +149,30 @@ fn is_plain(name: &str) -> bool {
         && !name.contains(MARK)
 }
 
-/// After the mark comes a number. Its lowest bit says that the stem is padded, and bit N that the Nth character was replaced.
 fn encoded(name: &str) -> String {
+    let short = stem_and_bits(name);
+    if name.len() <= STEM_MAX { short } else { with_hash(&short, name) }
+}
+
+fn with_hash(label: &str, hashed: &str) -> String {
+    format!("{label}-{}", BASE32_DNSSEC.encode(&blake3::hash(hashed.as_bytes()).as_bytes()[..HASH_BYTES]))
+}
+
+/// The inverse of [`stem_and_bits`]. A hash may follow.
+fn beginning_of(label: &str) -> Option<FunctionName> {
+    let (stem, code) = label.rsplit_once(MARK)?;
+    let bits = u32::from_str_radix(code.split('-').next()?, 16).ok()?;
+    let stem = if bits & 1 == 1 { stem.strip_prefix(PADDING)? } else { stem };
+    let restore = |(letter, bit): (char, usize)| match letter {
+        _ if bits & (1 << bit) == 0 => letter,
+        '-' => '_',
+        _ => letter.to_ascii_uppercase(),
+    };
+    FunctionName::new(&stem.chars().zip(1..=STEM_MAX).map(restore).collect::<String>()).ok()
+}
+
+/// After the mark comes a number. Its lowest bit says that the stem is padded, and bit N that the Nth character was replaced.
+fn stem_and_bits(name: &str) -> String {
     let mut stem = String::new();
     let mut bits = 0_u32;
     for (letter, bit) in name.chars().zip(1..=STEM_MAX) {
@@ -133,13 +185,7 @@ fn encoded(name: &str) -> String {
         stem.insert_str(0, PADDING);
         bits |= 1;
     }
-    if name.len() <= STEM_MAX {
-        return format!("{stem}{bits:x}");
-    }
-    format!(
-        "{stem}{bits:x}-{}",
-        BASE32_DNSSEC.encode(&blake3::hash(name.as_bytes()).as_bytes()[..HASH_BYTES])
-    )
+    format!("{stem}{bits:x}")
 }
 
 #[cfg(test)]

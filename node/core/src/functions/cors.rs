@@ -31,6 +31,10 @@ impl Cors {
         !self.origins.is_empty()
     }
 
+    pub(super) fn has_origin(&self, origin: &str) -> bool {
+        self.origins.iter().any(|listed| listed == ANY || listed == origin)
+    }
+
     pub(super) fn validate(&self) -> Result<(), InvalidSpec> {
         for (field, list) in self.lists() {
             let problem = format!("has {} entries, and at most {ENTRIES_MAX} are allowed", list.len());

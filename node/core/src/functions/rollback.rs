@@ -8,6 +8,7 @@ use crate::accounts::Limits;
 use crate::ids::{AccountName, ChangeId, FunctionName};
 use crate::rejection::Rejection;
 use crate::units::Timestamp;
+use crate::version::SAFE_DEFAULTS_SINCE;
 
 /// From this cluster version on, a rollback removes no route.
 pub const ROUTES_KEPT_SINCE: crate::version::Version = crate::version::Version(9);
@@ -26,12 +27,12 @@ impl Function {
         })
     }
 
-    /// The version to go back to. `to`: `None` for the [last other one](Self::last_other).
+    /// The version to go back to. `to`: `None` for the [last other one](Self::last_other). `rules`: the cluster version.
     pub fn rollback_target(
         &self,
         name: &FunctionName,
         to: Option<u64>,
-        keeps_routes: bool,
+        rules: crate::version::Version,
     ) -> Result<&Version, Rejection> {
         let current = self.current().number;
         match to {
@@ -39,7 +40,7 @@ impl Function {
                 Err(Rejection::Conflict(format!("`{name}` is at version {number} already")))
             }
             Some(number) => self.find_version(name, number),
-            None => self.last_other(keeps_routes).ok_or_else(|| {
+            None => self.last_other(rules).ok_or_else(|| {
                 let others = self.versions.iter().filter(|version| version.number != current);
                 let others: Vec<String> = others.map(|version| version.number.to_string()).collect();
                 Rejection::Conflict(match others.is_empty() {
@@ -56,10 +57,15 @@ impl Function {
 
     /// The last version with another spec or image that has worked, or the last one at all if none has. Versions from which a
     /// rollback went back do not count, so repeated rollbacks go further and further back.
-    fn last_other(&self, keeps_routes: bool) -> Option<&Version> {
+    fn last_other(&self, rules: crate::version::Version) -> Option<&Version> {
+        let keeps_routes = rules >= ROUTES_KEPT_SINCE;
         let current = self.current();
-        // A copy may have other routes than the version that it restores, and may close old versions.
+        // A copy may have other routes than the version that it restores, and may admit fewer callers.
+        let original = current.restores.and_then(|number| self.version(number));
         let is_same = |old: &Spec| {
+            if rules >= SAFE_DEFAULTS_SINCE && original.is_some_and(|original| *original.spec == *old) {
+                return true;
+            }
             let routes =
                 if keeps_routes && current.restores.is_some() { &current.spec.routes } else { &old.routes };
             let close_old_versions = old.close_old_versions || current.spec.close_old_versions;
@@ -144,7 +150,7 @@ mod tests {
     fn roll_back(functions: &mut Functions, to: Option<u64>, change: u64) -> Result<u64, Rejection> {
         let name = "f".parse().unwrap();
         let by = "alice".parse().unwrap();
-        let old = functions.get("f").unwrap().rollback_target(&name, to, true)?.clone();
+        let old = functions.get("f").unwrap().rollback_target(&name, to, SAFE_DEFAULTS_SINCE)?.clone();
         functions.roll_back(&name, &old, (&by, ChangeId(change)), &Limits::default(), Timestamp(change))
     }
 

@@ -7,6 +7,7 @@ mod launch;
 mod placement;
 mod preempt;
 mod release;
+mod secrets;
 mod sickness;
 mod sleep;
 mod spread;
@@ -128,6 +129,7 @@ pub(super) fn plan(
         planner.sleep_or_wake(known, policy, times, &demand, request_pending);
     }
     if !must_wait {
+        planner.replace_outdated();
         planner.replace_sick();
         planner.spread(&mut memory.moved_at);
     }

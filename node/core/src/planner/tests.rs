@@ -8,6 +8,7 @@ mod known_defects;
 mod one_offs;
 mod placement;
 mod reasons;
+mod secrets;
 mod sleep;
 mod spread;
 mod tenants;

@@ -6,6 +6,7 @@ use crate::functions::{Command, Deployment, ENVIRONMENTS_SINCE, START_MARGIN, Sp
 use crate::ids::{AccountName, ChangeId, FunctionName, InstanceId, PackageDigest};
 use crate::instances::{DrainReason, Instance, Phase};
 use crate::rejection::{Rejection, ResourceKind};
+use crate::version::SAFE_DEFAULTS_SINCE;
 
 impl ClusterState {
     pub(super) fn functions_command(&mut self, command: &Command) -> CommandResult {
@@ -132,6 +133,11 @@ impl ClusterState {
             return Err(Rejection::missing(ResourceKind::Account, caller));
         }
         self.check_name_is_free(name, caller)?;
+        let mut spec = spec.clone();
+        if self.version >= SAFE_DEFAULTS_SINCE {
+            self.keep_restored_passwords(name, &mut spec);
+        }
+        let spec = &spec;
         self.check_deployable(name, spec, caller)?;
         let before = self.packages_of(name);
         let owner = self.functions.get(name.as_str()).map_or(caller, |function| &function.owner);
@@ -247,6 +253,10 @@ impl ClusterState {
         }
         for id in live {
             self.drain(id, DrainReason::FunctionDeleted)?;
+        }
+        if self.version >= SAFE_DEFAULTS_SINCE {
+            self.keep_protected_secrets(name);
+            self.keep_hosts(name);
         }
         let before = self.packages_of(name);
         self.functions.remove(name)?;

@@ -3,6 +3,8 @@
 //! **Invariant.** Only [`ClusterState::is_trusted_by`] decides who passes. It looks at the account of the key, so neither `Muster-As`
 //! nor a grant makes a difference. The rest of this file finds the app that a change or a read concerns.
 
+use std::collections::BTreeSet;
+
 use super::facts::{Permission, Subjects};
 use super::{Actor, ClusterState, Command, CommandResult, Reply};
 use crate::accounts::{self, Action};
@@ -104,16 +106,30 @@ impl ClusterState {
             return Ok(());
         }
         // A worker may have any name, and secrets of its own.
-        for (name, function) in self.functions.iter().filter(|(_, function)| function.owner == *owner) {
-            if let Some(secret) = self.protected_secrets(name, function).find(&is_touched) {
-                self.check_app(actor, owner, name).map_err(|refusal| {
-                    Rejection::Forbidden(format!(
-                        "`{name}` uses the secret `{secret}`, and {refusal}. Use a secret with another name"
-                    ))
-                })?;
-            }
+        let owned = self.functions.iter().filter(|(_, function)| function.owner == *owner);
+        let used =
+            owned.flat_map(|(name, it)| self.protected_secrets(name, it).map(move |secret| (name, secret)));
+        let left = self.protections.left_secrets(owner).map(|(app, secret)| (app, secret.clone()));
+        for (name, secret) in used.chain(left).filter(|(_, secret)| is_touched(secret)) {
+            self.check_app(actor, owner, name).map_err(|refusal| {
+                Rejection::Forbidden(format!(
+                    "`{name}` uses the secret `{secret}`, and {refusal}. Use a secret with another name"
+                ))
+            })?;
         }
         Ok(())
+    }
+
+    /// Before a function is deleted: its secrets stay protected for as long as the name of its app is.
+    pub(super) fn keep_protected_secrets(&mut self, name: &FunctionName) {
+        let Some(function) = self.functions.get(name.as_str()).cloned() else { return };
+        let owner = &function.owner;
+        let Some(app) = self.protected_app(owner, name) else { return };
+        let earlier = self.protections.left_secrets(owner).filter(|(of, _)| **of == app);
+        let mut secrets: BTreeSet<SecretName> = earlier.map(|(_, secret)| secret.clone()).collect();
+        secrets.extend(self.protected_secrets(name, &function));
+        secrets.retain(|secret| self.secrets.get(owner, secret).is_some());
+        self.protections.leave_secrets(owner, &app, secrets);
     }
 
     /// # Errors
@@ -241,7 +257,8 @@ impl ClusterState {
             }
             functions::Command::RollBack { name, to, .. } => {
                 let function = self.functions.get(name.as_str());
-                let old = function.and_then(|function| function.rollback_target(name, *to, true).ok());
+                let old =
+                    function.and_then(|function| function.rollback_target(name, *to, self.version).ok());
                 let Some(old) = old else { return Ok(()) };
                 self.check_spec(actor, name, &old.spec)?;
                 // A rollback leaves out the routes that other functions have by now.

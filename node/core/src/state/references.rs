@@ -228,7 +228,10 @@ impl ClusterState {
         }
         let pattern = Pattern::exact(name);
         match &present {
-            Some(present) => self.protections.transfer(name, &former.account, &present.account),
+            Some(present) => {
+                self.protections.transfer(name, &former.account, &present.account);
+                self.former_hosts.release(name, &former);
+            }
             None => self.end_shares(|_, _| false),
         }
         self.calls.records.forget(name);

@@ -10,6 +10,7 @@ use crate::ids::{AccountName, ChangeId, FunctionName, InstanceId};
 use crate::instances::{DrainReason, Instance};
 use crate::rejection::Rejection;
 use crate::secrets::{Command, SecretName, Secrets};
+use crate::version::SAFE_DEFAULTS_SINCE;
 
 /// A function that a spec names in `field`, although the spec's owner may not invoke it.
 #[derive(Debug)]
@@ -95,6 +96,31 @@ impl ClusterState {
         })
     }
 
+    /// Whether an instance has started with the value of a secret that was replaced since.
+    pub(crate) fn has_replaced_secret(&self, instance: &Instance) -> bool {
+        let function = self.functions.get(instance.function.as_str());
+        let Some(version) = function.and_then(|function| function.version(instance.version)) else {
+            return false;
+        };
+        let mut secrets =
+            version.spec.revealed_secrets().filter_map(|name| self.secrets.in_effect(&instance.owner, name));
+        secrets.any(|(_, secret)| secret.changed_at > instance.placed_at)
+    }
+
+    /// A server with a volume, such as a database, that was given this generated secret. Its files may hold the value as a password.
+    pub fn database_with_password(&self, owner: &AccountName, secret: &SecretName) -> Option<&FunctionName> {
+        if !secret.is_generated() || self.secrets.get(owner, secret).is_none() {
+            return None;
+        }
+        let is_given = |name: &SecretName| name == secret || name.original().as_ref() == Some(secret);
+        let mut owned = self.functions.iter().filter(|(_, function)| function.owner == *owner);
+        let (name, _) = owned.find(|(_, function)| {
+            let spec = &function.current().spec;
+            spec.is_tcp() && !spec.hosting.volumes.is_empty() && spec.revealed_secrets().any(is_given)
+        })?;
+        Some(name)
+    }
+
     /// Takes over a copy in which some secrets of an account are new, and replaces the instances that have their old values.
     fn adopt_secrets(
         &mut self,
@@ -105,6 +131,12 @@ impl ClusterState {
     ) -> Result<(), Rejection> {
         secrets.check_room(&self.secrets, owner, self.limits_of(owner).secrets, self.version)?;
         self.secrets = secrets;
+        let mut changed: Vec<SecretName> = changed.iter().copied().cloned().collect();
+        if self.version >= SAFE_DEFAULTS_SINCE {
+            let is_copy = |name: &&SecretName| name.original().is_some_and(|it| changed.contains(&it));
+            let copies = self.secrets.owned_by(owner).map(|(name, _)| name).filter(is_copy);
+            changed.extend(copies.cloned().collect::<Vec<_>>());
+        }
         let users =
             self.secret_uses(owner).filter(|(_, used)| changed.iter().any(|secret| used.contains(secret)));
         for name in users.map(|(name, _)| name.clone()).collect::<Vec<_>>() {

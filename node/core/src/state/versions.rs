@@ -11,6 +11,7 @@ use crate::ids::{AccountName, AliasName, ChangeId, FunctionName, InstanceId, Pac
 use crate::instances::{DecidedAction, Decision, DrainReason, Inputs, Instance, Reason};
 use crate::notifications::Kind;
 use crate::rejection::{Rejection, ResourceKind};
+use crate::version::SAFE_DEFAULTS_SINCE;
 
 impl ClusterState {
     pub(super) fn versions_command(&mut self, command: &Command) -> CommandResult {
@@ -77,7 +78,7 @@ impl ClusterState {
         by: &AccountName,
     ) -> Result<Version, Rejection> {
         let keeps_routes = self.version >= ROUTES_KEPT_SINCE;
-        let mut old = function.rollback_target(name, to, keeps_routes)?.clone();
+        let mut old = function.rollback_target(name, to, self.version)?.clone();
         self.check_package(name, &old)?;
         let routes =
             self.functions.routes_after_rollback(name, &old.spec.routes, by, self.accounts.is_admin(by));
@@ -87,8 +88,13 @@ impl ClusterState {
             Arc::make_mut(&mut old.spec).routes = routes;
             old.spec.validate().map_err(Rejection::Invalid)?;
         }
-        // Going back to one version must not open all the others.
-        if function.current().spec.close_old_versions && !old.spec.close_old_versions {
+        if self.version >= SAFE_DEFAULTS_SINCE {
+            let spec = Arc::make_mut(&mut old.spec);
+            function.restrict(spec);
+            self.drop_restored_values(name, spec);
+            self.keep_restored_passwords(name, spec);
+            spec.validate().map_err(Rejection::Invalid)?;
+        } else if function.current().spec.close_old_versions && !old.spec.close_old_versions {
             Arc::make_mut(&mut old.spec).close_old_versions = true;
         }
         let tenants = self.tenancy_after_rollback(name, &old)?;

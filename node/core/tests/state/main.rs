@@ -4,6 +4,7 @@
 mod accessories;
 mod billing;
 mod calls;
+mod closed;
 mod connectors;
 mod credit;
 mod edits;

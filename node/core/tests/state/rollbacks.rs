@@ -27,7 +27,7 @@ fn deploy(world: &mut World, by: &str, name: &str, memory_mb: u32, routes: &str)
         let (host, alias) = word.split_once(':').unwrap_or((word, ""));
         Route { host: host.into(), prefix: String::new(), alias: alias.parse().ok() }
     });
-    let spec = Spec { memory_mb, routes: routes.collect(), ..spec(world).clone() };
+    let spec = Spec { memory_mb, routes: routes.collect(), close_old_versions: false, ..spec(world).clone() };
     let name = name.parse().unwrap();
     let owner = account(by);
     run(world, |change| functions::Command::Put {
@@ -146,7 +146,8 @@ fn a_rollback_keeps_old_versions_closed() {
             if_version: None,
         })
         .unwrap();
-        for (to, memory_mb) in [(Some(2), 200), (None, 128)] {
+        // The upgrade has closed version 1.
+        for (to, memory_mb, close_old_versions) in [(Some(2), 200, close_old_versions), (None, 128, true)] {
             roll_back(&mut world, "root", to).unwrap();
             assert_eq!(
                 (spec(&world).memory_mb, spec(&world).close_old_versions),

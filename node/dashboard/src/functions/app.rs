@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use muster_wire::{Environment, Function, Version};
 
 use super::access::exposure;
-use super::deployment::{adopt, put};
+use super::deployment::{adopt, put_at};
 use super::{api_path, path_of};
 use crate::failure::Failure;
 use crate::format::ago;
@@ -127,5 +127,7 @@ pub(super) async fn promote(
     if let Some(digest) = &target.spec.package {
         adopt(&visitor, digest).await?;
     }
-    put(&visitor, &target.name, target.version, &target.spec, "").await
+    // The present spec may be that of a failed deployment, which would have opened the app.
+    let path = format!("{}?if_version={}&keep_access=true", api_path(&target.name)?, target.version);
+    put_at(&visitor, &path, target.version, &target.spec, "").await
 }

@@ -52,11 +52,23 @@ pub(super) async fn put(
     page: &str,
 ) -> Result<Response, Failure> {
     let path = format!("{}?if_version={based_on}", api_path(function)?);
-    let response = visitor.send(Method::PUT, &path, spec).await?;
-    match parse::<Function>(&response)?.version == based_on {
-        true => Ok(done(visitor, &format!("{}{page}", path_of(function)), "Nothing has changed.")),
-        false => deployed(visitor, &response, page),
+    put_at(visitor, &path, based_on, spec, page).await
+}
+
+/// As [`put`], with the API's path and query.
+pub(super) async fn put_at(
+    visitor: &Visitor,
+    path: &str,
+    based_on: u64,
+    spec: &FunctionSpec,
+    page: &str,
+) -> Result<Response, Failure> {
+    let response = visitor.send(Method::PUT, path, spec).await?;
+    let Function { name, version, .. } = parse(&response)?;
+    if version == based_on {
+        return Ok(done(visitor, &format!("{}{page}", path_of(&name)), "Nothing has changed."));
     }
+    deployed(visitor, &response, page)
 }
 
 /// `response` is the API's to a deployment or rollback. The new version may still fail to start.

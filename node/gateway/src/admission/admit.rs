@@ -435,8 +435,9 @@ fn denied(
 ) -> InvocationError {
     match (why, invoker.account()) {
         (Denial::StillPrivate, _) => {
-            let detail =
-                format!("`{function}` needs a grant until its new version has replaced a private one");
+            let detail = format!(
+                "`{function}` admits this request only once its new version has replaced one that refuses it"
+            );
             let error = InvocationError::not_started(ErrorKind::NoCapacity, detail);
             error.with_code(ErrorCode::Unavailable).retry_after(SOON_S)
         }

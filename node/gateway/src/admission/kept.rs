@@ -106,7 +106,7 @@ impl KeptDecisions {
         let is_settled = resolved.is_some_and(|called| {
             called.health.consecutive_failures == 0
                 && called.version.release.has_passed()
-                && called.function.admits_all_paths_alike(called.version)
+                && called.function.admits_all_paths_alike()
         });
         if admitted.alias.is_some()
             || head.headers.contains_key(TENANT)

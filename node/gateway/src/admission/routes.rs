@@ -43,10 +43,7 @@ impl Gateway {
             return if state.functions.has_host(&host) { Routing::NoMatch } else { Routing::NoRoutes };
         };
         // An unknown function is left to admission, which looks again if this node may be behind.
-        let function = state
-            .functions
-            .named_by(label)
-            .filter(|name| state.functions.leave_host_to(name.as_str(), &host));
+        let function = state.function_at(label, &host);
         let rewritten = function.and_then(|function| rewrite(request, &function, "", RoutePrefix::App));
         rewritten.map_or(Routing::NoMatch, |()| Routing::App)
     }

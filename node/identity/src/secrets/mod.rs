@@ -253,12 +253,17 @@ impl Secrets {
     ) -> Result<SecretValues, SecretError> {
         let mut values = SecretValues::new();
         for name in names {
-            let secret = self.0.consensus.with_state(|state| state.secrets.get(account, name).cloned());
-            let secret =
+            let secret = self.0.consensus.with_state(|state| {
+                state
+                    .secrets
+                    .in_effect(account, name)
+                    .map(|(sealed_as, secret)| (sealed_as, Arc::clone(secret)))
+            });
+            let (sealed_as, secret) =
                 secret.ok_or_else(|| SecretError::Unset { account: account.clone(), name: name.clone() })?;
             let key = self.key(Some(secret.key)).await;
             let key = key.ok_or_else(|| SecretError::KeyLost { name: name.clone(), key: secret.key })?;
-            let value = key.open(secret.sealed_for.as_ref().unwrap_or(account), name, &secret.value.0);
+            let value = key.open(secret.sealed_for.as_ref().unwrap_or(account), &sealed_as, &secret.value.0);
             let value = value.ok_or_else(|| SecretError::Damaged(name.clone()))?;
             values.insert(name.clone(), SecretValue::new(value));
         }

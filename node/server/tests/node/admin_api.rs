@@ -132,22 +132,20 @@ async fn waiting_for_a_function_that_no_node_can_run_ends_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rollback_warns_if_signatures_are_not_checked_any_more() {
+async fn a_rollback_keeps_the_webhook_and_says_so() {
     let dir = tempfile::tempdir().unwrap();
     let (node, client) = start(dir.path(), &FakeEngine::default()).await;
     client.set_secret("hook", "a secret").await.unwrap();
     let webhook = serde_json::json!({ "scheme": "github", "secret": "hook" });
-    for (name, public, warning) in [
-        ("open", true, "anyone can invoke the function"),
-        ("closed", false, "without an API key, are refused"),
-    ] {
+    for (name, public) in [("open", true), ("closed", false)] {
         for webhook in [serde_json::Value::Null, webhook.clone()] {
             let spec = serde_json::json!({ "image": "a:1", "public": public, "webhook": webhook });
             client.put_function(name, &serde_json::from_value(spec).unwrap()).await.unwrap();
         }
         let restored = client.roll_back(name, None).await.unwrap();
         assert_eq!((restored.version, restored.restores), (3, Some(1)));
-        assert!(restored.warning.as_ref().is_some_and(|text| text.contains(warning)), "{restored:?}");
+        assert!(restored.spec.webhook.is_some() && restored.spec.public == public, "{restored:?}");
+        assert!(restored.warning.as_ref().is_some_and(|text| text.contains("`webhook`")), "{restored:?}");
         let refused = client.roll_back(name, None).await.unwrap_err();
         assert!(refused.status() == Some(409) && refused.to_string().contains("--to VERSION"), "{refused}");
         assert_eq!(client.roll_back(name, Some(2)).await.unwrap().warning, None);

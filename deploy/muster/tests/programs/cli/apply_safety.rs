@@ -184,12 +184,12 @@ fn settings_that_override_the_file_are_shown_and_reset() {
 }
 
 #[test]
-fn a_file_that_drops_a_worker_or_opens_old_versions_says_so() {
+fn a_file_that_drops_a_worker_or_opens_paths_says_so() {
     let live = Live::start();
     let plain = "name = 'a'\ncommand = ['sleep', '600']\n";
     live.write(
         "d/a.toml",
-        &format!("{plain}close_old_versions = true\nallowed_paths = []\npublic_paths = ['/up']\nstop_grace_ms = 0\nworkers.w = ['sleep', '600']\n"),
+        &format!("{plain}allowed_paths = []\npublic_paths = ['/up']\nstop_grace_ms = 0\nworkers.w = ['sleep', '600']\n"),
     );
     live.ok("deploy d/a.toml");
     live.ok("apply d");
@@ -198,7 +198,7 @@ fn a_file_that_drops_a_worker_or_opens_old_versions_says_so() {
     assert!(!live.ok("apply d").contains('!') && !live.run("deploy d/a.toml").stderr.contains("resets"));
     live.write("d/a.toml", plain);
     let warnings = live.run("deploy d/a.toml").stderr;
-    assert!(warnings.contains("resets `close_old_versions`") && warnings.contains("resets `allowed_paths`"));
+    assert!(warnings.contains("resets `allowed_paths`"));
     assert!(live.run("functions a-w").status == 1 && !live.ok("apply d").contains("a-w"));
     // As the CLI of release 1.0 has deployed it.
     live.write("w.toml", "name = 'a-w'\ncommand = ['sleep', '600']\nprotocol = 'none'\nworker_of = 'a'");

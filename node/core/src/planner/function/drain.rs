@@ -24,7 +24,7 @@ impl FunctionPlanner<'_, '_> {
             self.inventory.leaving_ready.iter().copied().partition(WantedInstance::is_moving);
         moving.retain(|old| self.inventory.staying_ready.iter().any(|new| new.predecessor() == Some(old.id)));
         self.cheapest_first(&mut leaving);
-        leaving.sort_by_key(|m| m.instance.sleep.is_awake() || m.in_flight > 0);
+        leaving.sort_by_key(|m| (!self.is_outdated(m), m.instance.sleep.is_awake() || m.in_flight > 0));
         let excess = self.inventory.ready().saturating_sub(self.target + count(&moving));
         leaving.truncate(usize::try_from(excess).expect("fits"));
         if staying >= self.target && !self.needs_fallback() {

@@ -258,6 +258,20 @@ async fn a_restore_leaves_the_present_value_of_a_secret_protected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_secrets_of_a_deleted_app_stay_protected_with_its_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let company = Company::new(dir.path()).await;
+    let user = |secret: &str| spec(json!({"secret_env": {"DB": secret}}));
+    company.ok(MANAGER, "DELETE /v1/functions/f?force=true", Value::Null).await;
+    company.refused(DEVELOPER, "PUT /v1/functions/other", user("s")).await;
+    company.refused(DEVELOPER, "PUT /v1/secrets/s", json!("known")).await;
+    company.ok(DEVELOPER, "PUT /v1/functions/other", user("test")).await;
+    company.ok(MANAGER, "DELETE /v1/functions/f/protection", Value::Null).await;
+    company.ok(DEVELOPER, "PUT /v1/functions/other", user("s")).await;
+    company.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_keeps_the_present_webhook() {
     let dir = tempfile::tempdir().unwrap();
     let company = Company::new(dir.path()).await;

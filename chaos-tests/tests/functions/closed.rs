@@ -1,0 +1,115 @@
+//! An app that was closed stays closed, whichever way its earlier code returns.
+
+use http::Method;
+use muster_chaos::Engine;
+use muster_chaos::cluster::send;
+use serde_json::json;
+
+use super::projects::Desk;
+
+const OPEN: &str = "public = true";
+
+#[derive(Clone, Copy, Debug)]
+enum Closing {
+    /// A deployment of these settings.
+    File(&'static str),
+    /// A change of the current version, as in the dashboard.
+    InPlace,
+    /// The control: a deployment that leaves the app open.
+    Nothing,
+}
+
+impl Desk {
+    fn write_edition(&self, app: &str, edition: &str, settings: &str) {
+        let file = format!(
+            "command = ['cat', 'edition']\nprotocol = 'stdio'\ncpu_millis = 50\nmemory_mb = 32\n{settings}\n[environments.staging]"
+        );
+        self.write(app, &[("function.toml", &file), ("edition", edition)]);
+    }
+
+    /// The response to a request for `/admin` without a key. `None` if it is refused.
+    async fn for_anyone(&self, called: &str) -> Option<String> {
+        let request = self.cluster.request(1, Method::GET, &format!("/function/{called}/admin"), None);
+        let response = send(request).await.unwrap();
+        match response.status {
+            200 => Some(String::from_utf8_lossy(&response.body).into_owned()),
+            401 | 403 => None,
+            _ => panic!("{called}: {response:?}"),
+        }
+    }
+
+    async fn close(&self, app: &str, closing: Closing) {
+        let settings = if let Closing::File(settings) = closing { settings } else { OPEN };
+        self.write_edition(app, "fixed", settings);
+        self.shell(&format!("muster up {app}"));
+        if let Closing::InPlace = closing {
+            let client = self.cluster.client();
+            let mut spec = client.wire().function(app).await.unwrap().spec;
+            spec.public = false;
+            let path = format!("/v1/functions/{app}/settings");
+            let key = Some(self.cluster.root_key());
+            let present =
+                send(self.cluster.request(1, Method::GET, &path, key)).await.unwrap().json().unwrap();
+            let edit = json!({ "if_revision": present["revision"], "spec": spec, "in_place": true });
+            let request = self.cluster.request(1, Method::PATCH, &path, key).json(&edit);
+            let edited = send(request).await.unwrap();
+            assert_eq!(edited.status, 200, "{edited:?}");
+        }
+    }
+}
+
+#[test(slow)]
+async fn no_way_back_reopens_a_closed_app() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.shell("printf signs | muster secret set hook");
+    for (app, closing) in [
+        ("private", Closing::File("")),
+        ("health", Closing::File("public_paths = ['/health']")),
+        ("paths", Closing::File("public = true\nallowed_paths = ['/shop']")),
+        ("signed", Closing::File("public = true\nwebhook = { scheme = 'github', secret = 'hook' }")),
+        (
+            "part",
+            Closing::File(
+                "public = true\nwebhook = { scheme = 'github', secret = 'hook', paths = ['/admin'] }",
+            ),
+        ),
+        ("edited", Closing::InPlace),
+        ("control", Closing::Nothing),
+    ] {
+        desk.write_edition(app, "flawed", OPEN);
+        desk.shell(&format!(
+            "muster up {app}; muster up {app} --environment staging; muster cluster backup {app}.backup"
+        ));
+        assert_eq!(desk.for_anyone(app).await.as_deref(), Some("flawed"));
+        desk.close(app, closing).await;
+        assert_eq!(desk.for_anyone(&format!("{app}:1")).await, None, "{app}: by its number");
+
+        // The command, what it makes a caller name, and the code that then serves.
+        let failing = "sed -i '1a release = \"exit 1\"' APP/function.toml; ! muster up APP; sed -i 2d APP/function.toml";
+        desk.write_edition(app, "never serves", OPEN);
+        for (way, called, edition) in [
+            ("muster alias APP old 1", "APP:old", "flawed"),
+            (failing, "APP", "fixed"),
+            ("true", "APP:old", "flawed"),
+            ("muster rollback APP --to 1", "APP", "flawed"),
+            ("muster rollback APP --to 2", "APP", "fixed"),
+            ("muster promote APP --from staging", "APP", "flawed"),
+            ("muster rollback APP", "APP", "fixed"),
+            ("muster restore APP.backup --app APP --yes", "APP", "flawed"),
+        ] {
+            let called = called.replace("APP", app);
+            desk.shell(&way.replace("APP", app));
+            let wait = format!(
+                "timeout 60 sh -c 'until muster invoke {called} -X GET | grep -q {edition}; do sleep 0.1; done'"
+            );
+            desk.shell(&wait);
+            let expected = matches!(closing, Closing::Nothing).then_some(edition);
+            assert_eq!(desk.for_anyone(&called).await.as_deref(), expected, "{app}: {way}");
+            assert_eq!(desk.for_anyone(&format!("{app}:1")).await, None, "{app}: by its number, after {way}");
+        }
+
+        desk.shell(&format!("muster promote {app} --from staging --allow open"));
+        assert_eq!(desk.for_anyone(app).await.as_deref(), Some("flawed"), "{app}: asked for");
+        desk.shell(&format!("muster delete {app} --force --yes; muster delete {app}-staging --force --yes"));
+    }
+}

@@ -1,0 +1,153 @@
+//! Access belongs to an app, not to its versions. So code that comes from elsewhere, in a rollback, a restore or a promotion, admits
+//! only the callers that both its own spec and the app admit.
+
+use std::sync::Arc;
+
+use super::{Cors, Function, Functions, PathPrefixes, Qualifier, Settings, Spec, Version, Webhook};
+use crate::ids::FunctionName;
+
+impl Function {
+    /// The version that keeps serving because the current one has failed.
+    pub fn version_behind_failure(&self) -> Option<&Version> {
+        let has_failed = self.health.consecutive_failures > 0 || self.current().release.has_failed();
+        if has_failed { Some(self.fallback()?.version) } else { None }
+    }
+
+    /// The specs that decide who is admitted. A deployment closes an app at once, but one that fails opens nothing.
+    pub(crate) fn admitting_specs(&self) -> impl Iterator<Item = &Spec> {
+        let versions = [self.current()].into_iter().chain(self.version_behind_failure());
+        versions.map(|version| &*version.spec)
+    }
+
+    /// Makes `spec` refuse everyone whom this function refuses now. Returns the keys of the settings that this has changed.
+    pub fn restrict(&self, spec: &mut Spec) -> Vec<&'static str> {
+        // Neither has a setting that admits anyone.
+        if spec.is_tcp() || spec.is_worker() {
+            return Vec::new();
+        }
+        let given = spec.clone();
+        // The current spec comes last, so that its webhook's secret stays.
+        if let Some(serving) = self.version_behind_failure() {
+            spec.restrict_to(&serving.spec);
+        }
+        spec.restrict_to(&self.current().spec);
+        let settings = [
+            ("public", given.public != spec.public),
+            ("public_paths", given.traffic.public_paths != spec.traffic.public_paths),
+            ("allowed_paths", given.traffic.allowed_paths != spec.traffic.allowed_paths),
+            ("webhook", given.webhook != spec.webhook),
+            ("cors", given.cors != spec.cors),
+            ("close_old_versions", given.close_old_versions != spec.close_old_versions),
+            ("serve_without_quorum", given.serve_without_quorum != spec.serve_without_quorum),
+            ("rate.in_flight", given.rate != spec.rate),
+        ];
+        settings.into_iter().filter(|(_, is_changed)| *is_changed).map(|(key, _)| key).collect()
+    }
+
+    /// Earlier releases closed published versions too, so those that are closed now get a setting that says so.
+    fn close_old_versions(&mut self) {
+        let current = self.current();
+        if current.spec.close_old_versions {
+            let is_closed = |version: &&Version| {
+                version.number != current.number && version.spec.is_open() && !self.is_aliased(version.number)
+            };
+            let closed: Vec<u64> = self.versions.iter().filter(is_closed).map(|it| it.number).collect();
+            for qualifier in closed.into_iter().map(Qualifier::Version) {
+                if let Some(own) = self.settings(&qualifier).filter(|own| own.public.is_none()) {
+                    let settings = Settings { public: Some(false), ..own.clone() };
+                    self.qualified_mut().settings.insert(qualifier, Arc::new(settings));
+                }
+            }
+        }
+        for version in self.versions.iter_mut().filter(|version| !version.spec.close_old_versions) {
+            Arc::make_mut(&mut version.spec).close_old_versions = true;
+        }
+    }
+}
+
+impl Functions {
+    /// Gives stored functions the default of `close_old_versions`. Workers and accessories keep the specs that their apps derive.
+    pub(crate) fn close_all_old_versions(&mut self) {
+        let apps = self.by_name.iter().filter(|(_, function)| !function.follows_app);
+        let names: Vec<FunctionName> = apps.map(|(name, _)| name.clone()).collect();
+        for name in names {
+            Arc::make_mut(self.by_name.get_mut(&name).expect("it was just listed")).close_old_versions();
+        }
+    }
+}
+
+impl Spec {
+    /// Whether it admits some request without a key.
+    pub(crate) fn is_open(&self) -> bool {
+        self.public || self.webhook.is_some() || !self.traffic.public_paths.is_empty()
+    }
+
+    fn restrict_to(&mut self, present: &Spec) {
+        let is_open_in_both = |path: &str| self.is_open_at(path) && present.is_open_at(path);
+        // A public spec needs the paths of the other only if it becomes private, or as exceptions from a webhook.
+        let stays_public =
+            self.public && present.public && self.webhook.is_none() && present.webhook.is_none();
+        let others = if stays_public { &[][..] } else { &present.traffic.public_paths.0 };
+        let public_paths = merged(&self.traffic.public_paths.0, others, is_open_in_both);
+        self.traffic.public_paths = PathPrefixes(public_paths);
+        self.public &= present.public;
+        self.webhook = self.webhook_within(present);
+        self.traffic.allowed_paths = match (&self.traffic.allowed_paths, &present.traffic.allowed_paths) {
+            (Some(own), Some(now)) => {
+                Some(PathPrefixes(merged(&own.0, &now.0, |path| own.covers(path) && now.covers(path))))
+            }
+            (own, now) => own.clone().or_else(|| now.clone()),
+        };
+        *self.cors = self.cors.within(&present.cors);
+        self.close_old_versions |= present.close_old_versions;
+        self.serve_without_quorum &= present.serve_without_quorum;
+        // This is how Lambda's users turn a function off.
+        if present.rate.in_flight == Some(0) {
+            self.rate.in_flight = Some(0);
+        }
+    }
+
+    /// The present webhook stays. Its own code may rely on signatures, so it keeps requiring them where anyone is admitted now.
+    fn webhook_within(&self, present: &Spec) -> Option<Box<Webhook>> {
+        let own = self.webhook.iter().flat_map(|webhook| webhook.signed_paths());
+        let mut guarded: Vec<String> = own.filter(|path| present.is_open_at(path)).collect();
+        if guarded.is_empty() || self.webhook == present.webhook {
+            return present.webhook.clone();
+        }
+        guarded.extend(present.webhook.iter().flat_map(|webhook| webhook.signed_paths()));
+        let mut webhook = present.webhook.clone().or_else(|| self.webhook.clone())?;
+        guarded.sort();
+        guarded.dedup();
+        webhook.paths = (guarded != ["/"]).then_some(PathPrefixes(guarded));
+        Some(webhook)
+    }
+}
+
+impl Webhook {
+    fn signed_paths(&self) -> Vec<String> {
+        self.paths.as_ref().map_or_else(|| vec!["/".to_owned()], |paths| paths.0.clone())
+    }
+}
+
+impl Cors {
+    /// With only the origins that `present` admits too. Methods and headers are what the code needs.
+    fn within(&self, present: &Cors) -> Cors {
+        let is_admitted = |origin: &str| self.has_origin(origin) && present.has_origin(origin);
+        let origins = merged(&self.origins, &present.origins, is_admitted);
+        if origins.is_empty() {
+            return Cors::default();
+        }
+        Cors { origins, credentials: self.credentials && present.credentials, ..self.clone() }
+    }
+}
+
+/// The entries of both lists that pass, each once.
+fn merged(first: &[String], second: &[String], passes: impl Fn(&str) -> bool) -> Vec<String> {
+    let mut kept = Vec::new();
+    for entry in first.iter().chain(second) {
+        if passes(entry) && !kept.contains(entry) {
+            kept.push(entry.clone());
+        }
+    }
+    kept
+}
