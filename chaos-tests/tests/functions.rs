@@ -10,6 +10,7 @@ mod closed;
 mod commands;
 mod configuration;
 mod declared;
+mod departures;
 mod environments;
 pub(crate) mod guides;
 mod hosting;

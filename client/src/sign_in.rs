@@ -38,4 +38,9 @@ impl Client {
     pub async fn unlink_account(&self, account: &str) -> Result<(), Error> {
         self.delete(&["v1", "accounts", account, "link"], &[]).await
     }
+
+    /// Lets sign-ins choose the account's role again, which [`set_role`](Self::set_role) has pinned.
+    pub async fn unpin_role(&self, account: &str) -> Result<(), Error> {
+        self.delete(&["v1", "accounts", account, "pinned-role"], &[]).await
+    }
 }

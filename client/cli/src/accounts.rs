@@ -60,7 +60,7 @@ enum Command {
     /// With --key-file and a file that does not exist yet, a key for the account is created, too, and written to that
     /// file, readable only by you.
     Create(CreateArguments),
-    /// Change an account's role
+    /// Change an account's role, and pin it, so that single sign-on does not change it
     Role {
         /// The account's name
         #[arg(add = completion::accounts())]
@@ -68,9 +68,15 @@ enum Command {
         /// Its new role
         role: RoleName,
     },
+    /// Let single sign-on choose an account's role again, from its next sign-in on
+    Unpin {
+        /// The account's name
+        #[arg(add = completion::accounts())]
+        name: String,
+    },
     /// Let a person sign in to an account through single sign-on
     ///
-    /// The account keeps its role, keys, grants and memberships. If it was linked to another subject, that person is
+    /// The account keeps its keys, grants and memberships, and a role that an admin has chosen. If it was linked to another subject, that person is
     /// signed out.
     Link(LinkArguments),
     /// Remove an account's link, and sign its person out
@@ -141,6 +147,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             let account = changed.changing(format_args!("change the role of account `{name}`"))?;
             output.show(&account, || details(&AccountDetails::from(account.clone())))
         }
+        Command::Unpin { name } => links::unpin(context, &name).await,
         Command::Link(arguments) => links::link(context, arguments).await,
         Command::Unlink { name } => links::unlink(context, &name).await,
         Command::Links => links::list(context).await,

@@ -32,7 +32,7 @@ pub(super) async fn link(context: &Context, arguments: LinkArguments) -> Result<
     let before = present(context, &name).await?;
     let linked = context.client.link_account(&name, &wanted).await;
     let link = linked.changing(format_args!("link account `{name}`"))?;
-    if let Some(before) = before.filter(|before| *before != link) {
+    if let Some(before) = before.filter(|before| describe(before) != describe(&link)) {
         note(&format!("account `{name}` is no longer linked to {}", describe(&before)));
     }
     context.output.show(&link, || table(std::slice::from_ref(&link)).to_string())
@@ -42,12 +42,24 @@ pub(super) async fn unlink(context: &Context, name: &str) -> Result<(), Failure>
     let before = present(context, name).await?;
     context.client.unlink_account(name).await.changing(format_args!("unlink account `{name}`"))?;
     note(&match before {
+        Some(before) if before.suspended => {
+            format!(
+                "account `{name}` is no longer linked to {}, and its suspended keys are revoked",
+                describe(&before)
+            )
+        }
         Some(before) => format!(
             "account `{name}` is no longer linked to {}. Its other keys stay valid: see `muster keys list {name}`",
             describe(&before)
         ),
         None => format!("account `{name}` had no link"),
     });
+    Ok(())
+}
+
+pub(super) async fn unpin(context: &Context, name: &str) -> Result<(), Failure> {
+    context.client.unpin_role(name).await.changing(format_args!("unpin the role of account `{name}`"))?;
+    note(&format!("account `{name}` gets the role of its rule at its next sign-in"));
     Ok(())
 }
 
@@ -67,13 +79,16 @@ async fn present(context: &Context, name: &str) -> Result<Option<AccountLink>, F
 }
 
 fn table(links: &[AccountLink]) -> Table {
-    let mut table = Table::new(&["ACCOUNT", "SUBJECT", "WAITS FOR", "ISSUER"]);
+    let mut table = Table::new(&["ACCOUNT", "SUBJECT", "WAITS FOR", "ISSUER", "NOTE"]);
     for link in links {
+        let pinned = link.role_pinned.then_some("role pinned");
+        let notes: Vec<_> = link.suspended.then_some("suspended").into_iter().chain(pinned).collect();
         table.row([
             link.account.clone(),
             link.subject.clone().unwrap_or_default(),
             link.email.clone().unwrap_or_default(),
             link.issuer.clone(),
+            notes.join(", "),
         ]);
     }
     table

@@ -67,6 +67,8 @@ async fn create_account(
             is_customer: false,
             admin_link: None,
             former_people: 0,
+            standing: accounts::Standing::default(),
+            revoked_keys: Vec::new(),
         };
         account(&published.state, plans::present(&app, &published.state), &name, &bare)
     });
@@ -117,13 +119,13 @@ async fn get_account(
     let state = &app.consensus.state().state;
     details.scheduled_plans = crate::plan_changes::of_account(state, &name, plans::present(&app, state));
     let link = state.accounts.get(name.as_str()).and_then(|account| account.link());
-    details.link = link.map(|link| links::to_api(&name, link));
+    details.link = link.map(|link| links::to_api(state, &name, link));
     Ok(Json(details))
 }
 
 /// Changes an account's role.
 ///
-/// For admins.
+/// For admins. This pins the role, so that sign-ins through an identity provider do not change it.
 #[utoipa::path(
     patch,
     path = "/v1/accounts/{name}",

@@ -53,7 +53,7 @@ async fn post_events(
     request: Request,
 ) -> Result<(StatusCode, Json<api::Deliveries>), ApiError> {
     let (head, body) = request.into_parts();
-    let accepted = app.calls.publish(&caller.account, &head.headers, body).await?;
+    let accepted = app.calls.publish(&caller.actor(), &head.headers, body).await?;
     let invocations = accepted.iter().map(ToString::to_string).collect();
     Ok((StatusCode::ACCEPTED, Json(api::Deliveries { invocations })))
 }

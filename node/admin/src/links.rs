@@ -6,9 +6,9 @@ use axum::Json;
 use axum::extract::State;
 use http::StatusCode;
 use muster_api as api;
-use muster_core::Command as Any;
-use muster_core::accounts::{Command, Link, Right};
+use muster_core::accounts::{Command, Link, Right, RoleSource};
 use muster_core::ids::AccountName;
+use muster_core::{ClusterState, Command as Any};
 use muster_problem::ApiError;
 use utoipa_axum::router::OpenApiRouter;
 
@@ -21,7 +21,10 @@ use super::paging::{Page, PageParams, Paged};
 const TEXT_MAX: usize = 255;
 
 pub(super) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new().routes(routes!(list_links)).routes(routes!(link_account, unlink_account))
+    OpenApiRouter::new()
+        .routes(routes!(list_links))
+        .routes(routes!(link_account, unlink_account))
+        .routes(routes!(unpin_role))
 }
 
 /// Who signs in to which account through an identity provider.
@@ -41,7 +44,7 @@ async fn list_links(
     read.consistency.wait_for_state(&app).await?;
     let state = app.consensus.cluster_state();
     let visible = state.accounts.iter().filter(|(name, _)| caller.must_be(name).is_ok());
-    let links = visible.filter_map(|(name, account)| Some(to_api(name, account.link()?)));
+    let links = visible.filter_map(|(name, account)| Some(to_api(&state, name, account.link()?)));
     Ok(paging.by_name(links, |link| link.account.as_str()))
 }
 
@@ -70,12 +73,13 @@ async fn link_account(
     let issuer = choose_issuer(&app.identities.issuers(), body.issuer.as_deref())?;
     let link = from_api(issuer, &body)?;
     caller.change(&app, Any::Accounts(Command::Link { name: name.clone(), link: link.clone() })).await?;
-    Ok(Json(to_api(&name, link)))
+    Ok(Json(to_api(&app.consensus.cluster_state(), &name, link)))
 }
 
 /// Removes an account's link, and signs its person out.
 ///
-/// For admins. The memberships that the provider has set end too. API keys that were not made by a sign-in stay valid.
+/// For admins. The memberships that the provider has set end too. API keys that were not made by a sign-in stay valid,
+/// unless the account is suspended.
 #[utoipa::path(
     delete,
     path = "/v1/accounts/{name}/link",
@@ -92,8 +96,30 @@ async fn unlink_account(
     Ok(StatusCode::NO_CONTENT)
 }
 
-pub(super) fn to_api(name: &AccountName, link: Link) -> api::AccountLink {
+/// Lets sign-ins choose an account's role again.
+///
+/// For admins. The role changes at the next sign-in. Needs cluster version 20.
+#[utoipa::path(
+    delete,
+    path = "/v1/accounts/{name}/pinned-role",
+    responses((status = 204, description = "The role is not pinned."), (status = 404), (status = 409))
+)]
+async fn unpin_role(
+    State(app): State<App>,
+    caller: Caller,
+    Path(name): Path<String>,
+    _: Params<NoParams>,
+) -> Result<StatusCode, ApiError> {
+    caller.must_have(Right::ManageAccounts)?;
+    caller.change(&app, Any::Accounts(Command::UnpinRole { name: AccountName::new(&name)? })).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+pub(super) fn to_api(state: &ClusterState, name: &AccountName, link: Link) -> api::AccountLink {
+    let standing = state.accounts.get(name.as_str()).map(|account| account.standing).unwrap_or_default();
     let mut shown = api::AccountLink::default();
+    shown.role_pinned = standing.role_source == RoleSource::Admin;
+    shown.suspended = standing.is_suspended;
     shown.account = name.to_string();
     shown.issuer = link.issuer().to_owned();
     match link {

@@ -60,6 +60,12 @@ pub struct AccountLink {
     /// The address with which nobody has signed in yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub email: Option<String>,
+    /// Whether an admin has chosen the account's role, so that sign-ins do not change it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub role_pinned: bool,
+    /// Whether the person's last sign-in was refused. The account's keys work again once one is accepted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub suspended: bool,
 }
 
 /// A session without its token.

@@ -227,7 +227,12 @@ impl Audit {
 
     /// The last records of a chain, the newest first.
     pub(crate) fn latest(&self, chain: ChainName) -> impl Iterator<Item = &Arc<Record>> {
-        self.chain(chain).records.values().rev().take(SEARCHED_MAX)
+        self.all(chain).rev().take(SEARCHED_MAX)
+    }
+
+    /// Oldest first.
+    pub(crate) fn all(&self, chain: ChainName) -> impl DoubleEndedIterator<Item = &Arc<Record>> {
+        self.chain(chain).records.values()
     }
 
     fn chain(&self, name: ChainName) -> &Chain {

@@ -56,9 +56,11 @@ mod returns;
 mod rotation;
 mod schedules;
 mod secrets;
+mod senders;
 mod services;
 mod sessions;
 mod sleep;
+mod standing;
 mod statements;
 mod teams;
 mod tenant_jobs;
@@ -392,6 +394,7 @@ impl ClusterState {
                 }
                 if before < *to && *to == version::SAFE_DEFAULTS_SINCE {
                     self.functions.close_all_old_versions();
+                    self.pin_chosen_roles();
                 }
                 Ok(Reply::Done)
             }

@@ -7,12 +7,13 @@ use bytes::Bytes;
 use http::{Method, Uri};
 use muster_api::ErrorCode;
 use muster_blobs::Hold;
-use muster_core::calls::{CallId, CallKind, Command, KeyDigest, NewCall, STARTERS_SINCE};
-use muster_core::ids::{FunctionName, TenantId};
+use muster_core::accounts::{NO_KEY, parse_key};
+use muster_core::calls::{Authority, CallId, CallKind, Command, KeyDigest, NewCall, STARTERS_SINCE};
+use muster_core::ids::{AccountName, FunctionName, TenantId};
 use muster_core::instance_key::named_instance;
 use muster_core::references::REFERENCES_SINCE;
 use muster_core::units::Timestamp;
-use muster_core::{ClusterState, Command as Any, Rejection, Reply, mutant};
+use muster_core::{Caller, ClusterState, Command as Any, Rejection, Reply, mutant};
 use muster_gateway::BackgroundRequest;
 use muster_problem::ApiError;
 use tokio::time::timeout;
@@ -37,6 +38,7 @@ pub struct Draft {
     pub(crate) callback: Option<String>,
     pub(crate) not_before: Option<Timestamp>,
     pub(crate) starter: Option<Starter>,
+    pub(crate) authority: Option<Authority>,
 }
 
 /// The function and the tenant whose instance has sent a call.
@@ -52,6 +54,18 @@ impl Starter {
         let instance = named_instance(key).and_then(|id| state.instances.get(id));
         Ok(Starter { function, tenant: instance.and_then(|instance| instance.tenant.clone()) })
     }
+}
+
+/// For a request that was admitted with an account's key, and runs for `account`.
+pub(crate) fn authority_of(
+    state: &ClusterState,
+    key: &str,
+    account: &AccountName,
+    now: Timestamp,
+) -> Result<Option<Authority>, ApiError> {
+    let holder = state.authenticate(key, now)?.clone();
+    let caller = Caller { account: holder, key: parse_key(key).map_or(NO_KEY, |(id, _)| id) };
+    Ok(state.authority_of(&state.actor(&caller, Some(account))?))
 }
 
 /// What must be equal in requests with the same idempotency key.
@@ -191,7 +205,7 @@ impl Calls {
 
     /// Stores the request.
     pub(crate) async fn prepare(&self, draft: Draft) -> Result<(NewCall, Option<Arc<Hold>>), ApiError> {
-        let Draft { id, request, body, kind, key, order, callback, not_before, starter } = draft;
+        let Draft { id, request, body, kind, key, order, callback, not_before, starter, authority } = draft;
         let head = RequestHead {
             method: request.method.to_string(),
             target: request.target.to_string(),
@@ -221,6 +235,7 @@ impl Calls {
             started_by: if self.consensus.version() >= STARTERS_SINCE { started_by } else { None },
             tenant: request.callee.tenant,
             starter_tenant: starter_tenant.flatten(),
+            authority,
         };
         Ok((new, held))
     }

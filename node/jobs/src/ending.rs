@@ -95,9 +95,13 @@ impl Calls {
         let answer = delivered(id, attempt);
         // The receiver of a failure gets the request, so that it can repeat the work.
         let failed = if next == NextStep::Dead { request } else { None };
-        let callback = callback.map(|delivery| (delivery, None));
-        let destination = destination.map(|delivery| (delivery, failed));
-        for (Delivery { to, account, recipient }, failed) in callback.into_iter().chain(destination) {
+        // A sender who has lost their rights while the job ran does not get its response.
+        let of_sender = if attempt.answer.is_some() { call.authority().cloned() } else { None };
+        let callback = callback.map(|delivery| (delivery, None, of_sender));
+        let destination = destination.map(|delivery| (delivery, failed, None));
+        for (Delivery { to, account, recipient }, failed, authority) in
+            callback.into_iter().chain(destination)
+        {
             let mut headers = match (&to, failed) {
                 (Destination::Url(_), None) => custom_headers(&answer),
                 _ => HeaderMap::new(),
@@ -156,6 +160,7 @@ impl Calls {
                 started_by: None,
                 tenant: None,
                 starter_tenant: None,
+                authority,
             });
         }
         Ok((new, held))

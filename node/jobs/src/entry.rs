@@ -19,7 +19,7 @@ use muster_gateway::CorsRequest;
 use muster_net::Body;
 use muster_problem::ApiError;
 
-use crate::accept::Starter;
+use crate::accept::{Starter, authority_of};
 use crate::{BODY_MAX, CallResponse, Calls, Draft, IdempotentAnswer, delay, slack};
 
 pub(crate) const PREFIX: &str = "/async-function/";
@@ -132,14 +132,21 @@ async fn call(
         return Err(ApiError::BadRequest(problem.to_owned()).into());
     }
     let qualifier = muster_gateway::called_qualifier(head.uri.path()).and_then(Qualifier::parse);
-    let instance_key =
-        muster_gateway::api_key(&head.headers).ok().flatten().filter(|key| is_instance_key(key));
-    let instance_key = instance_key.map(String::from);
+    let api_key = muster_gateway::api_key(&head.headers).ok().flatten().map(String::from);
     let admitted = calls.gateway.admit_later(head, remote, &id.to_string()).await;
     let admitted = admitted.map_err(Refusal::Gateway)?;
     // After admission, which has waited for a state that knows the key.
-    let starter = instance_key.map(|key| calls.consensus.with_state(|state| Starter::with_key(state, &key)));
-    let starter = starter.transpose()?;
+    let mut starter = None;
+    let mut authority = None;
+    let state = calls.consensus.cluster_state();
+    match api_key {
+        Some(key) if is_instance_key(&key) => starter = Some(Starter::with_key(&state, &key)?),
+        Some(key) if is_async => {
+            authority = authority_of(&state, &key, &admitted.request.account, calls.consensus.now())?;
+        }
+        _ => {}
+    }
+    drop(state);
     let sender = admitted.has_key().then(|| admitted.request.account.clone());
     let max_bytes = usize::try_from(admitted.body_max_bytes).unwrap_or(usize::MAX).min(BODY_MAX);
     let body = calls.receive(sender.as_ref(), body, max_bytes).await?;
@@ -164,7 +171,7 @@ async fn call(
     };
     let account = request.account.clone();
     let function = request.callee.function.clone();
-    let draft = Draft { id, request, body, kind, key, order, callback, not_before, starter };
+    let draft = Draft { id, request, body, kind, key, order, callback, not_before, starter, authority };
     if is_async {
         let id = calls.accept(draft).await?;
         *is_accepted = true;

@@ -97,7 +97,7 @@ async fn publish(calls: &Calls, request: Request<axum::body::Body>) -> Result<Ac
         let version = alias.as_ref().map(|alias| alias.version_of_call(random::id()));
         vec![(Callee { function: sender.target.clone(), version, tenant: None }, recipient.clone())]
     };
-    let ids = calls.accept_events(&sender.owner, events, kind, receiver).await?;
+    let ids = calls.accept_events(&sender.owner, None, events, kind, receiver).await?;
     accepted.invocations = ids.iter().map(ToString::to_string).collect();
     refusal.map_or(Ok(accepted), Err)
 }

@@ -6,7 +6,8 @@ use axum::body::Body;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::header::CONTENT_ENCODING;
 use http::{HeaderMap, Method, Uri};
-use muster_core::calls::{CallId, CallKind, KeyDigest};
+use muster_core::Actor;
+use muster_core::calls::{Authority, CallId, CallKind, KeyDigest};
 use muster_core::functions::Callee;
 use muster_core::ids::{AccountName, FunctionName};
 use muster_core::references::Owner;
@@ -29,14 +30,19 @@ impl Calls {
     /// the account may invoke.
     pub async fn publish(
         &self,
-        account: &AccountName,
+        actor: &Actor,
         headers: &HeaderMap,
         body: Body,
     ) -> Result<Vec<CallId>, ApiError> {
+        let account = &actor.account;
+        let authority = self.consensus.with_state(|state| state.authority_of(actor));
         let events = self.receive_events(account, headers, body).await?;
         // A function may have been deployed through another node a moment ago.
         self.consensus.linearize().await?;
-        self.accept_events(account, events, CallKind::Event, |event| self.receivers(account, event)).await
+        self.accept_events(account, authority, events, CallKind::Event, |event| {
+            self.receivers(account, event)
+        })
+        .await
     }
 
     pub(crate) async fn receive_events(
@@ -56,6 +62,7 @@ impl Calls {
     pub(crate) async fn accept_events(
         &self,
         account: &AccountName,
+        authority: Option<Authority>,
         events: Vec<Event>,
         kind: CallKind,
         receivers: impl Fn(&Event) -> Vec<(Callee, Owner)>,
@@ -70,6 +77,7 @@ impl Calls {
                 }
                 drafts.push(Draft {
                     starter: None,
+                    authority: authority.clone(),
                     id: self.new_id(),
                     key: Some(self.event_key(account, &callee.function, &event)),
                     order: event.partition().map(|key| digest(&callee.function, key)),

@@ -192,6 +192,7 @@ impl Calls {
         }
         Draft {
             starter: None,
+            authority: None,
             id: self.new_id(),
             request: BackgroundRequest {
                 recipient: state.as_owner(&owner),

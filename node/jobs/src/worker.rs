@@ -222,9 +222,11 @@ impl Calls {
     }
 
     async fn attempt(&self, id: CallId, call: &Call, head: &RequestHead, body: Bytes) -> Option<Attempt> {
-        let recipient = self.consensus.with_state(|state| match state.misdirected(call) {
-            Some(problem) => Err(problem),
-            None => Ok(state.recipient_of(call)),
+        let recipient = self.consensus.with_state(|state| {
+            match state.misdirected(call).or_else(|| state.why_held(call)) {
+                Some(problem) => Err(problem),
+                None => Ok(state.recipient_of(call)),
+            }
         });
         let is_late = self.consensus.now() > self.consensus.with_state(|state| state.call_deadline(call));
         Some(match recipient {

@@ -5,9 +5,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Account, Accounts, NO_KEY};
+use super::{Account, Accounts, Key, NO_KEY};
 use crate::ids::{AccountName, KeyId};
 use crate::rejection::{Rejection, ResourceKind};
+use crate::units::Timestamp;
 use crate::version::Version;
 
 /// From this cluster version on, admins link accounts, and a sign-in cannot create a second account for a person.
@@ -62,6 +63,13 @@ impl fmt::Display for Link {
     }
 }
 
+impl Key {
+    pub fn is_from_sign_in(&self) -> bool {
+        self.parent() == Some(NO_KEY)
+            || self.expires_at.is_some() && self.name.as_deref() == Some(SIGNED_IN_KEY)
+    }
+}
+
 impl Account {
     /// The link that an admin has made, or else one to the person who has created the account by signing in.
     pub fn link(&self) -> Option<Link> {
@@ -72,11 +80,8 @@ impl Account {
     }
 
     /// The keys and sessions that come from sign-ins at a provider.
-    fn signed_in_keys(&self) -> Vec<KeyId> {
-        let signed_in = self.keys.iter().filter(|(_, key)| {
-            key.parent() == Some(NO_KEY)
-                || key.expires_at.is_some() && key.name.as_deref() == Some(SIGNED_IN_KEY)
-        });
+    pub(crate) fn signed_in_keys(&self) -> Vec<KeyId> {
+        let signed_in = self.keys.iter().filter(|(_, key)| key.is_from_sign_in());
         signed_in.flat_map(|(id, _)| self.sessions_of(*id).into_iter().chain([*id])).collect()
     }
 }
@@ -166,6 +171,9 @@ impl Accounts {
             account.subject = subject;
             account.admin_link = link.cloned();
             account.former_people += u64::from(signs_out);
+            if signs_out {
+                account.standing.as_of = Timestamp::default();
+            }
             Ok(())
         })
     }

@@ -7,6 +7,7 @@ mod limits;
 mod links;
 mod roles;
 mod sessions;
+mod standing;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,6 +29,7 @@ pub use limits::*;
 pub use links::*;
 pub use roles::*;
 pub use sessions::*;
+pub use standing::*;
 
 pub const ACCOUNTS_MAX: usize = 100_000;
 pub const KEYS_PER_ACCOUNT_MAX: usize = 100;
@@ -117,6 +119,15 @@ pub enum Command {
         email: Link,
         subject: Box<str>,
     },
+    /// A sign-in to an account that exists has matched a rule, or none.
+    Judge {
+        name: AccountName,
+        verdict: Verdict,
+    },
+    /// Lets the provider's rules choose the account's role again, from its next sign-in on.
+    UnpinRole {
+        name: AccountName,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,6 +153,11 @@ pub struct Account {
     /// How often a person has lost the account. Each time, the session keys of tokens end.
     #[serde(with = "Since::<19>")]
     pub former_people: u64,
+    #[serde(with = "Since::<20>")]
+    pub standing: Standing,
+    /// The latest keys that were revoked without a successor, oldest first. The jobs that they have sent are held.
+    #[serde(with = "Since::<20>")]
+    pub revoked_keys: Vec<KeyId>,
 }
 
 /// The account that sent a request, and the key that it used.
@@ -167,6 +183,11 @@ pub enum Unauthenticated {
          admin for a new one: `muster keys create ACCOUNT`"
     )]
     Expired { since: Timestamp },
+    /// Returned only if the key's secret is correct.
+    #[error(
+        "the API key is suspended, because the identity provider's rules refused its holder's last sign-in: sign in again"
+    )]
+    Suspended,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -250,9 +271,27 @@ impl Accounts {
         if !is_proved(key) {
             return Err(Unauthenticated::Unknown);
         }
+        if self.is_key_suspended(account, key) {
+            return Err(Unauthenticated::Suspended);
+        }
         match account.end_of(key)? {
             Some(since) if since <= now => Err(Unauthenticated::Expired { since }),
             _ => Ok(owner),
+        }
+    }
+
+    /// A team's key is also known to the member who has made it.
+    fn is_key_suspended(&self, account: &Account, key: &Key) -> bool {
+        let behind = key.parent().and_then(|parent| account.keys.get(&parent)).unwrap_or(key);
+        account.standing.is_suspended || behind.maker.as_ref().is_some_and(|maker| self.is_suspended(maker))
+    }
+
+    /// Whether a key of `account`, or with [`NO_KEY`] a token of its provider, is neither revoked nor suspended.
+    pub fn may_use_key(&self, account: &AccountName, id: KeyId) -> bool {
+        let Some(known) = self.by_name.get(account) else { return false };
+        match id {
+            NO_KEY => !known.standing.is_suspended,
+            id => known.keys.get(&id).is_some_and(|key| !self.is_key_suspended(known, key)),
         }
     }
 
@@ -339,6 +378,8 @@ impl Accounts {
             is_customer: false,
             admin_link: None,
             former_people: 0,
+            standing: Standing::default(),
+            revoked_keys: Vec::new(),
         };
         self.by_name.insert(name.clone(), Arc::new(account));
         Ok(())
@@ -405,7 +446,7 @@ impl Accounts {
         now: Timestamp,
     ) -> Result<(), Rejection> {
         self.check_sign_in(name, subject)?;
-        // Only a new account gets the role of its rule. Otherwise an older token would undo what an admin has changed.
+        // `Command::Judge` changes the role of an account that exists.
         if self.by_name.contains_key(name) {
             return Ok(());
         }
@@ -556,6 +597,16 @@ impl Accounts {
         })?;
         self.key_owners.remove(&id);
         Ok(())
+    }
+
+    pub(crate) fn remember_revoked(&mut self, owner: &AccountName, id: KeyId) -> Result<(), Rejection> {
+        self.update(owner, |account| {
+            if account.revoked_keys.len() >= KEYS_PER_ACCOUNT_MAX {
+                account.revoked_keys.remove(0);
+            }
+            account.revoked_keys.push(id);
+            Ok(())
+        })
     }
 
     /// Returns whether the account may have fewer permissions than before.

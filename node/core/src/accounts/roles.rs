@@ -50,6 +50,18 @@ pub enum Right {
 }
 
 impl Right {
+    pub(super) const ALL: [Right; 9] = [
+        Right::ManageAccounts,
+        Right::ReadAccounts,
+        Right::ManageCluster,
+        Right::ReadNodes,
+        Right::ManageBilling,
+        Right::ReadBilling,
+        Right::ReadAudit,
+        Right::CreateFunctions,
+        Right::ReadFunctions,
+    ];
+
     /// Why an account with a role that lacks this right is refused.
     pub fn denied_to(self, account: &AccountName, role: Role) -> String {
         needs_role(account, role, |role| role.has(self))

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Assignment, CallId, KEEP_DEAD, KEEP_ENDED, KeyDigest, LIFETIME};
 use crate::functions::Qualifier;
-use crate::ids::{AccountName, FunctionName, Incarnation, NodeId, PackageDigest, TenantId};
+use crate::ids::{AccountName, FunctionName, Incarnation, KeyId, NodeId, PackageDigest, TenantId};
 use crate::layout::Since;
 use crate::references::Owner;
 use crate::units::{Millis, Timestamp};
@@ -99,13 +99,29 @@ pub struct NewCall {
     /// The tenant whose instance has sent it. The other tenants of `started_by` may not read it.
     #[serde(with = "Since::<19>")]
     pub starter_tenant: Option<TenantId>,
+    #[serde(with = "Since::<20>")]
+    pub authority: Option<Authority>,
 }
 
-/// See [`NewCall::tenant`] and [`NewCall::starter_tenant`].
+/// On whose word a call runs, besides that of its account.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CallTenants {
+pub enum Authority {
+    /// It was sent with a key of the call's account, or of `member`, who acted as that account.
+    Key { id: KeyId, member: Option<AccountName> },
+    /// It was sent with a team's key that this member had made.
+    KeyOfTeam { id: KeyId, maker: AccountName },
+    /// Someone who may redrive it has done so, and so answers for it.
+    Redrive,
+}
+
+/// See [`NewCall::tenant`], [`NewCall::starter_tenant`] and [`NewCall::authority`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "CallTenants")]
+pub struct Parties {
     receiver: Option<TenantId>,
     starter: Option<TenantId>,
+    #[serde(with = "Since::<20>")]
+    pub(super) authority: Option<Authority>,
 }
 
 /// One start of a node.
@@ -202,15 +218,18 @@ pub struct Call {
     /// See [`NewCall::started_by`].
     #[serde(with = "Since::<14>")]
     pub started_by: Option<FunctionName>,
-    #[serde(with = "Since::<19>")]
-    pub(crate) tenants: Option<Box<CallTenants>>,
+    #[serde(rename = "tenants", with = "Since::<19>")]
+    pub(crate) parties: Option<Box<Parties>>,
 }
 
 impl Call {
     pub(super) fn new(new: &NewCall, now: Timestamp) -> Self {
         let not_before = new.not_before.unwrap_or_default();
-        let has_tenants = new.tenant.is_some() || new.starter_tenant.is_some();
-        let tenants = CallTenants { receiver: new.tenant.clone(), starter: new.starter_tenant.clone() };
+        let parties = Parties {
+            receiver: new.tenant.clone(),
+            starter: new.starter_tenant.clone(),
+            authority: new.authority.clone(),
+        };
         Call {
             account: new.account.clone(),
             function: new.function.clone(),
@@ -235,18 +254,22 @@ impl Call {
             recipient: new.recipient.clone().map(Box::new),
             assignment: Assignment::Untracked,
             started_by: new.started_by.clone(),
-            tenants: has_tenants.then(|| Box::new(tenants)),
+            parties: (parties != Parties::default()).then(|| Box::new(parties)),
         }
     }
 
     /// See [`NewCall::tenant`].
     pub fn tenant(&self) -> Option<&TenantId> {
-        self.tenants.as_ref()?.receiver.as_ref()
+        self.parties.as_ref()?.receiver.as_ref()
     }
 
     /// See [`NewCall::starter_tenant`].
     pub fn starter_tenant(&self) -> Option<&TenantId> {
-        self.tenants.as_ref()?.starter.as_ref()
+        self.parties.as_ref()?.starter.as_ref()
+    }
+
+    pub fn authority(&self) -> Option<&Authority> {
+        self.parties.as_ref()?.authority.as_ref()
     }
 
     pub fn ordering_key(&self) -> Option<KeyDigest> {

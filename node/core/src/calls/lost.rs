@@ -84,6 +84,7 @@ mod tests {
                 order: (id < 4).then_some(KeyDigest(7)),
                 tenant: None,
                 starter_tenant: None,
+                authority: None,
             };
             calls.accept(&new, 1, true, now).unwrap();
         }

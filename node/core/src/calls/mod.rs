@@ -614,7 +614,12 @@ impl Calls {
         Ok(())
     }
 
-    pub(crate) fn redrive(&mut self, id: CallId, now: Timestamp) -> Result<(), Rejection> {
+    pub(crate) fn redrive(
+        &mut self,
+        id: CallId,
+        authority: Option<Authority>,
+        now: Timestamp,
+    ) -> Result<(), Rejection> {
         let call = self.get(id).ok_or_else(|| Rejection::missing(ResourceKind::Invocation, id))?;
         if call.kind == CallKind::Awaited {
             let why = format!("a client waited for the response of the invocation {id}: send a new request");
@@ -625,6 +630,9 @@ impl Calls {
             let deadline = now + LIFETIME;
             let not_before = Timestamp::default();
             let mut call = Call { attempts_before, deadline, not_before, ..Arc::unwrap_or_clone(call) };
+            if authority.is_some() {
+                call.parties.get_or_insert_default().authority = authority;
+            }
             self.queue(id, &mut call, now);
             self.replace(id, Some(call));
         }

@@ -22,6 +22,7 @@ fn new(id: u128, function: &str) -> NewCall {
         order: None,
         tenant: None,
         starter_tenant: None,
+        authority: None,
     }
 }
 
@@ -172,7 +173,7 @@ fn long_queues_behave_like_short_ones() {
                     }
                 }
                 95..97 => drop(any(&known, rng()).map(|id| calls.cancel(id, now))),
-                97..99 => drop(any(&known, rng()).map(|id| calls.redrive(id, now))),
+                97..99 => drop(any(&known, rng()).map(|id| calls.redrive(id, None, now))),
                 _ => calls.forget(Timestamp(now.0 + KEEP_ENDED.0 - rng() % 3_000)),
             }
         }
@@ -317,7 +318,7 @@ fn an_idempotency_key_returns_the_first_call_until_it_is_removed() {
     assert_eq!(accept(&mut calls, &with_key(2), 1), CallId(1));
     assert!(end(&mut calls, 1, 1, NextStep::Succeeded));
     assert_eq!(accept(&mut calls, &with_key(3), 1), CallId(1));
-    calls.redrive(CallId(1), Timestamp(300)).unwrap();
+    calls.redrive(CallId(1), None, Timestamp(300)).unwrap();
     calls.assign(ONE, &[CallId(1)], |_| 1, Timestamp(300));
     assert!(end(&mut calls, 1, 2, NextStep::Remove));
     assert_eq!((calls.len(), accept(&mut calls, &with_key(4), 1)), (0, CallId(4)));
@@ -329,14 +330,15 @@ fn dead_calls_can_be_sent_again_and_others_cancelled() {
     accept(&mut calls, &NewCall { worker: Some(ONE), ..new(1, "f") }, 1);
     assert!(end(&mut calls, 1, 1, NextStep::Dead));
     assert!(calls.cancel(CallId(1), Timestamp(300)).is_err());
-    calls.redrive(CallId(1), Timestamp(300)).unwrap();
+    calls.redrive(CallId(1), None, Timestamp(300)).unwrap();
     let call = calls.get(CallId(1)).unwrap();
     assert_eq!((call.phase, call.tries()), (Phase::Waiting { due: Timestamp(300) }, 0));
     calls.cancel(CallId(1), Timestamp(301)).unwrap();
     calls.cancel(CallId(1), Timestamp(302)).unwrap();
     assert_eq!(calls.get(CallId(1)).unwrap().ended_at, Timestamp(301));
     assert!(
-        calls.cancel(CallId(2), Timestamp(1)).is_err() && calls.redrive(CallId(2), Timestamp(1)).is_err()
+        calls.cancel(CallId(2), Timestamp(1)).is_err()
+            && calls.redrive(CallId(2), None, Timestamp(1)).is_err()
     );
     check_indexes(&calls);
 }
@@ -350,7 +352,7 @@ fn a_failed_call_is_no_dead_letter_if_its_client_has_the_answer() {
     assert!(calls.get(CallId(1)).unwrap().is_sent);
     assert!(end(&mut calls, 1, 1, NextStep::Dead));
     assert_eq!(calls.counts().dead, 0);
-    assert!(calls.redrive(CallId(1), Timestamp(300)).is_err());
+    assert!(calls.redrive(CallId(1), None, Timestamp(300)).is_err());
     check_indexes(&calls);
 }
 
@@ -377,7 +379,7 @@ fn calls_with_an_ordering_key_run_in_the_order_of_acceptance() {
     assert_eq!(next(&mut calls, 300), [5, 9]);
     assert!(end(&mut calls, 5, 2, NextStep::Dead));
     assert_eq!(next(&mut calls, 300), [4, 9]);
-    calls.redrive(CallId(5), Timestamp(300)).unwrap();
+    calls.redrive(CallId(5), None, Timestamp(300)).unwrap();
     for (ended, then) in [(4, [1, 9]), (1, [5, 9])] {
         assert!(end(&mut calls, ended, 1, NextStep::Succeeded));
         assert_eq!(next(&mut calls, 300), then, "what is sent again comes last");

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ClusterState, CommandResult, Reply};
-use crate::accounts::{Command, Key, LINKS_SINCE, ROOT, Right};
+use crate::accounts::{Command, Key, LINKS_SINCE, ROOT, Right, Role, RoleSource};
 use crate::ids::AccountName;
 use crate::references::REFERENCES_SINCE;
 use crate::rejection::Rejection;
@@ -24,6 +24,11 @@ impl ClusterState {
             Command::Create { name, role } => {
                 let usage_from = self.usage_from(name);
                 self.accounts.create(name, *role, usage_from, self.clock)?;
+                // The default role is no choice: such an account is often prepared for someone's first sign-in.
+                self.note_role_source(
+                    name,
+                    if *role == Role::User { RoleSource::Rules } else { RoleSource::Admin },
+                )?;
                 self.rename_former_author(name);
                 self.begin_plan_again(name, usage_from.is_some());
             }
@@ -38,6 +43,7 @@ impl ClusterState {
                 let usage_from = self.usage_from(name);
                 self.accounts.sign_in(name, *role, subject.as_deref(), usage_from, self.clock)?;
                 if is_new {
+                    self.note_role_source(name, RoleSource::Rules)?;
                     self.rename_former_author(name);
                 }
                 self.begin_plan_again(name, is_new && usage_from.is_some());
@@ -97,7 +103,9 @@ impl ClusterState {
                 if self.teams.is_team(name) {
                     Self::check_role_of_team(name, *role)?;
                 }
-                if self.accounts.set_role(name, *role)? {
+                let may_have_lost = self.accounts.set_role(name, *role)?;
+                self.note_role_source(name, RoleSource::Admin)?;
+                if may_have_lost {
                     self.review_keys_made_by(name);
                     return Ok(Reply::Revoked);
                 }
@@ -131,7 +139,11 @@ impl ClusterState {
             }
             Command::MarkKeysUsed { keys } => self.accounts.mark_keys_used(keys, self.clock),
             Command::RevokeKey { account, id } => {
+                let holds_jobs = self.holds_jobs_of(*id);
                 self.accounts.revoke_key(account, *id)?;
+                if holds_jobs {
+                    self.accounts.remember_revoked(account, *id)?;
+                }
                 self.accounts.end_sessions_of(account, *id, self.version)?;
                 return Ok(Reply::Revoked);
             }
@@ -150,17 +162,19 @@ impl ClusterState {
                 return Ok(Reply::Revoked);
             }
             Command::Link { name, link } => {
-                self.accounts.link(name, link)?;
+                self.change_link(name, |accounts| accounts.link(name, link))?;
                 // Even a first link may take a shared account from the person's tokens.
                 return Ok(Reply::Revoked);
             }
             Command::Unlink { name } => {
-                self.accounts.set_link(name, None)?;
+                self.change_link(name, |accounts| accounts.set_link(name, None))?;
                 // No sign-in would ever end these memberships.
                 self.follow_provider(name, &BTreeMap::new());
                 return Ok(Reply::Revoked);
             }
             Command::ClaimLink { name, email, subject } => self.accounts.claim_link(name, email, subject)?,
+            Command::Judge { name, verdict } => return self.judge(name, *verdict),
+            Command::UnpinRole { name } => self.accounts.set_role_source(name, RoleSource::Rules)?,
         }
         Ok(Reply::Done)
     }
@@ -186,7 +200,7 @@ impl ClusterState {
         let accounts = &self.accounts;
         self.members.revoke_tokens(|caller| {
             accounts.has(&caller.account, Right::ManageCluster)
-                && accounts.has_key(&caller.account, caller.key)
+                && accounts.may_use_key(&caller.account, caller.key)
         });
     }
 }

@@ -44,6 +44,7 @@ impl ClusterState {
             Some(Verdict::GiveUp) => return NextStep::Dead,
             // Its retries would take the slots of another owner's function.
             None if self.misdirected(call).is_some() => return NextStep::Dead,
+            None if self.why_held(call).is_some() => return NextStep::Dead,
             Some(Verdict::TryAgain) | None => {}
         }
         self.after_failure(call, Some(result), now, random)
@@ -106,7 +107,7 @@ mod tests {
     fn call(kind: CallKind, attempts: u32) -> Call {
         Call {
             started_by: None,
-            tenants: None,
+            parties: None,
             account: "alice".parse().unwrap(),
             function: "f".parse().unwrap(),
             kind,

@@ -2,8 +2,8 @@
 
 use super::{ClusterState, CommandResult, Reply};
 use crate::calls::{
-    AbandonedAttempts, BrokenOff, CALLBACKS_RUNNING_MAX, Call, CallId, CallKind, Command, Ending, LIFETIME,
-    LaneKey, NewCall, NextStep, Run, ScheduleKey, round_robin,
+    AbandonedAttempts, Authority, BrokenOff, CALLBACKS_RUNNING_MAX, Call, CallId, CallKind, Command, Ending,
+    LIFETIME, LaneKey, NewCall, NextStep, Run, ScheduleKey, round_robin,
 };
 use crate::connectors::REJECTIONS_SINCE;
 use crate::functions::Functions;
@@ -12,7 +12,7 @@ use crate::instances;
 use crate::rejection::{Rejection, ResourceKind};
 use crate::teams::TEAMS_SINCE;
 use crate::units::Timestamp;
-use crate::version::Version;
+use crate::version::{SAFE_DEFAULTS_SINCE, Version};
 
 impl ClusterState {
     pub(super) fn calls_command(&mut self, command: &Command) -> CommandResult {
@@ -91,7 +91,8 @@ impl ClusterState {
                 if let Some(why) = ended.and_then(|ended| self.tenant_problem(&ended)) {
                     return Err(Rejection::Conflict(format!("the invocation {call} cannot run: {why}")));
                 }
-                self.calls.redrive(*call, self.clock)?;
+                let authority = (self.version >= SAFE_DEFAULTS_SINCE).then_some(Authority::Redrive);
+                self.calls.redrive(*call, authority, self.clock)?;
             }
             Command::Forget => self.calls.forget(self.clock),
             Command::SetWebhookSecret { account, secret, replace } => {
@@ -120,6 +121,7 @@ impl ClusterState {
             && self.tenant_problem(call).is_none()
             // The function has no part in the death of a job whose sender has left.
             && self.is_sender(&call.account, call)
+            && self.why_held(call).is_none()
             && self.may_invoke(&call.account, &call.function)
             && (call.kind != CallKind::Destination || self.allows_root(&call.account, &call.function))
         {

@@ -40,6 +40,7 @@ impl ClusterState {
                 | A::SignIn { name, .. }
                 | A::Link { name, .. }
                 | A::Unlink { name }
+                | A::Judge { name, .. }
                 | A::ClaimLink { name, .. },
             )
             | Command::Teams(

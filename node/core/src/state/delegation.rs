@@ -64,6 +64,8 @@ impl ClusterState {
                 | Command::Link { .. }
                 | Command::Unlink { .. }
                 | Command::ClaimLink { .. }
+                | Command::Judge { .. }
+                | Command::UnpinRole { .. }
                 | Command::MarkKeysUsed { .. } => false,
             }
     }

@@ -299,6 +299,7 @@ fn later_accounts_and_functions_get_no_calls_of_earlier_ones() {
         let call = NewCall {
             tenant: None,
             starter_tenant: None,
+            authority: None,
             id: CallId(7),
             account: account("bob"),
             function: function("team-a-x"),

@@ -81,6 +81,7 @@ fn run(due: u64, in_order: bool) -> NewCall {
         order: in_order.then_some(KeyDigest(1)),
         tenant: None,
         starter_tenant: None,
+        authority: None,
     }
 }
 

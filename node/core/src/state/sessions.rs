@@ -35,6 +35,9 @@ impl ClusterState {
         if !blake3::Hash::from_hex(code).is_ok_and(|code| expected.any(|expected| code == expected)) {
             return Err(Unauthenticated::Unknown);
         }
+        if self.accounts.is_suspended(name) {
+            return Err(Unauthenticated::Suspended);
+        }
         if expires_at <= now { Err(Unauthenticated::Expired { since: expires_at }) } else { Ok(name) }
     }
 

@@ -48,7 +48,7 @@ impl ClusterState {
     /// If the key was revoked, or its account may not act as the other one.
     pub fn actor(&self, caller: &Caller, acting: Option<&AccountName>) -> Result<Actor, Rejection> {
         let Caller { account: own, key } = caller;
-        if !self.accounts.has_key(own, *key) {
+        if !self.accounts.may_use_key(own, *key) {
             return Err(Rejection::KeyRevoked);
         }
         Ok(match acting.filter(|account| *account != own) {

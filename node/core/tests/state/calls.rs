@@ -59,6 +59,7 @@ pub(crate) fn command(
             order: ordering_key(call),
             tenant: None,
             starter_tenant: None,
+            authority: None,
         }),
         CallAction::Assign => Command::Assign { to: worker, calls: state.startable_calls(state.clock, 5) },
         CallAction::End(next) => {

@@ -90,6 +90,7 @@ impl Fed {
             started_by: None,
             tenant: None,
             starter_tenant: None,
+            authority: None,
         }));
         assert_eq!(accept.required_version(), MESSAGES_SINCE);
         self.run(accept);

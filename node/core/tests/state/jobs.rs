@@ -46,6 +46,7 @@ fn job(id: u128, key: Option<u128>) -> NewCall {
         started_by: None,
         tenant: None,
         starter_tenant: None,
+        authority: None,
     }
 }
 

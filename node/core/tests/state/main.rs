@@ -26,6 +26,7 @@ mod rollup;
 mod scheduled;
 mod seeds;
 mod services;
+mod standing;
 mod statements;
 mod teams;
 mod transfers;

@@ -253,6 +253,7 @@ fn job(World { state, .. }: &World, by: usize, name: usize) -> NewCall {
         },
         started_by: None,
         starter_tenant: None,
+        authority: None,
         tenant: None,
     }
 }

@@ -183,6 +183,7 @@ fn the_jobs_that_the_app_has_sent_to_others_follow_it() {
             recipient: world.state.owner_of(&name("mail")),
             started_by,
             starter_tenant: None,
+            authority: None,
             tenant: None,
         };
         run(&mut world, Command::Calls(calls::Command::Accept(job))).unwrap();
@@ -214,6 +215,7 @@ fn the_waiting_jobs_of_the_owner_follow_also_from_compressed_blocks() {
             recipient: world.state.owner_of(&name("f")),
             started_by: None,
             starter_tenant: None,
+            authority: None,
             tenant: None,
         };
         run(&mut world, Command::Calls(calls::Command::Accept(job))).unwrap();

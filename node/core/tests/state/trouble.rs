@@ -45,6 +45,7 @@ fn end_job(world: &mut World, kind: CallKind, next: NextStep) {
         not_before: None,
         started_by: None,
         starter_tenant: None,
+        authority: None,
         tenant: None,
     };
     run(world, Command::Calls(calls::Command::Accept(job)));

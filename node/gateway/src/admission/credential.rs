@@ -122,7 +122,9 @@ impl<'a> Credential<'a> {
 fn refused(error: Unauthenticated) -> InvocationError {
     let code = match error {
         Unauthenticated::Expired { .. } => ErrorCode::KeyExpired,
-        Unauthenticated::Malformed | Unauthenticated::Unknown => ErrorCode::InvalidKey,
+        Unauthenticated::Malformed | Unauthenticated::Unknown | Unauthenticated::Suspended => {
+            ErrorCode::InvalidKey
+        }
     };
     InvocationError::not_started(ErrorKind::Unauthenticated, error.to_string()).with_code(code)
 }

@@ -63,7 +63,7 @@ impl Identities {
 
     /// Refuses before anything is written to the log, because anyone with an account at the provider gets here.
     fn next_step(&self, identity: &Identity) -> Result<Step, IdentityError> {
-        let Identity { issuer, subject, email, naming, role } = identity;
+        let Identity { issuer, subject, email, naming, role, .. } = identity;
         let state = self.0.consensus.cluster_state();
         let accounts = &state.accounts;
         let enter = |account: &AccountName, is_shared: bool| {

@@ -7,6 +7,7 @@ use anyhow::{Context, ensure};
 use muster_core::accounts::{Role, glob};
 use muster_core::ids::{AccountName, NAME_MAX};
 use muster_core::teams::MemberRole;
+use muster_core::units::Timestamp;
 use serde::Deserialize;
 
 use super::IdentityError;
@@ -76,7 +77,8 @@ pub struct Rule {
     /// The claim that holds the account's name, such as `preferred_username`. It may be nested, or a number.
     /// Characters that a name cannot have become `-`. It names only new accounts: a person who has one keeps it.
     pub account_claim: Option<String>,
-    /// The role of a new account. If absent, `user`. From then on only admins change it.
+    /// The role that each sign-in gives the account, unless an admin has pinned another. If absent, `user`. Rules that name the
+    /// same `account` with different roles only choose that of a new one.
     pub role: Option<RoleName>,
 }
 
@@ -101,6 +103,8 @@ pub(super) struct Identity {
     pub(super) email: Option<Email>,
     pub(super) naming: Naming,
     pub(super) role: Option<Role>,
+    /// The claim `iat`, if the token has it.
+    pub(super) issued_at: Timestamp,
 }
 
 /// The account that a rule names.
@@ -143,6 +147,11 @@ impl ProviderConfig {
     pub(crate) fn has_rule_for(&self, account: &AccountName) -> bool {
         self.rules.iter().any(|rule| rule.account.as_deref() == Some(account.as_str()))
             || self.teams.iter().any(|rule| rule.team == account.as_str())
+    }
+
+    /// The account and the role of each rule that has an `account`.
+    pub(super) fn shared_accounts(&self) -> impl Iterator<Item = (&str, Option<Role>)> {
+        self.rules.iter().filter_map(|rule| Some((rule.account.as_deref()?, rule.role.map(RoleName::role))))
     }
 
     /// The claims that `teams` uses.
@@ -196,12 +205,14 @@ impl ProviderConfig {
                 }
             }),
         };
+        let issued_s = claims.text("iat").and_then(|seconds| seconds.parse::<u64>().ok());
         Ok(Identity {
             issuer: self.issuer.clone(),
             subject: claims.text("sub"),
             email: claims.email(),
             naming,
             role: rule.role.map(RoleName::role),
+            issued_at: Timestamp(issued_s.unwrap_or(0).saturating_mul(1_000)),
         })
     }
 }

@@ -9,6 +9,7 @@ pub mod config;
 mod people;
 mod provider;
 mod signatures;
+mod standing;
 mod token_endpoint;
 mod tokens;
 
@@ -127,7 +128,9 @@ impl Identities {
         let accepts = |provider: &&Provider| provider.accepts(&issuer, &audiences);
         let Some(provider) = self.0.providers.iter().find(accepts) else { return Ok(None) };
         let (identity, expires_at) = provider.service(token).await?;
-        let Admission { account, state, .. } = self.admit(&identity).await?;
+        let admission = self.admit(&identity).await?;
+        self.follow_token(&admission, &identity).await?;
+        let Admission { account, state, .. } = admission;
         let basis = CacheBasis::of(&state);
         let key = state.session_key(&account, expires_at);
         let unavailable = || IdentityError::Unavailable("the cluster has no secret for sessions yet".into());
@@ -171,11 +174,17 @@ impl Identities {
         let busy = |_| IdentityError::Unavailable("too many people sign in at the moment".into());
         let _permit = self.0.sign_ins.try_acquire().map_err(busy)?;
         let state = self.0.consensus.cluster_state();
-        let Person { identity, link, name, teams, doubt } = provider.person(code, &state.accounts).await?;
+        let Person { identity, link, name, teams, doubt, doubt_of_rule } =
+            provider.person(code, &state.accounts).await?;
         let identity = match identity {
             Ok(identity) => identity,
             Err(refusal) => {
                 log_refusal(&name, &refusal);
+                if let Some(link) = &link
+                    && doubt_of_rule.is_none()
+                {
+                    self.suspend(link, &name).await?;
+                }
                 if let Some(link) = link
                     && let Err(error) = self.reduce_teams(&link, teams, doubt).await
                 {
@@ -185,6 +194,8 @@ impl Identities {
             }
         };
         let admission = self.admit(&identity).await.inspect_err(|error| log_refusal(&name, error))?;
+        let followed = self.follow_sign_in(&admission, &identity, &name, doubt_of_rule).await;
+        followed.inspect_err(|error| log_refusal(&name, error))?;
         if self.0.consensus.version() < TEAMS_SINCE {
             return Ok((admission, None));
         }

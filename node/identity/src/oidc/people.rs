@@ -38,6 +38,8 @@ pub(super) struct Person {
     pub(super) teams: BTreeMap<AccountName, MemberRole>,
     /// Why claims that decide about teams may be missing.
     pub(super) doubt: Option<IdentityError>,
+    /// Why claims that decide about the rule may be missing.
+    pub(super) doubt_of_rule: Option<IdentityError>,
 }
 
 impl Provider {
@@ -109,13 +111,16 @@ impl Provider {
         let identity = self.config.identity(&claims, refuse);
         let link = claims.text("sub").map(|subject| Link::subject(&self.config.issuer, &subject));
         let overflow =
-            || claims.has("_claim_names.groups").then(|| self.refusal("your teams are unknown", &claims));
+            || claims.has("_claim_names.groups").then(|| self.refusal("your groups are unknown", &claims));
+        let missing = self.config.missing_claims(&claims);
+        let lacks_groups = || if missing.contains("groups") { overflow() } else { None };
+        let doubt_of_rule = if missing.is_empty() { None } else { failure.clone().or_else(lacks_groups) };
         let doubt = if self.config.team_claims().any(|name| !claims.has(name)) {
             failure.or_else(overflow)
         } else {
             None
         };
-        Ok(Person { identity, link, name, teams: self.config.teams_of(&claims), doubt })
+        Ok(Person { identity, link, name, teams: self.config.teams_of(&claims), doubt, doubt_of_rule })
     }
 
     fn refusal(&self, why: &str, claims: &Claims) -> IdentityError {

@@ -1,6 +1,7 @@
 //! Signing in through an identity provider, which this test is itself, with real keys and signatures.
 
 mod links;
+mod standing;
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -313,8 +314,7 @@ async fn a_refused_sign_in_ends_lost_memberships_and_adds_none() {
         redirect_uri: "http://127.0.0.1:1/callback".into(),
     };
     *provider.claims.lock() = json!({ "groups": ["staff", "leads"] });
-    let signed_in = anonymous.sign_in(&request).await.unwrap();
-    let bob = Client::new([&url], Some(Key::new(&signed_in.key.key).unwrap())).unwrap();
+    anonymous.sign_in(&request).await.unwrap();
     root.put_member("other", "bob", MemberRole::Developer).await.unwrap();
 
     for (claims, expected) in [
@@ -331,8 +331,10 @@ async fn a_refused_sign_in_ends_lost_memberships_and_adds_none() {
         *provider.claims.lock() = claims.clone();
         let Err(error) = anonymous.sign_in(&request).await else { panic!("{claims} is accepted") };
         assert_eq!(error.status(), Some(401), "{claims}");
-        let teams = bob.caller().await.unwrap().teams;
-        let teams: Vec<_> = teams.iter().map(|it| format!("{} {}", it.team, it.role)).collect();
+        let mut teams = Vec::new();
+        for team in ["other", "shop"] {
+            teams.extend(root.members(team).await.unwrap().iter().map(|it| format!("{team} {}", it.role)));
+        }
         assert_eq!(teams.join(", "), expected, "{claims}");
     }
     node.stop().await;

@@ -61,6 +61,7 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("GET", "/v1/links", "", ALL),
     ("PUT", "/v1/accounts/nobody/link", r#"{"subject":"1"}"#, "admin"),
     ("DELETE", "/v1/accounts/nobody/link", "", "admin"),
+    ("DELETE", "/v1/accounts/nobody/pinned-role", "", "admin"),
     ("POST", "/v1/visits", r#"{"host":"f.localhost","path":"/","challenge":""}"#, "admin"),
     ("GET", "/v1/notifications", "", ALL),
     ("PUT", "/v1/notifications", r#"{"url":"http://127.0.0.1:1"}"#, NOT_AUDITORS),

@@ -71,6 +71,7 @@ fn job(not_before: Option<Timestamp>) -> Command {
         started_by: None,
         tenant: None,
         starter_tenant: None,
+        authority: None,
     }))
 }
 

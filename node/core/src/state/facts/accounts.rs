@@ -4,12 +4,13 @@ use std::fmt;
 
 use super::Subjects::{Account, Nothing};
 use super::{FIRST, Facts, Permission, audited, unaudited, when};
-use crate::accounts::{Action, Command as C, LINKS_SINCE, Limits, NO_KEY, Right, Role};
+use crate::accounts::{Action, Command as C, LINKS_SINCE, Limits, NO_KEY, Right, Role, RoleSource};
 use crate::audit::Change;
 use crate::notifications;
 use crate::state::audit::by_provider;
 use crate::teams::{self, TEAMS_SINCE};
 use crate::units::Millis;
+use crate::version::SAFE_DEFAULTS_SINCE;
 
 const MANAGERS: Permission<'_> = Permission::Has(Right::ManageAccounts);
 /// The longest lifetime of a key that an account gets by signing in. The clock of the issuing node may differ.
@@ -54,8 +55,13 @@ pub(super) fn account(command: &C) -> Facts<'_> {
             Change::new("grant.delete", account, format_args!("on `{pattern}`"))
         }),
         C::SetRole { name, role } => audited(FIRST, MANAGERS, Account(name), move |state| {
-            let old = state.accounts.get(name.as_str())?.role;
-            (old != *role).then(|| Change::new("account.role", name, format_args!("{role}, before: {old}")))
+            let account = state.accounts.get(name.as_str())?;
+            let old = account.role;
+            let pins = state.version >= SAFE_DEFAULTS_SINCE
+                && account.subject.is_some()
+                && account.standing.role_source != RoleSource::Admin;
+            (old != *role || pins)
+                .then(|| Change::new("account.role", name, format_args!("{role}, before: {old}")))
         }),
         C::SetLimits { name, limits } => {
             let permission = when(|state, caller| state.may_set_limits(&caller.account, name, limits));
@@ -88,6 +94,22 @@ pub(super) fn account(command: &C) -> Facts<'_> {
                 Change::new("account.claim", name, format_args!("by the subject `{subject}`, with {email}"))
             })
         }
+        C::Judge { name, verdict } => {
+            audited(SAFE_DEFAULTS_SINCE, Permission::Nobody, Nothing, move |state| {
+                let before = state.accounts.get(name.as_str())?;
+                let (_, standing) = state.accounts.after(name, *verdict)?;
+                let role = state.role_changed_by(name, *verdict);
+                let role = role.map(|role| format!("{role} by a sign-in, before: {}", before.role));
+                Some(match (before.standing.is_suspended, standing.is_suspended) {
+                    (false, true) => Change::new("account.suspend", name, "a sign-in was refused"),
+                    (true, false) => Change::new("account.resume", name, role.unwrap_or_default()),
+                    _ => Change::new("account.role", name, role?),
+                })
+            })
+        }
+        C::UnpinRole { name } => audited(SAFE_DEFAULTS_SINCE, MANAGERS, Account(name), move |_| {
+            Change::new("account.unpin", name, "")
+        }),
     }
 }
 

@@ -114,7 +114,7 @@ async fn an_account_follows_its_subject_and_never_a_name() {
     company.refuses(&person("idp|1", "ann"), "muster accounts link ACCOUNT --subject 'idp|1'`").await;
     company.link("ann", json!({ "subject": "idp|1" })).await.unwrap();
     let ann = company.gets(&person("idp|1", "ann"), "ann").await;
-    assert_eq!(ann[0].caller().await.unwrap().role, Role::User);
+    assert_eq!(ann[0].caller().await.unwrap().role, Role::Developer);
     assert_eq!(teams(&ann[0]).await, ["shop viewer", "wiki viewer"]);
     company.gets(&person("2", "bob"), "bob").await;
 
@@ -181,7 +181,10 @@ async fn a_verified_address_claims_an_account_once() {
     company.gets(&person("1", "free"), "ann").await;
     let link = company.root.account_details("ann").await.unwrap().link.unwrap();
     assert_eq!((link.subject.as_deref(), link.email.as_deref()), (Some("1"), None));
-    assert_eq!(company.audited("ann").await, ["account.create root", "account.link root", "account.claim"]);
+    assert_eq!(
+        company.audited("ann").await,
+        ["account.create root", "account.link root", "account.claim", "account.role"]
+    );
     company.node.stop().await;
 }
 
