@@ -84,9 +84,9 @@ impl Desk {
 }
 
 #[test]
-async fn no_shared_cache_may_keep_the_result_of_a_job() {
+async fn no_shared_cache_may_keep_what_needed_a_key() {
     let script = "[ \"$QUERY_STRING\" = plain ] ||\n\
-                  printf 'Cache-Control: max-age=60\\nCDN-Cache-Control: max-age=60\\n' >\"$MUSTER_HEADERS\"\n\
+                  printf 'Cache-Control: max-age=60\\nCDN-Cache-Control: max-age=60\\nSet-Cookie: a=1\\n' >\"$MUSTER_HEADERS\"\n\
                   echo report\n";
     let spec = "command = ['sh', 'app.sh']\nprotocol = 'stdio'\ncpu_millis = 50\n";
     let desk = Desk::with(Settings::default()).await;
@@ -95,11 +95,17 @@ async fn no_shared_cache_may_keep_the_result_of_a_job() {
     let client = desk.cluster.client();
     let get = |path: &str| desk.cluster.request(1, Method::GET, path, Some(desk.cluster.root_key())).send();
 
-    // The function's own response stays as it is.
     let direct = get("/function/report").await.unwrap();
     assert_eq!(direct.status(), 200, "{direct:?}");
-    assert_eq!(direct.headers()["cache-control"], "max-age=60");
-    assert_eq!(direct.headers()["cdn-cache-control"], "max-age=60");
+    assert_eq!(direct.headers()["cache-control"], "max-age=60, private");
+    assert!(!direct.headers().contains_key("cdn-cache-control"), "{direct:?}");
+    // The second response is the stored one.
+    for _ in 0..2 {
+        let request = desk.cluster.request(1, Method::GET, "/function/report", Some(desk.cluster.root_key()));
+        let once = request.header("idempotency-key", "a").send().await.unwrap();
+        assert_eq!(once.headers()["cache-control"], "max-age=60, private");
+        assert_eq!(once.headers()["set-cookie"], "a=1; Path=/function/report");
+    }
 
     for (query, expected) in [("?plain", "no-store, private"), ("?cached", "max-age=60, private")] {
         let id = client.invoke_async("report", Request::get().path(query)).await.unwrap();
@@ -107,6 +113,8 @@ async fn no_shared_cache_may_keep_the_result_of_a_job() {
         assert_eq!(result.status(), 200, "{result:?}");
         assert_eq!(result.headers()["cache-control"], expected, "{query}");
         assert!(!result.headers().contains_key("cdn-cache-control"), "{result:?}");
+        let mut cookies = result.headers().get_all("set-cookie").iter();
+        assert!(cookies.all(|cookie| cookie == "a=1; Path=/v1/invocations"), "{result:?}");
         assert_eq!(result.text().await.unwrap(), "report\n");
     }
 }

@@ -19,6 +19,7 @@ use muster_core::{Actor, ClusterState, Command, Rejection, Reply, mutant};
 use muster_gateway::{Refusal, no_api_key};
 use muster_problem::ApiError;
 
+use self::recheck::ShownKey;
 pub(crate) use self::recheck::{LEASE_WAIT, wait_for_lease, while_leased};
 use super::app::App;
 
@@ -35,6 +36,8 @@ pub(crate) struct Caller {
     /// The address of the client, for the audit log. `None` in a simulation.
     pub(super) address: Option<IpAddr>,
     ticket: Option<muster_core::tickets::Ticket>,
+    /// `None` for an identity provider's token, which may expire long before an upload ends.
+    shown_key: Option<ShownKey>,
 }
 
 /// The address of the client behind trusted proxies, in the extensions of a request.
@@ -54,6 +57,7 @@ impl Caller {
             member_role,
             address: None,
             ticket: None,
+            shown_key: None,
         })
     }
 
@@ -76,7 +80,9 @@ impl Caller {
             Caller::new(state, state.actor(&self.actor().caller(), Some(team)).ok()?).ok()
         });
         match acting {
-            Some(acting) => Caller { address: self.address, ticket: self.ticket, ..acting },
+            Some(acting) => {
+                Caller { address: self.address, ticket: self.ticket, shown_key: self.shown_key, ..acting }
+            }
             None => self,
         }
     }
@@ -273,8 +279,10 @@ fn authenticate(app: &App, key: &str, acting: Option<&AccountName>) -> Result<Ca
     let published = mutant!("admins-kept", kept by ("admin", key) => app.consensus.state());
     let state = &published.state;
     let account = state.authenticate(key, app.consensus.now())?.clone();
-    let key = parse_key(key).map_or(NO_KEY, |(id, _)| id);
-    Caller::new(state, state.actor(&muster_core::Caller { account, key }, acting)?)
+    let id = parse_key(key).map(|(id, _)| id);
+    let actor = state.actor(&muster_core::Caller { account, key: id.unwrap_or(NO_KEY) }, acting)?;
+    let shown_key = id.is_some().then(|| ShownKey(key.into()));
+    Ok(Caller { shown_key, ..Caller::new(state, actor)? })
 }
 
 /// Authenticates a request again, from this node's present state.

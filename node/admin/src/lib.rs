@@ -219,6 +219,7 @@ async fn uncached(mut response: Response) -> Response {
     response.headers_mut().entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
     // A job's result has the headers of its function.
     muster_gateway::keep_private(response.headers_mut());
+    muster_gateway::CookieScope::below("/v1/invocations").confine(response.headers_mut());
     response
 }
 

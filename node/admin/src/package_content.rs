@@ -77,7 +77,10 @@ async fn download_package(
         muster_net::Body::from_chunks(ReaderStream::with_capacity(file, CHUNK_BYTES))
     };
     let body = while_leased(app.clone(), body);
-    let body = while_allowed(body, move || caller.has_key_locally(&app));
+    let body = while_allowed(body, move || {
+        let state = app.consensus.cluster_state();
+        caller.has_key_locally(&app) && may_read(&state, &caller, package)
+    });
     Ok(([(header::CONTENT_TYPE, BYTES), (header::CACHE_CONTROL, "no-store")], Body::new(body))
         .into_response())
 }

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::deps::MeterError;
 use crate::headers::header_value::printable;
 use crate::headers::{COLD_START, INSTANCE, INVOCATION_ID, NODE, VERSION};
+use crate::proxy::right::RightError;
 
 /// The clients of OpenAI and Anthropic repeat a request after 5xx, unless this header forbids it.
 const SHOULD_RETRY: &str = "x-should-retry";
@@ -333,6 +334,8 @@ pub(crate) enum ResponseError {
     Unrecorded(#[source] MeterError),
     #[error("what the function had written could not be replicated")]
     NotReplicated,
+    #[error(transparent)]
+    Right(RightError),
 }
 
 impl ResponseError {
@@ -343,6 +346,8 @@ impl ResponseError {
             ResponseError::Deadline => ErrorCode::DeadlineExceeded,
             ResponseError::Unrecorded(_) => ErrorCode::UsageNotRecorded,
             ResponseError::NotReplicated => ErrorCode::NotReplicated,
+            ResponseError::Right(RightError::Revoked) => ErrorCode::Forbidden,
+            ResponseError::Right(RightError::NoLease) => ErrorCode::NoLease,
         }
     }
 }

@@ -56,7 +56,6 @@ pub use admission::key_uses::KeyUses;
 pub use admission::pages::page_if_navigation;
 pub use admission::routes::{Routing, host_name};
 pub use admission::sign_in::{RETURN_PATH, is_sign_in};
-pub use admission::visits::keep_private;
 pub use config::{Config, ConfigError};
 pub use deps::{
     BoxFuture, CallLimitError, ControlPlane, InstancePauser, LimitedCall, Meter, MeterError, NotReplicated,
@@ -66,7 +65,8 @@ pub use error::Refusal;
 pub use gateway::Gateway;
 pub use headers::api_key::{BadCredentials, acting, api_key, bearer_token, no_api_key};
 pub use headers::buffering::forbid_buffering;
-pub use headers::cookies::confine_cookies;
+pub use headers::caching::keep_private;
+pub use headers::cookie_scope::{CookieScope, confine_cookies};
 pub use headers::forwarded::Network;
 pub use instance::health::{Findings, Vitals};
 pub use instance::jobs::Job;
@@ -75,6 +75,7 @@ pub use instance::runs::Runs;
 pub use invocation::background::{AttemptResult, BackgroundAdmission};
 pub use invocation::background_request::{BackgroundRequest, MaySend, Waiter};
 pub use invocation::connect::ConnectError;
+pub use invocation::recipient::Recipient;
 pub use metrics::outcomes::{CallerId, OutcomeCounts, Outcomes};
 pub use metrics::recent::{CountedFunction, Recent, RecentCounts};
 pub use metrics::request_log::{RequestLog, RequestRecord};

@@ -83,6 +83,7 @@ async fn respond(calls: &Calls, request: Request<axum::body::Body>, remote: Sock
     };
     let value = HeaderValue::try_from(id.to_string()).expect("an id is printable ASCII");
     response.headers_mut().entry(headers::INVOCATION_ID).or_insert(value);
+    muster_gateway::keep_private(response.headers_mut());
     calls.gateway.allow_reading(&page, response.headers_mut());
     // An accepted invocation is counted when it runs.
     if !is_accepted {
@@ -134,7 +135,8 @@ async fn call(
     let qualifier = muster_gateway::called_qualifier(head.uri.path()).and_then(Qualifier::parse);
     let api_key = muster_gateway::api_key(&head.headers).ok().flatten().map(String::from);
     let admitted = calls.gateway.admit_later(head, remote, &id.to_string()).await;
-    let admitted = admitted.map_err(Refusal::Gateway)?;
+    let mut admitted = admitted.map_err(Refusal::Gateway)?;
+    let recipient = admitted.recipient.take().expect("an admission has its recipient");
     // After admission, which has waited for a state that knows the key.
     let mut starter = None;
     let mut authority = None;
@@ -189,15 +191,9 @@ async fn call(
             .map(|function| function.current().spec.time_limit().to_duration())
     });
     match calls.run_once(draft, limit.unwrap_or_default() + Duration::from_secs(1), is_accepted).await? {
-        IdempotentAnswer::First(answer, body) => {
-            let response = response(answer);
-            Ok(match body {
-                Some(body) => response.map(|_| body),
-                None => response,
-            })
-        }
+        IdempotentAnswer::First(answer, rest) => Ok(recipient.deliver(response(answer), rest)),
         IdempotentAnswer::Repeated(answer) => {
-            let mut response = response(answer);
+            let mut response = recipient.deliver(response(answer), None);
             response.headers_mut().insert(REPLAYED, HeaderValue::from_static("true"));
             Ok(response)
         }

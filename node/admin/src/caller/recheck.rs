@@ -3,6 +3,7 @@
 //! A node without a permission lease may not know of a revocation. Such a request then pauses until the lease is back, as it
 //! is after an election, and otherwise ends with 503. Only a revocation that the node knows of ends it with 401.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -21,6 +22,16 @@ use crate::app::App;
 pub(crate) const LEASE_WAIT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(50);
 
+/// The key of a request, with its secret.
+#[derive(Clone)]
+pub(super) struct ShownKey(pub(super) Arc<str>);
+
+impl std::fmt::Debug for ShownKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("ShownKey").finish_non_exhaustive()
+    }
+}
+
 impl Caller {
     pub(crate) async fn must_still_have_key(&self, app: &App) -> Result<(), ApiError> {
         wait_for_lease(app).await?;
@@ -34,12 +45,18 @@ impl Caller {
 
     /// Whether the caller still has its key as far as this node knows, which may have no quorum.
     pub(crate) fn has_key_locally(&self, app: &App) -> bool {
-        app.consensus.with_state(|state| self.is_valid(state))
+        let now = app.consensus.now();
+        app.consensus.with_state(|state| {
+            let is_accepted =
+                self.shown_key.as_ref().is_none_or(|key| state.authenticate(&key.0, now).is_ok());
+            is_accepted && self.is_valid(state)
+        })
     }
 
     /// Like [`has_key_locally`](Self::has_key_locally), and whether it still has a right.
     pub(crate) fn has_locally(&self, right: Right, app: &App) -> bool {
-        app.consensus.with_state(|state| self.is_valid(state) && state.accounts.has(&self.account, right))
+        self.has_key_locally(app)
+            && app.consensus.with_state(|state| state.accounts.has(&self.account, right))
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use crate::deps::ControlPlane;
 use crate::error::{ErrorKind, InvocationError, SOON_S};
 use crate::gateway::Gateway;
 
@@ -50,10 +51,11 @@ impl Gateway {
     pub(crate) fn outlives_quorum(&self, needs: Needs<'_>) -> bool {
         match needs {
             Needs::Quorum => false,
-            Needs::Instance(function) => {
-                self.control.has_held_lease()
-                    && self.control.state().functions.serves_without_quorum(function)
-            }
+            Needs::Instance(function) => serves_without_lease(&*self.control, function),
         }
     }
+}
+
+pub(crate) fn serves_without_lease(control: &dyn ControlPlane, function: &str) -> bool {
+    control.has_held_lease() && control.state().functions.serves_without_quorum(function)
 }

@@ -12,9 +12,9 @@ use muster_core::tenants::{TenantRefusal, TenantSource};
 use muster_core::units::Timestamp;
 
 use crate::admission::credential::Credential;
-use crate::admission::visits::keep_private;
 use crate::error::{ErrorKind, InvocationError};
 use crate::headers::TENANT;
+use crate::headers::caching::keep_private;
 use crate::headers::lists::add_items;
 
 /// Room appears only when a tenant is deleted or expires, or a limit is raised.

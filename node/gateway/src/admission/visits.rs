@@ -1,30 +1,24 @@
 //! The cookie that a person gets at the [sign-in](super::sign_in). It counts only for requests of the app's own pages, and for
 //! opening a page.
 
-use std::sync::Arc;
-
-use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, HOST, ORIGIN};
+use http::header::{CONTENT_SECURITY_POLICY, HOST, ORIGIN};
 use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Method, Request};
 use muster_core::ClusterState;
-use muster_core::functions::Callee;
 use muster_core::ids::FunctionName;
 use muster_core::units::Timestamp;
 use muster_core::visits::{Scope, Visit};
 
-use super::admit::{called_name, permitted};
+use super::admit::called_name;
 use super::navigation::Navigation;
 use super::routes::{Routing, host_name, host_name_in};
 use crate::gateway::Gateway;
 use crate::headers::cookies::{VISIT_COOKIE, cookie_values};
-use crate::headers::lists::add_items;
 use crate::headers::prefix::RoutePrefix;
 
 /// Cookies with the same name that are tried. A browser has several only if a page has made its own.
 const COOKIES_MAX: usize = 4;
-
-pub(crate) type VisitCheck = Arc<dyn Fn() -> bool + Send + Sync>;
 
 impl Gateway {
     /// The function that serves a path at a route or at its own host name.
@@ -35,18 +29,6 @@ impl Gateway {
             && host_name(&request) == host
             && matches!(self.route(&mut request), Routing::Routed | Routing::App))
         .then(|| FunctionName::new(called_name(request.uri().path())).ok())?
-    }
-
-    /// Returns whether the visitor may still use the app. A tab can keep a WebSocket or a stream open for a day.
-    pub(crate) fn visit_check(self: &Arc<Self>, visit: Visit, callee: &Callee) -> VisitCheck {
-        let gateway = Arc::clone(self);
-        let callee = callee.clone();
-        Arc::new(move || {
-            let state = gateway.control.state();
-            state
-                .visitor(visit, gateway.control.now())
-                .is_some_and(|account| permitted(&state, Some(account), &callee, None).is_ok())
-        })
     }
 }
 
@@ -70,15 +52,6 @@ pub(super) fn valid_visit(state: &ClusterState, now: Timestamp, head: &Parts) ->
 /// Keeps a visitor's page out of the frames of other apps. Behind a service worker, their requests look like those for a tab.
 pub(crate) fn forbid_foreign_frames(response: &mut HeaderMap) {
     response.append(CONTENT_SECURITY_POLICY, HeaderValue::from_static("frame-ancestors 'self'"));
-}
-
-/// Keeps a response out of shared caches, which would serve it without a check of the caller. The app does not know of that check.
-pub fn keep_private(response: &mut HeaderMap) {
-    add_items(response, CACHE_CONTROL, "private");
-    // nginx and CDNs prefer these to `Cache-Control`.
-    for name in ["x-accel-expires", "cdn-cache-control", "surrogate-control"] {
-        response.remove(name);
-    }
 }
 
 /// Whether a browser is about to show the response in a tab. A link on any site may cause that, but the site learns nothing.

@@ -1,6 +1,6 @@
-//! Keeps the cookies of an app on its own host name, and Muster's own cookies away from the app.
+//! Reads a request's cookies, and keeps Muster's own away from the app.
 
-use http::header::{COOKIE, Entry, HeaderMap, HeaderValue, SET_COOKIE};
+use http::header::{COOKIE, HeaderMap, HeaderValue};
 
 /// The token of a [visit](crate::admission::visits). Without HTTPS, the names have no prefix.
 pub(crate) const VISIT_COOKIE: &str = "__Host-muster_app";
@@ -31,7 +31,7 @@ pub(crate) fn remove_own_cookies(request: &mut HeaderMap) {
     }
 }
 
-fn pairs(request: &HeaderMap) -> impl Iterator<Item = &[u8]> {
+pub(super) fn pairs(request: &HeaderMap) -> impl Iterator<Item = &[u8]> {
     request
         .get_all(COOKIE)
         .into_iter()
@@ -42,21 +42,4 @@ fn pairs(request: &HeaderMap) -> impl Iterator<Item = &[u8]> {
 fn is_own(pair: &[u8]) -> bool {
     let pair = pair.strip_prefix(b"__Host-").unwrap_or(pair);
     pair.starts_with(b"muster_app=") || pair.starts_with(b"muster_app_sign_in")
-}
-
-/// Removes the attribute `Domain`, with which a cookie would reach the other apps, and perhaps the dashboard.
-pub fn confine_cookies(response: &mut HeaderMap) {
-    let Entry::Occupied(cookies) = response.entry(SET_COOKIE) else { return };
-    let is_domain = |attribute: &[u8]| {
-        let name = attribute.split(|byte| *byte == b'=').next().unwrap_or_default();
-        name.trim_ascii().eq_ignore_ascii_case(b"domain")
-    };
-    for cookie in cookies {
-        let parts = || cookie.as_bytes().split(|byte| *byte == b';');
-        if parts().skip(1).any(is_domain) {
-            let kept: Vec<_> =
-                parts().take(1).chain(parts().skip(1).filter(|part| !is_domain(part))).collect();
-            *cookie = HeaderValue::from_bytes(&kept.join(&b';')).expect("parts of a header value form one");
-        }
-    }
 }

@@ -258,6 +258,11 @@ fn address(entry: &str) -> Option<IpAddr> {
     bare.or_else(|| entry.parse::<SocketAddr>().ok().map(|address| address.ip()))
 }
 
+/// The path prefix that a function was told.
+pub(super) fn path_prefix(request: &HeaderMap) -> Option<&str> {
+    request.get(PATH_PREFIX)?.to_str().ok()
+}
+
 /// Adds the path prefix to redirects of functions that do not know it: the client would take `Location: /login` for a
 /// path of this node. `request` has the headers that the function got.
 pub(crate) fn add_prefix_to_location(answer: &mut HeaderMap, request: &HeaderMap) {

@@ -2,6 +2,8 @@
 
 pub(crate) mod api_key;
 pub(crate) mod buffering;
+pub(crate) mod caching;
+pub(crate) mod cookie_scope;
 pub(crate) mod cookies;
 pub(crate) mod forwarded;
 pub(crate) mod header_value;

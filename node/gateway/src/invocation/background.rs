@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::background_request::{BackgroundRequest, Waiter};
 use super::payload::Payload;
 use super::permits::{RequestPermits, not_reserved, too_many_connections};
+use super::recipient::Recipient;
 use super::stages::headers_for_function;
 use super::{Caller, FunctionRequest, Invocation, Origin};
 use crate::admission::admit::{check_owner, crash_loop, no_key, permitted};
@@ -29,10 +30,12 @@ use crate::admission::webhook::SignatureCheck;
 use crate::error::{ErrorKind, InvocationError};
 use crate::gateway::Gateway;
 use crate::headers::add_tenant;
+use crate::headers::cookie_scope::CookieScope;
 use crate::headers::forwarded::client_address;
 use crate::metrics::recent::counted_function;
 use crate::metrics::request_log::summary::Summary;
 use crate::proxy::response_body::ResponseBody;
+use crate::proxy::right::Right;
 use crate::proxy::timer::InvocationTimer;
 use crate::queue::pool::{Pool, Slot};
 
@@ -52,6 +55,8 @@ pub struct BackgroundAdmission {
     pub request: BackgroundRequest,
     /// The function's limit for the body.
     pub body_max_bytes: u64,
+    /// For a caller that takes it, and waits for the response.
+    pub recipient: Option<Box<Recipient>>,
     unverified: Option<SignatureCheck>,
     _held: Option<(Permit, UnverifiedMemory)>,
 }
@@ -145,6 +150,20 @@ impl Gateway {
         lines.copy_to(&mut headers);
         // The body is sent in one piece.
         headers.remove(CONTENT_LENGTH);
+        let is_anonymous = admitted.credential.is_none();
+        let right = Right {
+            control: self.local_control.local().clone(),
+            credential: admitted.credential,
+            is_signed: admitted.unverified.is_some(),
+            callee: admitted.callee.clone(),
+            alias: admitted.alias,
+            target: admitted.target.clone(),
+            owner: admitted.owner.clone(),
+            payer: None,
+            checked: admitted.checked,
+        };
+        let recipient =
+            Some(Box::new(Recipient { cookies: CookieScope::of_request(&head, &headers), right }));
         let request = BackgroundRequest {
             account: admitted.account,
             callee: admitted.callee,
@@ -152,10 +171,16 @@ impl Gateway {
             method: head.method,
             target: admitted.target,
             headers,
-            is_anonymous: admitted.credential.is_none(),
+            is_anonymous,
         };
         let body_max_bytes = self.config.body_limit(&admitted.spec);
-        Ok(BackgroundAdmission { request, body_max_bytes, unverified: admitted.unverified, _held: held })
+        Ok(BackgroundAdmission {
+            request,
+            body_max_bytes,
+            recipient,
+            unverified: admitted.unverified,
+            _held: held,
+        })
     }
 
     /// Checks the signature of a request, if it needs one.

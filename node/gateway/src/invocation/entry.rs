@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::header::{CONNECTION, EXPECT, HeaderValue};
+use http::header::{CACHE_CONTROL, CONNECTION, EXPECT, HeaderValue};
 use http::request::Parts;
 use http::{Request, Response, Version};
 use hyper::body::Incoming;
@@ -17,15 +17,15 @@ use crate::admission::admit::called_path;
 use crate::admission::cors::CorsRequest;
 use crate::admission::navigation::{Navigation, is_for_asset};
 use crate::admission::tenants;
-use crate::admission::visits::{forbid_foreign_frames, keep_private};
+use crate::admission::visits::forbid_foreign_frames;
 use crate::compression::Compression;
 use crate::deps::BoxFuture;
 use crate::error::InvocationError;
 use crate::gateway::Gateway;
 use crate::headers;
+use crate::headers::caching::keep_private;
 use crate::metrics::request_log::summary::Summary;
 use crate::proxy::response_body::ResponseBody;
-use crate::proxy::tcp::right::Right;
 use crate::proxy::timer::InvocationTimer;
 use crate::proxy::tunnel::Upgrade;
 
@@ -79,10 +79,7 @@ impl Gateway {
         let navigation = Navigation::of(&head.headers);
         let served = invoke(self, invocation, &mut head, &mut unread, remote, client, &mut timer).await;
         let mut response = match served {
-            Ok((mut response, held, compression)) => {
-                if navigation.is_some() && held.visit.is_some() {
-                    forbid_foreign_frames(response.headers_mut());
-                }
+            Ok((response, held, compression)) => {
                 self.metrics.answered();
                 timer.answered(&response);
                 tracing::debug!(%invocation, status = response.status().as_u16(), "responded");
@@ -113,6 +110,8 @@ impl Gateway {
                     .headers_mut()
                     .entry(headers::NODE)
                     .or_insert_with(|| HeaderValue::from(self.config.node.0));
+                // What is refused, and why, depends on the caller.
+                response.headers_mut().entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("private"));
                 if expects_continue && is_http1 {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
@@ -142,11 +141,7 @@ async fn invoke(
     let mut held =
         stages::limit_caller(&invocation, address).inspect_err(|_| timer.summary.is_over_limit = true)?;
     if let Some(mut upgrade) = Upgrade::take(head, held.permit.clone()) {
-        upgrade.check.clone_from(&held.visit);
-        if upgrade.is_tcp() {
-            let function = invocation.callee.function.clone();
-            upgrade.right = Some(Right::new(Arc::clone(gateway), function, invocation.permission()));
-        }
+        upgrade.right = Some(if upgrade.is_tcp() { invocation.paid_right() } else { invocation.right() });
         invocation.request.upgrade = Some(Box::new(upgrade));
     }
     // nginx, for one, takes a 103 for the final response. Other HTTP versions get none.
@@ -162,22 +157,28 @@ async fn invoke(
     if gateway.control.is_limited(&invocation.caller.account, &invocation.callee.function) {
         Box::pin(invocation.admit_within_limits(unread, &mut held)).await?;
     }
+    let is_visit = invocation.caller.is_visitor();
+    let is_visited_page = is_visit && Navigation::of(&head.headers).is_some();
     // Assets are many, and the page that loads them has just been checked.
-    let may_outlast_visit = held.visit.is_some() && !is_for_asset(&head.headers);
+    let may_outlast_visit = is_visit && !is_for_asset(&head.headers);
     let stamp = stages::prepare_headers(&mut invocation, head, remote.ip());
     stages::start_trace(&mut invocation, timer);
     if invocation.request.payload.is_unread() {
         stages::receive_body(&mut invocation, unread).await?;
     }
     let mut response = stages::run(&mut invocation, &mut held, timer).await?;
-    stages::finish_headers(&mut invocation, stamp, response.headers_mut());
+    stages::finish_headers(&mut invocation, head, stamp, response.headers_mut());
     if invocation.callee.tenant.is_some() {
         tenants::keep_apart(response.headers_mut());
         if may_outlast_visit {
             tenants::require_revalidation(response.headers_mut());
         }
-    } else if held.visit.is_some() && !invocation.spec.public {
+    } else if !invocation.caller.is_anonymous() || signature.is_some() {
         keep_private(response.headers_mut());
     }
+    if is_visited_page {
+        forbid_foreign_frames(response.headers_mut());
+    }
+    response.body_mut().require(invocation.into_right());
     Ok((response, held, compression))
 }

@@ -2,7 +2,8 @@
 //!
 //! An [`Invocation`] comes from a client that waits (`entry`, with its `stages`), or from the node on behalf of an account
 //! (`background`). `attempts` then runs it and retries if that is safe, and `routing` finds a slot for each attempt,
-//! through `affinity` if the request belongs to a session. `overtime` decides whether a response may outlast its deadline.
+//! through `affinity` if the request belongs to a session. `overtime` decides whether a response may outlast its deadline,
+//! and `right` says what its caller must keep meanwhile. A `recipient` waits for the response of a stored invocation.
 //! `connect` is the entry for the TCP connections of instances.
 
 mod affinity;
@@ -15,6 +16,8 @@ mod overtime;
 mod payload;
 mod permits;
 mod quota;
+pub(crate) mod recipient;
+mod right;
 mod routing;
 mod stages;
 mod token_limits;
@@ -192,6 +195,10 @@ impl Caller {
             Origin::Client { credential, .. } => credential.is_none(),
             Origin::Background { is_anonymous, .. } => *is_anonymous,
         }
+    }
+
+    fn is_visitor(&self) -> bool {
+        matches!(self.credential(), Some(Credential::Visit(_)))
     }
 
     fn is_background(&self) -> bool {

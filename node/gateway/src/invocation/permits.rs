@@ -7,10 +7,9 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use muster_api::ErrorCode;
-use muster_net::{Body, while_allowed};
+use muster_net::Body;
 
 use crate::admission::anonymous::Permit;
-use crate::admission::visits::VisitCheck;
 use crate::deps::{CallLimitError, LimitedCall};
 use crate::error::{ErrorKind, InvocationError, SOON_S};
 use crate::proxy::response_body::ResponseBody;
@@ -21,7 +20,6 @@ pub(super) struct RequestPermits {
     /// Of a request without a key.
     pub(super) permit: Option<Arc<Permit>>,
     pub(super) limited: Option<Box<dyn LimitedCall>>,
-    pub(super) visit: Option<VisitCheck>,
 }
 
 impl RequestPermits {
@@ -32,16 +30,11 @@ impl RequestPermits {
         }
     }
 
-    pub(super) fn until_end_of(mut self, body: ResponseBody) -> Body {
-        let visit = self.visit.take();
-        let visit = if body.size_hint().exact().is_none() { visit } else { None };
-        let body = match self.permit.is_none() && self.limited.is_none() {
-            true => Body::stream(body),
-            false => Body::stream(PermittedBody { body, _held: self }),
-        };
-        match visit {
-            Some(is_allowed) => while_allowed(body, move || is_allowed()),
-            None => body,
+    pub(super) fn until_end_of(self, body: ResponseBody) -> Body {
+        if self.permit.is_none() && self.limited.is_none() {
+            Body::stream(body)
+        } else {
+            Body::stream(PermittedBody { body, _held: self })
         }
     }
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::header::LOCATION;
+use http::header::{LOCATION, SET_COOKIE};
 use http::request::Parts;
 use http::{HeaderMap, Response};
 use muster_api::InvocationState;
@@ -15,13 +15,13 @@ use super::payload::{Payload, UnreadBody};
 use super::permits::{RequestPermits, too_many_connections};
 use super::{Caller, FunctionRequest, Invocation, Origin};
 use crate::admission::admit::{AdmittedRequest, called, called_name, permitted_function};
-use crate::admission::credential::Credential;
 use crate::admission::fresh::admit_fresh;
 use crate::admission::lease::Needs;
 use crate::admission::webhook::{BODY_MAX_BYTES, SignatureCheck};
 
 use crate::error::{ErrorKind, InvocationError};
 use crate::gateway::Gateway;
+use crate::headers::cookie_scope::{CookieScope, restore_names};
 use crate::headers::forwarded::{Arrival, add_prefix_to_location};
 use crate::headers::{self, Stamp, header_value, trace_context};
 use crate::metrics::recent::counted_function;
@@ -90,11 +90,7 @@ pub(super) fn limit_caller(
         }
         (Some(_), None) => None,
     };
-    let visit = match caller.credential() {
-        Some(Credential::Visit(visit)) => Some(gateway.visit_check(*visit, callee)),
-        _ => None,
-    };
-    Ok(RequestPermits { permit, limited: None, visit })
+    Ok(RequestPermits { permit, limited: None })
 }
 
 /// Reads the body of a webhook into memory and verifies its signature. This comes before the limits, so that
@@ -146,6 +142,9 @@ pub(super) async fn receive_body(
         Payload::Whole(unread.receive_whole(invocation, max_bytes).await?)
     } else {
         let streamed = unread.stream(invocation, max_bytes);
+        if let Some(streamed) = &streamed {
+            streamed.require(invocation.right());
+        }
         streamed.map_or(Payload::Whole(Bytes::new()), Payload::Streamed)
     };
     Ok(())
@@ -174,12 +173,20 @@ pub(super) async fn run(
     })
 }
 
-/// Adds the function's path prefix to a redirect, and the stamp of the request.
-pub(super) fn finish_headers(invocation: &mut Invocation<'_>, stamp: Stamp, response: &mut HeaderMap) {
-    if response.contains_key(LOCATION) {
+/// Adds the function's path prefix to a redirect and to cookies, and the stamp of the request.
+pub(super) fn finish_headers(
+    invocation: &mut Invocation<'_>,
+    head: &Parts,
+    stamp: Stamp,
+    response: &mut HeaderMap,
+) {
+    if response.keys().any(|name| *name == LOCATION || *name == SET_COOKIE) {
         let FunctionRequest { headers, lines, .. } = &mut invocation.request;
         lines.copy_to(headers);
         add_prefix_to_location(response, headers);
+        if let Some(scope) = CookieScope::of_request(head, headers) {
+            scope.confine(response);
+        }
     }
     stamp.repeat(response);
 }
@@ -191,6 +198,7 @@ pub(super) fn headers_for_function(
     peer: IpAddr,
     invocation: &str,
 ) -> (HeaderMap, HeaderLines, Stamp) {
+    restore_names(head);
     let mut headers = std::mem::take(&mut head.headers);
     let mut lines = header_value::lines();
     headers::strip_from_client(&mut headers);

@@ -2,8 +2,8 @@
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use tokio::time::{Instant, Sleep, sleep, timeout_at};
 use crate::error::ErrorKind;
 use crate::headers::strip_from_trailers;
 use crate::proxy::read_ahead::BufferedBody;
+use crate::proxy::right::{Right, RightCheck, RightError};
 
 /// A shorter wait is not worth a copy of the body. Also the pause between two tries to get room for it.
 const READ_AHEAD_AFTER: Duration = Duration::from_millis(250);
@@ -31,6 +32,8 @@ pub(crate) enum BodyError {
     TooSlow,
     #[error("the request's body was interrupted")]
     BrokeOff,
+    #[error(transparent)]
+    Right(RightError),
 }
 
 impl BodyError {
@@ -39,6 +42,8 @@ impl BodyError {
             BodyError::TooLarge => ErrorKind::BodyTooLarge,
             BodyError::TooSlow => ErrorKind::BodyTooSlow,
             BodyError::BrokeOff => ErrorKind::ClientGone,
+            BodyError::Right(RightError::Revoked) => ErrorKind::Forbidden,
+            BodyError::Right(RightError::NoLease) => ErrorKind::NoLease,
         }
     }
 }
@@ -136,6 +141,8 @@ pub(crate) struct StreamedBody {
     answered: AtomicBool,
     /// May be closed for other clients if the body arrives slowly.
     connection: Option<Arc<ClientConnection>>,
+    /// Set on the entry node, if the body goes to a function as it arrives.
+    right: OnceLock<Right>,
 }
 
 impl StreamedBody {
@@ -154,14 +161,21 @@ impl StreamedBody {
             ended: AtomicBool::new(false),
             answered: AtomicBool::new(false),
             connection,
+            right: OnceLock::new(),
         })
+    }
+
+    /// Ends the body when its sender loses this right.
+    pub(crate) fn require(&self, right: Right) {
+        self.right.get_or_init(|| right);
     }
 
     /// A body for an attempt. `None` if an earlier attempt has read from it.
     pub(crate) fn reader(self: &Arc<Self>) -> Option<RequestBody> {
         let size = self.unread.lock().as_ref()?.size_hint();
         let source = Arc::clone(self);
-        Some(RequestBody::Streamed(BodyReader { source, reading: None, idle: None, size }))
+        let right = self.right.get().map(|right| Box::new(RightCheck::new(right.clone())));
+        Some(RequestBody::Streamed(BodyReader { source, reading: None, idle: None, size, right }))
     }
 
     /// Bytes that were read so far.
@@ -220,11 +234,17 @@ pub(crate) struct BodyReader {
     reading: Option<BufferedBody>,
     idle: Option<Pin<Box<Sleep>>>,
     size: SizeHint,
+    right: Option<Box<RightCheck>>,
 }
 
 impl BodyReader {
     pub(crate) fn source(&self) -> &Arc<StreamedBody> {
         &self.source
+    }
+
+    fn refuse(&mut self, error: RightError) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let rest = self.reading.take();
+        Poll::Ready(Some(Err(self.source.fail(BodyError::Right(error), rest))))
     }
 
     fn end(&mut self) {
@@ -254,8 +274,18 @@ impl HttpBody for BodyReader {
         let Some(body) = this.reading.as_mut() else {
             return Poll::Ready(Some(Err(this.source.fail(BodyError::BrokeOff, None))));
         };
+        if let Some(right) = &mut this.right
+            && let Err(error) = ready!(right.poll(cx))
+        {
+            return this.refuse(error);
+        }
         match Pin::new(&mut *body).poll_frame(cx) {
             Poll::Ready(Some(Ok(frame))) => {
+                if let Some(right) = &mut this.right
+                    && let Err(error) = right.confirm()
+                {
+                    return this.refuse(error);
+                }
                 let added = frame.data_ref().map_or(0, |data| u64::try_from(data.len()).unwrap_or(u64::MAX));
                 let total = this.source.bytes().saturating_add(added);
                 if total > this.source.max_bytes {

@@ -18,6 +18,7 @@ use crate::proxy::coalesce::CoalescedBody;
 use crate::proxy::incoming::Incoming;
 use crate::proxy::job::RECORDING_TIME;
 use crate::proxy::progress::Progress;
+use crate::proxy::right::{Right, RightCheck};
 use crate::proxy::timer::InvocationTimer;
 
 /// The deadline's timer is polled only while the client reads. So the client's connection is aborted by another timer,
@@ -51,6 +52,8 @@ struct Delivery {
     has_begun: bool,
     /// On the entry node.
     timer: Option<InvocationTimer>,
+    /// On the entry node, if a client reads the response.
+    right: Option<RightCheck>,
     client: Option<Arc<ClientConnection>>,
     abort_timer: Option<AbortOnDropHandle<()>>,
     /// An error that has not been returned yet.
@@ -78,6 +81,11 @@ impl ResponseBody {
 
     pub(crate) fn empty() -> Self {
         ResponseBody(Box::default())
+    }
+
+    /// Ends the response when its caller loses this right.
+    pub(crate) fn require(&mut self, right: Right) {
+        self.0.right = Some(RightCheck::for_response(right));
     }
 
     pub(crate) fn with_timer(mut self, timer: InvocationTimer) -> Self {
@@ -145,7 +153,10 @@ impl Delivery {
         error: ResponseError,
         context: &Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
-        if let Some(mut incoming) = self.incoming.take() {
+        // If the right has ended, the function has not failed. To it, the caller has left.
+        if let Some(mut incoming) = self.incoming.take()
+            && !matches!(error, ResponseError::Right(_))
+        {
             incoming.mark_failed();
         }
         if let Some(timer) = &mut self.timer {
@@ -188,8 +199,21 @@ impl HttpBody for ResponseBody {
             let rest = Frame::data(std::mem::take(&mut this.rest));
             return Poll::Ready(Some(Ok(this.pass(rest, now))));
         }
+        if let Some(right) = &mut this.right
+            && let Err(error) = ready!(right.poll(context))
+        {
+            return this.fail(ResponseError::Right(error), context);
+        }
         match incoming.poll_frame(context) {
             Poll::Ready(Some(Ok(mut frame))) => {
+                if let Some(right) = &mut this.right {
+                    if let Err(error) = right.confirm() {
+                        return this.fail(ResponseError::Right(error), context);
+                    }
+                    if !incoming.is_end_stream() {
+                        right.begin_stream();
+                    }
+                }
                 this.has_begun = true;
                 if let Some(trailers) = frame.trailers_mut() {
                     strip_from_function(trailers);
@@ -209,6 +233,11 @@ impl HttpBody for ResponseBody {
             }
             Poll::Pending => {
                 let has_finished = incoming.has_finished();
+                // The end of a whole response only waits until its usage is recorded.
+                if !has_finished && let Some(right) = &mut this.right {
+                    right.begin_stream();
+                    right.schedule_review(context);
+                }
                 let interruption = ready!(this.poll_limits(has_finished, now, context));
                 this.fail(interruption.into(), context)
             }

@@ -81,6 +81,7 @@ impl InvocationTimer {
         self.metrics.answers_cut.fetch_add(1, Relaxed);
         if let Some(pool) = self.pool.as_ref()
             && !self.has_failed
+            && !matches!(error, ResponseError::Right(_))
         {
             pool.count_broken_answer();
         }

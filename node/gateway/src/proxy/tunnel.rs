@@ -1,10 +1,10 @@
 //! Connections that speak another protocol after an answer 101, such as WebSocket. They have the same limits as any
 //! other request: a tunnel ends at the function's deadline, or after `stream_idle_ms` without data in either direction.
+//! It also ends with its caller's right.
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
 
 use http::header::{CONNECTION, CONTENT_LENGTH, HeaderMap, HeaderValue, TRANSFER_ENCODING, UPGRADE};
 use http::request::Parts;
@@ -20,7 +20,6 @@ use tokio::time::Instant;
 use tokio_util::io::{InspectReader, InspectWriter};
 
 use crate::admission::anonymous::Permit;
-use crate::admission::visits::VisitCheck;
 use crate::instance::Instance;
 use crate::instance::socket::InstanceSocket;
 use crate::limits::{Interruption, Limits};
@@ -28,10 +27,8 @@ use crate::proxy::held_stream::hold;
 use crate::proxy::instance_call::InstanceCall;
 use crate::proxy::metering::Outcome;
 use crate::proxy::progress::Progress;
+use crate::proxy::right::{CheckedWrites, Right};
 use crate::proxy::tcp::TcpConnection;
-use crate::proxy::tcp::right::Right;
-
-const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// A client's request to switch to another protocol.
 #[derive(Clone)]
@@ -40,10 +37,8 @@ pub(crate) struct Upgrade {
     client: Client,
     /// Of an anonymous caller. Held until the tunnel ends.
     _permit: Option<Arc<Permit>>,
-    /// Of a browser's visit. The tunnel ends once it fails.
-    pub(crate) check: Option<VisitCheck>,
-    /// Of the caller of a TCP function, on the entry node.
-    pub(crate) right: Option<Arc<Right>>,
+    /// Set on the entry node.
+    pub(crate) right: Option<Right>,
 }
 
 /// Who gets the connection after the response.
@@ -68,7 +63,7 @@ impl Upgrade {
         let asks = connection
             .any(|value| value.split(',').any(|word| word.trim().eq_ignore_ascii_case(UPGRADE.as_str())));
         let protocol = head.headers.get(UPGRADE).filter(|protocol| asks && !has_requests(protocol))?.clone();
-        Some(Upgrade { protocol, client, _permit: permit, check: None, right: None })
+        Some(Upgrade { protocol, client, _permit: permit, right: None })
     }
 
     pub(crate) fn is_tcp(&self) -> bool {
@@ -178,19 +173,19 @@ impl Upgrade {
 
     async fn copy(self, first: &[u8], server: impl AsyncRead + AsyncWrite) -> io::Result<()> {
         let Client::Http(upgrading) = self.client else { return Err(io::ErrorKind::Unsupported.into()) };
-        let mut client = TokioIo::new(upgrading.await.map_err(io::Error::other)?);
-        client.write_all(first).await?;
-        client.flush().await?;
-        let mut server = std::pin::pin!(server);
-        let revoked = async {
-            let Some(is_allowed) = &self.check else { return std::future::pending().await };
-            while is_allowed() {
-                tokio::time::sleep(CHECK_EVERY).await;
-            }
+        let client = TokioIo::new(upgrading.await.map_err(io::Error::other)?);
+        let server = std::pin::pin!(server);
+        let mut client = CheckedWrites::new(client, self.right.clone());
+        let mut server = CheckedWrites::new(server, self.right.clone());
+        let copying = async {
+            client.write_all(first).await?;
+            client.flush().await?;
+            copy_bidirectional(&mut client, &mut server).await.map(drop)
         };
+        let Some(right) = self.right else { return copying.await };
         tokio::select! {
-            copied = copy_bidirectional(&mut client, &mut server) => copied.map(drop),
-            () = revoked => Err(io::ErrorKind::PermissionDenied.into()),
+            copied = copying => copied,
+            error = right.ended() => Err(error.into()),
         }
     }
 }

@@ -79,9 +79,9 @@ async fn a_long_pause_ends_a_response_and_so_does_the_timeout_without_the_settin
 
 #[tokio::test]
 async fn a_revocation_ends_a_response_that_is_past_its_timeout() {
-    for entry in [0, 1] {
+    for (entry, is_http2) in [(0, false), (1, false), (1, true)] {
         let (cluster, alpha) = start(Some(Millis::from_secs(3600))).await;
-        let mut body = open(&cluster, entry, "alpha/stream", false).await;
+        let mut body = open(&cluster, entry, "alpha/stream", is_http2).await;
         assert!(flows_after(PAUSE, &alpha, &mut body).await);
         let account = "alice".parse().unwrap();
         cluster.apply(vec![Command::Accounts(accounts::Command::Revoke {
@@ -145,7 +145,7 @@ async fn a_tunnel_lasts_until_it_is_idle() {
     }
 }
 
-async fn skip_head(stream: &mut TcpStream) {
+pub(crate) async fn skip_head(stream: &mut TcpStream) {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(done(stream.read_u8()).await.unwrap());

@@ -1,16 +1,13 @@
 //! Connections to functions with `protocol = "tcp"`. Each begins as an invocation with an upgrade, and has no deadline.
 //!
-//! The entry node checks the caller's `right` before it passes bytes on. The instance's host follows the connection's
+//! The entry node checks the caller's [`Right`] before it passes bytes on. The instance's host follows the connection's
 //! `activity`. If they are the same node, one [`TcpConnection`] does both.
 
 mod activity;
 pub(crate) mod open;
 mod reply;
-pub(crate) mod right;
 
 use std::io;
-use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
@@ -18,10 +15,8 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use self::activity::Activity;
-use self::right::Right;
+use crate::proxy::right::{REVIEW_EVERY, Right, RightCheck};
 
-/// How often a connection is checked without bytes, and its usage is recorded.
-const REVIEW_EVERY: Duration = Duration::from_millis(500);
 /// For each direction. It is the largest record of TLS.
 const BUFFER_BYTES: usize = 16 * 1024;
 
@@ -42,7 +37,7 @@ struct Checks {
     /// Cancelled when the instance is removed, or its host is lost.
     removal: CancellationToken,
     /// Set on the entry node.
-    right: Option<Arc<Right>>,
+    right: Option<Right>,
     /// Set on the instance's host.
     activity: Option<Activity>,
 }
@@ -59,7 +54,7 @@ impl TcpConnection {
         TcpConnection { server: Box::new(server), greeting, checks }
     }
 
-    pub(super) fn require(&mut self, right: Option<Arc<Right>>) {
+    pub(super) fn require(&mut self, right: Option<Right>) {
         self.checks.right = right;
     }
 
@@ -90,12 +85,13 @@ impl Checks {
         mut from: impl AsyncRead + Unpin,
         mut to: impl AsyncWrite + Unpin,
     ) -> io::Result<()> {
+        let mut right = self.right.clone().map(RightCheck::new);
         let mut buffer = Vec::with_capacity(BUFFER_BYTES);
         loop {
             buffer.clear();
             let length = from.read_buf(&mut buffer).await?;
-            if let Some(right) = &self.right {
-                right.check().await?;
+            if let Some(right) = &mut right {
+                right.passed().await?;
             }
             if let Some(activity) = &self.activity {
                 activity.pass(side, &buffer).await?;
@@ -110,9 +106,10 @@ impl Checks {
 
     /// Returns only when the connection must end.
     async fn review(&self) -> io::Result<()> {
+        let mut right = self.right.clone().map(RightCheck::new);
         while !self.removal.is_cancelled() {
-            if let Some(right) = &self.right {
-                right.check().await?;
+            if let Some(right) = &mut right {
+                right.passed().await?;
             }
             if let Some(activity) = &self.activity {
                 activity.review()?;
