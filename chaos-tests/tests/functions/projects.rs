@@ -160,7 +160,8 @@ fn deploy_procfile(desk: &Desk<impl Deref<Target = Access>>) {
     ];
     let (listing, said) = desk.up(shop, &files);
     assert!(listing.contains("Procfile") && !listing.contains(".env"), "{listing}");
-    for part in ["found a Procfile", "memory_mb = 512", "added `.env`", "may hold secrets: private.key\n"] {
+    assert!(!listing.contains("private.key"), "{listing}");
+    for part in ["found a Procfile", "memory_mb = 512", "added `.env`", "Git ignores them: private.key\n"] {
         assert!(said.contains(part), "{part}\n{said}");
     }
     let (_, again) = desk.up(shop, &[]);

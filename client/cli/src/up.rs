@@ -53,7 +53,7 @@ const WAIT_MARGIN: Duration = Duration::from_secs(30);
 /// Deploy the function in a directory, and wait until it is ready
 ///
 /// Installs the function's dependencies, compiles it if needed, and stores the directory as a package in the cluster. Files
-/// that `.musterignore` lists are left out. Without a `function.toml`, it recognizes common kinds of projects and writes one.
+/// that Git ignores or `.musterignore` lists are left out. Without a `function.toml`, it recognizes common kinds of projects and writes one.
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  muster up\n  muster up shop --public --env TZ=UTC\n  muster up shop --keep data\n  muster up shop --environment staging\n  muster up shop --public --name shop-pr-12"

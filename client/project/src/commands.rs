@@ -15,10 +15,14 @@ pub(super) struct Words(BTreeSet<String>);
 
 impl Words {
     pub(super) fn of(dir: &Path, file: &FunctionFile) -> Words {
-        let workers = file.spec.workers.values().map(|worker| &worker.command);
-        let accessories = file.spec.accessories.values().filter(|accessory| accessory.runs_code_of_app());
-        let commands = file.spec.command.iter().chain(workers).chain(accessories.flat_map(|it| &it.command));
-        Words::of_lines(dir, commands.flatten().chain(&file.spec.release))
+        Words::of_lines(dir, lines_of(file))
+    }
+
+    /// Without those of scripts.
+    pub(super) fn given(file: &FunctionFile) -> Words {
+        let mut words = Words::default();
+        lines_of(file).for_each(|line| words.add(line));
+        words
     }
 
     pub(super) fn of_lines<'a>(dir: &Path, lines: impl Iterator<Item = &'a String>) -> Words {
@@ -64,4 +68,11 @@ impl Words {
             name == "python" || name.starts_with("python3")
         })
     }
+}
+
+fn lines_of(file: &FunctionFile) -> impl Iterator<Item = &String> {
+    let workers = file.spec.workers.values().map(|worker| &worker.command);
+    let accessories = file.spec.accessories.values().filter(|accessory| accessory.runs_code_of_app());
+    let commands = file.spec.command.iter().chain(workers).chain(accessories.flat_map(|it| &it.command));
+    commands.flatten().chain(&file.spec.release)
 }

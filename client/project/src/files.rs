@@ -7,6 +7,7 @@ use super::entry::Entry;
 use super::tools::Built;
 use super::walk::{self, IGNORE_FILE};
 use crate::failure::Failure;
+use crate::ignored::{Ignored, pattern_for};
 
 /// The contents of a package: the files of a folder, and the output of build tools.
 #[derive(Debug)]
@@ -16,18 +17,20 @@ pub struct Files {
     pub(super) own: Vec<PathBuf>,
     /// Folders that are left out, although the function may need them.
     pub(super) caches: Vec<PathBuf>,
+    pub(super) ignored: Ignored,
     pub(super) built: Built,
 }
 
 impl Files {
-    /// Lists the [`walk::sources`] of a folder, without those that the output of tools replaces.
+    /// Lists the [`walk::sources`] of a folder, without those that Git ignores, or that the output of tools replaces.
     pub(super) fn list(dir: &Path, built: Built) -> Result<Files, Failure> {
         let (mut own, caches) =
             walk::sources_and_caches(dir, &built.folders.keys().copied().collect::<Vec<_>>())?;
         own.retain(|path| {
             !built.files.contains_key(path) && !built.left_out.iter().any(|folder| path.starts_with(folder))
         });
-        let files = Files { dir: dir.to_owned(), own, caches, built };
+        let ignored = Ignored::take_from(dir, &mut own, &built.kept);
+        let files = Files { dir: dir.to_owned(), own, caches, ignored, built };
         files.own.iter().try_for_each(|path| files.check_link(path))?;
         Ok(files)
     }
@@ -58,6 +61,15 @@ impl Files {
         let why = match packed {
             _ if found.is_none() => "which does not exist",
             Some(packed) if target.is_relative() && is_packed(packed) => return Ok(()),
+            Some(packed) if target.is_relative() && self.ignored.contains(packed) => {
+                return Err(Failure::Usage(format!(
+                    "{} is a link to {}, which Git ignores\n  add `!{}` to {IGNORE_FILE} to pack both, or `{}` to pack neither",
+                    link.display(),
+                    target.display(),
+                    pattern_for(packed),
+                    pattern_for(path)
+                )));
+            }
             Some(_) if target.is_relative() => "which does not belong to the package",
             _ => "which is outside of the directory or an absolute path",
         };
@@ -147,12 +159,13 @@ mod tests {
         for (path, text) in [
             (".musterignore", "\u{feff}*.log\r\n/notes/\r\n!keep.log\r\n"),
             (".git/HEAD", ""),
-            (".gitignore", "data\n"),
+            (".gitignore", "dump.sql\n"),
             (".hidden", ""),
             (".muster/python/installed", ""),
             ("__pycache__/handler.pyc", ""),
             ("a.log", ""),
             ("data", ""),
+            ("dump.sql", ""),
             ("env/pyvenv.cfg", ""),
             ("handler.py", "1"),
             ("keep.log", ""),

@@ -2,7 +2,7 @@
 //! reported on the [`terminal`].
 //!
 //! `detect` writes a missing [`function_file`]. `python`, `node` and `compiled` run the `tools` of each language for the nodes'
-//! `platform`, if their `inputs` have changed. `files` has an `entry` for what `walk` lists. [`layer`] checks their `sizes` and
+//! `platform`, if their `inputs` have changed. `files` has an `entry` for what `walk` lists and is not `ignored`. [`layer`] checks their `sizes` and
 //! packs the dependencies apart, a large [`package`] in `parts`. `warnings` names what is probably a mistake. `interpreters`
 //! chooses Python and Node, and `credentials` keeps the logins of indexes out of the package. `site` checks what a static site
 //! would publish. A function that is an [`image`] is built by Docker instead. [`compose`] reads Compose files.
@@ -20,6 +20,7 @@ mod failure;
 pub mod file;
 mod files;
 pub mod function_file;
+mod ignored;
 pub mod image;
 mod inputs;
 mod interpreters;
@@ -64,6 +65,7 @@ pub use walk::{BUILD_DIR, IGNORE_FILE, Rules};
 
 use commands::Words;
 use function_file::FunctionFile;
+use ignored::{Needs, made};
 use platform::Target;
 use terminal::note;
 use tools::Built;
@@ -155,7 +157,12 @@ pub fn ensure_function_file(dir: &Path) -> Result<PathBuf, Failure> {
     Ok(file)
 }
 
-async fn build_package(dir: &Path, file: &mut FunctionFile, target: &Target) -> Result<Files, Failure> {
+/// Installs the dependencies, runs the `build` command, and compiles.
+async fn run_tools(
+    dir: &Path,
+    file: &mut FunctionFile,
+    target: &Target,
+) -> Result<(Built, python::Interpreter), Failure> {
     let mut built = Built::default();
     let words = Words::of(dir, file);
     let interpreter = python::install(dir, file, &words, target, &mut built).await?;
@@ -163,17 +170,44 @@ async fn build_package(dir: &Path, file: &mut FunctionFile, target: &Target) -> 
     ruby::install(dir, &file.spec, target, &mut built).await?;
     php::install(dir, &file.spec, &mut built).await?;
     detect::helpers::add(&file.spec, &mut built)?;
-    tools::run_build(dir, file, &built).await?;
+    observe_build(dir, file, &built).await?;
     compiled::build(dir, target, &mut built).await?;
     match target.creates_environments {
         true => built.describe_environment()?,
         false => built.put_environment_in(dir, file),
     }
-    let mut files = Files::list(dir, built)?;
-    credentials::remove(&mut files)?;
+    Ok((built, interpreter))
+}
+
+async fn build_package(dir: &Path, file: &mut FunctionFile, target: &Target) -> Result<Files, Failure> {
+    let (built, interpreter) = run_tools(dir, file, target).await?;
+    let mut files = list_package(dir, file, built)?;
     credentials::remove_variables(&mut files, file)?;
     php::add_empty_dotenv(&mut files, &file.spec)?;
     python::add_bytecode(&mut files, &interpreter).await?;
+    Ok(files)
+}
+
+/// Runs the `build` command, and records what it makes.
+async fn observe_build(dir: &Path, file: &FunctionFile, built: &Built) -> Result<(), Failure> {
+    if file.build.is_none() {
+        return Ok(());
+    }
+    made::observe(dir, tools::run_build(dir, file, built)).await
+}
+
+/// Lists a package's files, and says what is left out.
+fn list_package(dir: &Path, file: &FunctionFile, mut built: Built) -> Result<Files, Failure> {
+    let needs = Needs::of(dir, file);
+    if file.build.is_some() {
+        needs.count_as_built(&mut built.kept);
+    }
+    let mut files = Files::list(dir, built)?;
+    if let Some(message) = files.ignored.message() {
+        note(&message);
+    }
+    needs.check(&files.ignored, &files.own)?;
+    credentials::remove(&mut files)?;
     Ok(files)
 }
 
@@ -186,7 +220,7 @@ fn build_once(dir: &Path, line: &str) -> Result<(), Failure> {
             let mut built = Built::default();
             file.build = Some(line.to_owned());
             node::install(dir, &file, &Words::default(), &Target::new(None), &mut built).await?;
-            tools::run_build(dir, &file, &built).await
+            observe_build(dir, &file, &built).await
         })
     };
     // Detection is not async, and may be called within a runtime.
@@ -197,14 +231,12 @@ fn build_once(dir: &Path, line: &str) -> Result<(), Failure> {
 /// The dependencies of a static site are only for its `build`, so they are installed for this machine, and not packed.
 async fn build_site(dir: &Path, file: &mut FunctionFile) -> Result<Files, Failure> {
     if file.build.is_some() {
-        build_package(dir, file, &Target::new(None)).await?;
+        run_tools(dir, file, &Target::new(None)).await?;
     }
     let mut built = Built::default();
     built.left_out.push("node_modules".into());
     detect::helpers::add(&file.spec, &mut built)?;
-    let mut files = Files::list(dir, built)?;
-    credentials::remove(&mut files)?;
-    Ok(files)
+    list_package(dir, file, built)
 }
 
 /// The absolute path of a folder that exists.

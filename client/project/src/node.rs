@@ -3,6 +3,7 @@
 mod foreign;
 mod member;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,6 +22,8 @@ use super::tools::{self, Built, cannot_write, check};
 use super::walk;
 use crate::failure::Failure;
 use crate::function_file::FunctionFile;
+use crate::ignored::made::Stamp;
+use crate::ignored::{Ignored, Kept};
 use crate::terminal::note;
 
 const PACKAGE: &str = "package.json";
@@ -234,6 +237,7 @@ async fn install_modules(
             .try_for_each(|path| platform::copy(&dir.join(path), &copy.join(path)))
             .map_err(cannot)?;
         npm.write(&copy).map_err(cannot)?;
+        let ignored = stamps_of_ignored(dir, &copy, &sources);
         foreign::configure(manager, target, &copy)?;
         // The managers would ask their registry even about the development dependencies that they leave out.
         let has_work = has_scripts
@@ -249,7 +253,7 @@ async fn install_modules(
         remove_logins(&copy.join(MODULES))?;
         // Without dependencies, the managers create no folder.
         fs::create_dir_all(copy.join(MODULES)).map_err(cannot)?;
-        remove_unchanged(dir, &copy, &sources).map_err(cannot)?;
+        remove_unchanged(dir, &copy, &sources, &ignored).map_err(cannot)?;
         tools::finish(&to, &wanted)?;
     }
     // Members have their own folders for the versions that differ from the root's.
@@ -344,10 +348,27 @@ impl Installer<'_> {
     }
 }
 
-/// Leaves only what scripts have written in the copy of a project.
-fn remove_unchanged(dir: &Path, copy: &Path, sources: &[PathBuf]) -> io::Result<()> {
+/// Of the copies of the files that Git ignores.
+fn stamps_of_ignored(dir: &Path, copy: &Path, sources: &[PathBuf]) -> BTreeMap<PathBuf, Stamp> {
+    let ignored = Ignored::take_from(dir, &mut sources.to_vec(), &Kept::default());
+    ignored
+        .files
+        .into_iter()
+        .filter_map(|path| Stamp::of(&copy.join(&path)).map(|stamp| (path, stamp)))
+        .collect()
+}
+
+/// Leaves only what scripts have written in the copy of a project. If they write an `ignored` file again, the package gets it from
+/// the copy, even if the project has the same.
+fn remove_unchanged(
+    dir: &Path,
+    copy: &Path,
+    sources: &[PathBuf],
+    ignored: &BTreeMap<PathBuf, Stamp>,
+) -> io::Result<()> {
     let is_same = |path: &&PathBuf| {
-        copy.join(path).symlink_metadata().is_ok()
+        let Some(stamp) = Stamp::of(&copy.join(path)) else { return false };
+        ignored.get(*path).is_none_or(|copied| *copied == stamp)
             && fs::read(dir.join(path)).ok() == fs::read(copy.join(path)).ok()
     };
     sources.iter().filter(is_same).try_for_each(|path| fs::remove_file(copy.join(path)))

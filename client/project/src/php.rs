@@ -21,7 +21,11 @@ pub(super) async fn install(dir: &Path, spec: &FunctionSpec, built: &mut Built) 
     }
     built.environment.host_programs.insert("php".to_owned());
     let is_ignored = Rules::new(dir, IGNORE_FILE).matched(&dir.join(MANIFEST), false).is_ignore();
-    if !dir.join(MANIFEST).is_file() || is_ignored || dir.join("vendor/autoload.php").is_file() {
+    if dir.join("vendor/autoload.php").is_file() {
+        built.kept.dependencies.insert(VENDOR.into());
+        return Ok(());
+    }
+    if !dir.join(MANIFEST).is_file() || is_ignored {
         return Ok(());
     }
     let text = tools::read(&dir.join(MANIFEST))?;
@@ -33,6 +37,7 @@ pub(super) async fn install(dir: &Path, spec: &FunctionSpec, built: &mut Built) 
         .trim_start_matches("./")
         .trim_end_matches('/');
     if dir.join(vendor).join("autoload.php").is_file() {
+        built.kept.dependencies.insert(vendor.into());
         return Ok(());
     }
     // Only what is in the project can be packed.

@@ -18,6 +18,10 @@ const GEMFILE: &str = "Gemfile";
 const LOCK: &str = "Gemfile.lock";
 const CONFIG: &str = ".bundle/config";
 const GEMS: &str = ".gems";
+const VENDORED: &str = "vendor/bundle";
+/// Where Rails compiles its assets to.
+const ASSETS: [&str; 5] =
+    ["app/assets/builds", "public/assets", "public/packs", "public/vite", "public/vite-ssr"];
 const WITHOUT: &str = "development:test";
 /// A project in another language may have a Gemfile for its tools.
 const RUNS_RUBY: &str = r"\b(bundle|puma|rackup|rails|rake|ruby|sidekiq|thin|unicorn)\b";
@@ -32,8 +36,12 @@ pub(super) async fn install(
 ) -> Result<(), Failure> {
     let line = spec.command.as_deref().unwrap_or_default().join(" ");
     let is_ruby = matches(RUNS_RUBY, &line) || dir.join("config.ru").is_file();
-    if !is_ruby || !dir.join(GEMFILE).is_file() || dir.join("vendor/bundle").is_dir() {
+    if !is_ruby || !dir.join(GEMFILE).is_file() {
         return Ok(());
+    }
+    built.kept.outputs.extend(ASSETS.map(PathBuf::from));
+    if dir.join(VENDORED).is_dir() {
+        return keep_vendored(dir, built);
     }
     let version = Command::new("ruby").args(["-e", "print RUBY_VERSION"]).output().await;
     let version =
@@ -70,6 +78,15 @@ pub(super) async fn install(
         built.add_dependencies(GEMS, copy.join(GEMS));
     }
     compile_assets(dir, &copy, spec).await
+}
+
+/// Packs the gems that the developer has installed, with the settings by which Bundler finds them.
+fn keep_vendored(dir: &Path, built: &mut Built) -> Result<(), Failure> {
+    built.kept.dependencies.insert(VENDORED.into());
+    let Ok(config) = tools::read(&dir.join(CONFIG)) else { return Ok(()) };
+    // The login of a gem server is a setting that is named after its host, with `__` for each dot.
+    let settings: String = config.split_inclusive('\n').filter(|line| !line.contains("__")).collect();
+    built.add_file(Path::new(CONFIG), settings.as_bytes())
 }
 
 /// The project's Gemfile without its version of Ruby, and with a server.

@@ -15,6 +15,7 @@ use tokio::process::Command;
 use super::walk::BUILD_DIR;
 use crate::failure::Failure;
 use crate::function_file::FunctionFile;
+use crate::ignored::Kept;
 use crate::terminal::note;
 
 /// Remembers for which input dependencies were installed.
@@ -40,6 +41,8 @@ pub(super) struct Built {
     pub(super) docker_platform: Option<String>,
     /// Folders of the project that are packed in another form.
     pub(super) left_out: Vec<PathBuf>,
+    /// What the function needs of the project, even if Git ignores it.
+    pub(super) kept: Kept,
     /// They hold some of `files`.
     pub(super) temporary: Vec<TempDir>,
     /// Keeps other commands from changing the output.

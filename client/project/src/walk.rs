@@ -8,6 +8,7 @@ use ignore::Match;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
 use crate::failure::Failure;
+use crate::ignored::Git;
 
 /// The folder for build output. It is never packed itself.
 pub const BUILD_DIR: &str = ".muster";
@@ -42,12 +43,17 @@ impl Rules {
 
 fn load(folder: &Path, name: &str) -> Gitignore {
     let mut rules = GitignoreBuilder::new(folder);
-    let text = muster_files::text::read_ascii(folder.join(name)).unwrap_or_default();
-    for line in String::from_utf8_lossy(&text).lines() {
+    for line in rule_lines(&folder.join(name)) {
         // As in Git, an invalid pattern matches nothing.
-        let _invalid = rules.add_line(None, line);
+        let _invalid = rules.add_line(None, &line);
     }
     rules.build().unwrap_or_else(|_| Gitignore::empty())
+}
+
+/// Empty if the file cannot be read.
+pub(super) fn rule_lines(file: &Path) -> Vec<String> {
+    let text = muster_files::text::read_ascii(file).unwrap_or_default();
+    String::from_utf8_lossy(&text).lines().map(str::to_owned).collect()
 }
 
 /// What a folder has, sorted. Empty if it cannot be read.
@@ -80,7 +86,7 @@ pub(super) fn files(
     Ok(found)
 }
 
-/// The files that belong into a package. Left out are those in `.musterignore`, version control, caches and virtual
+/// The files of a project, including those that Git ignores. Left out are those in `.musterignore`, version control, caches and virtual
 /// environments of Python, and the top-level names in `without`.
 pub(super) fn sources(dir: &Path, without: &[&str]) -> Result<Vec<PathBuf>, Failure> {
     sources_and_caches(dir, without).map(|(files, _)| files)
@@ -92,6 +98,7 @@ pub(super) fn sources_and_caches(
     without: &[&str],
 ) -> Result<(Vec<PathBuf>, Vec<PathBuf>), Failure> {
     let mut rules = Rules::new(dir, IGNORE_FILE);
+    let mut git = Git::default();
     let mut caches = Vec::new();
     let files = files(dir, |path, kind| {
         let absolute = dir.join(path);
@@ -100,6 +107,12 @@ pub(super) fn sources_and_caches(
             || is_left_out(&absolute, kind)
             || rule.is_ignore()
         {
+            return false;
+        }
+        // Such as the data of a database that runs in a container.
+        let is_closed = kind.is_dir() && fs::read_dir(&absolute).is_err();
+        let mut folders = absolute.ancestors().take_while(|folder| *folder != dir);
+        if is_closed && !rule.is_whitelist() && folders.any(|folder| git.matches(folder, true, None)) {
             return false;
         }
         let is_kept = !kind.is_dir() || !is_cache(&absolute) || rule.is_whitelist() && !is_of_a_tool(path);

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use ignore::gitignore::Gitignore;
 use muster_files::program;
 
 use super::Files;
@@ -15,13 +14,13 @@ const SHOWN_MAX: usize = 8;
 const LFS_POINTER: &[u8] = b"version https://git-lfs.";
 
 pub(super) fn of_package(files: &Files, command: &[String]) {
-    let private = private_files(&files.dir, &files.own, &Gitignore::global().0);
+    let private = private_files(&files.dir, &files.own);
     if !private.is_empty() {
         let mut names: Vec<String> =
             private.iter().take(SHOWN_MAX).map(|path| path.display().to_string()).collect();
         names.extend((private.len() > SHOWN_MAX).then(|| format!("and {} more", private.len() - SHOWN_MAX)));
         note(&format!(
-            "warning: uploading files that Git ignores or that may hold secrets: {}\n  \
+            "warning: uploading files that may hold secrets: {}\n  \
              list them in {IGNORE_FILE} to leave them out, or as `!NAME` to upload them without this warning",
             names.join(", ")
         ));
@@ -49,35 +48,16 @@ fn absent(files: &Files) -> Vec<String> {
     caches.chain(pointers).collect()
 }
 
-/// `.env`, the login of Hugging Face and what Git ignores, unless `.musterignore` includes it by name. A folder stands for its files.
-fn private_files(dir: &Path, files: &[PathBuf], global: &Gitignore) -> BTreeSet<PathBuf> {
-    let repository = dir.ancestors().find(|folder| folder.join(".git").exists()).unwrap_or(dir);
-    let mut git = [".gitignore", ".git/info/exclude"].map(|name| Rules::new(repository, name));
+/// `.env` and the login of Hugging Face, unless `.musterignore` includes them by name.
+fn private_files(dir: &Path, files: &[PathBuf]) -> BTreeSet<PathBuf> {
     let mut own = Rules::new(dir, IGNORE_FILE);
-    let mut found = BTreeSet::new();
-    // Leaving it out would open the directory that it guards.
-    for file in files.iter().filter(|file| !file.ends_with(".htaccess")) {
-        let mut path = PathBuf::new();
-        for part in file {
-            path.push(part);
-            let absolute = dir.join(&path);
-            let is_dir = path != *file;
-            if own.matched(&absolute, is_dir).is_whitelist() {
-                break;
-            }
-            let [listed, excluded] = git.each_mut().map(|rules| rules.matched(&absolute, is_dir));
-            let is_login =
-                (part == "token" || part == "stored_tokens") && absolute.with_file_name("hub").is_dir();
-            if is_login
-                || listed.or(excluded).or(global.matched(&path, is_dir).map(drop)).is_ignore()
-                || part == ".env"
-            {
-                found.insert(path);
-                break;
-            }
-        }
-    }
-    found
+    let is_private = |file: &&PathBuf| {
+        let absolute = dir.join(file);
+        let is_token = file.ends_with("token") || file.ends_with("stored_tokens");
+        let is_login = is_token && absolute.with_file_name("hub").is_dir();
+        (is_login || file.ends_with(".env")) && !own.matched(&absolute, false).is_whitelist()
+    };
+    files.iter().filter(is_private).cloned().collect()
 }
 
 /// The command's program and shell scripts, if they are files of the function that Linux would not run.
@@ -108,33 +88,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_that_git_ignores_are_named() {
-        let repository = folder(&[
-            (".git/info/exclude", "notes.txt"),
-            (".gitignore", "\u{feff}*.key\r\n!public.key\r\n"),
-            ("f/.gitignore", "/data/\ndist\n*.log\nguarded/*"),
-            ("f/.musterignore", "!dist\n*.log"),
-            ("f/a.log", ""),
-            ("f/app.py", ""),
-            ("f/data/a", ""),
-            ("f/data/b", ""),
-            ("f/dist/app.js", ""),
-            ("f/hf/hub/a", ""),
-            ("f/guarded/.htaccess", ""),
-            ("f/hf/token", ""),
-            ("f/lib/token", ""),
-            ("f/lib/.env", ""),
-            ("f/lib/data/a", ""),
-            ("f/notes.txt", ""),
-            ("f/private.key", ""),
-            ("f/public.key", ""),
+    fn files_that_usually_hold_secrets_are_named() {
+        let dir = folder(&[
+            (".musterignore", "!/.env"),
+            (".env", ""),
+            ("hf/hub/a", ""),
+            ("hf/token", ""),
+            ("lib/token", ""),
+            ("lib/.env", ""),
         ]);
-        let dir = repository.path().join("f");
-        let found = private_files(&dir, &walk::sources(&dir, &[]).unwrap(), &Gitignore::empty());
-        assert_eq!(
-            found,
-            ["data", "hf/token", "lib/.env", "notes.txt", "private.key"].map(PathBuf::from).into()
-        );
+        let found = private_files(dir.path(), &walk::sources(dir.path(), &[]).unwrap());
+        assert_eq!(found, ["hf/token", "lib/.env"].map(PathBuf::from).into());
     }
 
     #[test]

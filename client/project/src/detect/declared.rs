@@ -13,6 +13,7 @@ use super::usage::{self, Usage, entries, items};
 use super::{app_json, compose, helpers, htaccess, serverless, variables, volumes};
 use crate::failure::Failure;
 use crate::function_file::{self, FunctionFile};
+use crate::ignored::{Ignored, Kept};
 use crate::terminal::escaped;
 use crate::walk::IGNORE_FILE;
 
@@ -86,7 +87,9 @@ pub(crate) fn unused(dir: &Path, spec: &FunctionSpec) -> Vec<String> {
         all.push(format!("  files that {IGNORE_FILE} lists are not reported"));
     }
     let private = message(".env", &unset(&tree::read(&dir.join(".env")), &set));
-    all.extend(private.map(|text| match tree.has(".env") {
+    let is_ignored =
+        || Ignored::take_from(dir, &mut vec![".env".into()], &Kept::default()).contains(Path::new(".env"));
+    all.extend(private.map(|text| match tree.has(".env") && !is_ignored() {
         true => text + ", unless the app reads the file itself",
         false => text + "; see `muster secret import`",
     }));

@@ -57,7 +57,7 @@ pub use compose::declared_secret;
 pub(super) use compose::{build_arguments, refresh};
 pub(super) use declared::unused;
 pub(super) use requirements::{OLD_FLASK, OLD_STARLETTE};
-pub(super) use serverless::{exposure_warning, refuse_exposure};
+pub(super) use serverless::{exposure_warning, lambda_handlers, refuse_exposure};
 pub(super) use tree::{capture, matches, regex};
 pub(super) use volumes::risks;
 
@@ -66,6 +66,7 @@ use super::tools::{self, cannot_write};
 use super::walk::{self, IGNORE_FILE};
 use crate::chosen_name;
 use crate::failure::Failure;
+use crate::ignored::{Ignored, Kept, Needs};
 use crate::terminal::note;
 use settings::{Detected, Server};
 use tree::{Tree, is_committed, parent};
@@ -243,7 +244,13 @@ fn write(dir: &Path, file: &Path, name: &str, found: Detected) -> Result<(), Fai
     let shown: String = text.lines().map(|line| format!("\n  {line}")).collect();
     note(&format!("found {}, and wrote {}:{shown}", found.what, file.display()));
     found.notes.iter().for_each(|text| note(text));
-    if found.line.is_empty() { Ok(()) } else { leave_out_dotenv(dir) }
+    if found.line.is_empty() {
+        return Ok(());
+    }
+    if !found.more.contains_key("build") {
+        bring_back_prebuilt(dir, file)?;
+    }
+    leave_out_dotenv(dir)
 }
 
 fn write_files(dir: &Path, found: &Detected) -> Result<(), Failure> {
@@ -258,16 +265,34 @@ fn write_files(dir: &Path, found: &Detected) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Detection may choose a jar or a site that Git ignores.
+fn bring_back_prebuilt(dir: &Path, file: &Path) -> Result<(), Failure> {
+    let mut packed = walk::sources(dir, &["node_modules"])?;
+    let ignored = Ignored::take_from(dir, &mut packed, &Kept::default());
+    if ignored.files.is_empty() {
+        return Ok(());
+    }
+    for pattern in Needs::of(dir, &crate::function_file::read(file, true)?).prebuilt(&ignored, &packed) {
+        add_rule(dir, &format!("!/{pattern}"))?;
+        note(&format!("added `!/{pattern}` to {IGNORE_FILE}: Git ignores it, but the function needs it"));
+    }
+    Ok(())
+}
+
+/// Puts a line first, so that the user's own rules override it.
+fn add_rule(dir: &Path, line: &str) -> Result<(), Failure> {
+    let rules = dir.join(IGNORE_FILE);
+    let earlier = if rules.exists() { tools::read(&rules)? } else { String::new() };
+    fs::write(&rules, format!("{line}\n{earlier}")).map_err(|why| cannot_write(&rules, &why))
+}
+
 /// A `.env` that is committed has the project's defaults. Any other has a developer's secrets.
 fn leave_out_dotenv(dir: &Path) -> Result<(), Failure> {
     if walk::sources(dir, &["node_modules"])?
         .iter()
         .any(|path| path.ends_with(".env") && !is_committed(dir, path))
     {
-        let rules = dir.join(IGNORE_FILE);
-        let earlier = if rules.exists() { tools::read(&rules)? } else { String::new() };
-        // First, so that a rule of the user's can include it.
-        fs::write(&rules, format!(".env\n{earlier}")).map_err(|why| cannot_write(&rules, &why))?;
+        add_rule(dir, ".env")?;
         note(&format!(
             "added `.env` to {IGNORE_FILE}: give the function its values in `env` and `secret_env`"
         ));

@@ -8,6 +8,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::super::detect::regex;
 use super::super::document::{self, entries, text, texts};
 use super::super::inputs::{self, NpmInputs};
 use super::super::tools::{self, Built, cannot_write, check};
@@ -15,6 +16,7 @@ use super::super::workspace::Workspace;
 use super::super::{credentials, platform, walk};
 use super::{Installer, LIFECYCLE, MODULES, Manager, PACKAGE, Step, is_manifest, read_package};
 use crate::failure::Failure;
+use crate::ignored::{Ignored, Kept};
 use crate::terminal::note;
 
 const TREE: &str = ".workspace";
@@ -53,6 +55,7 @@ pub(super) async fn install(
             || path.to_string_lossy().starts_with("tsconfig");
         !path.iter().any(|part| part == MODULES) && (is_shared || is_needed(path))
     });
+    leave_out_ignored(root, dir, &needed, &mut sources)?;
     let all = sources.iter().map(|path| root.join(path)).chain(npm.inputs.iter().cloned()).collect();
     let wanted = inputs::hash(&installer.describe(), &all)?;
     let to = built.lock(dir).await?.join("node");
@@ -96,6 +99,37 @@ pub(super) async fn install(
         built.files.extend(generated.into_iter().map(|path| (path.clone(), copy.join(path))));
     }
     built.add_dependencies(MODULES, modules);
+    Ok(())
+}
+
+/// The `needed` members become part of the package. They keep what they export, which is usually built.
+fn leave_out_ignored(
+    root: &Path,
+    dir: &Path,
+    needed: &[PathBuf],
+    sources: &mut Vec<PathBuf>,
+) -> Result<(), Failure> {
+    let mut kept = Kept { has_build: true, ..Kept::default() };
+    let quoted = regex(r#""(?:\./)?([^"]+)""#);
+    for member in needed {
+        let package = read_package(member)?;
+        let exported: String =
+            ["bin", "exports", "main", "module"].map(|key| package[key].to_string()).concat();
+        let member = member.strip_prefix(root).expect("a member is in its workspace");
+        for path in quoted.captures_iter(&exported).map(|found| member.join(&found[1])) {
+            kept.outputs.extend(path.ancestors().skip(1).map(Path::to_owned));
+            kept.programs.insert(path);
+        }
+    }
+    let is_of_member = |path: &PathBuf| needed.iter().any(|member| root.join(path).starts_with(member));
+    kept.programs.extend(sources.iter().filter(|path| is_manifest(path) || !is_of_member(path)).cloned());
+    let ignored = Ignored::take_from(root, sources, &kept);
+    // The member's own files are named with the rest of its package.
+    if ignored.files.iter().any(|path| !root.join(path).starts_with(dir))
+        && let Some(message) = ignored.message()
+    {
+        note(&format!("in {}: {message}", root.display()));
+    }
     Ok(())
 }
 

@@ -32,7 +32,10 @@ struct Site<'a> {
 
 /// Accepts every command but that of the file server.
 pub(super) fn check(files: &Files, command: &[String]) -> Result<(), Failure> {
-    let Some(prefix) = checked_directory(&files.dir, command) else { return Ok(()) };
+    let Some(prefix) = served_directory(&files.dir, command) else { return Ok(()) };
+    if command.iter().any(|word| word == UNCHECKED) {
+        return Ok(());
+    }
     let packed: Vec<_> = files.own.iter().map(|path| with_slashes(path)).collect();
     let site = Site::new(&files.dir, &prefix, &packed);
     let what = if let Some(code) = server_code::within(&site) {
@@ -64,10 +67,10 @@ pub(super) fn check(files: &Files, command: &[String]) -> Result<(), Failure> {
 }
 
 /// The [`Site::prefix`] of the directory that a command serves, unless only a node can resolve it.
-fn checked_directory(project: &Path, command: &[String]) -> Option<String> {
+pub(crate) fn served_directory(project: &Path, command: &[String]) -> Option<String> {
     let arguments = &command[command.iter().position(|word| helpers::is_file_server(word))? + 1..];
     let named = arguments.iter().find(|word| !word.starts_with("--"))?;
-    if named.contains('$') || arguments.iter().any(|word| word == UNCHECKED) {
+    if named.contains('$') {
         return None;
     }
     let resolve = |path: PathBuf| dunce::canonicalize(&path).unwrap_or(path);

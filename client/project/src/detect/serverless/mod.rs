@@ -29,6 +29,7 @@ use crate::terminal::escaped;
 pub(crate) use exposure::{exposure_warning, refuse_exposure};
 use guards::Guards;
 use routes::Route;
+pub(crate) use routes::lambda_handlers;
 
 /// What a file says, in the terms that both kinds share.
 #[derive(Default)]

@@ -80,6 +80,14 @@ pub(super) fn table(service: &Service) -> String {
     table
 }
 
+/// The handlers in a function's [`table`], each as `DIRECTORY/module.name`.
+pub(crate) fn lambda_handlers(spec: &muster_wire::FunctionSpec) -> impl Iterator<Item = String> {
+    let lines = spec.env.get(TABLE_VARIABLE).into_iter().flat_map(|table| table.lines());
+    lines
+        .filter(|line| !line.starts_with(' '))
+        .filter_map(|line| Some(line.split_once(' ')?.1.replace(' ', "/")))
+}
+
 /// Leaves out the open routes that are guarded in another API, or under other conditions.
 pub(super) fn resolve_overlaps(service: &mut Service) {
     let guarded_routes = &service.guarded_routes;

@@ -15,7 +15,7 @@ pub(super) use metadata::Metadata;
 use super::super::detect::regex;
 use super::super::document::{at, list, text, texts};
 use super::super::tools::{self, Built, cannot_write};
-use super::super::{credentials, inputs, walk};
+use super::super::{credentials, ignored, inputs, walk};
 use super::{Dependencies, Installer, Interpreter, pyproject, site};
 use crate::failure::Failure;
 use crate::terminal::note;
@@ -151,7 +151,8 @@ async fn run_backend(installer: &Installer<'_>) -> Result<PathBuf, Failure> {
             .collect::<BTreeSet<_>>()
         };
         let before = litter();
-        let result = installer.install(&[".".to_owned()], None, &made).await;
+        // A backend may also write a module there, such as `_version.py`.
+        let result = ignored::made::observe(dir, installer.install(&[".".to_owned()], None, &made)).await;
         litter()
             .difference(&before)
             .try_for_each(|path| fs::remove_dir_all(path).map_err(|why| cannot_write(path, &why)))?;

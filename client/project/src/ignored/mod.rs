@@ -1,0 +1,208 @@
+//! Leaves what Git ignores out of a package, except for what a build has [`made`], and what `.musterignore` brings back.
+//!
+//! [`git`] has the rules. [`needs`] finds the files without which a command would fail.
+
+mod git;
+pub(crate) mod made;
+mod needs;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+pub(crate) use git::Git;
+pub(crate) use needs::{Needs, pattern_for};
+
+use crate::FUNCTION_FILE;
+use crate::walk::{IGNORE_FILE, Rules};
+
+const SHOWN_MAX: usize = 12;
+/// Tools such as webpack and `collectstatic` do not rewrite a file there that an earlier run has written.
+const USUAL_OUTPUTS: [&str; 6] = [".next", ".output", "build", "dist", "static", "staticfiles"];
+const USUAL_DEPENDENCIES: [&str; 2] = ["node_modules", "vendor"];
+
+/// What is packed although Git ignores it. All paths are relative to the project.
+#[derive(Debug, Default)]
+pub(crate) struct Kept {
+    /// Whether directories with the usual names count as `outputs` and `dependencies`.
+    pub(crate) has_build: bool,
+    /// The directories of a build's output. One counts if Git ignores all of it. Patterns such as `*.pem` still apply in it.
+    pub(crate) outputs: BTreeSet<PathBuf>,
+    /// The directories of installed libraries, in which no pattern applies.
+    pub(crate) dependencies: BTreeSet<PathBuf>,
+    pub(crate) programs: BTreeSet<PathBuf>,
+}
+
+/// What was left out. All paths are relative to the project.
+#[derive(Debug, Default)]
+pub(crate) struct Ignored {
+    pub(crate) files: BTreeSet<PathBuf>,
+    /// The same, with an ignored directory in place of its files.
+    parts: BTreeSet<PathBuf>,
+}
+
+/// Judges paths by the rules for their parents and their own.
+struct Judge<'a> {
+    dir: &'a Path,
+    git: &'a mut Git,
+    /// Whether a path counts as not ignored, whatever is said about it and its parents. The flag says that it is a directory.
+    opens: &'a mut dyn FnMut(&Path, bool) -> bool,
+    folders: BTreeMap<PathBuf, Verdict>,
+}
+
+#[derive(Clone, Default)]
+struct Verdict {
+    /// The path or its parent that a pattern has matched.
+    matched: Option<PathBuf>,
+    /// The nearest parent that was opened, as an absolute path.
+    opened: Option<PathBuf>,
+}
+
+impl Ignored {
+    /// Takes the ignored ones out of the sorted `files` of a directory.
+    pub(crate) fn take_from(dir: &Path, files: &mut Vec<PathBuf>, kept: &Kept) -> Ignored {
+        let mut git = Git::default();
+        let by_git = Judge::ignored_among(dir, &mut git, &mut |_, _| false, files.iter());
+        let of_git: Vec<_> = files.iter().filter(|file| !by_git.contains_key(*file)).cloned().collect();
+        let mut own_rules = Rules::new(dir, IGNORE_FILE);
+        let mut opens = |path: &Path, is_dir: bool| {
+            let is_whole_output = is_dir && kept.is_output(path) && !has_below(&of_git, path);
+            is_whole_output || own_rules.matched(&dir.join(path), is_dir).is_whitelist()
+        };
+        let mut matches = Judge::ignored_among(dir, &mut git, &mut opens, by_git.keys());
+        matches.retain(|file, _| !kept.has(file));
+        spare_made(dir, &mut git, &mut matches);
+        spare_guards(files, &mut matches);
+        files.retain(|file| !matches.contains_key(file));
+        let parts = matches.iter().map(|(file, matched)| largest_part(file, matched, files)).collect();
+        Ignored { files: matches.into_keys().collect(), parts }
+    }
+
+    pub(crate) fn contains(&self, path: &Path) -> bool {
+        self.files.iter().any(|file| file.starts_with(path))
+    }
+
+    /// `None` if nothing was left out.
+    pub(crate) fn message(&self) -> Option<String> {
+        let slash = |part: &PathBuf| if self.files.contains(part) { "" } else { "/" };
+        let mut names: Vec<_> = self
+            .parts
+            .iter()
+            .take(SHOWN_MAX)
+            .map(|part| format!("{}{}", part.display(), slash(part)))
+            .collect();
+        if self.parts.len() > SHOWN_MAX {
+            names.push(format!("and {} more", self.parts.len() - SHOWN_MAX));
+        }
+        let advice = format!("to pack one, add the line `!NAME` to {IGNORE_FILE}");
+        (!names.is_empty())
+            .then(|| format!("left out, because Git ignores them: {}\n  {advice}", names.join(", ")))
+    }
+
+    fn part_with(&self, path: &Path) -> Option<&PathBuf> {
+        path.ancestors().find_map(|part| self.parts.get(part))
+    }
+}
+
+impl Kept {
+    /// The directory that is deployed always counts, so that it may be the output of a build.
+    fn is_output(&self, folder: &Path) -> bool {
+        let is_usual = USUAL_OUTPUTS.iter().any(|name| folder.ends_with(name));
+        folder == Path::new("") || self.outputs.contains(folder) || self.has_build && is_usual
+    }
+
+    fn has(&self, file: &Path) -> bool {
+        let has_dependencies = |folder: &Path| {
+            let is_usual = USUAL_DEPENDENCIES.iter().any(|name| folder.ends_with(name));
+            self.dependencies.contains(folder) || self.has_build && is_usual
+        };
+        self.programs.contains(file) || file.ancestors().skip(1).any(has_dependencies)
+    }
+}
+
+impl<'a> Judge<'a> {
+    /// Each ignored file, with the path that a pattern has matched.
+    fn ignored_among<'f>(
+        dir: &'a Path,
+        git: &'a mut Git,
+        opens: &'a mut dyn FnMut(&Path, bool) -> bool,
+        files: impl Iterator<Item = &'f PathBuf>,
+    ) -> BTreeMap<PathBuf, PathBuf> {
+        let mut judge = Judge { dir, git, opens, folders: BTreeMap::new() };
+        let mut ignored = BTreeMap::new();
+        for file in files {
+            if let Some(matched) = judge.verdict(file, false).matched
+                && !judge.git.tracks(&dir.join(&matched), &dir.join(file))
+            {
+                ignored.insert(file.clone(), matched);
+            }
+        }
+        ignored
+    }
+
+    fn verdict(&mut self, path: &Path, is_dir: bool) -> Verdict {
+        let absolute = self.dir.join(path);
+        if (self.opens)(path, is_dir) {
+            return Verdict { matched: None, opened: Some(absolute) };
+        }
+        let Some(parent) = path.parent() else { return Verdict::default() };
+        if !self.folders.contains_key(parent) {
+            let of_parent = self.verdict(parent, true);
+            self.folders.insert(parent.to_owned(), of_parent);
+        }
+        let mut verdict = self.folders[parent].clone();
+        if verdict.matched.is_none() && self.git.matches(&absolute, is_dir, verdict.opened.as_deref()) {
+            verdict.matched = Some(path.to_owned());
+        }
+        verdict
+    }
+}
+
+/// Keeps what a build has written. A key that it has copied along with its directory is still the key that a pattern names.
+fn spare_made(dir: &Path, git: &mut Git, matches: &mut BTreeMap<PathBuf, PathBuf>) {
+    let made = made::files(dir);
+    let mut originals: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for file in matches.keys().filter(|file| !made.contains(*file)) {
+        originals.entry(file.file_name().unwrap_or_default().to_owned()).or_default().push(dir.join(file));
+    }
+    matches.retain(|file, _| {
+        if !made.contains(file) {
+            return true;
+        }
+        let Some(namesakes) = file.file_name().and_then(|name| originals.get(name)) else { return false };
+        let copy = dir.join(file);
+        let is_same = |original: &PathBuf| fs::read(original).ok() == fs::read(&copy).ok();
+        git.matches(&copy, false, copy.parent()) && namesakes.iter().any(is_same)
+    });
+}
+
+/// Leaving out an `.htaccess` would open the files that it guards.
+fn spare_guards(files: &[PathBuf], matches: &mut BTreeMap<PathBuf, PathBuf>) {
+    let guards: Vec<_> = matches.keys().filter(|file| file.ends_with(".htaccess")).cloned().collect();
+    for guard in guards {
+        let folder = guard.parent().unwrap_or(Path::new(""));
+        if below(files, folder).any(|file| !matches.contains_key(file)) {
+            matches.remove(&guard);
+        }
+    }
+}
+
+/// The file's topmost ignored directory of which nothing is packed, or else the file.
+fn largest_part(file: &Path, matched: &Path, packed: &[PathBuf]) -> PathBuf {
+    let is_left_out = |part: &&Path| part.starts_with(matched) && below(packed, part).next().is_none();
+    file.ancestors().take_while(is_left_out).last().unwrap_or(file).to_owned()
+}
+
+/// Whether sorted `files` have content in a directory. Files such as `.gitkeep` and `function.toml` are none.
+fn has_below(files: &[PathBuf], folder: &Path) -> bool {
+    let is_hidden =
+        |file: &Path| file.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+    below(files, folder).any(|file| !is_hidden(file) && !file.ends_with(FUNCTION_FILE))
+}
+
+fn below<'f>(sorted: &'f [PathBuf], folder: &'f Path) -> impl Iterator<Item = &'f PathBuf> {
+    let start = sorted.partition_point(|file| file.as_path() < folder);
+    sorted[start..].iter().take_while(move |file| file.starts_with(folder))
+}

@@ -1,0 +1,160 @@
+use std::process::Command;
+
+use super::*;
+use crate::tests::folder;
+use crate::{Failure, Project, function_file};
+
+/// A directory in which a shell has run a script. `put` creates files, each with its path as its content.
+fn scene(script: &str) -> tempfile::TempDir {
+    let dir = folder(&[]);
+    run(dir.path(), script);
+    dir
+}
+
+fn run(dir: &Path, script: &str) {
+    let helpers = r#"put() { for file; do mkdir -p "$(dirname "$file")"; echo "$file" >"$file"; done; }
+        commit() { git -c user.name=A -c user.email=a@example.com commit -qm A; }"#;
+    let script = format!("{helpers}\n{script}");
+    let output = Command::new("sh").args(["-ec", &script]).current_dir(dir).output().unwrap();
+    assert!(output.status.success(), "{script}: {output:?}");
+}
+
+/// The package's own files that are not hidden.
+async fn pack(dir: &Path, settings: &str) -> Result<String, Failure> {
+    let path = dir.join(FUNCTION_FILE);
+    if !settings.is_empty() {
+        fs::write(&path, format!("name = 'f'\n{settings}")).unwrap();
+    }
+    let file = function_file::read(&crate::ensure_function_file(dir)?, false)?;
+    let files = Project::build_file(dir, file, None).await?.files.unwrap();
+    let names = files.own.iter().map(|path| path.to_str().unwrap());
+    let names: Vec<_> = names.filter(|name| !name.starts_with('.') && *name != FUNCTION_FILE).collect();
+    Ok(names.join(" "))
+}
+
+const PLAIN: &str = "command = ['true']";
+
+fn with_build(line: &str) -> String {
+    format!("{PLAIN}\nbuild = '{line}'")
+}
+
+#[tokio::test]
+async fn a_package_omits_what_git_ignores() {
+    for (script, deployed, expected) in [
+        ("put a k.pem", "", "a k.pem"),
+        (r"put a k.pem ok.pem; printf '\357\273\277*.pem\r\n!ok.pem\r\n' >.gitignore", "", "a ok.pem"),
+        ("git init -q; put a s/a s/b; echo /a >s/.gitignore", "", "a s/.gitignore s/b"),
+        ("git init -q; put f/a f/k.pem f/b; printf '*.pem\n/f/b' >.gitignore", "f", "a"),
+        ("put f/a f/k.pem; echo '*.pem' >.gitignore", "f", "a"),
+        ("put f/a f/k.pem; echo '*.pem' >.gitignore; git init -q f", "f", "a k.pem"),
+        ("git init -q; put a b; echo b >.git/info/exclude", "", "a"),
+        ("git init -q; put a b; echo b >.mine; git config core.excludesFile $PWD/.mine", "", "a"),
+        ("git init -q; put a K.PEM; echo '*.pem' >.gitignore; git config core.ignoreCase true", "", "a"),
+        (
+            "git init -q r; cd r; put a; git add a; commit; echo b >.git/info/exclude; git worktree add -q ../w; put ../w/b",
+            "w",
+            "a",
+        ),
+        ("git init -q; put a d/b d/c; git add a d/b; printf 'a\nd/' >.gitignore", "", "a d/b"),
+        ("git init -q; put a d/b; echo d >.gitignore; cd d; git init -q; git add b", "", "a"),
+        ("put a.py s/b.py s/key; printf '*\n!*/\n!*.py' >.gitignore", "", "a.py s/b.py"),
+        ("put a d/b d/e/c; echo d/ >.gitignore; echo '!d/e/c' >.musterignore", "", "a d/e/c"),
+        ("put a d/b d/k.pem; printf 'd/*\n*.pem' >.gitignore; echo '!d' >.musterignore", "", "a d/b"),
+        ("put a d/.htaccess d/b e/.htaccess; echo .htaccess >.gitignore", "", "a d/.htaccess d/b"),
+        ("git init -q; put dist/a dist/k.pem; printf 'dist/\n*.pem' >.gitignore", "dist", "a"),
+        ("git init -q; put dist/a dist/s/b dist/k.pem; printf 'dist/**\n*.pem' >.gitignore", "dist", "a s/b"),
+        ("put dist/a; echo '*' >dist/.gitignore", "dist", "a"),
+        ("put a dist/b; echo dist >.gitignore", "", "a"),
+    ] {
+        let dir = scene(script);
+        let packed = pack(&dir.path().join(deployed).canonicalize().unwrap(), PLAIN).await.unwrap();
+        assert_eq!(packed, expected, "{script}");
+    }
+}
+
+#[tokio::test]
+async fn what_a_build_makes_is_packed_each_time() {
+    for (script, build, expected) in [
+        ("put k.pem; printf 'gen\n*.pem' >.gitignore", "test -d gen || { mkdir gen; date >gen/a; }", "gen/a"),
+        ("put a.css k.pem; printf '*.css\n*.pem' >.gitignore", "echo b >a.css; chmod 600 k.pem", "a.css"),
+        ("put data/dump.sql; echo data >.gitignore", "date >data/index", "data/index"),
+        ("put s/a s/k.pem; printf 'gen\n*.pem' >.gitignore", "mkdir -p gen; cp s/* gen", "gen/a s/a"),
+        ("put a dist/b dist/k.pem; printf 'dist\n*.pem' >.gitignore", "true", "a dist/b"),
+        (
+            "put s/node_modules/m/lib/a; printf 'node_modules\nlib' >.gitignore",
+            "true",
+            "s/node_modules/m/lib/a",
+        ),
+        ("put static/a.css static/key; printf '*\n!*/\n!*.css' >.gitignore", "true", "static/a.css"),
+    ] {
+        let dir = scene(script);
+        for round in 1..=2 {
+            assert_eq!(pack(dir.path(), &with_build(build)).await.unwrap(), expected, "{script}: {round}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_file_that_someone_has_edited_is_no_output() {
+    let dir = scene("put a; echo prod.env >.gitignore");
+    let settings = with_build("test -f prod.env || touch prod.env");
+    assert_eq!(pack(dir.path(), &settings).await.unwrap(), "a prod.env");
+    run(dir.path(), "echo KEY=1 >prod.env");
+    assert_eq!(pack(dir.path(), &settings).await.unwrap(), "a");
+}
+
+#[tokio::test]
+async fn a_command_that_names_an_ignored_file_is_refused_until_it_is_brought_back() {
+    for (files, ignored, command, line) in [
+        ("out/run.sh", "out", "['sh', './out/run.sh']", "!out/run.sh"),
+        ("out/index.js", "out", "['true', 'out/index.handler']", "!out/index.js"),
+        ("shop/wsgi.py", "wsgi.py", "['true', 'shop.wsgi:app']", "!shop/wsgi.py"),
+        ("m.gguf", "*.gguf", "['sh', '-c', 'serve --model=m.gguf']", "!m.gguf"),
+        ("out/index.html", "out", "['muster_static', 'out']", "!out"),
+    ] {
+        let dir = scene(&format!("put a {files}; echo '{ignored}' >.gitignore"));
+        let settings = format!("command = {command}");
+        let refusal = pack(dir.path(), &settings).await.unwrap_err().to_string();
+        assert!(refusal.contains(&format!("`{line}`")), "{refusal}");
+        fs::write(dir.path().join(IGNORE_FILE), line).unwrap();
+        assert_eq!(pack(dir.path(), &settings).await.unwrap(), format!("a {files}"));
+    }
+    let dir = scene("put a app.db app.log; echo 'app.*' >.gitignore");
+    assert_eq!(pack(dir.path(), "command = ['sh', '-c', 'serve app.db >app.log']").await.unwrap(), "a");
+}
+
+#[tokio::test]
+async fn a_link_does_not_bring_an_ignored_file_in() {
+    let dir = scene("put a k.pem; ln -s k.pem key; ln -s /nowhere old.pem; echo '*.pem' >.gitignore");
+    let refusal = pack(dir.path(), PLAIN).await.unwrap_err().to_string();
+    assert!(refusal.contains("`!k.pem`"), "{refusal}");
+}
+
+#[tokio::test]
+async fn a_project_that_was_built_beforehand_keeps_what_it_runs() {
+    for (script, settings, expected) in [
+        ("put pom.xml target/a.jar target/b; echo target >.gitignore", "", "pom.xml target/a.jar"),
+        ("put a dist/index.html dist/k.pem; printf 'dist\n*.pem' >.gitignore", "", "a dist/index.html"),
+        (
+            "put a out/run.sh out/b; echo out >.gitignore",
+            "command = ['sh', 'out/run.sh']\nbuild = 'true'",
+            "a out/b out/run.sh",
+        ),
+        (
+            "put index.php vendor/autoload.php vendor/ca.pem; echo {} >composer.json; printf 'vendor\n*.pem' >.gitignore",
+            "command = ['php']",
+            "composer.json index.php vendor/autoload.php vendor/ca.pem",
+        ),
+    ] {
+        assert_eq!(pack(scene(script).path(), settings).await.unwrap(), expected, "{script}");
+    }
+}
+
+#[test]
+fn the_message_names_a_directory_in_place_of_its_files() {
+    let dir =
+        scene("put a k.pem d/a d/b e/a e/b; printf '*.pem\nd\ne' >.gitignore; echo '!e/a' >.musterignore");
+    let mut files = crate::walk::sources(dir.path(), &[]).unwrap();
+    let message = Ignored::take_from(dir.path(), &mut files, &Kept::default()).message().unwrap();
+    assert!(message.starts_with("left out, because Git ignores them: d/, e/b, k.pem\n"), "{message}");
+}
