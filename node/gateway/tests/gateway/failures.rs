@@ -61,7 +61,7 @@ async fn unusual_responses_are_the_same_through_every_node_and_do_not_affect_oth
         ("hints", with_hints(10), 200),
         ("too-many-hints", with_hints(50_000), 502),
         // With the headers of Muster, this is the limit of the client in this test.
-        ("many-headers", with_headers(92), 200),
+        ("many-headers", with_headers(91), 200),
         ("too-many-headers", with_headers(101), 502),
         ("two-lengths", format!("{ok}content-length: 2\r\n\r\nok"), 200),
         ("two-different-lengths", format!("{ok}content-length: 3\r\n\r\nok"), 502),

@@ -154,6 +154,26 @@ async fn a_deployment_interrupts_nothing() {
 }
 
 #[tokio::test]
+async fn a_rotation_interrupts_nothing_while_the_old_key_works() {
+    for (overlap, goes_on) in [(TIMEOUT, true), (Millis(0), false)] {
+        let scene = Scene::start(|_| ()).await;
+        let mut open = scene.open(1, true).await;
+        let (old, _) = parse_key(&key("alice")).unwrap();
+        let new_key = key("next");
+        scene.cluster.apply(vec![Command::Accounts(accounts::Command::RotateKey {
+            account: "alice".parse().unwrap(),
+            old,
+            id: parse_key(&new_key).unwrap().0,
+            hash: hash_of(&new_key),
+            overlap,
+            encrypted: None,
+        })]);
+        scene.send(&mut open).await;
+        assert_eq!(open.receive().await, [goes_on; 2], "overlap: {overlap}");
+    }
+}
+
+#[tokio::test]
 async fn bytes_wait_for_a_lease_but_not_for_ever() {
     let scene = Scene::start(|_| ()).await;
     let lease = &scene.cluster.plane.lease;

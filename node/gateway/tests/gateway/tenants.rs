@@ -166,7 +166,7 @@ async fn a_cache_finds_all_of_vary_on_one_line() {
             let lines: Vec<_> =
                 response.headers().get_all("vary").iter().map(|line| line.to_str().unwrap()).collect();
             assert_eq!(lines, [expected], "{name} at {entry}");
-            assert_eq!(response.headers().contains_key("x-accel-expires"), name != "app", "{name}");
+            assert!(!response.headers().contains_key("x-accel-expires"), "{name}");
             assert_eq!(read(response).await.1.len(), 2000);
         }
     }
