@@ -173,10 +173,9 @@ async fn a_visit_is_good_for_one_host_and_its_own_pages() {
         assert_eq!(listed.status(), 200, "{listed:?}");
         assert_eq!(listed.headers()["cache-control"], "no-store, private", "{url}");
     }
-    // A CDN that has a key may keep the responses.
     let key = [("x-muster-key", desk.cluster.root_key())];
     let response = desk.fetch(Method::GET, "wiki.localhost:81/", "", &key).await;
-    assert!(response.status() == 200 && !response.headers().contains_key("cache-control"), "{response:?}");
+    assert!(response.status() == 200 && response.headers()["cache-control"] == "private", "{response:?}");
     for (method, headers, status) in [
         (Method::POST, &[("sec-fetch-site", "same-origin")][..], 200),
         (Method::GET, &[("origin", "http://wiki.localhost:81")], 200),

@@ -53,6 +53,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+pub(super) use compose::GENERATED as GENERATED_IMAGES;
 pub use compose::declared_secret;
 pub(super) use compose::{build_arguments, refresh};
 pub(super) use declared::unused;

@@ -6,6 +6,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
+use super::mounted;
 use crate::detect::{build_arguments, matches};
 use crate::failure::Failure;
 use crate::terminal::note;
@@ -38,7 +39,11 @@ pub struct Dockerfile {
 impl Dockerfile {
     /// Builds `image` with this machine's Docker. `architecture` is that of the nodes, such as `x86_64`, or empty if it is unknown.
     pub async fn build(&self, dir: &Path, image: &str, architecture: &str) -> Result<(), Failure> {
-        let docker = self.command(dir, image, architecture)?;
+        let staged = mounted::context_without_ignored(dir, self)?;
+        let context =
+            staged.as_ref().map(|staged| staged.path().join(mounted::CONTEXT).display().to_string());
+        let options = Dockerfile { context: context.or_else(|| self.context.clone()), ..self.clone() };
+        let docker = options.command(dir, image, architecture)?;
         note(&format!("building the image `{image}` for {}", platform(architecture)));
         let needs =
             if self.secrets.is_empty() { "" } else { ", whose `secrets` need Docker's BuildKit (buildx)" };

@@ -1,8 +1,9 @@
 //! Functions that are container images. A [`Dockerfile`] builds one, `archive` reads what it declares, and `volumes` keeps the
-//! paths that it names.
+//! paths that it names. `mounted` keeps ignored files out of the copies of Compose's mounts.
 
 mod archive;
 mod dockerfile;
+mod mounted;
 mod volumes;
 
 use std::path::Path;

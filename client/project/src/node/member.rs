@@ -166,3 +166,27 @@ fn link_modules(modules: &Path, from: &Path) -> io::Result<()> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_needed_member_keeps_what_it_exports_and_nothing_else_that_git_ignores() {
+        let root = crate::tests::folder(&[
+            (".gitignore", "lib\n*.pem\nyarn.lock"),
+            ("ui/key.pem", ""),
+            ("ui/lib/button.js", ""),
+            ("ui/lib/index.js", ""),
+            ("ui/package.json", r#"{"exports": {".": "./lib/index.js"}}"#),
+            ("yarn.lock", ""),
+        ]);
+        let root = root.path();
+        let mut sources = walk::sources(root, &[".gitignore"]).unwrap();
+        leave_out_ignored(root, &root.join("app"), &[root.join("ui")], &mut sources).unwrap();
+        assert_eq!(
+            sources,
+            ["ui/lib/button.js", "ui/lib/index.js", "ui/package.json", "yarn.lock"].map(PathBuf::from)
+        );
+    }
+}

@@ -11,7 +11,7 @@ use crate::detect::tree::matches;
 use crate::detect::usage::{entries, items};
 
 /// The directory of the generated files. They are committed with `function.toml`.
-pub(super) const GENERATED: &str = "muster-images";
+pub(crate) const GENERATED: &str = "muster-images";
 
 impl<'d> Converter<'_, 'd> {
     pub(super) fn image(&mut self, service: &Service<'d>, copies: &[Copied<'_>], part: &mut Part) {

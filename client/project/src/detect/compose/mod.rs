@@ -21,6 +21,8 @@ use std::path::Path;
 use muster_wire::FunctionSpec;
 use serde_json::Value;
 
+pub(crate) use images::GENERATED;
+
 use super::settings::{Detected, FromCompose};
 use super::tree::{Tree, matches};
 use super::usage::{Usage, entries, items};
