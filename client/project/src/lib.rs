@@ -2,10 +2,10 @@
 //! reported on the [`terminal`].
 //!
 //! `detect` writes a missing [`function_file`]. `python`, `node` and `compiled` run the `tools` of each language for the nodes'
-//! `platform`, if their `inputs` have changed. `files` has an `entry` for what `walk` lists and is not `ignored`. [`layer`] checks their `sizes` and
-//! packs the dependencies apart, a large [`package`] in `parts`. `warnings` names what is probably a mistake. `interpreters`
-//! chooses Python and Node, and `credentials` keeps the logins of indexes out of the package. `site` checks what a static site
-//! would publish. A function that is an [`image`] is built by Docker instead. [`compose`] reads Compose files.
+//! `platform`, if their `inputs` have changed. `files` has an `entry` for what `walk` lists, unless it is `ignored`. [`layer`] checks
+//! their `sizes` and packs the dependencies apart, a large [`package`] in `parts`. `warnings` names what is probably a mistake.
+//! `interpreters` chooses Python and Node, and `credentials` keeps the logins of indexes out of the package. `site` checks what a
+//! static site would publish. A function that is an [`image`] is built by Docker instead. [`compose`] reads Compose files.
 
 pub mod chosen_name;
 mod commands;
