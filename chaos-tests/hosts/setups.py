@@ -62,7 +62,7 @@ def container(node: Node) -> None:
     guest.run(f"docker build -t {NODE_IMAGE} --build-arg BASE={BASE_IMAGE} -f /mnt/container/Dockerfile /mnt/bin")
     guest.run(f"docker image inspect {NODE_IMAGE}")
     guest.run("mkdir -p compose; cd compose; cp /mnt/container/compose.yaml .; (umask 077; openssl rand -hex 32 >peer.secret)")
-    options = f"--address {ADDRESS} --members {ADDRESS} --secret-file peer.secret"
+    options = f"--address {ADDRESS} --members {ADDRESS} --secret-file peer.secret --plain-http"
     guest.run(f"docker run --rm {NODE_IMAGE} install --print {options} >compose/node.toml")
     # The node needs a new loop device once all others are in use.
     old_devices = guest.run("modprobe loop; find /dev -name 'loop[0-9]*'").split()

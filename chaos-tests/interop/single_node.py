@@ -64,7 +64,7 @@ class Node:
     def running(self, config: str) -> Iterator[None]:
         """Starts the node with more tables. It keeps its data from one run to the next."""
         (self.folder / "secret").write_text("s" * 32)
-        options = [f"--engine={self.engine}", "--address=127.0.0.1", "--secret-file=secret"]
+        options = [f"--engine={self.engine}", "--address=127.0.0.1", "--secret-file=secret", "--plain-http"]
         options += ["--apps-domain", self.apps_domain] if self.apps_domain else []
         ports = ["--http-port", self.port, "--peer-port", self.port + 1]
         shipped = run(BIN / "muster-node", "install", "--print", *options, *ports)

@@ -84,7 +84,7 @@ def test_the_debian_package_under_systemd(programs, tmp_path, engine):
     with container("--env=container=docker", "--tmpfs=/run", "--cgroupns=private", f"--volume={package}:/muster.deb", *masked, DEBIAN,
                    "-c", WRITABLE, "/lib/systemd/systemd", "--unit=basic.target") as shell:
         until(lambda: shell("systemctl is-active basic.target"))
-        shell(f"dpkg -i /muster.deb; muster-node install --address 127.0.0.1 --engine {engine} | grep systemctl | sh")
+        shell(f"dpkg -i /muster.deb; muster-node install --address 127.0.0.1 --plain-http --engine {engine} | grep systemctl | sh")
         assert shell("systemd-analyze verify muster.service 2>&1") == ""
         until(lambda: shell(USE % ("http://127.0.0.1:8081", 1)))
         adapters = lambda: shell("grep -l 'muster-[a]dapter' /proc/[0-9]*/cmdline || true")
@@ -105,7 +105,7 @@ def test_compose_on_three_hosts(programs, tmp_path):
         for host in hosts:
             shutil.copytree(DEPLOY / "container", tmp_path / host)
             config = run("docker", "run", "--rm", NODE, "install", "--print", "--address", host, "--members", ",".join(hosts),
-                         "--secret-file=peer.secret", "--http-port", port, "--peer-port", port + 1)
+                         "--secret-file=peer.secret", "--plain-http", "--http-port", port, "--peer-port", port + 1)
             node = {"privileged": False, "cap_add": CAPABILITIES, "security_opt": UNCONFINED, "entrypoint": ["sh", *START],
                     "command": ["--config=/etc/muster/node.toml"]}
             (tmp_path / host / "compose.override.yaml").write_text(yaml.dump({"services": {"node": node}}).replace("$", "$$"))

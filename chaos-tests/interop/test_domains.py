@@ -56,7 +56,7 @@ def test_all_nodes_show_a_certificate_and_a_new_leader_renews_it(tmp_path):
         nodes = {}
         for n, host in hosts.items():
             config = run(BIN / "muster-node", "install", "--print", "--engine=process", "--address", host, "--secret-file=secret",
-                         "--members", ",".join(hosts.values()), "--http-port", public, "--peer-port", peer)
+                         "--plain-http", "--members", ",".join(hosts.values()), "--http-port", public, "--peer-port", peer)
             (tmp_path / f"{n}.toml").write_text(config.replace("0.0.0.0", host).replace("/var/lib/muster/", f"{n}-") + f"""
                 [http.tls]
                 certificate_file = "own.pem"

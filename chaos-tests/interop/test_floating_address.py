@@ -27,6 +27,7 @@ class Host:
         folder.mkdir()
         (folder / "secret").write_text("s" * 32)
         options = ["--engine=process", f"--address={self.address}", "--members=10.0.0.1,10.0.0.2,10.0.0.3", "--secret-file=secret"]
+        options += ["--plain-http"]
         (folder / "node.toml").write_text(run(BIN / "muster-node", "install", "--print", *options).replace("/var/lib/muster/", ""))
         self.node = stack.enter_context(background(*self.enter, BIN / "muster-node", "--config", folder / "node.toml"))
         (folder / "keepalived.conf").write_text(recipe("keepalived"))

@@ -61,7 +61,7 @@ class Office:
         base = free_port([0, 1])
         self.port, self.scheme = base, "https" if is_secure else "http"
         made = run(BIN / "muster-node", "install", "--print", "--engine=process", "--address=127.0.0.1", "--http-port", base,
-                   "--peer-port", base + 1, "--secret-file=secret")
+                   "--peer-port", base + 1, "--secret-file=secret", "--plain-http")
         (self.folder / "secret").write_text("s" * 32)
         tls = '[http.tls]\ncertificate_file = "own.pem"\nkey_file = "key.pem"\n' if is_secure else ""
         (self.folder / "node.toml").write_text(made.replace("/var/lib/muster/", "") + tls + config)

@@ -60,7 +60,7 @@ def test_prometheus_has_data_for_each_panel_and_alert(cluster, tmp_path):
     cluster.http("GET", "/function/hello")
     metrics = cluster.http("GET", "/metrics").text
     run(tool("promtool"), "check", "metrics", input=metrics)
-    run(tool("promtool"), "check", "config", MONITORING / "prometheus.yml")
+    run(tool("promtool"), "check", "config", "--syntax-only", MONITORING / "prometheus.yml")
     run(tool("promtool"), "test", "rules", MONITORING / "alerts_test.yml")
     alerts = (MONITORING / "alerts.yml").read_text()
     assert set(re.findall(r"muster_\w+", alerts)) <= set(re.findall(r"muster_\w+", metrics))
@@ -68,6 +68,8 @@ def test_prometheus_has_data_for_each_panel_and_alert(cluster, tmp_path):
     cluster.deploy("alerting", "exit 1", retry={"attempts": 1})
     assert cluster.http("POST", "/async-function/alerting", data=b"").status_code == 202
     config = (MONITORING / "prometheus.yml").read_text().replace("15s", "1s")
+    config = re.sub(r"(?m)^ *(scheme|tls_config):.*\n", "", config)
+    (tmp_path / "muster.key").write_text(cluster.key)
     (tmp_path / "prometheus.yml").write_text(re.sub(r"10.0.0.(.):8081", lambda node: cluster.url(int(node[1]))[7:], config))
     shutil.copy(MONITORING / "alerts.yml", tmp_path)
     address = f"127.0.0.1:{free_port()}"

@@ -18,6 +18,11 @@ from kit.wait import DEADLINE_S, Failure, check, until
 __all__ = ["DEADLINE_S", "ROOT", "TARGET", "Failure", "Node", "Response", "build", "check", "package", "run", "send", "until"]
 
 
+def knows_trust(binaries: Path) -> bool:
+    """Whether a release has `engine.trusted`, which came with `--plain-http`. Earlier ones refuse the key."""
+    return "--plain-http" in run(binaries / "muster-node", "install", "--help")
+
+
 def build(commit: str) -> Path:
     """Makes a debug build of a commit, and returns the directory with its binaries: `target/debug` in its checkout."""
     source = TARGET / "releases" / commit
@@ -73,6 +78,8 @@ class Node:
             'engine.kind = "process"',
             "engine.pull_images = false",
         ]
+        if knows_trust(binaries):
+            common.append("engine.trusted = true")
         config.write_text("\n".join([*common, *settings, ""]))
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(

@@ -284,7 +284,16 @@ async fn commands_of_root_leave_the_files_to_the_user_of_the_node() {
 
 /// Installs a node below `root`, and returns the backup service with its drop-in.
 fn install_backup_service(root: &Path, port: &str) -> String {
-    let install = ["install", "--address", "127.0.0.1", "--engine", "process", "--http-port", port, "--root"];
+    let install = [
+        "install",
+        "--address",
+        "127.0.0.1",
+        "--engine=process",
+        "--plain-http",
+        "--http-port",
+        port,
+        "--root",
+    ];
     succeeds(program("muster-node").args(install).arg(root));
     let units = root.join("etc/systemd/system");
     ["muster-backup.service", "muster-backup.service.d/node.conf"]

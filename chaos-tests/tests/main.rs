@@ -28,6 +28,7 @@ mod idle_pause;
 mod images;
 mod installed;
 mod invocations;
+mod isolation;
 mod jobs;
 mod lists;
 mod local_cluster;

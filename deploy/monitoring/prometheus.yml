@@ -8,9 +8,9 @@ rule_files:
 
 scrape_configs:
   - job_name: muster
-    # For nodes that `muster-node install --tls` has set up: see docs/operations/monitoring.md.
-    # scheme: https
-    # tls_config: { ca_file: muster-ca.pem }
-    # authorization: { credentials_file: muster.key }
+    # docs/operations/monitoring.md says where both files come from.
+    scheme: https
+    tls_config: { ca_file: muster-ca.pem }
+    authorization: { credentials_file: muster.key }
     static_configs:
       - targets: ["10.0.0.1:8081", "10.0.0.2:8081", "10.0.0.3:8081"]

@@ -76,6 +76,7 @@ class Cluster:
             "http.listen": self.http[node],
             "peer.listen": f"127.0.0.1:{self.scope.port()}",
             "engine.kind": "process",
+            "engine.trusted": True,
             "engine.pull_images": False,
             "join.addresses": list(self.voters.peer.values()),
         }

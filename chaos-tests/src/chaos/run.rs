@@ -63,7 +63,10 @@ pub async fn run(plan: Plan, bounds: Bounds, report_dir: &Path) -> Result<Eviden
             // The default has the addresses of the nodes' own network.
             .set("engine.sandbox_network", "10.199.0.0/16"),
         // The functions connect to a collector on this host.
-        Engine::Docker => settings.set("engine.firewall", false).set("engine.prepared_namespaces", 1),
+        Engine::Docker => settings
+            .set("engine.firewall", false)
+            .set("engine.trusted", true)
+            .set("engine.prepared_namespaces", 1),
     };
     for name in &plan.faults {
         let fault = faults::by_name(name).with_context(|| format!("there is no fault {name}"))?;

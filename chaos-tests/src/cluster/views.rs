@@ -64,7 +64,7 @@ impl Access {
     /// # Errors
     /// If the node does not answer or has no such metric.
     pub async fn metric(&self, n: u64, name: &str) -> Result<u64> {
-        let answer = self.request(n, Method::GET, "/metrics", None).send().await?;
+        let answer = self.request(n, Method::GET, "/metrics", Some(self.root_key())).send().await?;
         let text = answer.error_for_status()?.text().await?;
         let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         line.with_context(|| format!("node {n} has no metric {name}"))?.trim().parse().context("not a number")

@@ -35,7 +35,8 @@ cat >/dev/null
 exit
 "#;
 
-/// Precedes each script. `systemctl` stands in for systemd, and runs the command of the installed unit.
+/// Precedes each script. `systemctl` stands in for systemd, and runs the command of the installed unit. The
+/// cluster is one with `--plain-http`, which the guide says to give to each `install`.
 const PROFILE: &str = r#"
 cd "$SHARED"
 export PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/run
@@ -45,6 +46,10 @@ stop_with() {
     pid=$(cat /run/muster.pid) && rm /run/muster.pid && kill "-$1" "$pid" || return
     while [ -e "/proc/$pid" ]; do sleep 0.02; done
 }
+with_options() {
+    if [ "$1" = install ]; then command muster-node "$@" --plain-http; else command muster-node "$@"; fi
+}
+alias muster-node=with_options
 systemctl() {
     case $* in
     "enable --now muster" | "start muster")

@@ -390,6 +390,13 @@ pub(super) const NODES: &[Row] = &[
         ..OF_ADMINS
     },
     Row {
+        code: "not_isolated",
+        nodes: 3,
+        cause: &[Configure(3, "engine.trusted = false")],
+        cure: &[Configure(3, "engine.trusted = true")],
+        ..OF_ADMINS
+    },
+    Row {
         code: "engine_down",
         cause: &[Kill(1), Run("rm -rf node1/instances; touch node1/instances"), Start],
         cure: &[Run("rm node1/instances")],

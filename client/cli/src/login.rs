@@ -22,7 +22,7 @@ pub(super) struct LoginArguments {
     /// Addresses of the cluster's nodes, separated by commas. Without them, the saved logins are listed
     #[arg(value_name = "URL")]
     address: Option<String>,
-    /// Trust only the certificate authority with this hash, which `muster-node install --tls` and `muster-node doctor` print
+    /// Trust only the certificate authority with this hash, which `muster-node install` and `muster-node doctor` print
     #[arg(long, value_name = "sha256:HEX", requires = "address")]
     pin: Option<Pin>,
     /// Sign in with a browser through the cluster's identity provider. The key is valid for some hours

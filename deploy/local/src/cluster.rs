@@ -306,6 +306,9 @@ impl Cluster {
         let members: Vec<Address> = self.numbers().map(address).collect();
         let mut config = config::founding(&address(n), &members, self.settings.engine, &data_dir(n));
         config::merge(&mut config, &config::local_apps());
+        if self.settings.engine == Engine::Sandbox && sandbox::is_limited(&self.node_program()?) {
+            config::merge(&mut config, &config::trusted());
+        }
         if self.folder.file(OVERRIDES_FILE).exists() {
             let overrides = config::read(&self.folder.file(OVERRIDES_FILE));
             config::merge(&mut config, &overrides.map_err(Error::Refused)?);

@@ -63,7 +63,15 @@ pub fn common(address: &Address, engine: Engine, data_dir: &str) -> Table {
     let peer = [("listen", address.peer.as_str()), ("advertise", address.peer_advertised.as_str())];
     config.insert("peer".into(), table(peer));
     config.insert("engine".into(), table([("kind", engine.to_string())]));
+    if engine == Engine::Process || !nix::unistd::geteuid().is_root() {
+        merge(&mut config, &trusted());
+    }
     config
+}
+
+/// Lets a node take instances that it cannot isolate.
+pub(crate) fn trusted() -> Table {
+    Table::from_iter([("engine".to_owned(), table([("trusted", true)]))])
 }
 
 /// The configuration of one of the first members of a cluster. The first of `members` starts it.

@@ -2,12 +2,22 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::sync::OnceLock;
 
 use crate::Error;
 
 /// Fails, with the reason, if this host and user cannot run sandboxes.
 pub(crate) fn check(node: &Path) -> Result<(), Error> {
     run(Command::new(node).arg("check-sandbox"))
+}
+
+/// Whether sandboxes lack a protection on this host. The check prints a further line for each.
+pub(crate) fn is_limited(node: &Path) -> bool {
+    static IS_LIMITED: OnceLock<bool> = OnceLock::new();
+    *IS_LIMITED.get_or_init(|| {
+        let output = Command::new(node).arg("check-sandbox").output();
+        output.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).lines().count() > 1)
+    })
 }
 
 /// Ends the sandboxes of a stopped node.

@@ -70,7 +70,7 @@ fn is_registering(app: &App) -> bool {
     path = "/readyz/engine",
     responses(
         (status = 200, description = "The engines have started, and the cluster knows it.", body = String),
-        (status = 500, description = "The start failed. The node retries it, unless the cluster has refused the node.", body = String),
+        (status = 500, description = "The node cannot isolate instances, the cluster has refused it, or the start failed and is retried.", body = String),
         (status = 503, description = "The node waits for an engine or for a quorum.", body = String),
     )
 )]

@@ -48,7 +48,7 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 /// This node's metrics, in Prometheus' text format.
 ///
 /// With `Accept: application/openmetrics-text`, they are in that format, and durations have trace ids as exemplars.
-/// A node with `http.metrics_need_key` requires the key of an auditor, operator or admin.
+/// It requires the key of an auditor, operator or admin, unless `http.metrics_need_key` is off.
 #[utoipa::path(get, path = "/metrics", responses((status = 200, description = "The metrics.", body = String)))]
 async fn metrics(State(app): State<App>, headers: HeaderMap) -> Result<Response, ApiError> {
     if app.monitoring.needs_key {

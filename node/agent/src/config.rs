@@ -15,15 +15,18 @@ pub use self::sleep::{Sleep, SleepStorage};
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Engine {
-    /// The engine. `muster-node install` chooses `sandbox`.
+    /// What runs the functions.
     pub kind: EngineChoice,
+    /// Whether this node takes instances that it cannot isolate, filter with a firewall, or guard. Set it only if you would
+    /// give a shell on this host to everyone who can deploy.
+    pub trusted: bool,
     /// The path of Docker's socket. If absent, Docker's default.
     pub docker_socket: Option<String>,
     /// How many sandboxes, or network namespaces for Docker, are kept ready to shorten cold starts: 0 to 32. On Docker
     /// each is a small waiting container.
     pub prepared_namespaces: usize,
     /// Whether firewall rules keep Docker containers from reaching this host, the nodes' ports and link-local
-    /// addresses. For sandboxes the firewall is always on.
+    /// addresses. `false` needs `trusted`. For sandboxes the firewall is always on.
     pub firewall: bool,
     /// The port at which sandboxes and containers invoke other functions, on this host's address in their network.
     /// Nodes on one host need different ports. If absent, 20000 plus the last four digits of the port of `http.listen`.
@@ -79,6 +82,7 @@ impl Default for Engine {
     fn default() -> Self {
         Engine {
             kind: EngineChoice::default(),
+            trusted: false,
             docker_socket: None,
             prepared_namespaces: 4,
             firewall: true,
@@ -101,13 +105,13 @@ impl Default for Engine {
 pub enum EngineChoice {
     /// Runs images and packages in containers. Needs a Docker Engine.
     Docker,
-    /// Runs packages and binaries of the host as child processes, without isolation.
-    #[default]
+    /// Runs packages and binaries of the host as child processes, without isolation. Needs `trusted`.
     Process,
-    /// Docker for images, and processes for commands.
+    /// Docker for images, and processes for commands, which need `trusted`.
     Both,
-    /// Runs images, packages and binaries of the host in Muster's own containers. Needs Linux 5.12. Full isolation also
-    /// needs root, and `nft` or `iptables`.
+    /// Runs images, packages and binaries of the host in Muster's own containers. Needs Linux 5.12. Isolation also
+    /// needs root, cgroups, and `nft` or `iptables`.
+    #[default]
     Sandbox,
 }
 

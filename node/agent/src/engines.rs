@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use muster_core::functions::EngineKind;
 use muster_core::ids::ClusterId;
-use muster_engine::{Engine, EngineError};
+use muster_engine::{Engine, EngineError, Finding};
 use muster_net::tasks::Retry;
 
 /// The pause before an engine that does not respond is asked again. It may be restarting.
@@ -20,6 +20,11 @@ pub type Engines = BTreeMap<EngineKind, Arc<dyn Engine>>;
 pub trait EngineConnector: Send + Sync {
     /// The engines by kind, for instances of this cluster. It may be repeated after an error.
     async fn connect(&self, cluster: ClusterId) -> anyhow::Result<Engines>;
+
+    /// Why `connect` has left out an engine that could not isolate its instances.
+    fn refusal(&self) -> Option<Finding> {
+        None
+    }
 }
 
 /// Whether [`EngineConnector::connect`] has failed only because an engine does not respond.

@@ -5,6 +5,7 @@
 //! * [`volumes`] keeps the files that outlive instances.
 //! * [`commands`] reaches the commands that run in one-off instances.
 //! * [`host`] describes the host to the cluster, and [`HostEngines`] connects to its [`engines`].
+//! * [`isolation`] decides whether an engine may run.
 //! * [`proof`] tries what the host offers.
 //! * [`interpreters`] finds the host's Python, Node and Ruby.
 //! * [`sleep_storage`] sets up the swap for sleeping instances.
@@ -20,6 +21,7 @@ mod host_names;
 pub mod images;
 mod instances;
 pub mod interpreters;
+pub mod isolation;
 pub mod last_alive;
 mod listeners;
 pub mod logs;

@@ -69,6 +69,12 @@ pub trait Engine: Send + Sync + Debug {
         Ok(VolumeUser::of_node())
     }
 
+    /// The id of the user as whom the image of a launch starts. `None` if it is unknown, or if that user need not own a file to
+    /// write to it.
+    async fn image_user(&self, _launch: &Launch) -> Result<Option<u32>, EngineError> {
+        Ok(None)
+    }
+
     /// Writes what the package or image of a launch has at the path of a volume to `out`, as a tar. Returns `None` if it has
     /// nothing there.
     async fn first_content(

@@ -142,6 +142,11 @@ impl EngineError {
         }
     }
 
+    /// For an instance that would run without its firewall rules.
+    pub(crate) fn unfiltered(why: Finding) -> Self {
+        EngineError::Refused { operation: "isolate the instance", source: std::io::Error::other(why).into() }
+    }
+
     /// Converts an error of Docker during `operation`.
     pub(crate) fn docker(operation: &'static str, error: bollard::errors::Error) -> Self {
         use bollard::errors::Error as Docker;

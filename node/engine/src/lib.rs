@@ -56,7 +56,7 @@ pub use error::{Cause, EngineError};
 pub use images::{ImageRules, WantedImage};
 pub use instance::{CallCredentials, Exit, Launch, LocalInstance, Progress, RunState};
 pub use logs::{LogRead, LogStream, Origin};
-pub use muster_hostnet::firewall::restore_host;
+pub use muster_hostnet::firewall::{check as check_firewall, restore_host};
 pub use muster_hostnet::network::{SandboxNetwork, host_addresses};
 pub use muster_hostnet::{Connector, Finding, Reach, Stream};
 pub use muster_image::build_image;

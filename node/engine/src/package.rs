@@ -89,7 +89,8 @@ fn unpack_within(
             }
             _ => return refuse("is not a file, a directory or a link"),
         }
-        // The library checks on the disk that the parent is in the folder, also through links.
+        // The library checks on the disk that the parent is in the folder, also through links. It creates missing parents with
+        // the node's umask, which is 077.
         if !entry.unpack_in(to)? {
             return refuse("is not a path within the package");
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, Seek};
+use std::io::{self, Read, Seek};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Component, Path, PathBuf};
 
@@ -11,6 +11,10 @@ use muster_core::volumes::is_database;
 
 /// Where a container has the volumes that are one file.
 pub(crate) const FILES_IN_CONTAINER: &str = "/.muster/volumes";
+
+pub(crate) const PASSWD: &str = "/etc/passwd";
+/// The most that is read of it.
+const PASSWD_MAX_BYTES: u64 = 1 << 20;
 
 /// A volume that an instance gets.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,14 +51,26 @@ impl Mount {
     }
 }
 
+/// The id of an image's user. `user` is `USER[:GROUP]`, and `passwd` the content of the image's [`PASSWD`].
+pub(crate) fn user_id(user: &str, passwd: Option<impl Read>) -> Option<u32> {
+    let name = user.split(':').next()?;
+    if let Ok(id) = name.parse() {
+        return Some(id);
+    }
+    let text = io::read_to_string(passwd?.take(PASSWD_MAX_BYTES)).ok()?;
+    let line = text.lines().find(|line| line.split(':').next() == Some(name))?;
+    line.split(':').nth(2)?.parse().ok()
+}
+
+/// Opens the regular file that stacked layers, lowest first, have at `path`. It follows no link.
+pub(crate) fn open(layers: &[PathBuf], path: &Path) -> Option<File> {
+    let file = find(layers, path).into_iter().next()?;
+    if file.symlink_metadata().ok()?.is_file() { File::open(file).ok() } else { None }
+}
+
 /// Writes what stacked layers, lowest first, have at `path` to `out` as a tar. Returns whether they have something.
 pub(crate) fn archive(layers: &[PathBuf], path: &Path, out: &mut File) -> io::Result<bool> {
-    let mut found: Vec<_> = layers.iter().rev().cloned().collect();
-    for part in path.components() {
-        if let Component::Normal(name) = part {
-            found = visible(&found, name.as_ref());
-        }
-    }
+    let found = find(layers, path);
     let Some(kind) = found.first().map(|top| top.symlink_metadata()).transpose()? else { return Ok(false) };
     let name = match (is_database(&path.to_string_lossy()), path.file_name()) {
         _ if kind.is_symlink() => return Ok(false),
@@ -88,6 +104,17 @@ fn append(tar: &mut tar::Builder<impl io::Write>, found: &[PathBuf], name: &Path
     names.iter().try_for_each(|own| append(tar, &visible(found, own), &name.join(own)))
 }
 
+/// What overlayfs shows at a path, topmost first.
+fn find(layers: &[PathBuf], path: &Path) -> Vec<PathBuf> {
+    let mut found: Vec<_> = layers.iter().rev().cloned().collect();
+    for part in path.components() {
+        if let Component::Normal(name) = part {
+            found = visible(&found, name.as_ref());
+        }
+    }
+    found
+}
+
 /// What overlayfs shows of a name in these directories, topmost first: one file, or directories that are merged.
 fn visible(directories: &[PathBuf], name: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
@@ -109,6 +136,15 @@ fn visible(directories: &[PathBuf], name: &Path) -> Vec<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_user_of_an_image_is_a_number_or_a_name() {
+        let passwd = b"root:x:0:0::/root:/bin/sh\napple:x:7:7::/:\napp:x:1001:50::/:\n".as_slice();
+        for (user, id) in [("101", Some(101)), ("101:staff", Some(101)), ("app:7", Some(1001)), ("ap", None)]
+        {
+            assert_eq!(user_id(user, Some(passwd)), id, "{user}");
+        }
+    }
 
     fn names(layers: &[PathBuf], path: &str) -> io::Result<Option<Vec<String>>> {
         let mut out = tempfile::tempfile().unwrap();

@@ -68,7 +68,7 @@ pub struct Config {
     /// How long a long poll for free slots on another node stays open. At most a minute.
     pub poll_ms: u64,
     /// How many functions `/metrics` names, at most 10,000: the most used ones. All others are counted together. With
-    /// 0, `/metrics` contains no function names. It needs no key unless `http.metrics_need_key` is set.
+    /// 0, `/metrics` contains no function names.
     pub metrics_functions_max: usize,
 }
 

@@ -12,6 +12,13 @@ impl Finding {
     pub fn new(problem: impl Into<String>, remedy: impl Into<String>) -> Self {
         Finding { problem: problem.into(), remedy: remedy.into() }
     }
+
+    /// For a missing protection that keeps instances from a node. It adds the other remedy.
+    #[must_use]
+    pub fn or_trust(self) -> Self {
+        let remedy = format!("{}. If all code is trusted, set `engine.trusted = true` instead", self.remedy);
+        Finding { remedy, ..self }
+    }
 }
 
 impl fmt::Display for Finding {

@@ -65,22 +65,29 @@ pub struct Network {
     range: Ipv4Net,
     device: String,
     pub firewall: Arc<Firewall>,
-    pub tool: Tool,
+    /// `None` if the rules could not be set.
+    pub tool: Option<Tool>,
     mtu: Mutex<(u32, Instant)>,
     _watching: AbortOnDropHandle<()>,
 }
 
 impl Network {
-    /// Also returns the firewalls of the host that block sandboxes.
+    /// Also returns the firewalls of the host that block sandboxes. With `is_trusted`, the network opens even without
+    /// its rules.
     pub async fn open(
         SandboxNetwork(range): SandboxNetwork,
         folder: &Path,
         is_trial: bool,
+        is_trusted: bool,
     ) -> io::Result<(Network, Vec<Finding>)> {
         let device = device(folder);
         let firewall = Arc::new(Firewall::routed(device.clone(), range, is_trial));
         devices::create_host_device(&device, host_address(range), range.prefix_len())?;
-        let (tool, obstacles) = firewall.install().await.map_err(io::Error::other)?;
+        let (tool, obstacles) = match firewall.install().await {
+            Ok((tool, obstacles)) => (Some(tool), obstacles),
+            Err(why) if is_trusted => (None, vec![firewall::without_rules(&why)]),
+            Err(why) => return Err(io::Error::other(why)),
+        };
         let mtu = Mutex::new((Uplink::find().mtu, Instant::now()));
         Ok((Network { range, device, tool, mtu, _watching: firewall.watch(), firewall }, obstacles))
     }

@@ -49,6 +49,11 @@ pub fn exists(name: &str) -> bool {
     if_nametoindex(name) != Err(nix::errno::Errno::ENODEV)
 }
 
+pub fn is_in_bridge(name: &str, bridge: &str) -> bool {
+    let master = link_attribute(name, libc::IFLA_MASTER);
+    if_nametoindex(bridge).is_ok_and(|index| master == Some(index))
+}
+
 pub fn names() -> Vec<String> {
     let Ok(all) = if_nameindex() else { return Vec::new() };
     all.iter().map(|device| device.name().to_string_lossy().into_owned()).collect()
@@ -147,8 +152,12 @@ impl Uplink {
 }
 
 fn mtu(name: &str) -> Option<u32> {
+    link_attribute(name, libc::IFLA_MTU)
+}
+
+fn link_attribute(name: &str, kind: u16) -> Option<u32> {
     let answer = Netlink::open().ok()?.ask(libc::RTM_GETLINK, &[device(name, 0)]).ok()?;
-    number(answer.get(DEVICE_HEAD_BYTES..)?, libc::IFLA_MTU)
+    number(answer.get(DEVICE_HEAD_BYTES..)?, kind)
 }
 
 fn number(attributes: &[u8], kind: u16) -> Option<u32> {

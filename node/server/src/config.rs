@@ -93,6 +93,10 @@ pub struct Join {
     pub token_file: Option<PathBuf>,
 }
 
+fn metrics_need_key() -> bool {
+    true
+}
+
 /// The listener for clients: invocations, the HTTP API and the dashboard.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -112,8 +116,8 @@ pub struct Http {
     /// address, `localhost`, `dashboard_host`, `api_hosts` and `*.` followed by `apps_domain`.
     #[serde(default)]
     pub cluster_tls_names: Vec<String>,
-    /// Whether `/metrics` requires the key of an auditor, operator or admin. `muster-node install --tls` turns it on.
-    #[serde(default)]
+    /// Whether `/metrics` requires the key of an auditor, operator or admin.
+    #[serde(default = "metrics_need_key")]
     pub metrics_need_key: bool,
     /// The maximum number of client connections. If absent, 10,000. The limit of open files may lower it. When all are
     /// taken, the oldest idle ones are closed.
@@ -532,6 +536,7 @@ impl Config {
             engine: self.engine.clone(),
             capacity: self.capacity,
             logs: self.logs.limits(self.disk),
+            refusal: Default::default(),
         }
     }
 

@@ -36,8 +36,8 @@ const PEER_PORT: u16 = 9081;
 
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
-  muster-node install --address 10.0.0.1 --tls --invite 10.0.0.2,10.0.0.3
-  muster-node install --address 10.0.0.1
+  muster-node install --address 10.0.0.1 --invite 10.0.0.2,10.0.0.3
+  muster-node install --address 10.0.0.1 --plain-http
   muster-node install --address 10.0.0.1 --data-dir /srv/muster
   muster-node install --address 10.0.0.2 --join 10.0.0.1 --token-file join.token
   muster-node install --address 10.0.0.1 --members 10.0.0.1,10.0.0.2,10.0.0.3 --secret-file peer.secret")]
@@ -45,8 +45,11 @@ pub(crate) struct Install {
     /// This host's IP address or name, as the other nodes reach it
     #[arg(long, value_name = "HOST", required_unless_present = "keep_config")]
     address: Option<String>,
-    /// Serve clients over TLS, with a certificate from the cluster's own authority. Give it on all hosts
+    /// Serve clients without TLS, as behind a proxy on a trusted network. Give it on all hosts
     #[arg(long)]
+    plain_http: bool,
+    /// Serve clients over TLS, which is the default
+    #[arg(long, hide = true, conflicts_with = "plain_http")]
     tls: bool,
     /// Further hosts of the new cluster. Prints the command for each of them, which works for an hour
     #[arg(long, value_name = "HOST,…", value_delimiter = ',', conflicts_with_all = ["members", "join", "print"])]
@@ -72,7 +75,7 @@ pub(crate) struct Install {
     /// The token itself, in place of --token-file. Other users of this host may see it until it is used
     #[arg(long, value_name = "TOKEN", requires = "join", group = "join_token", conflicts_with = "print")]
     token: Option<String>,
-    /// What runs the functions. For `sandbox`, the node runs as root. `process` isolates nothing
+    /// What runs the functions. For `sandbox`, the node runs as root. `process` isolates nothing, and sets `engine.trusted`
     #[arg(long, default_value = "sandbox", value_parser = ["sandbox", "docker", "process"])]
     engine: String,
     /// The failure domain of this host, such as its rack or data center. Voters and instances spread over the zones
@@ -94,7 +97,7 @@ pub(crate) struct Install {
     /// Keep the present configuration, and write the units for it: after an upgrade, or a change of `data_dir` or the engine
     #[arg(long, conflicts_with_all = [
         "address", "members", "secret_file", "join", "token_file", "engine", "http_port", "peer_port", "data_dir", "force", "print",
-        "tls", "invite", "token"
+        "tls", "plain_http", "invite", "token"
     ])]
     keep_config: bool,
     /// Replace a configuration or secret that differs
@@ -240,8 +243,7 @@ impl Install {
         }
     }
 
-    /// `credential`: the file with the secret or the token. Only a new installation gets backups, and
-    /// private metrics if a key can travel safely.
+    /// `credential`: the file with the secret or the token. Only a new installation gets backups.
     fn config(&self, credential: &Path, data_dir: &Path, is_new: bool) -> anyhow::Result<String> {
         let Install { address, engine, http_port, peer_port, .. } = self;
         let address = address.as_ref().context("give --address")?;
@@ -260,16 +262,14 @@ impl Install {
         let labels = zone.map(|zone| format!("labels = {{ zone = {zone} }}\n")).unwrap_or_default();
         let domain = self.apps_domain.as_deref().map(toml::Value::from);
         let apps = domain.map(|domain| format!("apps_domain = {domain}\n")).unwrap_or_default();
-        let tls = if self.tls { "cluster_tls = true\n" } else { "" };
+        let tls = if self.plain_http { "" } else { "cluster_tls = true\n" };
+        let trusted = if engine == "process" { "trusted = true\n" } else { "" };
         let (metrics, backup) = match is_new {
-            true => (
-                format!("metrics_need_key = {}\n", self.tls),
-                format!("[backup]\ndir = \"{STATE}/backups\"\n\n"),
-            ),
+            true => ("metrics_need_key = true\n", format!("[backup]\ndir = \"{STATE}/backups\"\n\n")),
             false => Default::default(),
         };
         let common = format!(
-            "data_dir = {data_dir}\n{labels}\n[secrets]\nkey_file = \"{STATE}/secrets.key\"\n\n[engine]\nkind = {engine:?}\n\n\
+            "data_dir = {data_dir}\n{labels}\n[secrets]\nkey_file = \"{STATE}/secrets.key\"\n\n[engine]\nkind = {engine:?}\n{trusted}\n\
              {backup}[http]\n{http}{tls}{metrics}{apps}\n[peer]\n{peer}"
         );
         if !self.join.is_empty() {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use muster_admin::App;
-use muster_agent::proof::{RENEW_LIMIT, Trial};
+use muster_agent::proof::{NOT_ISOLATED, RENEW_LIMIT, Trial};
 use muster_api::ClusterProblem;
 use muster_core::health::Offer;
 use muster_core::ids::NodeId;
@@ -72,11 +72,13 @@ impl Reporter {
             });
         }
         let mut trials = app.proof.renew().await;
-        if app.is_host.get() == Some(&false) {
+        let problems = app.problems().await;
+        let has_refused = problems.iter().any(|it| it.code == NOT_ISOLATED && it.node == Some(node.0));
+        if app.is_host.get() == Some(&false) && !has_refused {
             let remedy = "Remove the cause that its log names, and restart it";
             trials.push(Trial::failed(Offer::Engine, "the node could not register as a host", remedy));
         }
-        Ok(SelfReport { node, trials, problems: app.problems().await })
+        Ok(SelfReport { node, trials, problems })
     }
 }
 

@@ -36,7 +36,7 @@ use muster_core::members::Addresses;
 use muster_core::nodes::PreviousRun;
 use muster_core::rebuild::Denial;
 use muster_core::{Command, nodes};
-use muster_engine::Engine;
+use muster_engine::{Engine, Finding};
 use muster_gateway::Gateway;
 use muster_identity::acme::AcmeConfig;
 use muster_identity::oidc::Identities;
@@ -129,7 +129,7 @@ pub struct Services {
     pub(crate) disk: Disk,
     /// False on a founding node until it knows that the cluster was created.
     is_cluster_created: Arc<AtomicBool>,
-    /// Whether this node has started its engines and registered as a host. Not set while it tries.
+    /// Whether this node has started an engine and registered as a host. Not set while it tries.
     is_host: Arc<OnceLock<bool>>,
     /// Cancelled when the node begins to stop. The services run until `tasks` are stopped.
     pub(crate) stopping: CancellationToken,
@@ -204,6 +204,7 @@ impl Services {
         let packages = Packages::new(&config.packages, package_files, consensus.clone(), peers.clone());
         let volumes = Volumes::new(
             &config.volumes,
+            config.engine.trusted,
             &config.data_dir,
             &disk,
             packages.clone(),
@@ -434,7 +435,7 @@ async fn host_instances(
         tracing::error!("this host runs no instances: {error:#}");
         None
     });
-    services.is_host.get_or_init(|| registered.is_some());
+    services.is_host.get_or_init(|| registered.as_ref().is_some_and(|(_, engines)| !engines.is_empty()));
     let Some((cluster, engines)) = registered else {
         // The node may learn that it was removed without ever having registered.
         stop.cancelled().await;
@@ -499,7 +500,7 @@ async fn register_host(
     identity: Identity,
     startup: StartupState,
     services: &Services,
-    engines: &dyn EngineConnector,
+    connector: &dyn EngineConnector,
 ) -> anyhow::Result<(ClusterId, BTreeMap<EngineKind, Arc<dyn Engine>>)> {
     let consensus = &services.consensus;
     if let Some(bootstrap) = &config.bootstrap {
@@ -531,7 +532,7 @@ async fn register_host(
     }
     // The leader gives votes only to registered nodes.
     services.copies().fetch_before_voting(config.raft.voters_max).await;
-    let engines = services.proof.start_engines(engines, cluster).await;
+    let engines = services.proof.start_engines(connector, cluster).await;
     let proven = proof::Host {
         incarnation: identity.incarnation,
         consensus: consensus.clone(),
@@ -543,7 +544,7 @@ async fn register_host(
     };
     services.proof.spawn(proven, &services.tasks);
     end_previous_run(startup.previous_run, identity, consensus, &engines).await?;
-    register(config, identity, consensus, &engines).await?;
+    register(config, identity, consensus, &engines, connector.refusal()).await?;
     Ok((cluster, engines))
 }
 
@@ -598,9 +599,13 @@ async fn register(
     identity: Identity,
     consensus: &Consensus,
     engines: &BTreeMap<EngineKind, Arc<dyn Engine>>,
+    refusal: Option<Finding>,
 ) -> anyhow::Result<()> {
     let Identity { node, store, incarnation } = identity;
     let mut profile = host::profile(config.host(), engines)?;
+    if let Some(refusal) = refusal {
+        profile.set_refusal(refusal.problem);
+    }
     sleep_storage::set_up(config.sleep, &config.data_dir, &mut profile).await;
     // The claim comes first: it fails if another store already uses this node id.
     for command in

@@ -134,7 +134,7 @@ impl Snapshot {
         let mut tar = std::mem::ManuallyDrop::new(tar::Builder::new(out));
         for entry in &self.entries {
             let mut header = Header::new_gnu();
-            header.set_mode(entry.mode);
+            header.set_mode(entry.mode & tree::PERMISSIONS);
             header.set_uid(entry.user.into());
             header.set_gid(entry.group.into());
             header.set_mtime(entry.modified.0.try_into().unwrap_or(0));

@@ -90,7 +90,7 @@ fn data_of(entries: &[Entry]) -> impl Iterator<Item = EntryData<'_>> {
     };
     entries.iter().filter(move |entry| !is_rebuilt(entry)).map(|entry| EntryData {
         path: &entry.path,
-        mode: entry.mode,
+        mode: entry.mode & crate::tree::PERMISSIONS,
         modified: (entry.kind != Kind::Directory).then_some(entry.modified),
         kind: &entry.kind,
     })

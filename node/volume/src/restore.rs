@@ -37,6 +37,18 @@ pub(crate) struct BlockWrite<'a> {
 }
 
 impl Snapshot {
+    /// Whether it is an import with entries for which the archive names no owner.
+    pub fn has_unowned(&self) -> bool {
+        self.entries.iter().any(|entry| entry.mode & tree::UNOWNED != 0)
+    }
+
+    /// Gives those entries to the app's user.
+    pub fn give_unowned_to(&mut self, user: u32) {
+        for entry in self.entries.iter_mut().filter(|entry| entry.mode & tree::UNOWNED != 0) {
+            entry.user = user;
+        }
+    }
+
     /// Writes the files into `root`, and returns once they are durable. No other process may use the directory meanwhile.
     ///
     /// # Errors

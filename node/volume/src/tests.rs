@@ -403,7 +403,9 @@ fn a_snapshot_of_format_1_is_restored() {
     let entries =
         [(EntryType::Regular, "a/b", "text"), (EntryType::Link, "c", "a/b"), (EntryType::Symlink, "d", "c")];
     chain.import(&archive(&entries)).unwrap();
-    let expected = listing(chain.restored().path());
+    let mut expected = listing(chain.restored().path());
+    // The golden snapshot has this mode for the directory.
+    expected.get_mut(Path::new("a")).unwrap().mode |= 0o777;
     let files = fs::read_dir(golden).unwrap().map(|listed| fs::read(listed.unwrap().path()).unwrap());
     chain.store = Memory(files.map(|file| (muster_pieces::digest_of(&file), file)).collect());
     let manifest = chain.store.0.values().find_map(|file| Manifest::parse_stored(file).ok()).unwrap();

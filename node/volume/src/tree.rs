@@ -26,6 +26,11 @@ pub(crate) struct Block {
     pub(crate) hash: Hash,
 }
 
+/// The bits of [`Entry::mode`] that a file system has.
+pub(crate) const PERMISSIONS: u32 = 0o7777;
+/// A bit of [`Entry::mode`]: the imported archive names no owner for the entry, so it belongs to the app's user.
+pub(crate) const UNOWNED: u32 = 1 << 16;
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
     /// Names with `/` between them. Empty for the top directory.

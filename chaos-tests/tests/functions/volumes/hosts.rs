@@ -3,11 +3,13 @@
 use std::fs;
 
 use anyhow::ensure;
-use muster_chaos::Settings;
+use muster_chaos::{Engine, Settings};
+use muster_testing::ROOT;
 use muster_testing::wait::until;
 
 use super::super::projects::{Desk, PYTHON};
-use super::DATA;
+use super::{APP, COMMAND, DATA};
+use crate::needs::SANDBOX;
 
 const SLEEPS: &str = "scaling.sleep_after_ms = 300\n";
 
@@ -124,4 +126,39 @@ async fn a_shared_volume_is_used_only_by_hosts_that_really_share_it() {
     };
     until("node 3 notices", is_noticed).await.unwrap();
     assert_eq!(desk.get("").await, "a");
+}
+
+#[test(needs(PYTHON))]
+async fn a_volume_leaves_a_node_that_is_no_longer_trusted() {
+    let desk = Desk::of_three(Settings::shipped().patient()).await;
+    desk.deploy(DATA);
+    desk.get("add/milk").await;
+    let host = desk.request("list").await.unwrap().node.unwrap();
+    desk.cluster.configure(host, "engine.trusted = false").unwrap();
+    desk.cluster.restart(host).await.unwrap();
+    assert_eq!(desk.get("list").await, "milk");
+    assert_ne!(desk.request("list").await.unwrap().node, Some(host));
+}
+
+#[test(needs(SANDBOX, ROOT, PYTHON))]
+async fn only_a_trusted_node_runs_an_app_whose_guard_cannot_start() {
+    let desk = Desk::new(Engine::Sandbox).await;
+    // No guard can bind its socket there.
+    let socket = desk.cluster.data_dir(1).join("sandbox/guard.sock");
+    let blocked = || async {
+        let _has_no_socket = fs::remove_file(&socket);
+        Ok(fs::create_dir(&socket)?)
+    };
+    until("the socket is blocked", blocked).await.unwrap();
+    desk.write("shop", &[("function.toml", &format!("{COMMAND}{DATA}")), ("app.py", APP)]);
+    let (_, said) = desk.cli("! muster up shop");
+    assert!(said.contains("guard") && said.contains("engine.trusted"), "{said}");
+    desk.cluster.await_log_line(1, &["volumes_failing", "the guard"]).await.unwrap();
+    desk.write("plain", &[("function.toml", COMMAND), ("app.py", APP)]);
+    desk.cli("muster up plain --env DATABASE=/tmp/db");
+
+    desk.cluster.configure(1, "engine.trusted = true").unwrap();
+    desk.cluster.restart(1).await.unwrap();
+    desk.cli("muster up shop --env TRUSTED=1");
+    assert_eq!(desk.get("add/milk").await, "added");
 }

@@ -3,7 +3,7 @@
 use muster_api::ClusterProblem;
 use muster_controller::health;
 use muster_core::health::Cause;
-use muster_core::nodes::Condition;
+use muster_core::nodes::{Condition, Node};
 
 use crate::app::App;
 
@@ -33,7 +33,8 @@ pub(super) fn problems(app: &App) -> Vec<ClusterProblem> {
     if !app.consensus.has_quorum() {
         return problems;
     }
-    if !state.nodes.iter().any(|(id, node)| node.takes_work() && !silent.contains(&id)) {
+    let is_fit = |node: &Node| node.takes_work() && !node.profile.engines.is_empty();
+    if !state.nodes.iter().any(|(id, node)| is_fit(node) && !silent.contains(&id)) {
         let message =
             "no node is fit for new instances: each is down, draining, impaired or without an engine";
         problems.push(ClusterProblem::failure("no_healthy_host", None, message));

@@ -396,6 +396,13 @@ async fn launch(
                 }
             }
         }
+        if launch.spec.has_local_volumes()
+            && let Err(why) = context.volumes.require_guard(engine.as_ref()).await
+        {
+            context.proof.doubt();
+            let observed = "its node cannot guard its volume, and `engine.trusted` is not set";
+            return Err(Failure { reason: why.to_string(), observed: Some(observed.to_owned()) });
+        }
         if launch.volumes.len() < instance.volumes.len() {
             let attaching = context.volumes.attach(instance, &launch, engine, startup.limit());
             let attached = startup.excused(Box::pin(attaching), || true).await;

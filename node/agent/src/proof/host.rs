@@ -103,6 +103,11 @@ impl Host {
             let outcome = try_engine(engine.as_ref(), mount.as_ref()).await;
             trials.extend(outcome.of_engine);
             of_volumes = outcome.of_volumes.or(of_volumes);
+            // An engine that starts nothing starts no guard either, and has a problem of its own.
+            let has_volumes = of_volumes.as_ref().is_some_and(Trial::is_usable);
+            if has_volumes && let Err(why) = self.volumes.try_guard(engine.as_ref()).await {
+                of_volumes = Some(Trial::failed(Offer::Volumes, why.problem, why.remedy));
+            }
         }
         if let Some(Ok(volume)) = tried {
             // The unmount waits for the disk.

@@ -13,10 +13,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use muster_api::ClusterProblem;
 use muster_controller::health::Health;
 use muster_core::health::Offer;
 use muster_core::ids::{ClusterId, NodeId};
-use muster_engine::EngineError;
+use muster_engine::{EngineError, Finding};
 use muster_net::tasks::{Retry, Tasks};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -27,6 +28,8 @@ pub use self::host::{Host, try_image};
 pub use self::trial::{Trial, Verdict};
 use crate::engines::{EngineConnector, Engines, UNRESPONSIVE_RETRY, is_unresponsive};
 
+/// The code of the problem of a node that has left out an engine.
+pub const NOT_ISOLATED: &str = "not_isolated";
 /// The pauses after a round that has not proven everything.
 const RETRY: Retry = Retry::doubling(Duration::from_secs(1), Duration::from_secs(30));
 /// The pauses after a failed start of the engines. They are shorter, because the node runs no instances meanwhile.
@@ -85,6 +88,9 @@ impl Proof {
             let error = match connector.connect(cluster).await {
                 Ok(engines) => {
                     self.0.has_start_failed.store(false, Ordering::Relaxed);
+                    if let Some(why) = connector.refusal() {
+                        self.report_refusal(&why, &engines);
+                    }
                     return engines;
                 }
                 Err(error) => error,
@@ -95,6 +101,15 @@ impl Proof {
             self.0.has_start_failed.store(!is_waiting, Ordering::Relaxed);
             sleep(if is_waiting { UNRESPONSIVE_RETRY.jittered() } else { retry.fail() }).await;
         }
+    }
+
+    /// The problem lasts until the node restarts.
+    fn report_refusal(&self, why: &Finding, engines: &Engines) {
+        let node = self.0.node;
+        let harm = if engines.is_empty() { "takes no instances" } else { "takes only containers" };
+        let message = format!("node {node} {harm}: {why}. Then restart the node");
+        tracing::error!(problem = NOT_ISOLATED, "{message}");
+        self.0.health.raise(ClusterProblem::warning(NOT_ISOLATED, Some(node.0), message));
     }
 
     /// Whether the last start of the engines has failed, and not just found Docker away.

@@ -52,6 +52,10 @@ impl Trial {
         matches!(self.verdict, Verdict::Failed { .. })
     }
 
+    pub(super) fn is_usable(&self) -> bool {
+        matches!(self.verdict, Verdict::Proven | Verdict::Fallback { .. })
+    }
+
     /// `None` unless it has failed.
     pub(super) fn problem(&self, node: NodeId) -> Option<ClusterProblem> {
         let Verdict::Failed { remedy } = &self.verdict else { return None };

@@ -162,6 +162,7 @@ impl Volumes {
         let Some(app) = self.0.app_of(id) else {
             return engine.resume(id).await.map_err(|error| error.reason());
         };
+        self.require_guard(engine.as_ref()).await.map_err(|why| why.problem)?;
         let host = Arc::clone(&self.0);
         let engine = Arc::clone(engine);
         // A separate task finishes the work even if the request that waits for it is cancelled.

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use muster_core::ids::InstanceId;
 use muster_core::mutant;
 use muster_core::volumes::{FENCE, LEASE};
-use muster_engine::{Engine, guard};
+use muster_engine::{Engine, Finding, guard};
 use muster_net::tasks::tick_within;
 use tokio::task::JoinSet;
 use tokio::time::sleep_until;
@@ -34,6 +34,25 @@ impl Volumes {
         }
         join_all(loops).await;
     }
+
+    /// Fails if a holder may not start or wake, because its guard does not run.
+    pub(crate) async fn require_guard(&self, engine: &dyn Engine) -> Result<(), Finding> {
+        self.require_guard_until(engine, self.0.lease_end()).await
+    }
+
+    /// The same for a trial, after which a guard without leases exits.
+    pub(crate) async fn try_guard(&self, engine: &dyn Engine) -> Result<(), Finding> {
+        self.require_guard_until(engine, guard::now()).await
+    }
+
+    async fn require_guard_until(&self, engine: &dyn Engine, until: Duration) -> Result<(), Finding> {
+        if self.0.is_trusted {
+            return Ok(());
+        }
+        let Err(error) = guard::renew(engine, Vec::new(), until).await else { return Ok(()) };
+        let problem = format!("the guard of apps with volumes does not run: {}", error.reason());
+        Err(Finding::new(problem, "See \"What a host needs\" in docs/guides/volumes.md").or_trust())
+    }
 }
 
 impl HostVolumes {
@@ -42,7 +61,7 @@ impl HostVolumes {
         self.quorum_age() <= LEASE.to_duration()
     }
 
-    /// Call it before a holder starts or resumes. It does not wait for a guard that is failing, and then runs unguarded.
+    /// Call it before a holder starts or resumes. It does not wait for a guard that is failing.
     pub(super) async fn renew_lease(&self, engine: &dyn Engine, id: InstanceId) {
         if engine.guard().is_some_and(|guard| !guard.is_failing()) {
             let _is_about_to_run = guard::renew(engine, vec![id], self.lease_end()).await;

@@ -111,6 +111,8 @@ struct HostVolumes {
     directory: PathBuf,
     shared_dir: Option<PathBuf>,
     disk: Disk,
+    /// Whether holders may start without their guard.
+    is_trusted: bool,
     engines: std::sync::OnceLock<Engines>,
     apps: Mutex<BTreeMap<AppKey, Arc<AppVolumes>>>,
     by_holder: Mutex<BTreeMap<InstanceId, Arc<AppVolumes>>>,
@@ -185,6 +187,7 @@ struct SaveState {
 impl Volumes {
     pub fn new(
         settings: &crate::config::Volumes,
+        is_trusted: bool,
         data_dir: &Path,
         disk: &Disk,
         packages: Packages,
@@ -200,6 +203,7 @@ impl Volumes {
             directory: std::path::absolute(&directory).unwrap_or(directory),
             shared_dir: settings.shared_dir.as_deref().and_then(|path| std::path::absolute(path).ok()),
             disk: disk.clone(),
+            is_trusted,
             engines: std::sync::OnceLock::new(),
             apps: Mutex::default(),
             by_holder: Mutex::default(),

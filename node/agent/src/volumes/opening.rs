@@ -11,7 +11,7 @@ use muster_core::instances::{Instance, Trigger};
 use muster_core::volumes::{Command, Content, SUCCESSION_SINCE, Trouble, Volume, VolumeSpec};
 use muster_core::{ClusterState, Rejection};
 use muster_engine::{Engine, Launch, Mount, VolumeUser};
-use muster_volume::{CopyDir, LocalCopy, Marker, Owners};
+use muster_volume::{CopyDir, LocalCopy, Marker, Owners, Snapshot};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument;
 
@@ -344,7 +344,14 @@ impl HostVolumes {
             owners,
             is_of_tenant: volume.tenant.is_some(),
         };
-        let copy = Arc::new(self.write_copy(id, &volume, latest.content, marker, parent).await?);
+        let mut snapshot = self.read(latest.content).await?;
+        if needs_image_user(&snapshot, owners) {
+            let user = need.engine.image_user(need.launch).await;
+            if let Some(user) = user.map_err(|error| VolumeError::Engine(error.reason()))? {
+                snapshot.give_unowned_to(user);
+            }
+        }
+        let copy = Arc::new(self.write_copy(id, &volume, (latest.content, snapshot), marker, parent).await?);
         let instance = need.launch.instance;
         let dir = copy.dir.clone();
         let open = Command::Open { volume: id, revision, instance, copy: dir.copy, is_new: true };
@@ -368,11 +375,10 @@ impl HostVolumes {
         &self,
         id: VolumeId,
         volume: &Volume,
-        content: Content,
+        (content, snapshot): (Content, Snapshot),
         marker: Marker,
         parent: &Path,
     ) -> Result<LocalCopy, VolumeError> {
-        let snapshot = self.read(content).await?;
         let mut store = self.store();
         let dir = CopyDir::new(parent, id, CopyId(muster_util::random::id()));
         let disk = self.disk.of(parent);
@@ -426,4 +432,9 @@ impl HostVolumes {
                 self.commit(Command::Report { volume: id, revision: volume.revision, trouble }).await;
         }
     }
+}
+
+/// Whether a copy of the snapshot can be made only for a launch, whose image tells the app's user.
+pub(super) fn needs_image_user(snapshot: &Snapshot, owners: Owners) -> bool {
+    matches!(owners, Owners::Shifted(_)) && snapshot.has_unowned()
 }

@@ -8,13 +8,14 @@ use muster_core::ids::{ChangeId, VolumeId};
 use muster_core::volumes::{Command, Content, RestoreStep, Volume};
 use muster_volume::{CopyDir, Marker};
 
+use super::opening::needs_image_user;
 use super::{AppKey, AppVolumes, HostVolumes, SaveState, VolumeError, Volumes, blocking};
 
 /// The new files of a restore.
 #[derive(Debug)]
 pub(super) struct Successor {
     change: ChangeId,
-    /// `None` if the content was only verified, because the next copy belongs on another host.
+    /// `None` if the content was only verified, because the next copy belongs on another host, or needs the image's user.
     copy: Option<NewCopy>,
     /// Whether the app was told to stop.
     pub(super) is_stopping: bool,
@@ -76,9 +77,15 @@ impl Volumes {
         };
         // With this revision, the copy is removed if a crash makes the keeper forget it.
         let marker = Marker { revision: 0, is_dirty: false, size_mb: volume.size_mb, ..present };
-        let copy = host.write_copy(id, volume, content, marker, host.own_directory()?).await?;
+        let snapshot = host.read(content).await?;
+        let is_only_a_trial = needs_image_user(&snapshot, marker.owners);
+        let copy = host.write_copy(id, volume, (content, snapshot), marker, host.own_directory()?).await?;
         let dir = copy.dir.clone();
         let _runtime_has_ended = tokio::task::spawn_blocking(move || drop(copy)).await;
+        if is_only_a_trial {
+            blocking(move || dir.remove()).await?;
+            return Ok(None);
+        }
         Ok(Some(NewCopy { dir, marker }))
     }
 }

@@ -9,6 +9,8 @@ use crate::nodes::{LABELS_MAX, Profile};
 
 /// Has the [codes](Offer::code) of the failing offers, separated by spaces. Leaders of earlier releases ignore it.
 const FAILING_LABEL: &str = "muster.failing";
+/// Says why the node has left out an engine that could not isolate its instances.
+const REFUSAL_LABEL: &str = "muster.refusal";
 
 /// Something that a node proves by a trial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -51,6 +53,17 @@ impl Profile {
             let codes: Vec<&str> = offers.iter().map(|offer| offer.code()).collect();
             self.labels.insert(FAILING_LABEL.to_owned(), codes.join(" "));
         }
+    }
+
+    /// Records why the node has left out an engine, if it has room for the label.
+    pub fn set_refusal(&mut self, why: String) {
+        if self.labels.len() < LABELS_MAX {
+            self.labels.insert(REFUSAL_LABEL.to_owned(), why);
+        }
+    }
+
+    pub fn refusal(&self) -> Option<&str> {
+        self.labels.get(REFUSAL_LABEL).map(String::as_str)
     }
 
     /// Whether an instance would probably not start on the node. Such a node is the last resort.

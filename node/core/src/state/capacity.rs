@@ -26,7 +26,7 @@ impl ClusterState {
         }
         let most = |of: fn(&Resources) -> u64| capacities().map(|capacity| of(&capacity)).max();
         let (Some(memory_mb), Some(cpu_millis)) = (most(|c| c.memory_mb), most(|c| c.cpu_millis)) else {
-            return Some(match self.nodes.iter().any(|(_, node)| node.has_engine_for(spec)) {
+            let lack = match self.nodes.iter().any(|(_, node)| node.has_engine_for(spec)) {
                 true if spec.hosting.volumes.iter().any(|volume| volume.shared) => {
                     "its shared volume needs a node with `volumes.shared_dir`, and the labels in `placement`"
                         .to_owned()
@@ -46,7 +46,8 @@ impl ClusterState {
                 false => format!(
                     "its `services`, `egress` or `disk_mb` need the {engine} engine, which no node has"
                 ),
-            });
+            };
+            return Some(self.with_refusal(lack));
         };
         Some(if need.memory_mb > memory_mb {
             format!("it needs {} MB of memory, and the largest node has {memory_mb} MB", need.memory_mb)
@@ -57,6 +58,18 @@ impl ClusterState {
             let Resources { memory_mb, cpu_millis } = need;
             format!("no node has both {memory_mb} MB of memory and {cpu_millis} thousandths of a core")
         })
+    }
+
+    /// Adds the reason of a node that has left out an engine. If no node has an engine, that is the whole explanation.
+    fn with_refusal(&self, lack: String) -> String {
+        let refusing = self.nodes.iter().find_map(|(id, node)| Some((id, node.profile.refusal()?)));
+        let Some((id, why)) = refusing else { return lack };
+        let refusal = format!("node {id} does not take it without `engine.trusted`: {why}");
+        if self.nodes.iter().all(|(_, node)| node.profile.engines.is_empty()) {
+            refusal
+        } else {
+            format!("{lack}; {refusal}")
+        }
     }
 
     /// The version that gets the calls of a callee while the current one cannot start: the last of which an instance has

@@ -120,7 +120,17 @@ impl DockerEngine {
             self.network.id().await?;
             firewall.ensure().await;
         }
-        Ok(())
+        self.require_firewall().await
+    }
+
+    /// Fails while the firewall rules cannot be set.
+    pub(super) async fn require_firewall(&self) -> Result<(), EngineError> {
+        match &self.firewall {
+            Some((firewall, _)) if !self.is_trusted => {
+                firewall.require().await.map_err(EngineError::unfiltered)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Launches in a prepared network namespace. `None` if there is none or it cannot be used.

@@ -52,7 +52,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use muster_core::functions::{EngineKind, ImageDigest, PinnedImage, Source, Spec};
 use muster_core::ids::{ClusterId, FunctionName, InstanceId, NodeId, PackageDigest};
 use muster_core::units::{Millis, Timestamp};
-use muster_hostnet::firewall;
+use muster_hostnet::firewall::{self, keeper::Keeper};
 use tokio::sync::{Notify, OnceCell, Semaphore, watch};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -117,6 +117,10 @@ pub struct DockerEngine {
     pool: Option<(Arc<namespaces::Pool>, AbortOnDropHandle<()>)>,
     /// With the task that restores its rules.
     firewall: Option<(Arc<firewall::Firewall>, AbortOnDropHandle<()>)>,
+    /// Restores the rules while the node is stopped.
+    keeper: Option<Keeper>,
+    /// Whether containers start even if the rules cannot be set.
+    is_trusted: bool,
     pacing: pacing::Pacing,
     /// Which accounts may use which images.
     images: ImageRules,
@@ -178,6 +182,8 @@ impl DockerEngine {
             network: Arc::new(network::ClusterNetwork::new(docker.clone(), cluster)),
             pool: None,
             firewall: Some((firewall, watch)),
+            keeper: None,
+            is_trusted: false,
             pacing: pacing::Pacing::new(docker.clone()),
             images: ImageRules::default(),
             secrets: secrets::Folders::of_containers(cluster, node),
@@ -250,6 +256,21 @@ impl DockerEngine {
         self
     }
 
+    /// Without a keeper, rules that are lost while the node is stopped stay lost. `program` must call
+    /// [`run_if_asked`](crate::guard::run_if_asked).
+    #[must_use]
+    pub fn with_keeper(mut self, program: PathBuf, directory: PathBuf) -> Self {
+        self.keeper = Some(Keeper::new(program, directory));
+        self
+    }
+
+    /// Sets whether containers start even if their firewall rules cannot be set.
+    #[must_use]
+    pub fn trusted(mut self, is_trusted: bool) -> Self {
+        self.is_trusted = is_trusted;
+        self
+    }
+
     /// Disables the firewall, so that containers can reach this host and the ports of the nodes.
     #[must_use]
     pub fn without_firewall(mut self) -> Self {
@@ -289,6 +310,7 @@ impl Engine for DockerEngine {
     }
 
     async fn prove(&self, volume: Option<&crate::Mount>) -> Result<crate::Proven, EngineError> {
+        self.require_firewall().await?;
         self.try_container(volume).await
     }
 
@@ -302,6 +324,10 @@ impl Engine for DockerEngine {
 
     async fn volume_user(&self, launch: &Launch, _is_shared: bool) -> Result<crate::VolumeUser, EngineError> {
         self.user_of_volumes(launch).await
+    }
+
+    async fn image_user(&self, launch: &Launch) -> Result<Option<u32>, EngineError> {
+        self.user_of_image(launch).await
     }
 
     async fn first_content(
@@ -455,6 +481,9 @@ impl Engine for DockerEngine {
     async fn close_ports(&self, names: BTreeSet<String>) {
         if let Some((firewall, _)) = &self.firewall {
             firewall.close(firewall::resolve(names).await).await;
+            if let Some(keeper) = &self.keeper {
+                keeper.keep(firewall).await;
+            }
         }
     }
 
@@ -465,6 +494,9 @@ impl Engine for DockerEngine {
     async fn open_port(&self, port: SocketAddr) {
         if let Some((firewall, _)) = &self.firewall {
             firewall.open(port).await;
+            if let Some(keeper) = &self.keeper {
+                keeper.update(firewall).await;
+            }
         }
     }
 
@@ -500,6 +532,9 @@ impl Engine for DockerEngine {
 
     async fn clear(&self) -> Result<(), EngineError> {
         self.retire().await;
+        if let Some(keeper) = &self.keeper {
+            keeper.dismiss().await;
+        }
         let found = self.listed().await?;
         let pausing = found.iter().filter_map(|found| container::pause_container(found, self.cluster));
         join_all(pausing.map(|pausing| self.remove(pausing.id))).await.into_iter().collect()

@@ -13,7 +13,7 @@ use super::DockerEngine;
 use super::api::{READ_DEADLINE, docker_status, within};
 use super::inherited::InheritedSettings;
 use super::{container, overlays};
-use crate::volumes::{FILES_IN_CONTAINER, VolumeUser};
+use crate::volumes::{FILES_IN_CONTAINER, PASSWD, VolumeUser, user_id};
 use crate::{EngineError, Launch};
 
 const NOBODY: u32 = 65_534;
@@ -68,7 +68,18 @@ impl DockerEngine {
         })
     }
 
-    /// Docker reads the files of an image through a container, which is never started.
+    pub(super) async fn user_of_image(&self, launch: &Launch) -> Result<Option<u32>, EngineError> {
+        let (id, image) = self.inspected(launch).await?;
+        let Some(user) = image.config.as_ref().and_then(|config| config.user.clone()) else {
+            return Ok(None);
+        };
+        let mut out = tempfile::tempfile().map_err(failed)?;
+        self.read_as_tar(launch, (&id, &image), PASSWD, &mut out).await?;
+        let mut archive = tar::Archive::new(out);
+        let passwd = archive.entries().map_err(failed)?.next().and_then(Result::ok);
+        Ok(user_id(&user, passwd))
+    }
+
     pub(super) async fn archive(
         &self,
         launch: &Launch,
@@ -76,19 +87,30 @@ impl DockerEngine {
         out: &mut File,
     ) -> Result<bool, EngineError> {
         let (id, image) = self.inspected(launch).await?;
+        let path = absolute(launch, &image, path) + if is_database(path) { "" } else { "/." };
+        self.read_as_tar(launch, (&id, &image), &path, out).await
+    }
+
+    /// Writes what an image has at `path` as a tar. Docker reads it through a container, which is never started.
+    async fn read_as_tar(
+        &self,
+        launch: &Launch,
+        (id, image): (&str, &ImageInspect),
+        path: &str,
+        out: &mut File,
+    ) -> Result<bool, EngineError> {
         let blank =
-            InheritedSettings::read(&id, &image)?.labels.into_iter().map(|label| (label, String::new()));
+            InheritedSettings::read(id, image)?.labels.into_iter().map(|label| (label, String::new()));
         let body = ContainerCreateBody {
-            image: Some(id.clone()),
+            image: Some(id.to_owned()),
             entrypoint: Some(vec!["/never-started".to_owned()]),
             labels: Some(blank.chain([(container::CLUSTER.to_owned(), self.cluster.to_string())]).collect()),
             host_config: Some(HostConfig { network_mode: Some("none".into()), ..HostConfig::default() }),
             ..ContainerCreateBody::default()
         };
         let name = format!("muster-{}-seed-{}", self.cluster, launch.instance);
-        self.create(&name, &id, body).await?;
-        let path = absolute(launch, &image, path) + if is_database(path) { "" } else { "/." };
-        let copied = self.download(&name, &path, out).await;
+        self.create(&name, id, body).await?;
+        let copied = self.download(&name, path, out).await;
         self.remove(&name).await?;
         match copied {
             Err(error) if docker_status(&error) == Some(404) => Ok(false),

@@ -80,7 +80,8 @@ impl SandboxHost {
         let is_root = nix::unistd::geteuid().is_root();
         let (user_ids, network, mut limitations) = if is_root {
             let user_ids = UserIds::available().ok_or_else(remedies::without_user_ids)?;
-            let opened = Network::open(settings.network, &settings.folder, is_trial).await;
+            let opened =
+                Network::open(settings.network, &settings.folder, is_trial, settings.is_trusted).await;
             let (network, obstacles) = opened.map_err(|why| remedies::without_firewall(&why))?;
             (Some(user_ids), Some(network), obstacles)
         } else {
@@ -135,11 +136,28 @@ impl SandboxHost {
             let version = if crate::cgroup::is_v2() { 2 } else { 1 };
             facts.push(format!("cgroup v{version} limits memory, CPU and processes"));
         }
-        if let Some(network) = &self.network {
-            let tool = if network.tool == Tool::Iptables { "iptables" } else { "nftables" };
+        if let Some(tool) = self.network.as_ref().and_then(|network| network.tool) {
+            let tool = if tool == Tool::Iptables { "iptables" } else { "nftables" };
             facts.push(format!("sandboxes are isolated with {tool}"));
         }
         Proven { facts, limitations: self.limitations.clone() }
+    }
+
+    /// A missing limit on swap does not count, because `memory_mb` still limits what a sandbox takes from the others.
+    pub(super) fn missing_limits(&self) -> Option<Finding> {
+        let mut missing = self.cgroups.missing();
+        missing.retain(|limit| *limit != "swap");
+        (!missing.is_empty()).then(|| remedies::without_cgroups(&missing))
+    }
+
+    /// Fails while the firewall rules cannot be set.
+    pub(super) async fn require_firewall(&self) -> Result<(), EngineError> {
+        match &self.network {
+            Some(network) if !self.settings.is_trusted => {
+                network.firewall.require().await.map_err(EngineError::unfiltered)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Whether the user of an image can write to its writable layer. Without root, all files are the node's and the function's.

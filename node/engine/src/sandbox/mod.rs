@@ -151,6 +151,11 @@ impl SandboxEngine {
         Ok(SandboxEngine { _running: inner.dropped.clone().drop_guard(), inner })
     }
 
+    /// The limits on memory, CPU or processes that this host does not enforce.
+    pub fn missing_limits(&self) -> Option<crate::Finding> {
+        self.inner.host.missing_limits()
+    }
+
     /// Ends the sandboxes of an engine that does not run, and removes their cgroups and network. Those with volumes may first
     /// save their data. After the host's last engine, it also restores the host's settings.
     ///
@@ -196,6 +201,7 @@ impl Inner {
         if self.instances.lock().len() >= SANDBOXES_MAX {
             return Err(EngineError::Limit { what: "sandboxes", max: SANDBOXES_MAX });
         }
+        self.host.require_firewall().await?;
         // The store keeps an image while it is held here.
         let image = self.store.for_launch(&launch)?;
         let mut plan = self.planner.program(&launch, image.as_deref(), &self.store, &self.host).await?;
@@ -305,6 +311,7 @@ impl Engine for SandboxEngine {
 
     async fn prove(&self, volume: Option<&Mount>) -> Result<Proven, EngineError> {
         let host = &self.inner.host;
+        host.require_firewall().await?;
         if let Err(error) = host.try_plan(&plan::trial(volume)).await {
             let finding = remedies::of_failure(&error, remedies::kernel_setting);
             return Err(refused("try a sandbox")(io::Error::other(finding)));
@@ -326,6 +333,19 @@ impl Engine for SandboxEngine {
             true => VolumeUser::OfImage(root),
             false => VolumeUser::One(root, root),
         })
+    }
+
+    async fn image_user(&self, launch: &Launch) -> Result<Option<u32>, EngineError> {
+        let Inner { store, planner, host, .. } = &*self.inner;
+        let image = store.for_launch(launch)?;
+        let plan = planner.program(launch, image.as_deref(), store, host).await?;
+        let find = move || {
+            let passwd = layer::resolve(&plan.layers, Path::new(crate::volumes::PASSWD));
+            let file = passwd.and_then(|path| crate::volumes::open(&plan.layers, &path));
+            // A sandbox's root can write to all files, and may become their owner.
+            Ok(crate::volumes::user_id(&plan.user, file).filter(|user| *user != 0))
+        };
+        blocking(find).await.map_err(refused("read the image's users"))
     }
 
     async fn first_content(

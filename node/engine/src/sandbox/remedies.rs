@@ -13,6 +13,7 @@ pub(super) fn without_firewall(why: &io::Error) -> Finding {
         format!("cannot isolate the network of sandboxes: {why}"),
         "Install nftables or iptables. A container of the node must be privileged",
     )
+    .or_trust()
 }
 
 pub(super) fn without_cgroups(missing: &[&str]) -> Finding {

@@ -23,6 +23,8 @@ pub struct SandboxSettings {
     pub disk_max_mb: u32,
     /// The memory of all sandboxes together.
     pub memory_max_mb: Option<u64>,
+    /// Whether sandboxes start even if their firewall rules cannot be set.
+    pub is_trusted: bool,
 }
 
 impl SandboxSettings {
@@ -37,6 +39,7 @@ impl SandboxSettings {
             images: ImageRules::default(),
             disk_max_mb: 10_240,
             memory_max_mb: None,
+            is_trusted: false,
         }
     }
 }

@@ -60,7 +60,7 @@ pub(super) async fn sandboxes(
             let reached = reaches(network.new_link(u32::MAX), Some(far), target).await;
             blocked.extend(reached.is_ok_and(|reached| !reached).then_some(target));
         }
-        let tool = host.network.as_ref().map(|network| network.tool);
+        let tool = host.network.as_ref().and_then(|network| network.tool);
         Ok::<_, Finding>(Outcome { proven: host.proven(), tool, uncopied, blocked })
     };
     apart(trying).await.map_err(failed)?

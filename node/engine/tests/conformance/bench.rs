@@ -52,8 +52,11 @@ impl Bench {
         fixture.load(&client()).await.expect("Docker loads the image");
         let folder = tempfile::tempdir().expect("a temporary folder");
         let engine = DockerEngine::connect(None, cluster, NODE, logs_in(folder.path())).await;
+        let keeper = env!("CARGO_BIN_EXE_sandbox-for-tests").into();
+        let engine = engine.expect("Docker answers").with_keeper(keeper, folder.path().join("keeper"));
+        let engine = engine.trusted(!nix::unistd::geteuid().is_root());
         Bench {
-            engine: Arc::new(engine.expect("Docker answers").with_guard(guard_in(folder.path()))),
+            engine: Arc::new(engine.with_guard(guard_in(folder.path()))),
             cluster,
             source: Program::Image(tag).into(),
             folder,

@@ -2,17 +2,20 @@
 //! Each test changes only the rules of its own devices.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::net::SocketAddr;
 use std::process::{Command, Output};
+use std::sync::Arc;
 use std::time::Duration;
 
+use muster_engine::DockerEngine;
 use muster_testing::{DOCKER, Need, ROOT};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use crate::bench::{Bench, get, until};
+use crate::bench::{Bench, NO_GRACE, NODE, get, logs_in, until};
 use crate::needs::{IPTABLES, NETNS, SANDBOX};
 use crate::stand_in::StandIn;
 
@@ -105,6 +108,26 @@ async fn lost_rules_of_containers_are_restored() {
     assert!(rules.iter().any(|(_, rule)| rule.starts_with(&format!("-A {device}-out "))), "{rules:?}");
     assert_restored(&device, &[format!("-D INPUT -i {device} -j {device}-in"), format!("-F {device}-out")])
         .await;
+}
+
+#[test(needs(DOCKER, ROOT))]
+#[ignore = "left to .ci/full: starts Docker containers"]
+async fn lost_rules_of_containers_are_restored_while_the_node_is_stopped() {
+    let (mut bench, device) = docker().await;
+    let (launch, _) = bench.serving("serve").await;
+    bench.engine.close_ports(["192.0.2.1:9081".to_owned()].into()).await;
+    assert!(rules_of(&device).iter().any(|(_, rule)| rule.contains("--dport 9081")));
+
+    // The node stops. The engine in its place sets no rules.
+    let unfiltered = DockerEngine::connect(None, bench.cluster, NODE, logs_in(&bench.folder().join("other")));
+    bench.engine = Arc::new(unfiltered.await.unwrap().without_firewall());
+    assert_restored(&device, &[format!("-D INPUT -i {device} -j {device}-in"), format!("-F {device}-out")])
+        .await;
+
+    let lock = File::open(bench.folder().join("keeper/firewall.lock")).unwrap();
+    assert!(lock.try_lock().is_err(), "the keeper still works");
+    bench.engine.stop(launch.instance, NO_GRACE).await.unwrap();
+    until("the keeper exits after the last container", async || lock.try_lock().ok()).await;
 }
 
 #[test(needs(SANDBOX, IPTABLES))]

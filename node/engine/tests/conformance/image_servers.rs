@@ -116,3 +116,17 @@ async fn the_server_is_found_where_it_listens() {
         assert_eq!(get(recalled.addr, "/boot").await, boot);
     }
 }
+
+#[test(needs(SANDBOX))]
+async fn the_user_of_an_image_is_found_in_its_layers() {
+    let bench = Bench::sandbox().await;
+    let passwd = |id: u32| {
+        let text = format!("app:x:{id}:{id}::/:/bin/sh\n");
+        tar_of(&[("etc/passwd", text.as_bytes(), 0o644)]).unwrap()
+    };
+    let layers = [passwd(1000), passwd(1001)];
+    for (user, id) in [("app", Some(1001)), ("77:77", Some(77)), ("0", None), ("unknown", None)] {
+        let launch = load(&bench, &layers, |image| image["config"]["User"] = json!(user));
+        assert_eq!(bench.engine.image_user(&launch.await.unwrap()).await.unwrap(), id, "{user}");
+    }
+}

@@ -1,7 +1,8 @@
-//! The keeper of a sandbox engine's rules: a process that restores them while the node is stopped, since sandboxes outlive it.
+//! The keeper of an engine's rules: a process that restores them while the node is stopped, since sandboxes and containers
+//! outlive it.
 //!
 //! The node writes the rules to the keeper's stdin, whose end tells the keeper that the node has exited. The keeper's stdout is
-//! a file in the engine's folder. It locks that file while it works, and exits when the file is deleted or the last sandbox has
+//! a file in the engine's folder. It locks that file while it works, and exits when the file is deleted or the last instance has
 //! ended. Other rules get a new keeper, and so does each run of the node, so a keeper never talks to another release.
 
 use std::collections::BTreeSet;
@@ -17,7 +18,6 @@ use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use muster_sandbox::devices;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
@@ -97,8 +97,16 @@ impl Keeper {
         }
     }
 
+    /// Returns when no keeper of this engine sets rules.
+    pub async fn dismiss(&self) {
+        let mut running = self.running.lock().await;
+        dismiss(&self.folder).await;
+        *running = None;
+    }
+
     async fn start(&self, rules: KeptRules) -> io::Result<Running> {
         let input = serde_json::to_vec(&rules)?;
+        fs::create_dir_all(&self.folder)?;
         let file = File::create(self.folder.join(FILE))?;
         let mut command = Command::new(&self.program);
         command.arg0(PROGRAM).current_dir(&self.folder).process_group(0);
@@ -139,17 +147,27 @@ fn run() -> io::Result<()> {
     file.lock()?;
     let is_wanted = || file.metadata().is_ok_and(|metadata| metadata.nlink() > 0);
 
-    let mut links = devices::names();
-    links.retain(|name| name.starts_with(&device) && *name != device);
     let routed = routed.map(|range| range.parse::<Ipv4Net>()).transpose().map_err(io::Error::other)?;
-    let policy = Mutex::new(Policy { device, routed, closed, open, ..Policy::default() });
-    let firewall = Arc::new(Firewall { policy, state: AsyncMutex::default(), is_trial: false });
+    let policy = Policy { device, routed, closed, open, ..Policy::default() };
+    let firewall = Arc::new(Firewall::of(policy.clone(), false));
     block_on(async {
         let _watching = firewall.watch();
-        for link in &links {
-            while is_wanted() && devices::exists(link) {
+        while is_wanted()
+            && let Some(link) = link_of_an_instance(&policy)
+        {
+            while is_wanted() && devices::exists(&link) {
                 sleep(POLL).await;
             }
         }
     })
+}
+
+/// The host's end of the link to any instance of the engine.
+fn link_of_an_instance(Policy { device, routed, .. }: &Policy) -> Option<String> {
+    let mut names = devices::names().into_iter();
+    if routed.is_some() {
+        names.find(|name| name.starts_with(device) && name != device)
+    } else {
+        names.find(|name| devices::is_in_bridge(name, device))
+    }
 }

@@ -10,7 +10,7 @@
 //!
 //! The rules are set with `iptables` where that works, and otherwise with `nftables`. They name the engine's devices, so
 //! they affect nothing else. They are checked every few seconds, because they are lost when a firewall is reloaded.
-//! While the node is stopped, a [`keeper`] checks those of sandboxes.
+//! While the node is stopped, a [`keeper`] checks them.
 //!
 //! A packet must pass every table of the host, so the instances are also admitted to `other_tables`. For sandboxes, the node
 //! does what Docker does for its containers: it blocks connections from elsewhere, turns on `forwarding`, and gives their
@@ -46,7 +46,7 @@ pub(crate) use self::iptables::restore as iptables_restore;
 pub(crate) use self::nftables::apply as nft_apply;
 use crate::finding::Finding;
 use crate::names::HostNames;
-use crate::tools::is_installed;
+use crate::tools::{is_installed, run};
 
 /// Clouds offer credentials to their machines at one of these addresses.
 const LINK_LOCAL: &str = "169.254.0.0/16";
@@ -111,20 +111,29 @@ pub struct Firewall {
     policy: Mutex<Policy>,
     /// Locked while the rules are set.
     state: AsyncMutex<State>,
+    /// Why the last attempt has failed. It is apart from `state`, so that a launch does not wait for a periodic check.
+    failure: Mutex<Option<String>>,
     /// It works on a copy of the host's rules, so it must not talk to the host's firewalld.
     is_trial: bool,
 }
 
 impl Firewall {
     pub fn new(device: String) -> Self {
-        let policy = Mutex::new(Policy { device, ..Policy::default() });
-        Firewall { policy, state: AsyncMutex::default(), is_trial: false }
+        Firewall::of(Policy { device, ..Policy::default() }, false)
     }
 
     /// For sandboxes with these addresses, whose devices have names that begin with `device`.
     pub(crate) fn routed(device: String, addresses: Ipv4Net, is_trial: bool) -> Self {
-        let policy = Mutex::new(Policy { device, routed: Some(addresses), ..Policy::default() });
-        Firewall { policy, state: AsyncMutex::default(), is_trial }
+        Firewall::of(Policy { device, routed: Some(addresses), ..Policy::default() }, is_trial)
+    }
+
+    fn of(policy: Policy, is_trial: bool) -> Self {
+        Firewall {
+            policy: Mutex::new(policy),
+            state: AsyncMutex::default(),
+            failure: Mutex::default(),
+            is_trial,
+        }
     }
 
     /// Sets the rules. Returns the tool that has worked, and the other firewalls that still block instances.
@@ -179,13 +188,25 @@ impl Firewall {
         self.update_and_log(true).await;
     }
 
+    /// Repeats the last attempt to set the rules, if that has failed.
+    ///
+    /// # Errors
+    /// If it fails again.
+    pub async fn require(&self) -> Result<(), Finding> {
+        if self.failure.lock().is_some() {
+            self.ensure().await;
+        }
+        self.failure.lock().as_deref().map_or(Ok(()), |why| Err(without_rules(why).or_trust()))
+    }
+
     /// Logs each failure once.
     async fn update_and_log(&self, keep: bool) {
         let mut state = self.state.lock().await;
-        let warnings = match self.update(&mut state, keep).await {
+        let updated = self.update(&mut state, keep).await;
+        *self.failure.lock() = updated.as_ref().err().cloned();
+        let warnings = match updated {
             Ok((_, obstacles)) => obstacles.iter().map(Finding::to_string).collect(),
             Err(why) => {
-                // The next check tries again, but not the next launch.
                 state.installed = Some(BTreeSet::new());
                 vec![format!(
                     "instances can connect to this host and to the ports of the nodes, because the firewall rules \
@@ -229,6 +250,24 @@ impl Firewall {
         let device = self.policy.lock().device.clone();
         remove(&device).await;
     }
+}
+
+/// Whether this process can read the host's rules with one of the tools, which needs the same rights as setting them.
+///
+/// # Errors
+/// With the failures of both tools.
+pub async fn check() -> Result<(), Finding> {
+    let Err(of_nft) = run("nft", &["list", "tables"], "").await else { return Ok(()) };
+    let Err(of_iptables) = iptables::iptables("-S").await else { return Ok(()) };
+    Err(without_rules(&format!("{of_nft}; {of_iptables}")))
+}
+
+pub(crate) fn without_rules(why: &str) -> Finding {
+    let why: Vec<&str> = why.split_whitespace().collect();
+    Finding::new(
+        format!("the firewall rules of instances cannot be set: {}", why.join(" ")),
+        "Install nftables or iptables, and run the node as root or with CAP_NET_ADMIN",
+    )
 }
 
 /// Also removes the rules that an earlier run has set with the other tool.

@@ -85,7 +85,7 @@ impl Gate {
             namespace,
             stderr,
             host: network.host_address(),
-            tool: network.tool,
+            tool: network.tool.unwrap_or(Tool::Nftables),
             relays: BTreeMap::new(),
             resolved: BTreeMap::new(),
             pinned: resolver.map(|resolver| Arc::clone(&resolver.pinned)).unwrap_or_default(),

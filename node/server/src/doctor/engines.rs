@@ -1,9 +1,10 @@
 //! Whether the engine can run instances, and what they can reach.
 
 use futures_util::future::join_all;
-use muster_agent::SANDBOX_DIR;
 use muster_agent::config::EngineChoice;
+use muster_agent::{SANDBOX_DIR, isolation};
 use muster_engine::{Diagnosis, Probes, SandboxEngine, SandboxSettings};
+use nix::unistd::geteuid;
 
 use super::peers::{connect, resolve};
 use super::{NodeState, Origin, Outcome, Subject};
@@ -31,11 +32,18 @@ pub(super) async fn check(subject: &Subject, requests: &Requests, state: NodeSta
             "Install `muster-adapter` beside `muster-node`, or set `engine.adapter`",
         ));
     }
+    // The node may have rights that this process lacks.
+    let has_its_rights = geteuid().is_root() || (state == NodeState::Stopped && !subject.needs_root());
+    if has_its_rights && let Some(obstacle) = isolation::first_obstacle(engine).await {
+        let problem = format!("the node refuses instances with this configuration: {}", obstacle.problem);
+        outcomes.push(Outcome::finding(true, problem, obstacle.remedy));
+    }
     match engine.kind {
         EngineChoice::Sandbox => {
             let network = engine.sandbox_network;
             let host_paths = engine.host_paths.clone();
-            let settings = SandboxSettings { adapter, network, host_paths, ..defaults };
+            let settings =
+                SandboxSettings { adapter, network, host_paths, is_trusted: engine.trusted, ..defaults };
             outcomes.extend(sandboxes(subject, settings, requests, state).await);
             return outcomes;
         }

@@ -31,19 +31,7 @@ pub(super) fn check(subject: &Subject) -> Vec<Outcome> {
     if is_exposed && !config.is_https() {
         outcomes.push(Outcome::warning(
             "API keys cross the network in plain HTTP",
-            "Set `http.cluster_tls = true` (`install --tls`), or see docs/operations/proxy-and-tls.md",
-        ));
-    }
-    if is_exposed && !config.http.metrics_need_key {
-        outcomes.push(Outcome::warning(
-            "anyone can read `/metrics`, with the names of functions",
-            "Give Prometheus the key of an auditor, and set `http.metrics_need_key = true`",
-        ));
-    }
-    if matches!(config.engine.kind, EngineChoice::Process | EngineChoice::Both) {
-        outcomes.push(Outcome::warning(
-            "the process engine isolates nothing: a function can read the cluster's keys",
-            "Run only trusted code, or set `engine.kind = \"sandbox\"` and run `muster-node install --keep-config`",
+            "Set `http.cluster_tls = true`, or see docs/operations/proxy-and-tls.md",
         ));
     }
     for file in secret_files(config).into_iter().filter(|file| is_readable_by_all(file)) {

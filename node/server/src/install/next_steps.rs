@@ -48,7 +48,7 @@ impl Install {
     fn join_command(&self, config: &Config, host: &str, token: &Token) -> String {
         let mut command = format!("muster-node install --address {host} --join {}", config.peer_address());
         let shared = [
-            self.tls.then(|| "--tls".to_owned()),
+            self.plain_http.then(|| "--plain-http".to_owned()),
             (self.engine != "sandbox").then(|| format!("--engine {}", self.engine)),
             self.apps_domain.as_ref().map(|domain| format!("--apps-domain {domain}")),
             (self.http_port != super::HTTP_PORT).then(|| format!("--http-port {}", self.http_port)),

@@ -16,15 +16,19 @@ fn reserve_port() -> SocketAddr {
     socket.local_addr().unwrap()
 }
 
+/// Runs on every host, and changes nothing outside of the node's folder.
+const PROCESS_ENGINE: &str = "engine = { kind = \"process\", trusted = true }";
+
 /// Writes a configuration to a folder. Returns the file, and the addresses of the public and the peer listener. `peer`
 /// and `http` are additional settings of these tables. The node writes its root key to `root.key` in the same folder.
 pub(crate) fn configure(dir: &Path, peer: &str, http: &str) -> (PathBuf, SocketAddr, SocketAddr) {
     fs::write(dir.join("peer.secret"), SECRET).unwrap();
     let public = reserve_port();
     let peer_address = reserve_port();
+    let engine = if http.contains("[engine]") { "" } else { PROCESS_ENGINE };
     // Relative paths are relative to the folder of the file.
     let text = format!(
-        r#"
+        r#"{engine}
         node_id = 1
         data_dir = "data"
         [peer]

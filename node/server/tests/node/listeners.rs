@@ -294,7 +294,7 @@ async fn callers_without_a_valid_key_are_counted_and_logged_once() {
     let refusals: Vec<_> = lines.lines().filter(|line| line.contains("refused at the public port")).collect();
     assert_eq!(refusals.len(), 1, "{refusals:?}");
     assert!(refusals[0].contains("/v1/accounts") && !refusals[0].contains("hidden"), "{refusals:?}");
-    let metrics = get("/metrics", WRONG).await.1;
+    let metrics = get("/metrics", ("x-muster-key", &key)).await.1;
     assert!(metrics.contains("muster_refused_requests_total{reason=\"unauthenticated\"} 10\n"), "{metrics}");
     fixture.node.stop().await;
 }

@@ -37,7 +37,7 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("GET", "/livez", "", ANYONE),
     ("GET", "/readyz", "", ANYONE),
     ("GET", "/readyz/engine", "", ANYONE),
-    ("GET", "/metrics", "", ANYONE),
+    ("GET", "/metrics", "", "operator auditor admin"),
     ("GET", "/openapi.json", "", ANYONE),
     ("GET", "/v1/sign-in", "", ANYONE),
     ("POST", "/v1/sign-in", r#"{"code":"x","code_verifier":"x","redirect_uri":"x"}"#, ANYONE),

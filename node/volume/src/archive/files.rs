@@ -158,7 +158,7 @@ impl Found {
 impl Description {
     fn of(self, kind: Kind) -> Found {
         let Description { name, mode, user, group, modified_s } = self;
-        let entry = Entry { path: name, mode: mode & 0o7777, user, group, modified: (modified_s, 0), kind };
+        let entry = Entry { path: name, mode, user, group, modified: (modified_s, 0), kind };
         Found { file: FoundEntry { entry, inode: None }, is_implied: false, used_bytes: 0 }
     }
 }
@@ -167,9 +167,9 @@ pub(super) fn too_large() -> io::Error {
     invalid("the files are larger than the volume's `size_mb`")
 }
 
-/// Everyone may write to it, because only the engine knows the app's user.
 fn implied_directory(path: &[u8]) -> Found {
-    let description = Description { name: path.to_vec(), mode: 0o777, user: 0, group: 0, modified_s: 0 };
+    let description =
+        Description { name: path.to_vec(), mode: 0o755 | tree::UNOWNED, user: 0, group: 0, modified_s: 0 };
     Found { is_implied: true, ..description.of(Kind::Directory) }
 }
 

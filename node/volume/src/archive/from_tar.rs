@@ -117,7 +117,7 @@ fn describe(header: &Header, own: &Extensions, global: &Extensions) -> Descripti
     let modified_s = header.mtime().map_or(0, u64::cast_signed);
     Description {
         name: name.unwrap_or_else(|| header.path_bytes().into_owned()),
-        mode: header.mode().unwrap_or(0o644),
+        mode: header.mode().unwrap_or(0o644) & tree::PERMISSIONS,
         user: id(own.user.or(global.user).or(header.uid().ok())),
         group: id(own.group.or(global.group).or(header.gid().ok())),
         modified_s: own.modified_s.or(global.modified_s).unwrap_or(modified_s),

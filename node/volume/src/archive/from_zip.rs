@@ -72,9 +72,10 @@ fn read_entry<R: Read>(mut entry: ZipFile<'_, R>, files: &mut Files) -> io::Resu
         name = entry.name().map_err(refusal)?.replace('\\', "/").into_bytes();
     }
     let is_directory = name.ends_with(b"/") || unix_mode & TYPE_BITS == DIRECTORY_TYPE;
-    // Without a mode, everyone may write, because only the engine knows the app's user.
-    let default_mode = if is_directory { 0o777 } else { 0o666 };
-    let mode = if unix_mode & 0o777 == 0 { default_mode } else { unix_mode };
+    let default_mode = if is_directory { 0o755 } else { 0o644 };
+    let permissions = if unix_mode & 0o777 == 0 { default_mode } else { unix_mode & tree::PERMISSIONS };
+    // A zip has no owners.
+    let mode = permissions | tree::UNOWNED;
     let shown = tree::shown(&name);
     let description =
         Description { name, mode, user: 0, group: 0, modified_s: modified_s(&entry).unwrap_or(0) };

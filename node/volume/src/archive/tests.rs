@@ -12,7 +12,8 @@ use zip::write::SimpleFileOptions;
 use zip::{CompressionMethod, System, ZipWriter};
 
 use super::import_upload;
-use crate::tree::{BLOCK_BYTES, Kind};
+use crate::Snapshot;
+use crate::tree::{BLOCK_BYTES, Kind, PERMISSIONS, UNOWNED};
 
 const SIZE: u64 = 1 << 20;
 const APPLE_DOUBLE: &str = "\0\x05\x16\x07\0\x02\0\0Mac OS X";
@@ -139,10 +140,10 @@ fn a_directory_without_an_entry_gets_the_owner_of_all_files() {
     for (script, want) in [
         ("pack 999 600 list", (999, 999, 0o700)),
         ("pack 999 640 list", (999, 999, 0o750)),
-        ("pack 999 644 list", (999, 999, 0o777)),
+        ("pack 999 644 list", (999, 999, 0o755 | UNOWNED)),
         ("mkdir -p a/b; mv list a/b; pack 999 600 a/b/list", (999, 999, 0o700)),
-        ("pack 0 600 list", (0, 0, 0o777)),
-        ("touch b; pack 999 600 list; pack 998 600 b", (0, 0, 0o777)),
+        ("pack 0 600 list", (0, 0, 0o755 | UNOWNED)),
+        ("touch b; pack 999 600 list; pack 998 600 b", (0, 0, 0o755 | UNOWNED)),
         ("pack 999 751 .", (999, 999, 0o751)),
     ] {
         let dir = workspace();
@@ -154,6 +155,24 @@ fn a_directory_without_an_entry_gets_the_owner_of_all_files() {
         for entry in draft.entries.iter().filter(|entry| entry.kind == Kind::Directory) {
             assert_eq!((entry.user, entry.group, entry.mode), want, "{script}");
         }
+    }
+}
+
+#[test]
+fn nothing_that_an_archive_leaves_open_is_writable_by_all() {
+    let nested: &[(&str, &[u8])] = &[("a/b/list", b"milk")];
+    let tar = output_of("mkdir -p a/b; mv data/list a/b; tar --owner=:0 --mode=644 -cf - a/b/list");
+    // For a tar, the file has an owner.
+    for (archive, of_app) in [(tar, 3), (zip_of(System::Dos, nested), 4), (zip_of(System::Unix, nested), 4)] {
+        let dir = workspace();
+        let disk = Disk::new(dir.path(), Reserve::default());
+        let (draft, _) = import_upload(archive.as_slice(), &[], SIZE, dir.path(), &disk).unwrap();
+        let mut snapshot = Snapshot::default();
+        snapshot.entries = draft.entries;
+        snapshot.give_unowned_to(101);
+        let modes: Vec<u32> = snapshot.entries.iter().map(|entry| entry.mode & PERMISSIONS).collect();
+        assert_eq!(modes, [0o755, 0o755, 0o755, 0o644]);
+        assert_eq!(snapshot.entries.iter().filter(|entry| entry.user == 101).count(), of_app);
     }
 }
 

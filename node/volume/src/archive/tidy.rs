@@ -28,8 +28,8 @@ impl Files {
     }
 
     /// `tar -cf FILE *` has no entry for the top directory, and PostgreSQL refuses one that it does not own or that others can
-    /// enter. So if all entries have one owner, the implied directories get it too. They stay open to everyone unless all entries
-    /// are closed to others, because that owner may not be the app's user.
+    /// enter. So if all entries have one owner, the implied directories get it too. Unless all entries are closed to others,
+    /// that owner may not be the app's user, who then takes its place.
     fn own_implied_directories(&mut self) {
         let mut owners = BTreeSet::new();
         let mut any_mode = 0;
@@ -48,7 +48,7 @@ impl Files {
         let mode = match any_mode & 0o077 {
             0 => 0o700,
             0o040 | 0o050 => 0o750,
-            _ => 0o777,
+            _ => 0o755 | tree::UNOWNED,
         };
         for found in self.found.values_mut().filter(|found| found.is_implied) {
             let entry = &mut found.file.entry;

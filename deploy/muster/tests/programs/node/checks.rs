@@ -181,7 +181,7 @@ async fn peers_that_are_down_or_have_another_time_are_reported() {
 #[test]
 #[tokio::main(flavor = "current_thread")]
 async fn the_environment_and_the_engine_are_checked() {
-    let missing = "printf '[engine]\\nkind = \"docker\"\\ndocker_socket = \"%s/none\"' $DIR >>$1";
+    let missing = r#"sed -i "s,kind = .process.,kind = 'docker'\, docker_socket = '$DIR/none'," $1"#;
     for (commands, code, verdict, text) in [
         ("ulimit -n 300", 1, "FAIL", "the limit of open files is 300"),
         ("ulimit -n 1024", 0, "WARN", "288 client connections"),
@@ -194,6 +194,7 @@ async fn the_environment_and_the_engine_are_checked() {
         ),
         ("touch $DIR/data", 1, "FAIL", "is not a directory"),
         ("sed -i 's,root[.]key,none/&,' $1", 1, "FAIL", "`bootstrap.root_key_file` cannot be written"),
+        ("sed -i 's/trusted = true/trusted = false/' $1", 1, "FAIL", "the process engine isolates nothing"),
         (missing, 1, "FAIL", "no Docker Engine responds"),
     ] {
         let dir = tempfile::tempdir().unwrap();

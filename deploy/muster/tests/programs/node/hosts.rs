@@ -84,11 +84,11 @@ fn the_ports_of_a_node_are_closed_at_all_its_addresses() {
     let host = Host::new(&["--net"]);
     let dir = tempfile::tempdir().unwrap();
     host.shell("ip link set lo up; ip link add lan type bridge; ip address add 10.77.1.1/24 dev lan");
-    let (file, _, peer) = configure(dir.path(), "advertise = \"PEER\"", "");
+    let (file, _, peer) = configure(dir.path(), "advertise = \"PEER\"", "[engine]");
     let text = fs::read_to_string(&file).unwrap().replace("PEER", &peer.to_string());
     let text =
         text.replace(&format!("listen = \"{peer}\""), &format!("listen = \"0.0.0.0:{}\"", peer.port()));
-    fs::write(&file, text + "[engine]\nkind = \"sandbox\"\n").unwrap();
+    fs::write(&file, text).unwrap();
     let node = Host(
         host.command()
             .args([PROGRAM, "--config"])
@@ -135,4 +135,41 @@ fn doctor_vouches_for_sandboxes_only_while_the_node_starts_them() {
     drop(node);
     let (code, output) = run(host.command().args([PROGRAM, "remove-sandboxes", "--config"]).arg(&file));
     assert_eq!(code, 0, "{output}");
+}
+
+#[test(needs(ROOT, NAMESPACES, IPTABLES))]
+fn by_default_a_node_takes_instances_only_in_isolated_sandboxes() {
+    const NOBODY: &str = "setpriv --reuid=65534 --regid=65534 --clear-groups";
+    let without_tools =
+        "for tool in nft iptables; do mount --bind /bin/false $(command -v $tool) || true; done;";
+    for (start, settings, logged) in [
+        ("exec", "", "sandboxes are isolated with"),
+        (&format!("chown -R 65534 .; exec {NOBODY}"), "", "takes no instances: sandboxes are not isolated"),
+        (&format!("{without_tools} exec"), "", "takes no instances: the firewall rules"),
+        (&format!("{without_tools} exec"), "trusted = true", "a sandbox starts"),
+        ("umount -l /sys/fs/cgroup; exec", "", "takes no instances: sandboxes have no limit on"),
+    ] {
+        let host = Host::new(&["--net"]);
+        host.shell("ip link set lo up");
+        let dir = tempfile::tempdir().unwrap();
+        let (file, ..) = configure(dir.path(), "", &format!("[engine]\n{settings}"));
+        let log = dir.path().join("log");
+        // The user may not enter the folders above the program.
+        let script = format!("{start} /proc/self/fd/0 --config node.toml");
+        let mut command = host.command();
+        command.args(["unshare", "--mount", "sh", "-ec", &script]).current_dir(dir.path());
+        command.stdin(File::open(PROGRAM).unwrap()).stderr(File::create(&log).unwrap());
+        let node = Host(command.spawn().unwrap());
+        let outcome = || {
+            let text = fs::read_to_string(&log).unwrap();
+            let has_ended = ["takes no instances", "a new volume", "new volumes", "engine_down"];
+            has_ended.iter().any(|words| text.contains(words)).then_some(text)
+        };
+        holds_blocking(|| outcome().is_some());
+        drop(node);
+        let (code, output) = run(host.command().args([PROGRAM, "remove-sandboxes", "--config"]).arg(&file));
+        let text = outcome().unwrap();
+        assert!(text.contains(logged), "{start} {settings}: {text}");
+        assert_eq!(code, 0, "{output}");
+    }
 }

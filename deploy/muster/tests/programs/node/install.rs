@@ -34,10 +34,9 @@ async fn install_reports_findings_and_ends_with_the_next_commands() {
     let port = other.local_addr().unwrap().port().to_string();
     let text = install(root.path(), &["--address=127.0.0.1", "--http-port", &port]);
     assert_says(&text, "FAIL", &format!("port {port} (`http.listen`) is in use"));
-    let commands = format!(
-        "MUSTER_URL=http://127.0.0.1:{port} MUSTER_KEY_FILE=/var/lib/muster/root.key\n    muster cluster status\n"
-    );
-    assert!(text.contains("systemctl enable muster") && text.ends_with(&commands), "{text}");
+    assert!(text.contains(&format!("muster login https://127.0.0.1:{port} --pin sha256:")), "{text}");
+    let commands = " < /var/lib/muster/root.key\n    muster cluster status\n";
+    assert!(text.contains("systemctl enable muster") && text.ends_with(commands), "{text}");
     assert!(!root.path().join(DROP_IN).exists() && !root.path().join("var/lib/muster/data").exists());
 }
 
@@ -175,7 +174,7 @@ async fn a_repeated_install_leaves_the_configuration_of_an_earlier_release_alone
     assert_says(&report, "skip", "only the running node checks its daily backups");
     let new = fs::read_to_string(&file).unwrap();
     let earlier = new
-        .replace("metrics_need_key = false\n", "")
+        .replace("metrics_need_key = true\n", "")
         .replace("[backup]\ndir = \"/var/lib/muster/backups\"\n\n", "");
     for config in [new, earlier] {
         fs::write(&file, &config).unwrap();
@@ -183,8 +182,24 @@ async fn a_repeated_install_leaves_the_configuration_of_an_earlier_release_alone
         assert_eq!(fs::read_to_string(&file).unwrap(), config);
     }
     let report = install(root, &["--keep-config"]);
-    for finding in ["no daily backups", "anyone can read `/metrics`", "plain HTTP"] {
-        assert_says(&report, "WARN", finding);
+    assert_says(&report, "WARN", "no daily backups");
+}
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
+async fn an_installation_is_private_and_isolated_unless_its_options_say_otherwise() {
+    for (option, has_tls, is_trusted) in [
+        ("--zone=a", true, false),
+        ("--tls", true, false),
+        ("--plain-http", false, false),
+        ("--engine=docker", true, false),
+        ("--engine=process", true, true),
+    ] {
+        let root = tempfile::tempdir().unwrap();
+        let text = install(root.path(), &["--address=127.0.0.1", "--print", option]);
+        assert_eq!(text.contains("cluster_tls = true"), has_tls, "{text}");
+        assert_eq!(text.contains("trusted = true"), is_trusted, "{text}");
+        assert!(text.contains("metrics_need_key = true"), "{text}");
     }
 }
 
@@ -212,7 +227,7 @@ async fn bad_invitations_and_tokens_are_refused_before_anything_is_written() {
 #[test]
 #[tokio::main(flavor = "current_thread")]
 async fn the_backup_service_may_read_the_ca_file_of_the_nodes_user() {
-    for (options, has_capability) in [(&["--tls"][..], true), (&[][..], false)] {
+    for (options, has_capability) in [(&[][..], true), (&["--plain-http"][..], false)] {
         let root = tempfile::tempdir().unwrap();
         install(root.path(), &[&["--address=127.0.0.1", "--engine=process"][..], options].concat());
         let drop_in = fs::read_to_string(root.path().join(BACKUP_DROP_IN)).unwrap();
@@ -230,8 +245,7 @@ async fn the_units_protect_the_node_and_a_readable_secret_is_reported() {
     fs::write(&secret, "s".repeat(32)).unwrap();
     for (mode, is_reported) in [(0o644, true), (0o600, false)] {
         fs::set_permissions(&secret, fs::Permissions::from_mode(mode)).unwrap();
-        let text =
-            install(root, &["--address=127.0.0.1", "--tls", "--secret-file", secret.to_str().unwrap()]);
+        let text = install(root, &["--address=127.0.0.1", "--secret-file", secret.to_str().unwrap()]);
         assert_eq!(text.contains("Every user can read"), is_reported, "{text}");
         assert!(!text.contains("plain HTTP"), "{text}");
     }

@@ -77,7 +77,9 @@ impl Fixture {
 
     fn metrics(&self) -> String {
         let mut stream = TcpStream::connect(self.public).unwrap();
-        stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\r\n").unwrap();
+        let key = fs::read_to_string(self.dir.path().join("root.key")).unwrap();
+        let headers = format!("host: node\r\nauthorization: Bearer {}\r\nconnection: close", key.trim());
+        write!(stream, "GET /metrics HTTP/1.1\r\n{headers}\r\n\r\n").unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).unwrap();
         let (head, text) = answer.split_once("\r\n\r\n").unwrap();

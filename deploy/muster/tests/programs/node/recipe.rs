@@ -82,7 +82,7 @@ async fn invited_hosts_may_start_before_the_first() {
     let (_, http, peer) = configure(dir.path(), "", "");
     let invited = ["127.0.0.2", "127.0.0.3", "127.0.0.4"];
     let command = format!(
-        "muster-node install --address 127.0.0.1 --invite {} --engine process --http-port {} --peer-port {}",
+        "muster-node install --address 127.0.0.1 --plain-http --invite {} --engine process --http-port {} --peer-port {}",
         invited.join(","),
         http.port(),
         peer.port()
@@ -114,7 +114,7 @@ async fn a_host_that_is_invited_while_the_first_one_runs_joins() {
     let home = dir.path();
     let (_, http, peer) = configure(dir.path(), "", "");
     let command = format!(
-        "muster-node install --address 127.0.0.1 --invite 127.0.0.2 --engine process --http-port {} --peer-port {}",
+        "muster-node install --address 127.0.0.1 --plain-http --invite 127.0.0.2 --engine process --http-port {} --peer-port {}",
         http.port(),
         peer.port()
     );
@@ -139,7 +139,7 @@ async fn one_command_per_host_makes_a_cluster_that_is_safe_by_default() {
     let home = dir.path();
     let (_, http, peer) = configure(dir.path(), "", "");
     let command = format!(
-        "muster-node install --address 127.0.0.1 --tls --invite 127.0.0.2,127.0.0.3 --engine process --http-port {} --peer-port {}",
+        "muster-node install --address 127.0.0.1 --invite 127.0.0.2,127.0.0.3 --engine process --http-port {} --peer-port {}",
         http.port(),
         peer.port()
     );
