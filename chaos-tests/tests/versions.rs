@@ -144,8 +144,8 @@ async fn a_program_keeps_the_settings_that_it_could_not_read() {
     }
     let client = new_client();
     client.put_function(shop, &spec(2)).await.unwrap();
-    assert_eq!(client.function(shop).await.unwrap().spec, spec(2));
-    assert_eq!(client.take_unknown(), [], "a spec that was not read replaces everything");
+    let replaced = client.full_function(shop).await.unwrap().spec;
+    assert_eq!(replaced, FullSpec::from(spec(2)), "a spec that was not read replaces everything");
 }
 
 #[test]

@@ -86,6 +86,7 @@ impl FullSpec {
     fn fields(&self) -> Value {
         let mut fields = json!(self.base);
         let added = [
+            ("close_old_versions", Some(json!(true))),
             ("protocol", self.is_worker.then(|| json!("none"))),
             ("secret_env", (!self.secret_env.is_empty()).then(|| json!(self.secret_env))),
             ("release", self.release.as_deref().map(Value::from)),
@@ -209,7 +210,10 @@ mod tests {
         let text = r#"{"image":"a","protocol":"h2c","route":[{"host":"b"}]}"#;
         let full = from_str::<FullSpec>(text).unwrap();
         let base = from_str::<FunctionSpec>(text).unwrap();
-        assert_eq!(to_string(&full).unwrap(), to_string(&base).unwrap());
+        let mut with_default = json!(base);
+        with_default["close_old_versions"] = json!(true);
+        assert_eq!(json!(full), with_default);
+        assert_eq!(full, FullSpec::from(base.clone()));
         let change = Change::PutFunction { name: "a".into(), spec: Box::new(base) };
         assert_eq!(from_value::<Change>(json!(Change::put_function("a", full))).unwrap(), change);
     }

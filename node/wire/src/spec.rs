@@ -100,7 +100,7 @@ pub struct FunctionSpec {
     pub public_paths: Vec<String>,
     /// Whether invoking an earlier version by its number needs a grant, even if that version was `public` or had a `webhook`.
     /// Aliases and published versions are not affected.
-    #[serde(default = "defaults::close_old_versions", skip_serializing_if = "Clone::clone")]
+    #[serde(default = "defaults::close_old_versions")]
     pub close_old_versions: bool,
     /// The only paths that callers who do not manage the function may request, at most 64: `/v1/models` also allows
     /// `/v1/models/small`. Other requests get 403. If absent, every path is allowed.
