@@ -100,8 +100,10 @@ fn load(base: &Path, file: &Path, ignores_case: bool, opened: Option<&Path>) -> 
         let mut rules = GitignoreBuilder::new(base);
         let _never_fails = rules.case_insensitive(ignores_case);
         for line in lines {
+            // Git has no alternatives in braces.
+            let line = line.replace(r"\{", "{").replace(r"\}", "}").replace('{', r"\{").replace('}', r"\}");
             // As in Git, an invalid pattern matches nothing.
-            let _invalid = rules.add_line(None, line);
+            let _invalid = rules.add_line(None, &line);
         }
         rules.build().unwrap_or_else(|_| Gitignore::empty())
     };
@@ -118,6 +120,8 @@ fn ask(dir: &Path, words: &[&str]) -> Option<String> {
     let mut git = Command::new("git");
     // A hook has these set, for a directory that may be another.
     git.env_remove("GIT_DIR").env_remove("GIT_INDEX_FILE").env_remove("GIT_WORK_TREE");
+    // CI and sudo run in another user's checkout. Its settings must not name a program that Git then runs.
+    git.args(["-c", "safe.directory=*", "-c", "core.fsmonitor=false"]);
     let output = git.args(words).current_dir(dir).stdin(Stdio::null()).output().ok()?;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim_end_matches('\n').to_owned())
 }

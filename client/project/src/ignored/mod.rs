@@ -24,7 +24,7 @@ const USUAL_OUTPUTS: [&str; 6] = [".next", ".output", "build", "dist", "static",
 const USUAL_DEPENDENCIES: [&str; 2] = ["node_modules", "vendor"];
 
 /// What is packed although Git ignores it. All paths are relative to the project.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Kept {
     /// Whether directories with the usual names count as `outputs` and `dependencies`.
     pub(crate) has_build: bool,
@@ -66,6 +66,7 @@ impl Ignored {
         let mut git = Git::default();
         let by_git = Judge::ignored_among(dir, &mut git, &mut |_, _| false, files.iter());
         let of_git: Vec<_> = files.iter().filter(|file| !by_git.contains_key(*file)).cloned().collect();
+        let kept = kept.with_usual(by_git.keys(), &of_git);
         let mut own_rules = Rules::new(dir, IGNORE_FILE);
         let mut opens = |path: &Path, is_dir: bool| {
             let is_whole_output = is_dir && kept.is_output(path) && !has_below(&of_git, path);
@@ -73,7 +74,7 @@ impl Ignored {
         };
         let mut matches = Judge::ignored_among(dir, &mut git, &mut opens, by_git.keys());
         matches.retain(|file, _| !kept.has(file));
-        spare_made(dir, &mut git, &mut matches);
+        spare_made(dir, &mut git, &of_git, &mut matches);
         spare_guards(files, &mut matches);
         files.retain(|file| !matches.contains_key(file));
         let parts = matches.iter().map(|(file, matched)| largest_part(file, matched, files)).collect();
@@ -107,18 +108,37 @@ impl Ignored {
 }
 
 impl Kept {
+    /// Adds the directories with the usual names. One that lies in an ignored directory is none of a build's.
+    fn with_usual<'f>(&self, ignored: impl Iterator<Item = &'f PathBuf>, of_git: &[PathBuf]) -> Kept {
+        let mut kept = self.clone();
+        if !self.has_build {
+            return kept;
+        }
+        // A parent comes before its children.
+        let folders: BTreeSet<&Path> = ignored.flat_map(|file| file.ancestors().skip(1)).collect();
+        for folder in folders {
+            let Some(parent) = folder.parent() else { continue };
+            let is_whole_output = |path: &Path| kept.outputs.contains(path) && !has_below(of_git, path);
+            if !is_among_sources(parent, of_git) && !parent.ancestors().any(is_whole_output) {
+                continue;
+            }
+            if USUAL_OUTPUTS.iter().any(|name| folder.ends_with(name)) {
+                kept.outputs.insert(folder.to_owned());
+            } else if USUAL_DEPENDENCIES.iter().any(|name| folder.ends_with(name)) {
+                kept.dependencies.insert(folder.to_owned());
+            }
+        }
+        kept
+    }
+
     /// The directory that is deployed always counts, so that it may be the output of a build.
     fn is_output(&self, folder: &Path) -> bool {
-        let is_usual = USUAL_OUTPUTS.iter().any(|name| folder.ends_with(name));
-        folder == Path::new("") || self.outputs.contains(folder) || self.has_build && is_usual
+        folder == Path::new("") || self.outputs.contains(folder)
     }
 
     fn has(&self, file: &Path) -> bool {
-        let has_dependencies = |folder: &Path| {
-            let is_usual = USUAL_DEPENDENCIES.iter().any(|name| folder.ends_with(name));
-            self.dependencies.contains(folder) || self.has_build && is_usual
-        };
-        self.programs.contains(file) || file.ancestors().skip(1).any(has_dependencies)
+        self.programs.contains(file)
+            || file.ancestors().skip(1).any(|folder| self.dependencies.contains(folder))
     }
 }
 
@@ -160,12 +180,13 @@ impl<'a> Judge<'a> {
     }
 }
 
-/// Keeps what a build has written. A key that it has copied along with its directory is still the key that a pattern names.
-fn spare_made(dir: &Path, git: &mut Git, matches: &mut BTreeMap<PathBuf, PathBuf>) {
+/// Keeps what a build has written. An ignored file that it has only copied along with its directory is still that file.
+fn spare_made(dir: &Path, git: &mut Git, of_git: &[PathBuf], matches: &mut BTreeMap<PathBuf, PathBuf>) {
     let made = made::files(dir);
     let mut originals: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for file in matches.keys().filter(|file| !made.contains(*file)) {
-        originals.entry(file.file_name().unwrap_or_default().to_owned()).or_default().push(dir.join(file));
+    for (file, matched) in matches.iter().filter(|(file, _)| !made.contains(*file)) {
+        let name = file.file_name().unwrap_or_default().to_owned();
+        originals.entry(name).or_default().push((file.clone(), matched.clone()));
     }
     matches.retain(|file, _| {
         if !made.contains(file) {
@@ -173,8 +194,13 @@ fn spare_made(dir: &Path, git: &mut Git, matches: &mut BTreeMap<PathBuf, PathBuf
         }
         let Some(namesakes) = file.file_name().and_then(|name| originals.get(name)) else { return false };
         let copy = dir.join(file);
-        let is_same = |original: &PathBuf| fs::read(original).ok() == fs::read(&copy).ok();
-        git.matches(&copy, false, copy.parent()) && namesakes.iter().any(is_same)
+        let has_pattern = git.matches(&copy, false, copy.parent());
+        namesakes.iter().any(|(original, matched)| {
+            let source = matched.parent().filter(|source| is_among_sources(source, of_git));
+            let below_source = source.and_then(|source| original.strip_prefix(source).ok());
+            let came_along = has_pattern || below_source.is_some_and(|rest| file.ends_with(rest));
+            came_along && fs::read(dir.join(original)).ok() == fs::read(&copy).ok()
+        })
     });
 }
 
@@ -193,6 +219,11 @@ fn spare_guards(files: &[PathBuf], matches: &mut BTreeMap<PathBuf, PathBuf>) {
 fn largest_part(file: &Path, matched: &Path, packed: &[PathBuf]) -> PathBuf {
     let is_left_out = |part: &&Path| part.starts_with(matched) && below(packed, part).next().is_none();
     file.ancestors().take_while(is_left_out).last().unwrap_or(file).to_owned()
+}
+
+/// Whether a directory is the project's own, or has files that Git does not ignore.
+fn is_among_sources(folder: &Path, of_git: &[PathBuf]) -> bool {
+    folder == Path::new("") || has_below(of_git, folder)
 }
 
 /// Whether sorted `files` have content in a directory. Files such as `.gitkeep` and `function.toml` are none.

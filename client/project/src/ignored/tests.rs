@@ -65,6 +65,8 @@ async fn a_package_omits_what_git_ignores() {
         ("git init -q; put dist/a dist/s/b dist/k.pem; printf 'dist/**\n*.pem' >.gitignore", "dist", "a s/b"),
         ("put dist/a; echo '*' >dist/.gitignore", "dist", "a"),
         ("put a dist/b; echo dist >.gitignore", "", "a"),
+        (r"put a b '{a,b}' '{{c}}' '{d}'; printf '{a,b}\n{{c}}\n\\{d\\}' >.gitignore", "", "a b"),
+        ("git init -q; put a b; git add a; echo '?' >.gitignore; chown -R 1 . || true", "", "a"),
     ] {
         let dir = scene(script);
         let packed = pack(&dir.path().join(deployed).canonicalize().unwrap(), PLAIN).await.unwrap();
@@ -81,10 +83,19 @@ async fn what_a_build_makes_is_packed_each_time() {
         ("put s/a s/k.pem; printf 'gen\n*.pem' >.gitignore", "mkdir -p gen; cp s/* gen", "gen/a s/a"),
         ("put a dist/b dist/k.pem; printf 'dist\n*.pem' >.gitignore", "true", "a dist/b"),
         (
-            "put s/node_modules/m/lib/a; printf 'node_modules\nlib' >.gitignore",
+            "put s/a s/node_modules/m/lib/a; printf 'node_modules\nlib' >.gitignore",
             "true",
-            "s/node_modules/m/lib/a",
+            "s/a s/node_modules/m/lib/a",
         ),
+        ("put a old/build/key old/vendor/b; echo old >.gitignore", "true", "a"),
+        ("put a old/build/key old/vendor/b; echo 'old/*' >.gitignore", "true", "a"),
+        (
+            "put dist/s/node_modules/a; printf 'dist\nnode_modules' >.gitignore",
+            "true",
+            "dist/s/node_modules/a",
+        ),
+        ("put s/a s/d/b s/c; printf 'gen\n/s/d\n/s/c' >.gitignore", "cp -r s/. gen", "gen/a s/a"),
+        ("put obj/app; printf 'obj\nbin' >.gitignore", "mkdir -p bin; cp obj/app bin", "bin/app"),
         ("put static/a.css static/key; printf '*\n!*/\n!*.css' >.gitignore", "true", "static/a.css"),
     ] {
         let dir = scene(script);
