@@ -1,5 +1,7 @@
 //! Keeps the cookies of an app from other apps: on its own host name, or below its path on a host name that all functions share.
 
+use std::borrow::Cow;
+
 use http::header::{COOKIE, Entry, HeaderMap, HeaderValue, SET_COOKIE};
 use http::request::Parts;
 
@@ -22,11 +24,13 @@ pub struct CookieScope {
     prefix: String,
     /// Whether a cookie without a path stays below the prefix. For `/function/shop`, browsers choose `/function`.
     is_default_confined: bool,
+    /// The names of the request's cookies.
+    received: Vec<Vec<u8>>,
 }
 
 impl CookieScope {
     pub fn below(prefix: &str) -> Self {
-        CookieScope { prefix: prefix.to_owned(), is_default_confined: false }
+        CookieScope { prefix: prefix.to_owned(), is_default_confined: false, received: Vec::new() }
     }
 
     /// `None` for a request at a route or at the app's own host name. `forwarded` has the headers that the function got.
@@ -35,11 +39,33 @@ impl CookieScope {
             return None;
         }
         let prefix = path_prefix(forwarded)?.to_owned();
-        Some(CookieScope { prefix, is_default_confined: !called_path(head.uri.path()).is_empty() })
+        let is_default_confined = !called_path(head.uri.path()).is_empty();
+        let received = pairs(forwarded).map(|pair| name_and_value(pair).0.to_vec()).collect();
+        Some(CookieScope { prefix, is_default_confined, received })
     }
 
     pub fn confine(&self, response: &mut HeaderMap) {
+        // The browser may have the cookie for the path that the app names, for example from a script. Signing out must remove it.
+        let cookies = response.get_all(SET_COOKIE).into_iter().map(HeaderValue::as_bytes);
+        let removals: Vec<_> = cookies.filter_map(|cookie| self.removal_above(cookie)).collect();
         rewrite(response, |cookie| self.confined(cookie));
+        for removal in removals {
+            response.append(SET_COOKIE, removal);
+        }
+    }
+
+    /// If a line removes a cookie of the request from a path above the prefix, the same for this host alone.
+    fn removal_above(&self, cookie: &[u8]) -> Option<HeaderValue> {
+        let mut parts = cookie.split(|byte| *byte == b';').map(name_and_value);
+        let (name, value) = parts.next()?;
+        let has_no_age = parts.any(|(key, age)| key.eq_ignore_ascii_case(b"max-age") && age == b"0");
+        let is_received = self.received.iter().any(|received| received == name);
+        if !is_received || !(value.is_empty() || has_no_age) || !self.is_above(&given_path(cookie)?) {
+            return None;
+        }
+        let mut line = without(cookie, &["domain", "max-age"]);
+        line.extend_from_slice(b"; Max-Age=0");
+        HeaderValue::try_from(line).ok()
     }
 
     fn confined(&self, cookie: &[u8]) -> Vec<u8> {
@@ -47,11 +73,7 @@ impl CookieScope {
         if is_host_wide(&line) {
             line.splice(..0, RENAMED.iter().copied());
         }
-        // The last one counts, and browsers replace a relative one with their default.
-        let paths = cookie.split(|byte| *byte == b';').skip(1).map(name_and_value);
-        let given = paths.filter(|(name, _)| name.eq_ignore_ascii_case(b"path")).last();
-        let given = given.map(|(_, path)| String::from_utf8_lossy(path)).filter(|path| path.starts_with('/'));
-        let path = match given {
+        let path = match given_path(cookie) {
             Some(path) => self.path_for(&path),
             None if self.is_default_confined => return line,
             None => self.prefix.clone(),
@@ -64,15 +86,17 @@ impl CookieScope {
 
     /// An app that does not know its prefix names paths as it sees them.
     fn path_for(&self, given: &str) -> String {
-        let is_above =
-            self.prefix.strip_prefix(given.trim_end_matches('/')).is_some_and(|rest| rest.starts_with('/'));
         if self.is_own(given) {
             given.to_owned()
-        } else if is_above {
+        } else if self.is_above(given) {
             self.prefix.clone()
         } else {
             format!("{}{given}", self.prefix)
         }
+    }
+
+    fn is_above(&self, path: &str) -> bool {
+        self.prefix.strip_prefix(path.trim_end_matches('/')).is_some_and(|rest| rest.starts_with('/'))
     }
 
     /// Whether a path leads to the same function, in any of its versions.
@@ -116,6 +140,13 @@ fn rewrite(response: &mut HeaderMap, change: impl Fn(&[u8]) -> Vec<u8>) {
     }
 }
 
+/// The last one counts, and browsers replace a relative one with their default.
+fn given_path(cookie: &[u8]) -> Option<Cow<'_, str>> {
+    let attributes = cookie.split(|byte| *byte == b';').skip(1).map(name_and_value);
+    let (_, path) = attributes.filter(|(name, _)| name.eq_ignore_ascii_case(b"path")).last()?;
+    path.starts_with(b"/").then(|| String::from_utf8_lossy(path))
+}
+
 /// A cookie without these attributes.
 fn without(cookie: &[u8], attributes: &[&str]) -> Vec<u8> {
     let is_kept = |part: &&[u8]| {
@@ -136,6 +167,23 @@ fn name_and_value(attribute: &[u8]) -> (&[u8], &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn signing_out_also_removes_a_cookie_from_above_the_prefix() {
+        let scope = CookieScope { received: vec![b"a".to_vec()], ..CookieScope::below("/function/shop") };
+        for (cookie, removal) in [
+            ("a=; Path=/; Domain=example.com", Some("a=; Path=/; Max-Age=0")),
+            ("a=deleted; Max-Age=0; path=/", Some("a=deleted; path=/; Max-Age=0")),
+            ("a=1; Path=/", None),
+            ("b=; Path=/", None),
+            ("a=; Path=/function/other", None),
+        ] {
+            let mut headers = HeaderMap::from_iter([(SET_COOKIE, cookie.parse().unwrap())]);
+            scope.confine(&mut headers);
+            let second = headers.get_all(SET_COOKIE).iter().nth(1);
+            assert_eq!(second.map(|line| line.to_str().unwrap()), removal, "{cookie}");
+        }
+    }
 
     #[test]
     fn a_cookie_stays_below_the_prefix() {
