@@ -108,6 +108,12 @@ async fn no_way_back_reopens_a_closed_app() {
             assert_eq!(desk.for_anyone(&format!("{app}:1")).await, None, "{app}: by its number, after {way}");
         }
 
+        desk.shell(&format!(
+            "muster delete {app} --force --yes; muster restore {app}.backup --app {app} --yes"
+        ));
+        let expected = matches!(closing, Closing::Nothing).then_some("flawed");
+        assert_eq!(desk.for_anyone(app).await.as_deref(), expected, "{app}: restored after its deletion");
+
         desk.shell(&format!("muster promote {app} --from staging --allow open"));
         assert_eq!(desk.for_anyone(app).await.as_deref(), Some("flawed"), "{app}: asked for");
         desk.shell(&format!("muster delete {app} --force --yes; muster delete {app}-staging --force --yes"));

@@ -42,3 +42,40 @@ async fn a_new_value_reaches_the_version_behind_a_failed_deployment() {
         desk.shell(&format!("muster delete {app} --force --yes"));
     }
 }
+
+#[test]
+async fn a_variable_that_has_become_a_secret_stays_one() {
+    let desk = Desk::shared().await;
+    let [app] = desk.cluster.names(["moved"]);
+    desk.shell(&format!("printf new | muster secret set {app}"));
+    let with_secret = format!("{SAYS_TOKEN}secret_env.TOKEN = '{app}'");
+    assert_eq!(desk.up(app, &[("function.toml", &format!("{SAYS_TOKEN}env.TOKEN = 'plain'"))]).0, "plain");
+    let after_rollback = format!("muster rollback {app} --to 1 >&2; muster invoke {app} -X GET");
+
+    // The control: a move that has failed is undone.
+    desk.write(app, &[("function.toml", &format!("{with_secret}\nrelease = 'exit 1'"))]);
+    assert_eq!(desk.shell(&format!("! muster up {app} >&2; {after_rollback}")).0, "plain\n");
+
+    assert_eq!(desk.up(app, &[("function.toml", &with_secret)]).0, "new");
+    assert_eq!(desk.shell(&after_rollback).0, "new\n");
+}
+
+#[test]
+async fn a_restore_brings_back_a_deleted_secret_unless_it_was_replaced() {
+    let desk = Desk::new(muster_chaos::Engine::Process).await;
+    desk.shell("printf old | muster secret set token");
+    desk.up("app", &[("function.toml", &format!("{SAYS_TOKEN}secret_env.TOKEN = 'token'"))]);
+    desk.shell("muster cluster backup backup");
+    let delete = "muster delete app --force --yes; muster secret delete token";
+    let restore = "muster restore backup --app app --yes >&2";
+    for _ in 0..2 {
+        desk.shell(delete);
+        assert_eq!(desk.shell(&format!("{restore}; muster invoke app -X GET")).0, "old\n");
+    }
+
+    desk.shell(&format!("printf new | muster secret set token; {delete}"));
+    let refusal = desk.shell(&format!("! {restore}")).1;
+    assert!(refusal.contains("`token` was replaced after the backup"), "{refusal}");
+    desk.shell("printf newer | muster secret set token");
+    assert_eq!(desk.shell(&format!("{restore}; muster invoke app -X GET")).0, "newer\n");
+}

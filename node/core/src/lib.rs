@@ -65,6 +65,7 @@ pub mod rebuild;
 pub mod reconcile;
 pub mod references;
 pub mod rejection;
+mod remembered;
 mod resources;
 pub mod rotation;
 pub mod scheduler;

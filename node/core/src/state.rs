@@ -100,6 +100,7 @@ use crate::packages::Packages;
 use crate::plans::{MINIMUM_FROM_CREATION_SINCE, Plans};
 use crate::references::{REFERENCES_SINCE, References};
 use crate::rejection::Rejection;
+use crate::remembered::Remembered;
 use crate::rotation::Rotation;
 use crate::secrets::Secrets;
 use crate::services::Services;
@@ -317,6 +318,12 @@ pub struct ClusterState {
     pub tenants: crate::tenants::Tenants,
     #[serde(with = "Since::<20>")]
     pub(crate) former_hosts: crate::functions::FormerHosts,
+    /// Whom each deleted function admitted. The specs have no other settings.
+    #[serde(with = "Since::<20>")]
+    pub(crate) former_access: Remembered<Arc<crate::functions::Spec>>,
+    /// When each deleted secret was last replaced, by `OWNER/NAME`.
+    #[serde(with = "Since::<20>")]
+    pub(crate) former_secrets: Remembered<Timestamp>,
 }
 
 impl ClusterState {

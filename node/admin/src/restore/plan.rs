@@ -85,7 +85,7 @@ impl Plan {
         // Before that version, a stored `false` was the default.
         plan.restore.spec.close_old_versions |=
             saved.version < SAFE_DEFAULTS_SINCE && state.version >= SAFE_DEFAULTS_SINCE;
-        plan.choose_access(app, &state);
+        plan.choose_access(app, &state, name != original);
         plan.choose_tenancy(&state);
         plan.add_volumes(&state, saved, original, name, &version.spec.hosting.volumes)?;
         plan.add_accessories(&state, saved, original)?;
@@ -170,17 +170,22 @@ impl Plan {
         Ok(())
     }
 
-    /// A function that exists keeps its routes and its webhook, and is not opened to anyone. A route of the backup returns if it is free.
-    fn choose_access(&mut self, app: &App, state: &ClusterState) {
+    /// The function is not opened to anyone, even if it was deleted. It keeps its routes, and one of the backup returns if it is free.
+    fn choose_access(&mut self, app: &App, state: &ClusterState, is_copy: bool) {
         let Restore { name, spec, by, .. } = &mut self.restore;
         let saved_routes = take(&mut spec.routes);
+        let mut withheld = Vec::new();
         if let Some(function) = state.functions.get(name.as_str()) {
             spec.routes.clone_from(&function.current().spec.routes);
-            for key in function.restrict(spec) {
-                self.report
-                    .omitted
-                    .push(format!("`{key}`, because `{name}` must admit nobody who is refused now"));
-            }
+            function.keep_secret_variables(spec);
+            withheld = function.restrict(spec);
+        } else if !is_copy {
+            withheld = state.restrict_as_deleted(name, spec);
+        }
+        for key in withheld {
+            self.report
+                .omitted
+                .push(format!("`{key}`, because `{name}` must admit nobody who is refused now"));
         }
         for route in saved_routes {
             let is_same = |known: &Route| known.host == route.host && known.prefix == route.prefix;

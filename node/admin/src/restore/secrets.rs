@@ -57,6 +57,16 @@ impl Plan {
             let original =
                 saved_as.original().filter(|it| state.secrets.get(&self.restore.owner, it).is_some());
             let name = original.as_ref().unwrap_or(saved_as);
+            let owner = &self.restore.owner;
+            let saved_at = saved.secrets.get(former, saved_as).map(|secret| secret.changed_at);
+            let is_outdated =
+                state.secrets.get(owner, name).is_none() && state.replaced_at(owner, name) > saved_at;
+            if is_outdated && !expected.contains(saved_as) {
+                return Err(ApiError::Conflict(format!(
+                    "the secret `{name}` was replaced after the backup, and then deleted: set it first with \
+                     `muster secret set {name} --as {owner}`"
+                )));
+            }
             if self.provide(app, name, value).await? {
                 self.report.restored.push(format!("secret `{name}`"));
                 self.rename_secret(saved_as, name);
@@ -73,7 +83,7 @@ impl Plan {
             if expected.contains(saved_as) {
                 self.rename_secret(saved_as, &copy);
                 let note = format!(
-                    "secret `{name}` as `{copy}`, because the restored database expects that password"
+                    "secret `{name}` as `{copy}`, because the restored database expects that password: if it has leaked, change it again"
                 );
                 self.report.restored.push(note);
             } else {

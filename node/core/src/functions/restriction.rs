@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use super::{Cors, Function, Functions, PathPrefixes, Qualifier, Settings, Spec, Version, Webhook};
+use super::{Cors, Function, Functions, PathPrefixes, Program, Qualifier, Settings, Spec, Version, Webhook};
+use crate::ClusterState;
 use crate::ids::FunctionName;
 
 impl Function {
@@ -21,27 +22,19 @@ impl Function {
 
     /// Makes `spec` refuse everyone whom this function refuses now. Returns the keys of the settings that this has changed.
     pub fn restrict(&self, spec: &mut Spec) -> Vec<&'static str> {
-        // Neither has a setting that admits anyone.
-        if spec.is_tcp() || spec.is_worker() {
-            return Vec::new();
-        }
-        let given = spec.clone();
         // The current spec comes last, so that its webhook's secret stays.
-        if let Some(serving) = self.version_behind_failure() {
-            spec.restrict_to(&serving.spec);
+        let versions = self.version_behind_failure().into_iter().chain([self.current()]);
+        spec.restrict_to_all(versions.map(|version| &*version.spec))
+    }
+
+    /// A variable that has moved from `env` to a secret stays there, because its plain value was probably replaced.
+    pub fn keep_secret_variables(&self, spec: &mut Spec) {
+        let Some(working) = self.versions.iter().rev().find(|version| version.has_worked) else { return };
+        for (variable, secret) in &working.spec.app.secret_env {
+            if spec.env.remove(variable).is_some() {
+                spec.app.secret_env.insert(variable.clone(), secret.clone());
+            }
         }
-        spec.restrict_to(&self.current().spec);
-        let settings = [
-            ("public", given.public != spec.public),
-            ("public_paths", given.traffic.public_paths != spec.traffic.public_paths),
-            ("allowed_paths", given.traffic.allowed_paths != spec.traffic.allowed_paths),
-            ("webhook", given.webhook != spec.webhook),
-            ("cors", given.cors != spec.cors),
-            ("close_old_versions", given.close_old_versions != spec.close_old_versions),
-            ("serve_without_quorum", given.serve_without_quorum != spec.serve_without_quorum),
-            ("rate.in_flight", given.rate != spec.rate),
-        ];
-        settings.into_iter().filter(|(_, is_changed)| *is_changed).map(|(key, _)| key).collect()
     }
 
     /// Earlier releases closed published versions too, so those that are closed now get a setting that says so.
@@ -65,6 +58,22 @@ impl Function {
     }
 }
 
+impl ClusterState {
+    /// As [`Function::restrict`], for the last deleted function with this name.
+    pub fn restrict_as_deleted(&self, name: &FunctionName, spec: &mut Spec) -> Vec<&'static str> {
+        spec.restrict_to_all(self.former_access.get(name.as_str()).map(|(_, last)| &**last))
+    }
+
+    /// Before a function is deleted.
+    pub(crate) fn keep_access(&mut self, name: &FunctionName) {
+        let Some(function) = self.functions.get(name.as_str()) else { return };
+        let mut last = Spec::clone(&function.current().spec);
+        function.restrict(&mut last);
+        let owner = self.as_owner(&function.owner);
+        self.former_access.insert(name.as_str(), &owner, Arc::new(last.into_access()), self.clock);
+    }
+}
+
 impl Functions {
     /// Gives stored functions the default of `close_old_versions`. Workers and accessories keep the specs that their apps derive.
     pub(crate) fn close_all_old_versions(&mut self) {
@@ -80,6 +89,43 @@ impl Spec {
     /// Whether it admits some request without a key.
     pub(crate) fn is_open(&self) -> bool {
         self.public || self.webhook.is_some() || !self.traffic.public_paths.is_empty()
+    }
+
+    /// Only the settings that [`restrict_to`](Self::restrict_to) reads.
+    fn into_access(self) -> Spec {
+        let mut access = Spec::new(Program::Command(Vec::new()).into());
+        access.public = self.public;
+        access.traffic.public_paths = self.traffic.public_paths;
+        access.traffic.allowed_paths = self.traffic.allowed_paths;
+        access.webhook = self.webhook;
+        access.cors = self.cors;
+        access.close_old_versions = self.close_old_versions;
+        access.serve_without_quorum = self.serve_without_quorum;
+        access.rate = self.rate;
+        access
+    }
+
+    /// Returns the keys of the settings that this has changed.
+    fn restrict_to_all<'s>(&mut self, present: impl IntoIterator<Item = &'s Spec>) -> Vec<&'static str> {
+        // Neither has a setting that admits anyone.
+        if self.is_tcp() || self.is_worker() {
+            return Vec::new();
+        }
+        let given = self.clone();
+        for spec in present {
+            self.restrict_to(spec);
+        }
+        let settings = [
+            ("public", given.public != self.public),
+            ("public_paths", given.traffic.public_paths != self.traffic.public_paths),
+            ("allowed_paths", given.traffic.allowed_paths != self.traffic.allowed_paths),
+            ("webhook", given.webhook != self.webhook),
+            ("cors", given.cors != self.cors),
+            ("close_old_versions", given.close_old_versions != self.close_old_versions),
+            ("serve_without_quorum", given.serve_without_quorum != self.serve_without_quorum),
+            ("rate.in_flight", given.rate != self.rate),
+        ];
+        settings.into_iter().filter(|(_, is_changed)| *is_changed).map(|(key, _)| key).collect()
     }
 
     fn restrict_to(&mut self, present: &Spec) {

@@ -257,6 +257,7 @@ impl ClusterState {
         if self.version >= SAFE_DEFAULTS_SINCE {
             self.keep_protected_secrets(name);
             self.keep_hosts(name);
+            self.keep_access(name);
         }
         let before = self.packages_of(name);
         self.functions.remove(name)?;

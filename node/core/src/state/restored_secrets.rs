@@ -1,13 +1,33 @@
-//! The passwords of restored databases. The data expects the password of the backup, so the app uses a copy of that under another name.
+//! The secrets of restored apps. A restored database expects the password of the backup, so the app uses a copy of that under another
+//! name. No other replaced value returns.
 
 use std::collections::BTreeMap;
 
 use super::ClusterState;
 use crate::functions::Spec;
-use crate::ids::FunctionName;
+use crate::ids::{AccountName, FunctionName};
 use crate::secrets::SecretName;
+use crate::units::Timestamp;
+use crate::version::SAFE_DEFAULTS_SINCE;
 
 impl ClusterState {
+    /// When a secret was last replaced before it was deleted.
+    pub fn replaced_at(&self, owner: &AccountName, name: &SecretName) -> Option<Timestamp> {
+        let (former, at) = self.former_secrets.get(&format!("{owner}/{name}"))?;
+        (*former == self.as_owner(owner)).then_some(*at)
+    }
+
+    /// Before a secret is deleted.
+    pub(super) fn keep_replacement(&mut self, owner: &AccountName, name: &SecretName) {
+        if self.version >= SAFE_DEFAULTS_SINCE
+            && let Some(secret) = self.secrets.get(owner, name)
+            && secret.changed_at > secret.created_at
+        {
+            let former = self.as_owner(owner);
+            self.former_secrets.insert(&format!("{owner}/{name}"), &former, secret.changed_at, self.clock);
+        }
+    }
+
     /// Makes a new spec of an app use the copies that its databases still expect.
     pub(super) fn keep_restored_passwords(&self, name: &FunctionName, spec: &mut Spec) {
         let Some(function) = self.functions.get(name.as_str()) else { return };

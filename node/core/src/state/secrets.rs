@@ -69,6 +69,7 @@ impl ClusterState {
                          secret first"
                     )));
                 }
+                self.keep_replacement(owner, name);
                 self.secrets.delete(owner, name)?;
             }
         }

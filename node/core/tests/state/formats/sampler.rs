@@ -78,7 +78,7 @@ impl<'de> de::Deserializer<'de> for &mut Sampler {
         deserialize_i32 visit_i32 i32, deserialize_i64 visit_i64 i64, deserialize_i128 visit_i128 i128,
     }
 
-    serde::forward_to_deserialize_any! { i8 f32 f64 char bytes unit unit_struct identifier ignored_any }
+    serde::forward_to_deserialize_any! { i8 f32 f64 char bytes unit_struct identifier ignored_any }
 
     fn is_human_readable(&self) -> bool {
         false
@@ -86,6 +86,10 @@ impl<'de> de::Deserializer<'de> for &mut Sampler {
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {
         panic!("no sample for the field `{}`: teach the sampler its type", self.field)
+    }
+
+    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_unit()
     }
 
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
