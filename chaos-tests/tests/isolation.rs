@@ -12,17 +12,17 @@ async fn set_trust(cluster: &Cluster, n: u64, is_trusted: bool) {
     cluster.restart(n).await.unwrap();
 }
 
-/// The nodes that have the problem `not_isolated`, once there are this many.
-async fn refusing(cluster: &Cluster, count: usize) -> Vec<u64> {
+/// Waits until just these nodes have the problem `not_isolated`.
+async fn await_refusing(cluster: &Cluster, expected: &[u64]) {
     let listed = || async {
         let status: serde_json::Value = cluster.get(1, "/v1/cluster").await?;
         let problems = status["problems"].as_array().into_iter().flatten();
         let refusals = problems.filter(|problem| problem["code"] == "not_isolated");
         let nodes: Vec<u64> = refusals.filter_map(|problem| problem["node"].as_u64()).collect();
-        ensure!(nodes.len() == count, "{status}");
-        Ok(nodes)
+        ensure!(nodes == expected, "{status}");
+        Ok(())
     };
-    until("the status names the nodes", listed).await.unwrap()
+    until("the status names the nodes", listed).await.unwrap();
 }
 
 #[test]
@@ -31,7 +31,7 @@ async fn a_node_that_cannot_isolate_votes_and_forwards_but_takes_no_instance() {
     for n in [1, 2] {
         set_trust(&cluster, n, false).await;
     }
-    assert_eq!(refusing(&cluster, 2).await, [1, 2]);
+    await_refusing(&cluster, &[1, 2]).await;
     cluster.await_log_line(1, &["takes no instances", "isolates nothing", "engine.trusted"]).await.unwrap();
     let mut spec = functions::example("alpha");
     spec.scaling.min = 3;
@@ -60,7 +60,7 @@ async fn a_node_that_cannot_isolate_votes_and_forwards_but_takes_no_instance() {
     until("the caller learns why", is_explained).await.unwrap();
 
     set_trust(&cluster, 2, true).await;
-    assert_eq!(refusing(&cluster, 2).await, [1, 3]);
+    await_refusing(&cluster, &[1, 3]).await;
     let response = cluster.invoke(1, cluster.root_key(), "alpha", BODY).await.unwrap();
     assert_eq!((response.status, response.node), (200, Some(2)), "{response:?}");
 }

@@ -151,8 +151,10 @@ fn placement(
         return Err(ApiError::new(ErrorCode::BudgetExhausted, detail));
     }
     let node = state.node_for_exec(name, tenant.as_ref(), version, &app.silent.borrow());
-    let node = node
-        .map_err(|why| ApiError::new(ErrorCode::NoCapacity, format!("no node can run the command: {why}")))?;
+    let node = node.map_err(|why| {
+        let why = state.never_fits(&version.spec).unwrap_or_else(|| why.to_string());
+        ApiError::new(ErrorCode::NoCapacity, format!("no node can run the command: {why}"))
+    })?;
     // By mistake, the first word may be a whole shell line or an assignment, with a password in it.
     let program = words[0].chars().take_while(|next| next.is_alphanumeric() || "./_-+".contains(*next));
     let exec = Exec {
