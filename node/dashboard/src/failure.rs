@@ -90,8 +90,8 @@ impl IntoResponse for Failure {
             }
             Failure::NoHost => {
                 let text = "Functions are served under this host name, so the dashboard needs one of its own: \
-                            `http.dashboard_host` in the configuration of the nodes. Without TLS, a tunnel works too: \
-                            `ssh -L 8080:localhost:PORT HOST`, then http://dashboard.localhost:8080/ui/";
+                            `http.dashboard_host` in the configuration of the nodes. A tunnel works too, as \
+                            docs/operations/dashboard.md describes.";
                 Refusal {
                     title: "The dashboard is not at this address".to_owned(),
                     ..Refusal::new(ErrorCode::WrongHost, text)
