@@ -1,9 +1,8 @@
 #!/usr/bin/env python3
 """Builds a release, and records what later releases must stay compatible with.
 
-    chaos-tests/tests/golden/COMMIT              its store and a backup
-    chaos-tests/rust-api/tests/golden/COMMIT.rs  a program that uses its Rust API, as a module of main.rs
-    deploy/muster/tests/golden/COMMIT            its OpenAPI document and its commands
+    chaos-tests/tests/golden/COMMIT    its store and a backup
+    deploy/muster/tests/golden/COMMIT  its OpenAPI document and its commands
 
 The tests and rolling_upgrade.py find these by themselves. They are written once and never changed. If a step fails, the
 repository stays as it was.
@@ -17,21 +16,11 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-import freeze_api
 import write_golden
 from nodes import ROOT, build, check, run
 
 STORES = ROOT / "chaos-tests/tests/golden"
-PROGRAMS = ROOT / "chaos-tests/rust-api/tests/golden"
 INTERFACES = ROOT / "deploy/muster/tests/golden"
-MAIN = PROGRAMS.with_name("main.rs")
-LAST_MODULE = "mod sealed;\n"
-MODULE = """\
-#[rustfmt::skip]
-#[expect(unused, clippy::all, reason = "generated, and only type-checked")]
-#[path = "golden/{commit}.rs"]
-mod release_{commit};
-"""
 
 
 def record(commit: str, directory: Path, port_base: int) -> None:
@@ -43,32 +32,22 @@ def record(commit: str, directory: Path, port_base: int) -> None:
     subprocess.run(tests, cwd=source, env=os.environ | {"MUSTER_FREEZE": str(interfaces)}, check=True)
     check(len(list(interfaces.iterdir())) == 2, f"{interfaces} lacks the OpenAPI document or the commands")
 
-    earlier = {item for file in PROGRAMS.glob("*.rs") for item in freeze_api.paragraphs(file.read_text())}
-    program = freeze_api.Program(freeze_api.document(source)).text(commit, earlier)
-
     store.mkdir()
     release = write_golden.Release(binaries, binaries / "libmuster_clock.so", directory, port_base, store)
     try:
         write_golden.write(release)
     finally:
         release.node.kill()
-    publish(commit, store, interfaces, program)
+    publish(commit, store, interfaces)
 
 
-def publish(commit: str, store: Path, interfaces: Path, program: str) -> None:
+def publish(commit: str, store: Path, interfaces: Path) -> None:
     """Adds everything to the repository, or nothing."""
-    modules, file = MAIN.read_text(), PROGRAMS / f"{commit}.rs"
-    check(LAST_MODULE in modules, f"{MAIN} lacks `{LAST_MODULE.strip()}`")
     with ExitStack() as undo:
         for files, target in [(store, STORES / commit), (interfaces, INTERFACES / commit)]:
             target.mkdir()
             undo.callback(shutil.rmtree, target)
             shutil.copytree(files, target, dirs_exist_ok=True)
-        file.touch(exist_ok=False)
-        undo.callback(file.unlink)
-        file.write_text(program)
-        undo.callback(MAIN.write_text, modules)
-        MAIN.write_text(modules.replace(LAST_MODULE, MODULE.format(commit=commit) + LAST_MODULE))
         undo.pop_all()
 
 
@@ -78,7 +57,7 @@ def main() -> None:
     parser.add_argument("--port-base", type=int, default=18600)
     arguments = parser.parse_args()
     full, commit = (run("git", "rev-parse", form, f"{arguments.commit}^{{commit}}", cwd=ROOT).strip() for form in ["--verify", "--short"])
-    for path in [*STORES.iterdir(), *PROGRAMS.iterdir(), *INTERFACES.iterdir()]:
+    for path in [*STORES.iterdir(), *INTERFACES.iterdir()]:
         if full.startswith(path.stem):
             parser.error(f"{path} exists, and golden files are never rewritten")
     directory = Path(tempfile.mkdtemp(prefix="muster-golden-"))
