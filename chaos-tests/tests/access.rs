@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 use http::Method;
-use muster_api::{Action, EditFunction, FullSpec, Route};
+use muster_api::{Action, EditFunction, FunctionSpec, Route};
 use muster_chaos::cluster::send;
 use muster_chaos::{Access, SharedCluster, functions};
 use serde_json::{from_value, json};
@@ -63,12 +63,12 @@ async fn a_version_needs_a_grant_unless_it_is_open() {
     let cluster = SharedCluster::join().await.unwrap();
     let scene = Scene::new(&cluster).await;
     scene.check(0).await;
-    cluster.client().put_full_function(scene.function, &scene.routed(false)).await.unwrap();
+    cluster.client().put_function(scene.function, &scene.routed(false)).await.unwrap();
     scene.check(1).await;
     let mut closing = scene.routed(false);
     closing.set_setting("close_old_versions", true).unwrap();
     closing.public = true;
-    cluster.client().put_full_function(scene.function, &closing).await.unwrap();
+    cluster.client().put_function(scene.function, &closing).await.unwrap();
     scene.check(2).await;
     assert_eq!(
         scene.status(Caller::Anonymous, ":7", Way::Direct, 2).await,
@@ -84,7 +84,7 @@ async fn only_managers_reach_what_is_not_in_allowed_paths() {
     let scene = Scene::new(&cluster).await;
     let mut limited = scene.routed(true);
     limited.set_setting("allowed_paths", json!(["/open"])).unwrap();
-    cluster.client().put_full_function(scene.function, &limited).await.unwrap();
+    cluster.client().put_function(scene.function, &limited).await.unwrap();
     cluster.await_applied().await.unwrap();
     // The earlier version has no list of its own.
     for version in ["", ":2", ":to-public"] {
@@ -121,7 +121,7 @@ async fn a_public_path_opens_nothing_else() {
     app.set_setting("public_paths", json!(["/open"])).unwrap();
     app.set_setting("webhook", json!({ "scheme": "github", "secret": secret, "paths": ["/open/hook"] }))
         .unwrap();
-    cluster.client().put_full_function(scene.function, &app).await.unwrap();
+    cluster.client().put_function(scene.function, &app).await.unwrap();
     cluster.await_applied().await.unwrap();
     let rests = ["/open/a", "/opened", "/open/..%2Fa", "/open/hook", ""];
     for (version, was_public) in [("", true), (":to-public", true), (":1", false), (":closed", false)] {
@@ -151,10 +151,10 @@ async fn a_public_path_opens_nothing_else() {
     }
 }
 
-fn spec(public: bool) -> FullSpec {
+fn spec(public: bool) -> FunctionSpec {
     let mut spec = functions::faulty("hello");
     (spec.public, spec.concurrency, spec.scaling.max, spec.cpu_millis) = (public, 32, 1, 100);
-    let mut spec = FullSpec::from(spec);
+    let mut spec = spec;
     spec.set_setting("close_old_versions", false).unwrap();
     spec
 }
@@ -170,7 +170,7 @@ impl<'a> Scene<'a> {
             grantee: cluster.key_for(grantee).await.unwrap(),
         };
         for public in [false, true, false, true] {
-            client.put_full_function(function, &spec(public)).await.unwrap();
+            client.put_function(function, &spec(public)).await.unwrap();
         }
         let open = json!({ "public": true });
         let closed = json!({ "public": false });
@@ -183,7 +183,7 @@ impl<'a> Scene<'a> {
             ..EditFunction::default()
         };
         client.edit_function(function, &edit).await.unwrap();
-        client.put_full_function(function, &scene.routed(true)).await.unwrap();
+        client.put_function(function, &scene.routed(true)).await.unwrap();
         client.put_grant(grantee, function, &[Action::Invoke]).await.unwrap();
         client.put_grant(stranger, proxy, &[Action::Manage]).await.unwrap();
         let mut reach = functions::faulty("reach");
@@ -193,7 +193,7 @@ impl<'a> Scene<'a> {
     }
 
     /// With a domain for the function and for each alias.
-    fn routed(&self, public: bool) -> FullSpec {
+    fn routed(&self, public: bool) -> FunctionSpec {
         let route = |alias: Option<&str>| Route {
             host: self.host(alias.unwrap_or_default()),
             path: "/".into(),

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
 use http::Method;
-use muster_api::FullSpec;
 use muster_chaos::{Cluster, Settings, functions};
 use muster_testing::wait::until;
 use reqwest::RequestBuilder;
@@ -18,10 +17,10 @@ async fn batches_are_admitted_and_read_like_single_jobs() {
     let cluster = Cluster::start(Settings::default().patient()).await.unwrap();
     let mut echo = functions::faulty("echo");
     echo.concurrency = 8;
-    let mut echo = FullSpec::from(echo);
+    let mut echo = echo;
     echo.set_setting("allowed_paths", json!(["/open"])).unwrap();
     echo.set_setting("body_max_bytes", json!(2_000)).unwrap();
-    cluster.client().put_full_function("echo", &echo).await.unwrap();
+    cluster.client().put_function("echo", &echo).await.unwrap();
     cluster.client().put_function("big", &functions::faulty("big")).await.unwrap();
     cluster.await_applied().await.unwrap();
     each_item_has_its_own_outcome(&cluster).await;

@@ -92,7 +92,7 @@ async fn a_budget_stops_calls_through_all_nodes_and_is_on_the_statement() {
     assert_eq!(served, 500);
     assert!(refused >= 600, "{refused}");
     let complete = || async {
-        let statement = admin.statement("alice", None, None).await?;
+        let statement = admin.statement("alice", &Default::default()).await?;
         let charged = served * 10;
         let total: Vec<&str> = statement.total.split('.').collect();
         let thousandths = format!("{}{:0<3}", total[0], total.get(1).unwrap_or(&"")).parse::<u64>()?;
@@ -177,7 +177,7 @@ async fn rates_are_shared_by_all_nodes() {
 
 /// The calls of each function that Alice is charged for.
 async fn charged(admin: &Client) -> Result<BTreeMap<String, u64>> {
-    let lines = admin.statement("alice", None, None).await?.lines;
+    let lines = admin.statement("alice", &Default::default()).await?.lines;
     let calls = lines.into_iter().filter(|line| line.item == "invocations");
     calls.map(|line| Ok((line.function.unwrap_or_default(), line.quantity.parse()?))).collect()
 }
@@ -228,7 +228,8 @@ async fn answered_calls_are_charged_and_exported_once_though_nodes_are_killed() 
     let (cluster, key) = cluster(&modes).await;
     let admin = cluster.client();
     let receiver = Receiver::start().await.unwrap();
-    let to = SetUsageWebhook { url: receiver.url.clone(), interval_ms: 1_000 };
+    let to =
+        SetUsageWebhook { url: receiver.url.clone(), interval_ms: 1_000, header_secrets: Default::default() };
     admin.set_usage_webhook(&to).await.unwrap();
     let load = calls(&cluster, &key, FUNCTIONS);
     for (turn, node) in (1..).zip(cluster.numbers()) {

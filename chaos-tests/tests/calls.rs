@@ -72,7 +72,7 @@ async fn a_call_is_repeated_until_it_is_dead_and_can_be_sent_again_or_cancelled(
 
     let id = client.invoke_async(function, Request::get().path("?status=500")).await.unwrap();
     assert_eq!(ends(&client, &id, CallState::Dead).await.attempts, 3);
-    let dead = client.invocations(Some(function), Some(CallState::Dead), None).await.unwrap();
+    let dead = client.invocations(Some(function), None, Some(CallState::Dead), None).await.unwrap();
     assert_eq!(dead.iter().map(|call| &call.id).collect::<Vec<_>>(), [&id]);
     client.redrive(&id).await.unwrap();
     let again = || async {
@@ -92,7 +92,7 @@ async fn a_call_is_repeated_until_it_is_dead_and_can_be_sent_again_or_cancelled(
 
     // Another account sees nothing of these, and has no right to invoke.
     let alice = cluster.client_for(cluster.name("alice")).await.unwrap();
-    assert_eq!(alice.invocations(None, None, None).await.unwrap(), []);
+    assert_eq!(alice.invocations(None, None, None, None).await.unwrap(), []);
     assert_eq!(alice.invocation(&id).await.unwrap_err().status(), Some(404));
     assert_eq!(alice.invoke_async(function, Request::get()).await.unwrap_err().status(), Some(403));
 }
@@ -123,14 +123,14 @@ async fn no_accepted_call_is_lost_when_nodes_are_killed() {
         }
     });
     let runs_somewhere = || async {
-        let running = cluster.client().invocations(None, Some(CallState::Running), None).await?;
+        let running = cluster.client().invocations(None, None, Some(CallState::Running), None).await?;
         ensure!(!running.is_empty(), "nothing runs");
         Ok(())
     };
     // The leader is killed, and with it a node that accepts and runs calls.
     for least in [20, 40, 60] {
         let succeeded = || async {
-            let ended = cluster.client().invocations(None, Some(CallState::Succeeded), None).await?;
+            let ended = cluster.client().invocations(None, None, Some(CallState::Succeeded), None).await?;
             ensure!(ended.len() >= least, "{} calls have succeeded", ended.len());
             Ok(())
         };
@@ -200,7 +200,7 @@ async fn a_schedule_runs_once_for_each_due_time_through_changes_of_the_leader() 
         move || {
             let client = client.clone();
             async move {
-                let runs = client.invocations(Some("echo"), Some(CallState::Succeeded), None).await?;
+                let runs = client.invocations(Some("echo"), None, Some(CallState::Succeeded), None).await?;
                 ensure!(runs.len() >= least, "{} runs", runs.len());
                 Ok(())
             }
@@ -218,7 +218,7 @@ async fn a_schedule_runs_once_for_each_due_time_through_changes_of_the_leader() 
     let status = client.schedules("echo").await.unwrap().remove(0);
     assert!(status.paused && status.next.is_empty() && status.runs.len() == 10, "{status:?}");
     let mut due = BTreeMap::new();
-    for run in client.invocations(Some("echo"), None, None).await.unwrap() {
+    for run in client.invocations(Some("echo"), None, None, None).await.unwrap() {
         ends(&client, &run.id, CallState::Succeeded).await;
         let request = seen(&client, &run.id).await;
         assert_eq!(request["body"], json!(r#"{"a":1}"#));
@@ -266,7 +266,7 @@ async fn answers_are_delivered_to_urls_and_functions() {
     }
     assert_eq!(received[0].header("webhook-id"), received[1].header("webhook-id"));
     assert!(client.webhook_secret("root").await.unwrap().secret.starts_with("whsec_"));
-    let chained = client.invocations(Some("next"), None, None).await.unwrap();
+    let chained = client.invocations(Some("next"), None, None, None).await.unwrap();
     let body = seen(&client, &chained[0].id).await["body"].as_str().unwrap().to_owned();
     assert!(chained.len() == 1 && body.contains(r#""body":"hello""#), "{body}");
 
@@ -354,8 +354,8 @@ async fn events_go_to_the_functions_that_select_them() {
         invocations.insert(answer.json().unwrap().to_string());
     }
     assert_eq!(invocations.len(), 1, "the event was sent twice: {invocations:?}");
-    assert_eq!(client.invocations(Some(others), None, None).await.unwrap(), []);
-    let found = client.invocations(Some(orders), None, None).await.unwrap();
+    assert_eq!(client.invocations(Some(others), None, None, None).await.unwrap(), []);
+    let found = client.invocations(Some(orders), None, None, None).await.unwrap();
     assert_eq!(found.iter().map(|call| call.function.as_str()).collect::<Vec<_>>(), [orders]);
     ends(&client, &found[0].id, CallState::Succeeded).await;
     let request = seen(&client, &found[0].id).await;
@@ -374,7 +374,7 @@ async fn webhook_signatures_are_verified_and_calls_with_one_ordering_key_run_in_
     client.set_secret(secret, SECRET).await.unwrap();
     let mut spec = echo();
     spec.concurrency = 10;
-    spec.webhook = Some(Webhook { scheme: WebhookScheme::GitHub, secret: secret.into() });
+    spec.webhook = Some(Webhook::new(WebhookScheme::GitHub, secret));
     spec.cors.origins = vec!["https://shop.example".into()];
     client.put_function(function, &spec).await.unwrap();
     cluster.await_applied().await.unwrap();
@@ -393,7 +393,7 @@ async fn webhook_signatures_are_verified_and_calls_with_one_ordering_key_run_in_
         let answer = signed(path, body).await.unwrap();
         assert_eq!(answer.status, status, "{path} {body}: {answer:?}");
     }
-    let accepted = client.invocations(Some(function), None, None).await.unwrap();
+    let accepted = client.invocations(Some(function), None, None, None).await.unwrap();
     assert_eq!(accepted.len(), 1, "{accepted:?}");
     ends(&client, &accepted[0].id, CallState::Succeeded).await;
     let hook = seen(&client, &accepted[0].id).await;

@@ -77,7 +77,7 @@ fn flip(file: &Path) {
 
 async fn problems_are(cluster: &Cluster, codes: &[&str]) -> Result<()> {
     for n in cluster.numbers() {
-        let status = cluster.client_at(n).cluster_status().await?;
+        let status = cluster.client_at(n).cluster().await?;
         // The function that never starts has problems of its own.
         let others = status.problems.iter().filter(|problem| problem.function.as_deref() != Some("never"));
         let found: Vec<_> = others.map(|problem| problem.code.as_str()).collect();

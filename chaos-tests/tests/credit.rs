@@ -7,7 +7,7 @@ use muster_client::Client;
 use muster_testing::wait::{DEADLINE, until};
 
 async fn warnings(client: &Client) -> Vec<String> {
-    let problems = client.cluster_status().await.unwrap().problems;
+    let problems = client.cluster().await.unwrap().problems;
     problems.into_iter().map(|problem| problem.code).filter(|code| code.starts_with("credit_")).collect()
 }
 
@@ -56,9 +56,9 @@ async fn billing_tops_up_its_customer_who_sees_the_balance_and_what_it_covers() 
     assert_eq!(warnings(&acme).await, ["credit_low"]);
     assert_eq!(warnings(&finance).await, ["credit_low"]);
     assert!(warnings(&admin).await.is_empty());
-    let credit = acme.full_statement("acme", None, false).await.unwrap().credit.unwrap();
+    let credit = acme.statement("acme", &Default::default()).await.unwrap().credit.unwrap();
     assert_eq!([credit.covered, credit.due_rounded], ["1", "0.00"]);
-    assert_eq!(acme.statement("acme", None, None).await.unwrap().total, "1");
+    assert_eq!(acme.statement("acme", &Default::default()).await.unwrap().total, "1");
 
     assert_eq!(finance.add_credit("acme", "5", None).await.unwrap().balance, "5.1");
     assert!(warnings(&finance).await.is_empty());

@@ -3,7 +3,7 @@
 use http::Method;
 use muster_api::{ErrorCode, Limits, Role, headers};
 use muster_chaos::{Cluster, Settings, functions};
-use muster_client::{Error, Request, detailed};
+use muster_client::{Error, Request};
 use muster_testing::wait::{done, until};
 use reqwest::RequestBuilder;
 use serde_json::{Value, json};
@@ -92,9 +92,9 @@ async fn subjects(cluster: &Cluster, alice: &str) {
         let problem = check(request(cluster, 2, Some(key), line), status, code).await;
         assert_eq!(problem["subject"], subject, "{line}");
     }
-    let failed = detailed(cluster.client().create_account("alice", Role::User)).await.unwrap_err();
+    let failed = cluster.client().create_account("alice", Role::User).await.unwrap_err();
     assert_eq!(failed.code(), Some(ErrorCode::AlreadyExists));
-    assert!(matches!(failed.error, Error::Problem { .. }), "{failed:?}");
+    assert!(matches!(failed, Error::Problem { .. }), "{failed:?}");
 }
 
 async fn early_refusals(cluster: &Cluster) {

@@ -53,7 +53,7 @@ fn writers(client: Client) -> Load<WriteAttempt> {
 
 /// Checks that node `n` has all acknowledged writes in its own state.
 async fn knows_all(cluster: &Cluster, n: u64, written: &[Outcome<WriteAttempt>]) -> anyhow::Result<()> {
-    let list: Vec<muster_api::FullFunction> = cluster.get(n, "/v1/functions?consistency=local").await?;
+    let list: Vec<muster_api::Function> = cluster.get(n, "/v1/functions?consistency=local").await?;
     let known: BTreeSet<String> = list.into_iter().map(|f| f.name).collect();
     let list: Vec<muster_api::Account> = cluster.get(n, "/v1/accounts?consistency=local").await?;
     let grants: BTreeMap<String, usize> = list.into_iter().map(|a| (a.name, a.grants.len())).collect();
@@ -381,7 +381,7 @@ async fn a_slow_follower_delays_no_writes_and_catches_up() {
         cluster.resume(lagging).unwrap();
         let catches_up = || async {
             let name = format!("/v1/functions/stopped-{turn}-{}?consistency=local", written - 1);
-            cluster.get::<muster_api::FullFunction>(lagging, &name).await.map(drop)
+            cluster.get::<muster_api::Function>(lagging, &name).await.map(drop)
         };
         until("the slow follower has caught up", catches_up).await.unwrap();
     }
@@ -412,7 +412,7 @@ async fn a_follower_behind_a_purged_log_gets_a_snapshot() {
     cluster.restart(absent).await.unwrap();
     cluster.converged().await.unwrap();
     assert!(cluster.log(absent).contains(installed), "it must need a snapshot, because the log was purged");
-    let functions: Vec<muster_api::FullFunction> =
+    let functions: Vec<muster_api::Function> =
         cluster.get(absent, "/v1/functions?consistency=local").await.unwrap();
     assert_eq!(functions.len(), turn);
     // The snapshot contains alice's key, which was created long before the log's first entry.
@@ -451,7 +451,7 @@ async fn a_node_without_its_data_is_refused() {
     cluster.await_applied().await.unwrap();
     for node in cluster.numbers() {
         let path = "/v1/functions?consistency=local";
-        let list: Vec<muster_api::FullFunction> = cluster.get(node, path).await.unwrap();
+        let list: Vec<muster_api::Function> = cluster.get(node, path).await.unwrap();
         let names: Vec<&str> = list.iter().map(|function| function.name.as_str()).collect();
         assert_eq!(names, ["before-1", "before-2", "while-1-is-away", "while-2-is-away"], "node {node}");
     }

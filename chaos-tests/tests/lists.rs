@@ -44,10 +44,10 @@ async fn pages_add_up_to_the_whole_list() {
         client.restart_function("unused", &functions::command("/never/launched")).await.unwrap();
     }
     check(&client, List::accounts(), |account| account.name.clone()).await;
-    check(&client, List::audit(None, None), |record| json!(record)).await;
+    check(&client, List::audit(None, None, None), |record| json!(record)).await;
     check(&client, List::decisions(None), |decision| json!(decision)).await;
     check(&client, List::functions(), |function| function.name.clone()).await;
-    check(&client, List::instances(None, true), |instance| instance.id.clone()).await;
+    check(&client, List::instances(None, None, true), |instance| instance.id.clone()).await;
     check(&client, List::invocations(None, None), |invocation| invocation.id.clone()).await;
     check(&client, List::keys("e"), |key| key.id.clone()).await;
     check(&client, List::nodes(), |node| node.id).await;

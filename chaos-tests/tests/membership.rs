@@ -54,7 +54,7 @@ impl BackgroundLoad {
         assert!(calls.len() > 50 && writes.len() > 50, "{} calls, {} writes", calls.len(), writes.len());
         cluster.await_applied().await.unwrap();
         for n in cluster.numbers() {
-            let known: Vec<muster_api::FullFunction> =
+            let known: Vec<muster_api::Function> =
                 cluster.get(n, "/v1/functions?consistency=local").await.unwrap();
             let known: BTreeSet<String> = known.into_iter().map(|function| function.name).collect();
             for write in &writes {

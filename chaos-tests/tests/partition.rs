@@ -42,8 +42,7 @@ async fn an_isolated_leader_is_replaced_and_rejoins() {
     drop(alone);
     let joined = || async {
         write(&cluster, old, "again").await?;
-        let known: Vec<muster_api::FullFunction> =
-            cluster.get(old, "/v1/functions?consistency=local").await?;
+        let known: Vec<muster_api::Function> = cluster.get(old, "/v1/functions?consistency=local").await?;
         known.iter().find(|function| function.name == "meanwhile").context("it does not know").map(drop)
     };
     until("the old leader has joined again", joined).await.unwrap();

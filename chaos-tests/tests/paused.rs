@@ -34,7 +34,8 @@ async fn holds_all_work_until_it_is_resumed(hold_version: bool) {
     client.put_function("job", &functions::faulty("echo")).await.unwrap();
     let scheduled = FunctionSpec { schedules: vec![schedule], ..functions::faulty("echo") };
     client.put_function("scheduled", &scheduled).await.unwrap();
-    let export = SetUsageWebhook { url: receiver.url.clone(), interval_ms: 1_000 };
+    let export =
+        SetUsageWebhook { url: receiver.url.clone(), interval_ms: 1_000, header_secrets: Default::default() };
     client.set_usage_webhook(&export).await.unwrap();
     let with_callback = |path: &str| {
         let url = HeaderValue::try_from(&receiver.url).unwrap();
@@ -54,7 +55,7 @@ async fn holds_all_work_until_it_is_resumed(hold_version: bool) {
     cluster.begin(1).unwrap();
     cluster.await_ready(1).await.unwrap();
 
-    let runs = || async { client.invocations(Some("scheduled"), None, None).await.unwrap().len() };
+    let runs = || async { client.invocations(Some("scheduled"), None, None, None).await.unwrap().len() };
     let runs_before = runs().await;
     let accepted = client.invoke_async("job", with_callback("/")).await.unwrap();
     assert_eq!(cluster.invoke(1, cluster.root_key(), "job", "").await.unwrap().status, 200);

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::ensure;
-use muster_api::{CallState, FullFunction};
+use muster_api::{CallState, Function};
 use muster_chaos::load::{Load, Outcome};
 use muster_chaos::{Cluster, Settings, functions};
 use muster_client::Request;
@@ -42,7 +42,7 @@ async fn a_power_cut_of_all_nodes_loses_no_acknowledged_write() {
         let writes = write(&cluster, cut);
         let written = || async {
             for writer in 0..WRITERS {
-                let view: FullFunction = cluster.get(1, &format!("/v1/functions/f-{writer}")).await?;
+                let view: Function = cluster.get(1, &format!("/v1/functions/f-{writer}")).await?;
                 ensure!(value(&view) >= cut * 100_000 + WRITES, "{writer} has written {}", value(&view));
             }
             Ok(())
@@ -59,7 +59,7 @@ async fn a_power_cut_of_all_nodes_loses_no_acknowledged_write() {
         cluster.start_all().await.unwrap();
         for node in cluster.numbers() {
             for (name, least) in &least {
-                let found: FullFunction = cluster.get(node, &format!("/v1/functions/{name}")).await.unwrap();
+                let found: Function = cluster.get(node, &format!("/v1/functions/{name}")).await.unwrap();
                 let found = value(&found);
                 assert!(
                     found >= *least,
@@ -167,7 +167,7 @@ fn write(cluster: &Cluster, cut: u64) -> Load<WriterProgress> {
     })
 }
 
-fn value(function: &FullFunction) -> u64 {
+fn value(function: &Function) -> u64 {
     function.spec.env.get("VALUE").and_then(|value| value.parse().ok()).unwrap_or(0)
 }
 

@@ -64,7 +64,7 @@ async fn a_reused_name_gets_nothing_until_the_sender_chooses_its_owner() {
     let held = run(": owner_changed").await;
     let dead = ends(&shop, &held, CallState::Dead).await;
     assert!(dead.deliveries.is_empty() && dead.problem.unwrap().contains("--owner"));
-    assert!(other.invocations(None, None, None).await.unwrap().is_empty());
+    assert!(other.invocations(None, None, None, None).await.unwrap().is_empty());
     assert_eq!(shop.redrive(&held).await.unwrap_err().status(), Some(409));
     assert_eq!(other.readdress(&held, second).await.unwrap_err().status(), Some(404));
     assert_eq!(other.retarget(feed, orders, second).await.unwrap_err().status(), Some(403));
@@ -100,7 +100,7 @@ async fn a_queued_request_does_not_follow_a_transfer() {
             Ok(())
         });
         launched.await.unwrap();
-        root.set_owner(name, heir).await.unwrap();
+        root.set_owner(name, heir, false).await.unwrap();
         std::fs::write(&gate, "").unwrap();
     };
     let (response, ()) = tokio::join!(cluster.invoke(1, cluster.root_key(), name, "card"), transfer);

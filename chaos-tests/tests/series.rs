@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use http::Method;
-use muster_api::{Action, ClusterProblem, FullSpec, FunctionSpec, Series};
+use muster_api::{Action, ClusterProblem, FunctionSpec, Series};
 use muster_chaos::cluster::{programs, send};
 use muster_chaos::{Cluster, Settings, functions};
 use muster_client::Client;
@@ -124,9 +124,9 @@ async fn a_worker_has_instances_memory_and_cpu_but_no_slots() {
     let spec = json!({"command": ["/bin/sh", "-c", script], "memory_mb": 16, "cpu_millis": 20});
     let mut spec: FunctionSpec = serde_json::from_value(spec).unwrap();
     spec.scaling.min = 1;
-    let mut worker = FullSpec::from(spec);
-    worker.set_worker(true);
-    root.put_full_function("mailer", &worker).await.unwrap();
+    let mut worker = spec;
+    worker.protocol = muster_api::Protocol::None;
+    root.put_function("mailer", &worker).await.unwrap();
     let measured = || async {
         let series = root.series(Some("mailer"), HOUR).await?;
         ensure!(series.instances.last() == Some(&1.0), "{:?}", series.instances.last());
@@ -146,7 +146,7 @@ async fn failing_after_requests(cluster: &Cluster) -> anyhow::Result<Vec<Cluster
             cluster.invoke(*node, cluster.root_key(), function, "").await?;
         }
     }
-    let mut problems = cluster.client_of(&running, cluster.root_key()).cluster_status().await?.problems;
+    let mut problems = cluster.client_of(&running, cluster.root_key()).cluster().await?.problems;
     problems.retain(|problem| problem.code == "requests_failing");
     Ok(problems)
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use muster_api::{ClusterStatus, Role};
+use muster_api::Role;
 use muster_chaos::load::Load;
 use muster_chaos::{Cluster, Settings, functions};
 use muster_faultdisk::Command;
@@ -13,7 +13,7 @@ use crate::needs::FUSE;
 
 async fn shows(cluster: &Cluster, n: u64, code: &str) -> anyhow::Result<bool> {
     Ok(cluster
-        .get::<ClusterStatus>(n, "/v1/cluster")
+        .get::<muster_api::Cluster>(n, "/v1/cluster")
         .await?
         .problems
         .iter()

@@ -122,7 +122,7 @@ async fn a_function_gets_a_new_owner(cluster: &Access, alice: &Client, bob: &Cli
     cluster.client().delete_grant(old_owner, pattern).await.unwrap();
     bob.function(function).await.unwrap();
     cluster.client().set_limits(new_owner, &Limits::default()).await.unwrap();
-    let given = cluster.client().set_owner(function, new_owner).await.unwrap();
+    let given = cluster.client().set_owner(function, new_owner, false).await.unwrap();
     assert_eq!(given.owner, new_owner);
     assert_eq!(status(bob.function(function).await), Some(403));
     alice.delete_function(function, true).await.unwrap();

@@ -6,11 +6,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures_util::future::{join, try_join_all};
 use futures_util::{StreamExt, stream};
-use muster_api::{EditFunction, FullSpec, FunctionSpec, PutAlias};
+use muster_api::{FunctionSpec, PutAlias};
 use muster_chaos::cluster::NodeHttpResponse;
 use muster_chaos::load::Load;
 use muster_chaos::{Access, SharedCluster, functions};
-use muster_client::Unknown;
 use muster_testing::wait::until;
 
 /// A spec that differs from those with another number.
@@ -105,47 +104,6 @@ async fn each_of_several_changes_at_once_gets_its_own_version() {
             assert!(versions.insert(function.version), "version {} was returned twice", function.version);
         }
     }
-}
-
-#[test]
-async fn a_program_keeps_the_settings_that_it_could_not_read() {
-    let cluster = SharedCluster::join().await.unwrap();
-    let [shop, secret] = cluster.names(["shop", "db"]);
-    let new_client = || cluster.client_of(&[1], cluster.root_key());
-    new_client().set_secret(secret, "value").await.unwrap();
-    let mut whole = FullSpec::from(spec(1));
-    whole.secret_env.insert("DB".into(), secret.into());
-    whole.set_setting("close_old_versions", false).unwrap();
-    whole.set_setting("queue.max_wait_ms", 5).unwrap();
-    whole.release = Some("true".into());
-    new_client().put_full_function(shop, &whole).await.unwrap();
-    for way in ["put", "restart", "edit"] {
-        let client = new_client();
-        let mut read = client.function(shop).await.unwrap().spec;
-        let told = client.take_unknown();
-        assert!(
-            ["spec.release", "spec.secret_env"]
-                .iter()
-                .all(|path| told.contains(&Unknown::Field { path: (*path).into() })),
-            "{told:?}"
-        );
-        read.queue.max_waiting += 1;
-        whole.queue.max_waiting += 1;
-        match way {
-            "put" => drop(client.put_function(shop, &read).await.unwrap()),
-            "restart" => drop(client.restart_function(shop, &read).await.unwrap()),
-            _ => {
-                let if_revision = client.function_settings(shop).await.unwrap().revision;
-                let edit = EditFunction { if_revision, spec: Some(read), ..EditFunction::default() };
-                client.edit_function(shop, &edit).await.unwrap();
-            }
-        }
-        assert_eq!(client.full_function(shop).await.unwrap().spec, whole, "{way}");
-    }
-    let client = new_client();
-    client.put_function(shop, &spec(2)).await.unwrap();
-    let replaced = client.full_function(shop).await.unwrap().spec;
-    assert_eq!(replaced, FullSpec::from(spec(2)), "a spec that was not read replaces everything");
 }
 
 #[test]

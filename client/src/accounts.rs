@@ -1,14 +1,8 @@
 //! Accounts, their keys and their grants.
 
-use muster_api::{
-    Account, AccountLimits, Action, ChangeAccount, CreateAccount, CreateKey, CreatedKey, FullAccountLimits,
-    FullLimits, Grant, Key, Limits, PutGrant, Role, RotateKey, view,
-};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use muster_api::{Account, AccountLimits, Action, CreateKey, CreatedKey, Grant, Key, Limits, Role, view};
 use serde_json::{Value, json};
 
-use crate::transport::Response;
 use crate::unknown::updated;
 use crate::{Client, Error};
 
@@ -16,7 +10,7 @@ impl Client {
     /// Creates an account. The client never retries this after sending it: after an error, check whether the
     /// account exists.
     pub async fn create_account(&self, name: &str, role: Role) -> Result<Account, Error> {
-        self.post(&["v1", "accounts"], &CreateAccount { name: name.to_owned(), role }).await
+        self.post(&["v1", "accounts"], &json!({ "name": name, "role": role })).await
     }
 
     pub async fn accounts(&self) -> Result<Vec<Account>, Error> {
@@ -29,7 +23,7 @@ impl Client {
 
     /// Changes an account's role.
     pub async fn set_role(&self, name: &str, role: Role) -> Result<Account, Error> {
-        self.patch(&["v1", "accounts", name], &ChangeAccount { role }).await
+        self.patch(&["v1", "accounts", name], &json!({ "role": role })).await
     }
 
     /// The limits of an account and what it uses now.
@@ -48,33 +42,6 @@ impl Client {
         name: &str,
         change: impl FnOnce(&mut Limits),
     ) -> Result<AccountLimits, Error> {
-        self.change_limits(name, change).await?.json_with(read_limits)
-    }
-
-    /// As [`limits`](Self::limits), with those that [`Limits`] cannot hold.
-    pub async fn full_limits(&self, name: &str) -> Result<FullAccountLimits, Error> {
-        self.get_response(&["v1", "accounts", name, "limits"], &[]).await?.json_with(read_full_limits)
-    }
-
-    /// As [`set_limits`](Self::set_limits).
-    pub async fn set_full_limits(&self, name: &str, limits: &FullLimits) -> Result<FullAccountLimits, Error> {
-        self.put_response(&["v1", "accounts", name, "limits"], &[], limits).await?.json_with(read_full_limits)
-    }
-
-    /// As [`update_limits`](Self::update_limits).
-    pub async fn update_full_limits(
-        &self,
-        name: &str,
-        change: impl FnOnce(&mut FullLimits),
-    ) -> Result<FullAccountLimits, Error> {
-        self.change_limits(name, change).await?.json_with(read_full_limits)
-    }
-
-    async fn change_limits<T: Serialize + DeserializeOwned>(
-        &self,
-        name: &str,
-        change: impl FnOnce(&mut T),
-    ) -> Result<Response, Error> {
         let path = ["v1", "accounts", name, "limits"];
         let present = self.get_for_update(&path).await?;
         let mut set: serde_json::Map<String, Value> = present.json()?;
@@ -83,7 +50,7 @@ impl Client {
         let read = view::read(&present.json()?)
             .map_err(|error| present.malformed("the body is not the expected JSON", Some(error)))?;
         let limits = updated(set.into(), read, change)?;
-        self.put_response(&path, &[], &limits).await
+        self.put_response(&path, &[], &limits).await?.json_with(read_limits)
     }
 
     pub async fn delete_account(&self, name: &str) -> Result<(), Error> {
@@ -108,7 +75,8 @@ impl Client {
         id: &str,
         overlap_ms: Option<u64>,
     ) -> Result<CreatedKey, Error> {
-        self.post(&["v1", "accounts", account, "keys", id, "rotate"], &RotateKey { overlap_ms }).await
+        self.post(&["v1", "accounts", account, "keys", id, "rotate"], &json!({ "overlap_ms": overlap_ms }))
+            .await
     }
 
     /// Revokes a key. When this returns, every node refuses the key.
@@ -119,7 +87,7 @@ impl Client {
     /// Lets an account use the functions whose names match `pattern`. Replaces an earlier grant for the same
     /// pattern.
     pub async fn put_grant(&self, account: &str, pattern: &str, actions: &[Action]) -> Result<Grant, Error> {
-        let body = PutGrant { actions: actions.to_vec() };
+        let body = json!({ "actions": actions });
         let (_, grant) = self.put(&["v1", "accounts", account, "grants", pattern], &[], &body).await?;
         Ok(grant)
     }
@@ -162,18 +130,11 @@ impl Client {
     }
 }
 
-fn read_full_limits(json: &Value) -> serde_json::Result<FullAccountLimits> {
-    let mut limits = FullAccountLimits::default();
-    (limits.set, limits.in_effect) = (view::read(json)?, view::read(&json["in_effect"])?);
-    (limits.used, limits.warning) = (view::read(&json["used"])?, view::read(&json["warning"])?);
-    Ok(limits)
-}
-
 fn read_limits(json: &Value) -> serde_json::Result<AccountLimits> {
-    Ok(AccountLimits {
-        set: view::read(json)?,
-        in_effect: view::read(&json["in_effect"])?,
-        used: view::read(&json["used"])?,
-        warning: view::read(&json["warning"])?,
-    })
+    let mut limits = AccountLimits::default();
+    limits.set = view::read(json)?;
+    limits.in_effect = view::read(&json["in_effect"])?;
+    limits.used = view::read(&json["used"])?;
+    limits.warning = view::read(&json["warning"])?;
+    Ok(limits)
 }

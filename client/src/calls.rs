@@ -2,10 +2,9 @@
 
 use http::header::{HeaderName, HeaderValue};
 use http::{Method, StatusCode};
-use muster_api::{CallState, FullInvocationStatus, InvocationStatus, ScheduleStatus, WebhookSecret, view};
-use serde_json::Value;
+use muster_api::{CallState, InvocationStatus, ScheduleStatus, WebhookSecret};
 
-use crate::client::route;
+use crate::client::{given, route};
 use crate::invoke::InvocationPath;
 use crate::{Client, Error, Invocation, Request};
 
@@ -15,10 +14,6 @@ pub(crate) fn random_key() -> String {
     let mut key = [0; 16];
     getrandom::fill(&mut key).expect("the system's random generator works");
     key.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn read_full(json: &Value) -> serde_json::Result<FullInvocationStatus> {
-    Ok(FullInvocationStatus::new(view::read(json)?, view::read(&json["tenant"])?))
 }
 
 impl Client {
@@ -41,36 +36,22 @@ impl Client {
         }
     }
 
-    /// The invocations that the caller may see, the newest first.
+    /// The invocations that the caller may see, the newest first. With `tenant`, only those for it.
     pub async fn invocations(
-        &self,
-        function: Option<&str>,
-        state: Option<CallState>,
-        before: Option<&str>,
-    ) -> Result<Vec<InvocationStatus>, Error> {
-        let found = self.full_invocations(function, None, state, before).await?;
-        Ok(found.into_iter().map(|full| full.base).collect())
-    }
-
-    /// Like [`invocations`](Self::invocations), with their tenants. With `tenant`, only those for it.
-    pub async fn full_invocations(
         &self,
         function: Option<&str>,
         tenant: Option<&str>,
         state: Option<CallState>,
         before: Option<&str>,
-    ) -> Result<Vec<FullInvocationStatus>, Error> {
-        let state = state.map(|state| format!("{state:?}").to_lowercase());
-        let query =
-            [("function", function), ("tenant", tenant), ("state", state.as_deref()), ("before", before)];
-        let query: Vec<_> = query.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
-        let response = self.get_response(&["v1", "invocations"], &query).await?;
-        response.json_with(|json| view::read::<Vec<Value>>(json)?.iter().map(read_full).collect())
-    }
-
-    /// Like [`invocation`](Self::invocation), with its tenant.
-    pub async fn full_invocation(&self, id: &str) -> Result<FullInvocationStatus, Error> {
-        self.get_response(&["v1", "invocations", id], &[]).await?.json_with(read_full)
+    ) -> Result<Vec<InvocationStatus>, Error> {
+        let state = state.map(|state| state.to_string());
+        let query = given([
+            ("function", function),
+            ("tenant", tenant),
+            ("state", state.as_deref()),
+            ("before", before),
+        ]);
+        self.get(&["v1", "invocations"], &query).await
     }
 
     pub async fn invocation(&self, id: &str) -> Result<InvocationStatus, Error> {

@@ -71,15 +71,11 @@ pub struct Options {
     /// Whether to wait and try again after every node has failed. If `false`, each node is tried at most
     /// once.
     pub wait_and_retry: bool,
-    /// An earlier name of `wait_and_retry`. The client waits only if both are `true`.
-    #[deprecated(note = "renamed to `wait_and_retry`")]
-    pub patient: bool,
     /// PEM file with the certificate authorities to trust for `https://` nodes. `None`: the system's.
     pub ca_file: Option<PathBuf>,
 }
 
 impl Default for Options {
-    #[expect(deprecated, reason = "it needs a default too")]
     fn default() -> Self {
         Options {
             connect_timeout: Duration::from_secs(2),
@@ -87,7 +83,6 @@ impl Default for Options {
             deadline: Duration::from_secs(30),
             invoke_timeout: None,
             wait_and_retry: true,
-            patient: true,
             ca_file: None,
         }
     }
@@ -103,14 +98,12 @@ impl Client {
     }
 
     /// As [`new`](Self::new), with other timeouts.
-    #[expect(deprecated, reason = "this is where `patient` takes effect")]
     pub fn with_options<U: AsRef<str>>(
         urls: impl IntoIterator<Item = U>,
         key: Option<Key>,
         options: Options,
     ) -> Result<Self, Error> {
         let nodes = urls.into_iter().map(|url| parse_node(url.as_ref())).collect::<Result<_, _>>()?;
-        let options = Options { wait_and_retry: options.wait_and_retry && options.patient, ..options };
         let transport = Arc::new(Transport::new(nodes, key, options)?);
         Ok(Client { transport, consistency: Consistency::default(), ticket: None })
     }
@@ -292,6 +285,11 @@ pub(crate) fn admin(
 pub(crate) fn json(value: &impl Serialize) -> Result<Body, Error> {
     let bytes = serde_json::to_vec(value).map_err(|e| Error::invalid("the request", e.to_string()))?;
     Ok(Body::from(bytes))
+}
+
+/// The query parameters that have a value.
+pub(crate) fn given<'a, const N: usize>(query: [(&'a str, Option<&'a str>); N]) -> Vec<(&'a str, &'a str)> {
+    query.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
 }
 
 /// Path and query, percent-encoded.

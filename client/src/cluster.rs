@@ -3,20 +3,15 @@
 use std::collections::BTreeMap;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
-use muster_api::{Cluster, CreateToken, CreatedToken, KeyRotation, Node, Transfer, Transferred};
+use muster_api::{Cluster, CreateToken, CreatedToken, KeyRotation, Node, Platform, Transferred};
 
-use crate::client::route;
+use crate::client::{given, route};
 use crate::transport::{Call, RetryRule};
 use crate::{Body, Client, Consistency, Error, ResponseBody};
 
 impl Client {
-    /// Leader, term and members, as the node that responds knows them.
+    /// Leader, members and health, as the node that responds knows them.
     pub async fn cluster(&self) -> Result<Cluster, Error> {
-        self.get(&["v1", "cluster"], &[]).await
-    }
-
-    /// As [`cluster`](Self::cluster), with the cluster's health, problems and zones.
-    pub async fn cluster_status(&self) -> Result<muster_api::ClusterStatus, Error> {
         self.get(&["v1", "cluster"], &[]).await
     }
 
@@ -35,26 +30,11 @@ impl Client {
         self.get(&["v1", "nodes"], &[]).await
     }
 
-    /// The architecture and C library of the node that responds, and the Python that most nodes have.
-    pub async fn platform(&self) -> Result<muster_api::Platform, Error> {
-        self.get(&["v1", "platform"], &[]).await
-    }
-
-    /// The [`platform`](Self::platform) with the versions of its interpreters.
-    pub async fn platform_details(&self) -> Result<muster_api::PlatformDetails, Error> {
-        self.get(&["v1", "platform"], &[]).await
-    }
-
-    /// As [`platform_details`](Self::platform_details), with the interpreters of the nodes that have these labels.
-    pub async fn platform_for(
-        &self,
-        placement: &BTreeMap<String, String>,
-    ) -> Result<muster_api::PlatformDetails, Error> {
-        if placement.is_empty() {
-            return self.platform_details().await;
-        }
+    /// The architecture and C library of the node that responds, and the interpreters of the nodes that have these labels.
+    pub async fn platform(&self, placement: &BTreeMap<String, String>) -> Result<Platform, Error> {
         let labels: Vec<_> = placement.iter().map(|(name, value)| format!("{name}={value}")).collect();
-        self.get(&["v1", "platform"], &[("placement", labels.join(",").as_str())]).await
+        let labels = (!labels.is_empty()).then(|| labels.join(","));
+        self.get(&["v1", "platform"], &given([("placement", labels.as_deref())])).await
     }
 
     /// Streams a backup of the whole state, the bodies of async invocations, and the packages unless `packages` is false. It
@@ -99,7 +79,7 @@ impl Client {
     }
 
     /// What any node of the cluster has counted by function, in Prometheus' text format: invocations, their durations,
-    /// and waiting requests. 404 if that node or the one that responds runs an earlier release.
+    /// and waiting requests.
     pub async fn traffic(&self, node: u64) -> Result<String, Error> {
         self.get_text(&["v1", "nodes", &node.to_string(), "traffic"], &[]).await
     }
@@ -119,7 +99,8 @@ impl Client {
 
     /// Transfers the leadership to node `to`, or to any voter that has caught up. Returns the new leader.
     pub async fn transfer_leadership(&self, to: Option<u64>) -> Result<u64, Error> {
-        let transferred: Transferred = self.post(&["v1", "cluster", "transfer"], &Transfer { to }).await?;
+        let transferred: Transferred =
+            self.post(&["v1", "cluster", "transfer"], &serde_json::json!({ "to": to })).await?;
         Ok(transferred.leader)
     }
 

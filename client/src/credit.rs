@@ -1,7 +1,7 @@
 //! Prepaid credit.
 
 use http::Method;
-use muster_api::{Credit, FullStatement, NewTopUp};
+use muster_api::{Credit, NewTopUp};
 
 use crate::calls::random_key;
 use crate::client::{json, route};
@@ -32,17 +32,5 @@ impl Client {
     /// Returns an account to paying by invoice.
     pub async fn end_credit(&self, account: &str) -> Result<(), Error> {
         self.delete(&["v1", "accounts", account, "credit"], &[]).await
-    }
-
-    /// Like [`statement`](Self::statement) or [`deleted_statement`](Self::deleted_statement), with what credit has covered.
-    pub async fn full_statement(
-        &self,
-        account: &str,
-        period: Option<&str>,
-        deleted: bool,
-    ) -> Result<FullStatement, Error> {
-        let given = [period.map(|period| ("period", period)), deleted.then_some(("deleted", "true"))];
-        let given: Vec<_> = given.into_iter().flatten().collect();
-        self.get(&["v1", "statements", account], &given).await
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use http::StatusCode;
-use muster_api::{InvocationState, Problem};
+use muster_api::{ErrorCode, InvocationState, Problem};
 
 use crate::proxy::named;
 
@@ -99,6 +99,12 @@ impl Error {
             Error::Problem { problem, .. } => Some(problem),
             _ => None,
         }
+    }
+
+    /// `None` if Muster did not return a problem document, for example because no node was reachable. A code that this release does
+    /// not know becomes the [general](ErrorCode::general) one of its status.
+    pub fn code(&self) -> Option<ErrorCode> {
+        self.problem().map(|problem| problem.code)
     }
 
     /// The HTTP status, where there was a response.

@@ -1,6 +1,6 @@
 //! Invocations.
 
-use http::header::{HeaderMap, HeaderName, HeaderValue};
+use http::header::{CONNECTION, HOST, HeaderMap, HeaderName, HeaderValue, UPGRADE};
 use http::{Method, StatusCode};
 use muster_api::headers;
 
@@ -85,6 +85,19 @@ pub(crate) enum InvocationPath {
 }
 
 impl Client {
+    /// Opens a connection to a function with `protocol = "tcp"`.
+    pub async fn connect(&self, name: &str) -> Result<reqwest::Upgraded, Error> {
+        let request = Request::get()
+            .header(CONNECTION, HeaderValue::from_static("upgrade"))
+            .header(UPGRADE, HeaderValue::from_static(headers::TCP_UPGRADE));
+        self.invoke(name, request).await?.body.upgrade().await
+    }
+
+    /// Requests a page of an app through the client's node, so that the app's host name need not resolve here.
+    pub async fn get_at_host(&self, host: HeaderValue, path: &str) -> Result<Invocation, Error> {
+        self.invoke_at(InvocationPath::Exact(path.to_owned()), Request::get().header(HOST, host)).await
+    }
+
     /// Invokes a function. See [`Client`] for the rules of retries.
     ///
     /// # Errors

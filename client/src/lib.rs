@@ -15,7 +15,7 @@
 //! ```
 //!
 //! Start with [`Client`], which explains retries, and [`Error`], which tells whether a failed request may
-//! have had an effect. [`detailed()`] adds the code of the error.
+//! have had an effect.
 //!
 //! `transport.rs` does the failover, and `nodes.rs` finds a node that responds; the endpoints are in one file per resource. The
 //! `muster` command line (`client/cli`) is built on this library.
@@ -27,7 +27,6 @@ mod calls;
 mod client;
 mod cluster;
 mod credit;
-mod detailed;
 mod dry_run;
 mod error;
 mod events;
@@ -39,7 +38,6 @@ mod key;
 mod lists;
 mod log_reader;
 mod logs;
-mod months;
 mod nodes;
 mod notifications;
 mod packages;
@@ -56,24 +54,23 @@ mod series;
 mod services;
 mod sessions;
 mod sign_in;
+mod statements;
 mod teams;
 mod tenants;
 mod tickets;
 mod tls;
 mod transport;
-mod uncoded;
 mod unknown;
 mod usage;
 mod uses;
 mod versions;
 mod volumes;
-mod wire;
 
 pub use body::{Body, ResponseBody};
 pub use client::{Client, Consistency, Options};
-pub use detailed::{DetailedError, detailed};
 pub use error::{Error, UnreachableNode};
 pub use exec::{AttachError, Execution};
+pub use functions::PutOptions;
 pub use invoke::{Invocation, Request};
 pub use key::Key;
 pub use lists::{List, Page};
@@ -83,11 +80,6 @@ pub use muster_api as api;
 pub use muster_archive as archive;
 pub use requests::RequestFilter;
 pub use restore::RestoreOptions;
+pub use statements::StatementQuery;
 pub use unknown::Unknown;
 pub use usage::UsageQuery;
-#[doc(hidden)]
-pub use wire::Wire;
-
-/// An earlier name of [`UnreachableNode`].
-#[deprecated(note = "renamed to `UnreachableNode`")]
-pub type Tried = UnreachableNode;

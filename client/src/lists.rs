@@ -47,13 +47,8 @@ impl List<()> {
         list(&["functions", function, "aliases"], &[])
     }
 
-    /// `from` (inclusive) and `to` (exclusive) are RFC 3339.
-    pub fn audit(from: Option<&str>, to: Option<&str>) -> List<api::AuditRecord> {
-        List::audit_of(None, from, to)
-    }
-
-    /// Like [`audit`](Self::audit). With `function`, only the records about that function.
-    pub fn audit_of(function: Option<&str>, from: Option<&str>, to: Option<&str>) -> List<api::AuditRecord> {
+    /// `from` (inclusive) and `to` (exclusive) are RFC 3339. With `function`, only the records about that function.
+    pub fn audit(function: Option<&str>, from: Option<&str>, to: Option<&str>) -> List<api::AuditRecord> {
         list(&["audit"], &[("function", function), ("from", from), ("to", to)])
     }
 
@@ -69,24 +64,8 @@ impl List<()> {
         list(&["functions"], &[])
     }
 
-    pub fn full_functions() -> List<api::FullFunction> {
-        list(&["functions"], &[])
-    }
-
-    pub fn full_versions(function: &str) -> List<api::FullVersion> {
-        list(&["functions", function, "versions"], &[])
-    }
-
-    pub fn instances(function: Option<&str>, with_ended: bool) -> List<api::Instance> {
-        list(&["instances"], &[("function", function), ("all", with_ended.then_some("true"))])
-    }
-
-    /// Like [`instances`](Self::instances), with their tenants. With `tenant`, only those of that tenant of `function`.
-    pub fn full_instances(
-        function: Option<&str>,
-        tenant: Option<&str>,
-        with_ended: bool,
-    ) -> List<api::FullInstance> {
+    /// With `tenant`, only those of that tenant of `function`.
+    pub fn instances(function: Option<&str>, tenant: Option<&str>, with_ended: bool) -> List<api::Instance> {
         let all = with_ended.then_some("true");
         list(&["instances"], &[("function", function), ("tenant", tenant), ("all", all)])
     }
@@ -119,11 +98,6 @@ impl List<()> {
         List { read, ..list(&["plans"], &[]) }
     }
 
-    pub fn full_plans() -> List<api::FullNamedPlan> {
-        let read = |json: &Value| view::read::<Vec<Value>>(json)?.iter().map(plans::read_full_plan).collect();
-        List { read, ..list(&["plans"], &[]) }
-    }
-
     /// Those of one function, or of all that the caller may manage.
     pub fn schedules(function: Option<&str>) -> List<api::ScheduleStatus> {
         match function {
@@ -146,7 +120,7 @@ impl List<()> {
         list(&["volumes"], &[("function", Some(function)), ("tenant", Some(tenant))])
     }
 
-    /// The volumes whose current files are on a node, with those of tenants. A node of an earlier release returns 400.
+    /// The volumes whose current files are on a node, with those of tenants.
     pub fn volumes_on(node: u64) -> List<api::Volume> {
         list(&["volumes"], &[("node", Some(&node.to_string()))])
     }
@@ -165,57 +139,36 @@ impl List<()> {
     }
 
     /// `period`: `None` for the current month. `with_empty` includes existing accounts whose statement has no lines.
-    pub fn statements(
-        period: Option<&str>,
-        account: Option<&str>,
-        with_empty: bool,
-    ) -> List<api::AccountStatement> {
+    pub fn statements(period: Option<&str>, account: Option<&str>, with_empty: bool) -> List<api::Statement> {
         let all = with_empty.then_some("true");
         list(&["statements"], &[("period", period), ("account", account), ("all", all)])
     }
 
     pub fn usage(query: &UsageQuery) -> List<api::Usage> {
         let UsageQuery { account, function, from, to, by } = query;
-        let by = by.map(|grain| match grain {
-            api::Grain::Hour => "hour",
-            api::Grain::Day => "day",
-            api::Grain::Month => "month",
-            api::Grain::Total => "total",
-        });
+        let by = by.map(|grain| format!("{grain:?}").to_lowercase());
         let account = account.as_deref();
         let function = function.as_deref();
         let from = from.as_deref();
         let to = to.as_deref();
         list(
             &["usage"],
-            &[("account", account), ("function", function), ("from", from), ("to", to), ("by", by)],
+            &[
+                ("account", account),
+                ("function", function),
+                ("from", from),
+                ("to", to),
+                ("by", by.as_deref()),
+            ],
         )
     }
 
     /// The usage of each tenant, or of one. It is kept by month, and has nothing of functions without tenants.
-    pub fn tenant_usage(query: &UsageQuery, tenant: Option<&str>) -> List<api::FullUsage> {
-        let mut list = List::full_usage(query);
+    pub fn tenant_usage(query: &UsageQuery, tenant: Option<&str>) -> List<api::Usage> {
+        let mut list = List::usage(query);
         list.query
             .push(tenant.map_or(("tenants", "true".to_owned()), |tenant| ("tenant", tenant.to_owned())));
         list
-    }
-
-    /// Like [`usage`](Self::usage), with the units that functions have reported.
-    pub fn full_usage(query: &UsageQuery) -> List<api::FullUsage> {
-        fn row(json: &Value) -> serde_json::Result<api::FullUsage> {
-            let units = view::read::<Option<_>>(&json["units"])?.unwrap_or_default();
-            let mut row = api::FullUsage::new(view::read(json)?, units);
-            row.tenant = view::read(&json["tenant"])?;
-            Ok(row)
-        }
-        let List { segments, query, .. } = List::usage(query);
-        List {
-            segments,
-            query,
-            read: |json| {
-                json.as_array().map_or_else(|| view::read(json), |rows| rows.iter().map(row).collect())
-            },
-        }
     }
 
     /// All grants that the caller may read, or those that cover one function.

@@ -2,17 +2,32 @@
 
 use std::time::{Duration, Instant};
 
-use muster_api::{FullInstance, Instance};
-use muster_wire::{Function, InstanceCounts};
+use muster_api::{Function, Instance, InstanceCounts};
 
-use crate::{Error, List, Wire};
+use crate::{Client, Error, List};
 
 /// Between two checks of a function that is starting.
 const POLL: Duration = Duration::from_millis(200);
 
-impl Wire<'_> {
-    pub async fn wait_ready(
-        self,
+impl Client {
+    /// Waits until `scaling.min` instances of the function's current version are ready, and at least one. If the
+    /// minimum is zero, one is started for this. A release command has its own time limit, and `within` counts from its end.
+    ///
+    /// # Errors
+    /// At once with status 409, if no node could ever run the function, for example because none has its engine.
+    /// [`Error::NotReady`] with the reason, if instances crash repeatedly, or if none is ready after the function's
+    /// start-up timeout and a launch has failed, or after `within`.
+    pub async fn wait_ready(&self, name: &str, within: Duration) -> Result<Function, Error> {
+        self.wait_ready_observed(name, within, |_| ()).await
+    }
+
+    /// As [`wait_ready`](Self::wait_ready). `observed` is called with the reason why no instance is ready, whenever
+    /// that changes.
+    ///
+    /// # Errors
+    /// As for `wait_ready`.
+    pub async fn wait_ready_observed(
+        &self,
         name: &str,
         within: Duration,
         mut observed: impl FnMut(&str),
@@ -22,7 +37,7 @@ impl Wire<'_> {
         let mut last = None;
         loop {
             let mut function = self.function(name).await?;
-            let mut instances = self.0.whole(List::full_instances(Some(name), None, false)).await?;
+            let mut instances = self.instances(Some(name)).await?;
             let release = instances.iter().find(|it| it.cause == "release" && it.tenant.is_none());
             let release =
                 release.map(|it| format!("the release command of version {} is running", it.version));
@@ -98,11 +113,11 @@ impl Wire<'_> {
     }
 
     /// With tenants, the instance that proves a version gets no requests, and may have ended before it was seen.
-    async fn serves_tenants(self, function: &Function) -> Result<bool, Error> {
+    async fn serves_tenants(&self, function: &Function) -> Result<bool, Error> {
         if function.spec.tenants.is_none() || function.fallback_version.is_some() {
             return Ok(false);
         }
-        let newest = self.0.page(&Wire::version_list(&function.name), Some(1), None).await?.items;
+        let newest = self.page(&List::versions(&function.name), Some(1), None).await?.items;
         Ok(newest.iter().any(|it| it.version == function.version && it.worked))
     }
 }
@@ -142,7 +157,7 @@ impl LiveInstanceCounts {
     }
 }
 
-fn by_phase(live: &[FullInstance]) -> InstanceCounts {
+fn by_phase(live: &[Instance]) -> InstanceCounts {
     let mut counts = InstanceCounts::default();
     for instance in live {
         match instance.phase.as_str() {

@@ -1,4 +1,4 @@
-//! The tenants of a function. A node of an earlier release returns 404.
+//! The tenants of a function.
 
 use http::Method;
 use muster_api::Tenant;

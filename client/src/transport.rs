@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures_util::FutureExt;
 use http::header::{CONTENT_TYPE, HeaderMap};
 use http::{Method, StatusCode};
-use muster_api::{ErrorCode, InvocationState, PROBLEM_JSON, Problem, ProblemDetails, headers, view};
+use muster_api::{ErrorCode, InvocationState, PROBLEM_JSON, Problem, headers, view};
 use muster_outbound::Proxy;
 use reqwest::Url;
 use serde::Serialize;
@@ -17,10 +17,10 @@ use crate::body::COLLECTED_MAX;
 use crate::error::root_cause;
 use crate::nodes::{Nodes, Watch};
 use crate::unknown::UnknownLog;
-use crate::{Body, Error, Key, Options, ResponseBody, UnreachableNode, detailed, proxy, uncoded};
+use crate::{Body, Error, Key, Options, ResponseBody, UnreachableNode, proxy};
 
 /// The most nodes that a client accepts: it may try each of them before it gives up.
-pub(crate) const NODES_MAX: usize = 256;
+const NODES_MAX: usize = 256;
 /// Problem documents are short. A longer one was not written by Muster.
 const PROBLEM_MAX: usize = 64 * 1024;
 /// How many times all nodes are tried if their connections break and none sends `Retry-After`.
@@ -317,9 +317,8 @@ impl Response {
                     // A change that may have been made has the code `outcome_unknown`.
                     false => matches!(problem.code, ErrorCode::NoQuorum | ErrorCode::DiskFull),
                 };
-                detailed::record(&problem);
                 let error = Error::Problem {
-                    problem: Box::new(problem.into()),
+                    problem: Box::new(problem),
                     retry_after: muster_outbound::retry_after(&answer.headers),
                 };
                 Err(answer.refusal(error, not_started))
@@ -354,22 +353,17 @@ impl Response {
     }
 
     /// The problem document of Muster itself. A function may respond with any document, but cannot set Muster's headers.
-    fn problem(&self, invocation: bool) -> Option<ProblemDetails> {
-        let mut json: Value = serde_json::from_slice(self.body.peek()).ok()?;
-        let problem: Problem = view::read(&json).ok()?;
+    fn problem(&self, invocation: bool) -> Option<Problem> {
         let has = |name: &str| self.headers.get(name).is_some_and(|value| !value.is_empty());
-        // The first release marks its errors only with `invocation_state`, and sends no `Muster-Version`.
-        let is_marked = has(headers::ERROR_CODE)
-            || has(headers::INTERNAL)
-            || problem.invocation_state.is_some() && !has(headers::VERSION);
-        if invocation && has(headers::INSTANCE) && !is_marked {
+        if invocation && has(headers::INSTANCE) && !has(headers::ERROR_CODE) && !has(headers::INTERNAL) {
             return None;
         }
+        let mut json: Value = serde_json::from_slice(self.body.peek()).ok()?;
         let in_header = self.headers.get(headers::ERROR_CODE).and_then(|code| code.to_str().ok());
-        let Some(name) = in_header.or(json["code"].as_str()) else { return Some(uncoded::infer(problem)) };
-        let code = ErrorCode::from_name(name).unwrap_or(ErrorCode::general(problem.status));
+        let known = in_header.or(json["code"].as_str()).and_then(ErrorCode::from_name);
+        let code = known.unwrap_or(ErrorCode::general(self.status.as_u16()));
         json.as_object_mut()?.insert("code".to_owned(), code.as_str().into());
-        Some(view::read(&json).unwrap_or_else(|_| problem.into()))
+        view::read(&json).ok()
     }
 
     fn refusal(&self, error: Error, not_started: bool) -> Failure {

@@ -12,7 +12,7 @@ use crate::{Client, Error};
 /// The most entries that a client keeps, because a program may never take them.
 const UNKNOWN_MAX: usize = 64;
 
-/// A field or value of a response that this version of the client does not know, or that the returned type cannot hold.
+/// A field or value of a response that this version of the client does not know.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Unknown {
@@ -40,7 +40,7 @@ pub(crate) struct UnknownLog {
 impl UnknownLog {
     pub(crate) fn note_read(&self, function: &Value) {
         let name = function["name"].as_str().unwrap_or_default();
-        match FunctionSpec::deserialize(&function["spec"]) {
+        match <FunctionSpec as Deserialize>::deserialize(&function["spec"]) {
             Ok(_) => self.read_in_part.lock().remove(name),
             Err(_) => self.read_in_part.lock().insert(name.to_owned()),
         };

@@ -1,6 +1,6 @@
 //! Metered usage by account and function.
 
-use muster_api::{Grain, SetUsageWebhook, SetUsageWebhookWithHeaders, Usage, UsageWebhook};
+use muster_api::{Grain, SetUsageWebhook, Usage, UsageWebhook};
 
 use crate::{Client, Error, List};
 
@@ -28,15 +28,6 @@ impl Client {
 
     /// Sends usage to a URL from now on.
     pub async fn set_usage_webhook(&self, to: &SetUsageWebhook) -> Result<UsageWebhook, Error> {
-        let (_, set) = self.put(&["v1", "usage", "webhook"], &[], to).await?;
-        Ok(set)
-    }
-
-    /// Like [`set_usage_webhook`](Self::set_usage_webhook), with headers whose values are the caller's secrets.
-    pub async fn set_usage_webhook_with_headers(
-        &self,
-        to: &SetUsageWebhookWithHeaders,
-    ) -> Result<UsageWebhook, Error> {
         let (_, set) = self.put(&["v1", "usage", "webhook"], &[], to).await?;
         Ok(set)
     }

@@ -1,9 +1,7 @@
 //! Versions of functions, rollbacks and aliases.
 
-use muster_api::{
-    Alias, EditFunction, FullEdit, FullFunction, FullVersion, Function, FunctionSettings, PutAlias, Rollback,
-    Version,
-};
+use muster_api::{Alias, EditFunction, Function, FunctionSettings, PutAlias, Version};
+use serde_json::json;
 
 use crate::{Client, Error};
 
@@ -13,20 +11,10 @@ impl Client {
         self.get(&["v1", "functions", function, "versions"], &[]).await
     }
 
-    /// As [`Client::versions`], with all settings.
-    pub async fn full_versions(&self, function: &str) -> Result<Vec<FullVersion>, Error> {
-        self.get(&["v1", "functions", function, "versions"], &[]).await
-    }
-
     /// Goes back to an earlier version; `None`: the last other one that worked. The client never retries this after sending
     /// it, because a second rollback would go back further.
     pub async fn roll_back(&self, function: &str, to: Option<u64>) -> Result<Function, Error> {
-        self.post(&["v1", "functions", function, "rollback"], &Rollback { to }).await
-    }
-
-    /// As [`Client::roll_back`], and returns all settings.
-    pub async fn roll_back_full(&self, function: &str, to: Option<u64>) -> Result<FullFunction, Error> {
-        self.post(&["v1", "functions", function, "rollback"], &Rollback { to }).await
+        self.post(&["v1", "functions", function, "rollback"], &json!({ "to": to })).await
     }
 
     pub async fn aliases(&self, function: &str) -> Result<Vec<Alias>, Error> {
@@ -49,20 +37,11 @@ impl Client {
         function: &str,
         edit: &EditFunction,
     ) -> Result<FunctionSettings, Error> {
-        let mut body = serde_json::json!(edit);
+        let mut body = json!(edit);
         if let Some(spec) = &edit.spec {
             body["spec"] = self.completed(function, spec).await?;
         }
         self.patch(&["v1", "functions", function, "settings"], &body).await
-    }
-
-    /// As [`Client::edit_function`], with all settings of the spec.
-    pub async fn edit_full_function(
-        &self,
-        function: &str,
-        edit: &FullEdit,
-    ) -> Result<FunctionSettings, Error> {
-        self.patch(&["v1", "functions", function, "settings"], edit).await
     }
 
     /// Creates or changes an alias.

@@ -483,24 +483,24 @@ async fn wait_ready_says_whether_the_version_may_still_take_over() {
 }
 
 #[tokio::test]
-#[expect(deprecated, reason = "programs that use the earlier names must keep working")]
-async fn the_earlier_names_still_work() {
-    for (patient, requests) in [(true, 2), (false, 1)] {
+async fn waiting_is_optional_and_an_unreachable_node_is_named() {
+    for (wait_and_retry, requests) in [(true, 2), (false, 1)] {
         let node = FakeNode::new(|_, earlier| match earlier {
             0 => Reply::problem(503, "busy", "no quorum").with("retry-after", "0"),
             _ => functions(),
         });
         let client =
-            Client::with_options([&node.url], None, Options { patient, ..Options::default() }).unwrap();
-        assert_eq!((client.functions().await.is_ok(), node.seen().len()), (patient, requests));
+            Client::with_options([&node.url], None, Options { wait_and_retry, ..Options::default() })
+                .unwrap();
+        assert_eq!((client.functions().await.is_ok(), node.seen().len()), (wait_and_retry, requests));
     }
-    assert!(Options::default().patient);
+    assert!(Options::default().wait_and_retry);
 
     let closed = ClosedPort::new();
     let Err(Error::Unreachable { tried }) = client(&[&closed.url]).functions().await else {
         panic!("it connected")
     };
-    let muster_client::Tried { url, why, .. } = &tried[0];
+    let muster_client::UnreachableNode { url, why, .. } = &tried[0];
     assert!(*url == closed.url && why.contains("refused"), "{tried:?}");
 }
 
@@ -536,7 +536,7 @@ async fn a_full_edit_sends_the_settings_that_a_plain_spec_lacks() {
     let node = FakeNode::new(move |_, _| Reply::json(200, &settings));
     let edit = json!({"if_revision": 3, "spec": {"command": ["serve"], "release": "migrate"}});
     let edit = serde_json::from_value(edit).unwrap();
-    assert_eq!(client(&[&node.url]).edit_full_function("alpha", &edit).await.unwrap().revision, 4);
+    assert_eq!(client(&[&node.url]).edit_function("alpha", &edit).await.unwrap().revision, 4);
     assert_eq!(node.lines(), ["PATCH /v1/functions/alpha/settings"]);
     assert_eq!(node.seen()[0].json()["spec"]["release"], "migrate");
 }
@@ -555,13 +555,11 @@ async fn probes_and_the_openapi_document_have_their_own_paths() {
 }
 
 #[tokio::test]
-async fn errors_of_earlier_and_later_nodes_have_codes() {
-    use muster_client::{api::ErrorCode, detailed};
+async fn an_unknown_code_becomes_the_general_one_of_its_status() {
+    use muster_client::api::ErrorCode;
     for (status, sent, detail, code) in [
         (403, Some("no_grant"), "any wording", ErrorCode::NoGrant),
         (403, Some("of_a_later_release"), "`a` has no grant to invoke `b`", ErrorCode::Forbidden),
-        (403, None, "`a` has no grant to invoke `b`", ErrorCode::NoGrant),
-        (404, None, "there is no function `b`", ErrorCode::NoFunction),
         (409, None, "it has live instances", ErrorCode::Conflict),
     ] {
         let node = FakeNode::new(move |_, _| {
@@ -569,10 +567,7 @@ async fn errors_of_earlier_and_later_nodes_have_codes() {
                 .fold(Reply::problem(status, "", detail), |reply, code| reply.with("muster-error-code", code))
         });
         let client = client(&[&node.url]);
-        let failed = detailed(client.functions()).await.unwrap_err();
+        let failed = client.functions().await.unwrap_err();
         assert_eq!(failed.code(), Some(code), "{sent:?} {detail}");
-        assert!(matches!(failed.error, Error::Problem { .. }), "{failed:?}");
-        let nested = detailed(detailed(client.functions())).await.unwrap_err();
-        assert_eq!(nested.code(), Some(code), "{sent:?} {detail}");
     }
 }

@@ -154,12 +154,9 @@ pub fn invoked(
         ..scaled(&jobs.reporting(faulty("job")), 0, 5_000, Interval)
     };
     let tick = Schedule {
-        name: SCHEDULE.into(),
-        cron: "* * * * * *".into(),
-        time_zone: "UTC".into(),
-        body: None,
         overlap: Overlap::Allow,
         catch_up: CatchUp::One,
+        ..Schedule::new(SCHEDULE, "* * * * * *")
     };
     let herd = scaled(&recording, 0, 500, Acknowledged);
     let one_slot = FunctionSpec { concurrency: 1, ..scaled(&recording, 0, 500, Acknowledged) };
@@ -190,7 +187,7 @@ pub fn invoked(
         (LONG, job(ATTEMPTS_MAX)),
         (POISONED, FunctionSpec { concurrency: 8, ..job(2) }),
         (SCHEDULED, FunctionSpec { schedules: vec![tick], ..called(ATTEMPTS_MAX, Acknowledged) }),
-        (HERD, FunctionSpec { queue: Queue { max_waiting: HERD_WAITING_MAX }, ..herd }),
+        (HERD, FunctionSpec { queue: Queue { max_waiting: HERD_WAITING_MAX, max_wait_ms: None }, ..herd }),
         (CROWD, scaled(&recording, 0, 2_000, Acknowledged)),
         (NEVER_READY, FunctionSpec { startup_timeout_ms: 2_000, ..never_ready }),
         (HUNGRY, scaled(&recording, 0, 2_000, Acknowledged)),

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use http::Method;
-use muster_api::{FullInstance, Instance};
+use muster_api::Instance;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
@@ -99,10 +99,9 @@ async fn known(context: &RunContext, node: u64, vacated: &mut Vacated) -> Option
         let request = context.cluster.request(node, Method::GET, &path, Some(context.cluster.root_key()));
         request.timeout(ASK_LIMIT).send().await.ok()?.error_for_status().ok()
     };
-    let mut listed: Vec<FullInstance> = list("instances").await?.json().await.ok()?;
+    let mut instances: Vec<Instance> = list("instances").await?.json().await.ok()?;
     // With tenants, the maximum is theirs. The instance that proves a deployment is not one of them.
-    listed.retain(|it| it.base.function != PER_TENANT || it.tenant.is_some());
-    let mut instances: Vec<Instance> = listed.into_iter().map(|it| it.base).collect();
+    instances.retain(|it| it.function != PER_TENANT || it.tenant.is_some());
     let mut nodes: Vec<muster_api::Node> = list("nodes").await?.json().await.ok()?;
     nodes.retain(|node| {
         let mut seen_for =

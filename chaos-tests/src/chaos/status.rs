@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use http::Method;
-use muster_api::{AppliedDigest, ClusterProblem, ClusterStatus};
+use muster_api::{AppliedDigest, ClusterProblem};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::MissedTickBehavior;
@@ -40,15 +40,15 @@ pub async fn sample(cluster: &Cluster, node: u64, at_us: u64) -> Option<StatusSa
         |path| cluster.request(node, Method::GET, path, Some(cluster.root_key())).timeout(ASK_LIMIT).send();
     let is_ready = || async { get("/readyz").await.is_ok_and(|response| response.status() == 200) };
     let was_ready = is_ready().await;
-    let status: ClusterStatus = get("/v1/cluster?consistency=local").await.ok()?.json().await.ok()?;
+    let status: muster_api::Cluster = get("/v1/cluster?consistency=local").await.ok()?.json().await.ok()?;
     Some(StatusSample {
         at_us,
         node,
         healthy: status.healthy == Some(true),
         problems: unintended(status.problems),
         serves: was_ready && is_ready().await,
-        cluster_id: status.cluster.cluster_id,
-        digest: status.cluster.digest,
+        cluster_id: status.cluster_id,
+        digest: status.digest,
     })
 }
 

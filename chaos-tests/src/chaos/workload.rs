@@ -197,8 +197,7 @@ async fn redeploy(context: RunContext, plan: Plan, stop: CancellationToken) -> R
     let worker = plan.worker(Task::Deployments);
     let mut specs = Vec::new();
     for name in REDEPLOYED {
-        let deployed: muster_api::FullFunction =
-            context.cluster.get(1, &format!("/v1/functions/{name}")).await?;
+        let deployed: muster_api::Function = context.cluster.get(1, &format!("/v1/functions/{name}")).await?;
         specs.push((name, deployed.spec));
     }
     for (version, node) in (1_u64..).zip((1..=plan.nodes).cycle()) {

@@ -60,7 +60,7 @@ async fn becomes_due(cluster: &Cluster, job: &str) {
 /// Waits until the problems about clocks have these codes, and returns them.
 async fn clock_problems(cluster: &Cluster, codes: &[&str]) -> Vec<ClusterProblem> {
     let are_listed = || async {
-        let mut problems = cluster.client().cluster_status().await?.problems;
+        let mut problems = cluster.client().cluster().await?.problems;
         problems.retain(|problem| problem.code.starts_with("clock"));
         let found: Vec<&str> = problems.iter().map(|problem| problem.code.as_str()).collect();
         ensure!(found == codes, "{problems:?}");

@@ -44,7 +44,7 @@ impl Desk {
         self.shell(&format!("muster up {app}"));
         if let Closing::InPlace = closing {
             let client = self.cluster.client();
-            let mut spec = client.wire().function(app).await.unwrap().spec;
+            let mut spec = client.function(app).await.unwrap().spec;
             spec.public = false;
             let path = format!("/v1/functions/{app}/settings");
             let key = Some(self.cluster.root_key());

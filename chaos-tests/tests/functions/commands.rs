@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::ensure;
 use muster_chaos::{Access, Cluster, Engine, Settings};
-use muster_client::api::{Action, FullSpec, Role};
+use muster_client::api::{Action, FunctionSpec, Role};
 use muster_client::{AttachError, Request};
 use muster_testing::wait::{DEADLINE, until};
 use muster_testing::{DOCKER, Need};
@@ -15,8 +15,8 @@ use crate::needs::SANDBOX;
 
 const CAT: &str = "command = ['cat']\nprotocol = 'stdio'\n";
 
-fn spec(release: Option<&str>) -> FullSpec {
-    let mut spec = FullSpec::from(muster_chaos::functions::example("alpha"));
+fn spec(release: Option<&str>) -> FunctionSpec {
+    let mut spec = muster_chaos::functions::example("alpha");
     spec.release = release.map(str::to_owned);
     spec
 }
@@ -73,7 +73,7 @@ async fn commands_run_in_containers() {
 #[test]
 async fn a_command_gets_signals_and_outlives_its_entry_node() {
     let cluster = Cluster::start(Settings::default().patient()).await.unwrap();
-    cluster.client().put_full_function("a", &spec(None)).await.unwrap();
+    cluster.client().put_function("a", &spec(None)).await.unwrap();
     // A command runs beside an instance of its function.
     cluster.client().wait_ready("a", DEADLINE).await.unwrap();
     let entries = cluster.others(cluster.client().instances(Some("a")).await.unwrap()[0].node);
@@ -95,7 +95,7 @@ async fn a_command_ends_with_the_right_to_manage_and_is_billed() {
     let desk = Desk::new(Engine::Process).await;
     let cluster = &desk.cluster;
     let root = desk.cluster.client();
-    root.put_full_function("a", &spec(None)).await.unwrap();
+    root.put_function("a", &spec(None)).await.unwrap();
     root.create_account("dave", Role::User).await.unwrap();
     root.put_grant("dave", "a", &[Action::Manage]).await.unwrap();
     let dave = cluster.client_for("dave").await.unwrap();
@@ -116,24 +116,24 @@ async fn a_failed_release_keeps_the_old_version_until_it_is_deployed_again() {
     let cluster = Cluster::start(Settings::default().nodes(1).patient()).await.unwrap();
     let client = cluster.client();
     let file = cluster.dir().join("schema-mark");
-    client.put_full_function("a", &spec(None)).await.unwrap();
+    client.put_function("a", &spec(None)).await.unwrap();
     let mut hanging = spec(Some("sleep 999"));
     hanging.release_timeout_ms = Some(1000);
     let failing = spec(Some(&format!("cat {}", file.display())));
     for (spec, cause) in [(&hanging, "release_timeout_ms"), (&failing, "schema-mark")] {
-        client.put_full_function("a", spec).await.unwrap();
+        client.put_function("a", spec).await.unwrap();
         let error = client.wait_ready("a", DEADLINE).await.unwrap_err().to_string();
         assert!(error.contains(cause), "{error}");
         assert_eq!(client.invoke("a", Request::post("{}")).await.unwrap().headers["muster-version"], "1");
     }
     assert_eq!(client.invoke("a:3", Request::post("{}")).await.unwrap_err().status(), Some(502));
     client.create_account("eve", Role::Auditor).await.unwrap();
-    let seen = format!("{:?}", cluster.client_for("eve").await.unwrap().full_function("a").await.unwrap());
+    let seen = format!("{:?}", cluster.client_for("eve").await.unwrap().function("a").await.unwrap());
     assert!(seen.contains("exited with code 1") && !seen.contains("schema-mark"), "{seen}");
 
     let repair = client.exec("a", &["touch", file.to_str().unwrap()]).await.unwrap();
     assert_eq!(repair.attach(empty(), sink(), sink()).await.unwrap(), 0);
-    client.put_full_function("a", &failing).await.unwrap();
+    client.put_function("a", &failing).await.unwrap();
     client.wait_ready("a", DEADLINE).await.unwrap();
     assert_eq!(client.invoke("a", Request::post("{}")).await.unwrap().headers["muster-version"], "3");
 }
@@ -149,7 +149,7 @@ async fn releases_do_not_overlap_when_the_host_freezes_or_the_leader_dies() {
         "cd {}; flock -n lock sh -c 'echo >>began; until test -e go; do sleep 0.2; done'",
         dir.display()
     );
-    client.put_full_function("a", &spec(Some(&line))).await.unwrap();
+    client.put_function("a", &spec(Some(&line))).await.unwrap();
     let host_of_attempt = async |count: usize| {
         let check = || async {
             ensure!(fs::read(dir.join("began"))?.len() == count);

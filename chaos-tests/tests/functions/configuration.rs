@@ -1,4 +1,4 @@
-//! Secrets as variables, and the settings that only a `FullSpec` has.
+//! Secrets as variables, and the settings that only a `FunctionSpec` has.
 
 use muster_chaos::Engine;
 use muster_client::api::{Action, Role};
@@ -80,12 +80,12 @@ async fn secret_variables_follow_the_rules_for_secrets() {
 
     let eve = desk.cluster.client_for("eve").await.unwrap();
     root.put_grant("eve", "b", &[Action::Invoke]).await.unwrap();
-    let seen = eve.full_function("b").await.unwrap().spec;
+    let seen = eve.function("b").await.unwrap().spec;
     assert_eq!((seen.secret_env.len(), seen.release), (0, None));
     root.put_grant("eve", "a", &[Action::Manage]).await.unwrap();
-    let mut spec = eve.full_function("a").await.unwrap().spec;
+    let mut spec = eve.function("a").await.unwrap().spec;
     spec.secret_env.insert("MORE".into(), "binary".into());
-    assert_eq!(eve.put_full_function("a", &spec).await.unwrap_err().status(), Some(403));
+    assert_eq!(eve.put_function("a", &spec).await.unwrap_err().status(), Some(403));
 }
 
 #[test(needs(Need::program("curl")))]
@@ -105,7 +105,7 @@ async fn apply_deploys_workers_and_edits_keep_their_settings() {
     desk.shell(&format!(
         r#"curl -fsS -u admin:{key} -d '{{"replicas":2}}' {url}/system/scale-function/a-idle"#
     ));
-    let spec = client.full_function("a-idle").await.unwrap().spec;
+    let spec = client.function("a-idle").await.unwrap().spec;
     assert_eq!((spec.is_worker(), spec.secret_env.len(), spec.memory_mb, spec.scaling.min), (true, 1, 64, 2));
     assert_eq!(client.take_unknown(), []);
 }

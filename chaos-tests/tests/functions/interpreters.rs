@@ -1,7 +1,7 @@
 //! Apps on a host whose Python changes.
 
 use anyhow::ensure;
-use muster_api::{ClusterProblem, ClusterStatus};
+use muster_api::ClusterProblem;
 use muster_chaos::Settings;
 use muster_testing::wait::until;
 use tempfile::TempDir;
@@ -17,7 +17,7 @@ const PROJECT: [(&str, &str); 2] = [("function.toml", PYTHON_HANDLER), ("handler
 
 async fn await_problems(desk: &Desk, codes: &[&str]) -> Vec<ClusterProblem> {
     let check = || async {
-        let status: ClusterStatus = desk.cluster.get(1, "/v1/cluster").await?;
+        let status: muster_api::Cluster = desk.cluster.get(1, "/v1/cluster").await?;
         let mut problems = status.problems;
         problems.retain(|problem| problem.code.starts_with("interpreter_"));
         ensure!(

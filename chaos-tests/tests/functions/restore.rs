@@ -86,11 +86,11 @@ async fn an_app_returns_as_a_copy_over_itself_and_after_its_deletion() {
     let said = desk.shell("muster restore - --app shop --name copy <all.backup").0;
     assert_says(&said, &["volume `data`", "volume `logs`", "`schedules`", "`public`", "--with-workers"]);
     assert_eq!(desk.shopping_list_of("copy"), SAVED);
-    let copy = client.wire().function("copy").await.unwrap();
+    let copy = client.function("copy").await.unwrap();
     assert_eq!(copy.owner, "ann");
     assert!(!copy.spec.public && copy.spec.schedules.is_empty() && copy.spec.workers.is_empty(), "{copy:?}");
     assert!(copy.spec.routes.is_empty(), "{copy:?}");
-    assert_eq!(client.wire().function("shop").await.unwrap().spec.routes.len(), 1);
+    assert_eq!(client.function("shop").await.unwrap().spec.routes.len(), 1);
     desk.shell("muster invoke copy -d 'jam '");
     assert_eq!(desk.shopping_list_of("shop"), "released milk tea milk tea sesame 3000000");
 

@@ -162,7 +162,7 @@ async fn a_tenants_files_are_exported_imported_restored_and_deleted() {
     assert_eq!(run("muster invoke notes --tenant eve -d 'cat data/owner'").0, "imported\n");
 
     client.update_function("notes", |spec| spec.memory_mb = 48).await.unwrap();
-    let edited = client.full_function("notes").await.unwrap().spec;
+    let edited = client.function("notes").await.unwrap().spec;
     assert_eq!(edited.setting("tenants.from"), Some("header".into()), "a released type keeps `tenants`");
     desk.write_script("notes", "sh", DATA);
     assert!(run("muster up notes").1.contains("has no `[tenants]`"));

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, ensure};
 use http::Method;
-use muster_api::{BatchOutcome, CallState, FullUsage, Plan};
+use muster_api::{BatchOutcome, CallState, Plan, Usage};
 use muster_chaos::cluster::{NodeHttpResponse, send};
 use muster_chaos::{Cluster, Settings};
 use muster_client::{List, UsageQuery};
@@ -63,7 +63,7 @@ async fn an_alarm_wakes_its_tenant_and_each_tenant_has_its_lines() {
         run_in(&desk, "a", &format!("{set} -H 'Muster-Tenant: =b' -o /dev/null -w '%{{http_code}}'")).await;
     assert_eq!(refused, "403");
     let first = run_in(&desk, "a", &format!("{set} -H 'Muster-Delay: 1h'; echo $MUSTER_INSTANCE")).await;
-    let alarms = client.full_invocations(Some("notes"), Some("a"), None, None).await.unwrap();
+    let alarms = client.invocations(Some("notes"), Some("a"), None, None).await.unwrap();
     let [alarm] = &alarms[..] else { panic!("{alarms:?}") };
     assert_eq!((alarm.tenant.as_deref(), alarm.state), (Some("a"), CallState::Queued));
     let read =
@@ -93,14 +93,14 @@ async fn an_alarm_wakes_its_tenant_and_each_tenant_has_its_lines() {
     assert_eq!(client.redrive(&never).await.unwrap_err().status(), Some(409));
 
     let is_charged = || async {
-        let statement = client.itemized_statement("root", None, false).await?;
-        let lines = statement.lines.iter().map(|line| (line.tenant.as_deref(), line.base.amount.as_str()));
+        let statement = client.statement("root", &Default::default()).await?;
+        let lines = statement.lines.iter().map(|line| (line.tenant.as_deref(), line.amount.as_str()));
         ensure!(lines.eq([(Some("=b"), "0.02"), (Some("a"), "0.06")]), "{statement:?}");
         ensure!(statement.total == "0.08");
         let all = UsageQuery { by: Some(muster_api::Grain::Total), ..UsageQuery::default() };
         let by_tenant = client.page(&List::tenant_usage(&all, None), None, None).await?.items;
         let whole = client.usage(&all).await?.pop().context("there is no usage")?;
-        let sum = |of: fn(&FullUsage) -> u64| by_tenant.iter().map(of).sum::<u64>();
+        let sum = |of: fn(&Usage) -> u64| by_tenant.iter().map(of).sum::<u64>();
         ensure!((sum(|row| row.invocations), sum(|row| row.busy_ms)) == (whole.invocations, whole.busy_ms));
         ensure!(by_tenant.len() == 2 && by_tenant.iter().all(|row| row.instance_ms > 0), "{by_tenant:?}");
         Ok(())
@@ -133,7 +133,7 @@ async fn batches_and_retries_stay_in_their_tenant(desk: &Desk) {
             assert_eq!(attempts, format!("{tenant}\n{tenant}\n"));
         }
         let listed =
-            desk.cluster.client().full_invocations(Some("flaky"), Some(tenant), None, None).await.unwrap();
+            desk.cluster.client().invocations(Some("flaky"), Some(tenant), None, None).await.unwrap();
         assert!(listed.len() == 2 && listed.iter().all(|job| ids.contains(&job.id)), "{listed:?}");
     }
 }

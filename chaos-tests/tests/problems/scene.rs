@@ -135,7 +135,7 @@ impl Scene {
 
     /// The list of `GET /v1/cluster`.
     pub(super) async fn problems(&self, account: &str) -> Result<Vec<ClusterProblem>> {
-        Ok(self.client(self.observer, account)?.cluster_status().await?.problems)
+        Ok(self.client(self.observer, account)?.cluster().await?.problems)
     }
 
     pub(super) async fn await_no_problem(&self, account: &str) -> Result<()> {

@@ -44,7 +44,7 @@ async fn the_owner_sees_the_paths_that_customers_get_for_nothing() {
     }
     is_listed(&scene, "3 for `/sometimes`, 1 for `/malformed`, 1 for `/job`").await.unwrap();
     for node in scene.cluster.numbers() {
-        let problems = scene.client(node, NINA).unwrap().cluster_status().await.unwrap().problems;
+        let problems = scene.client(node, NINA).unwrap().cluster().await.unwrap().problems;
         assert!(problems.iter().all(|problem| problem.code != "units_unreported"), "{problems:?}");
     }
     let shown =
@@ -68,7 +68,7 @@ async fn run_as(scene: &Scene, account: &str, line: &str) -> Result<()> {
 async fn is_listed(scene: &Scene, counts: &str) -> Result<()> {
     for node in scene.cluster.numbers() {
         let shows = || async {
-            let problems = scene.client(node, ANN)?.cluster_status().await?.problems;
+            let problems = scene.client(node, ANN)?.cluster().await?.problems;
             let found = problems.iter().find(|problem| problem.code == "units_unreported");
             let message = &found.with_context(|| format!("{problems:?}"))?.message;
             ensure!(message.contains(&format!("`units`: {counts}. ")), "{message}");

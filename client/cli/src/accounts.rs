@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Subcommand, ValueEnum};
-use muster_client::api::{Account, AccountDetails, CreateKey, Grant, Role};
+use muster_client::api::{Account, CreateKey, Grant, Role};
 use muster_client::{Client, Error, List};
 
 use super::completion;
@@ -138,14 +138,14 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             output.list(&accounts, "accounts", || table(&accounts))
         }
         Command::Show { name } => {
-            let found = client.account_details(&name).await.doing(format_args!("show account `{name}`"))?;
+            let found = client.account(&name).await.doing(format_args!("show account `{name}`"))?;
             output.show(&found, || details(&found))
         }
         Command::Create(creation) => create(context, &creation).await,
         Command::Role { name, role } => {
             let changed = client.set_role(&name, role.into()).await;
             let account = changed.changing(format_args!("change the role of account `{name}`"))?;
-            output.show(&account, || details(&AccountDetails::from(account.clone())))
+            output.show(&account, || details(&account))
         }
         Command::Unpin { name } => links::unpin(context, &name).await,
         Command::Link(arguments) => links::link(context, arguments).await,
@@ -208,8 +208,8 @@ fn table(accounts: &[Account]) -> Table {
     table
 }
 
-fn details(found: &AccountDetails) -> String {
-    let AccountDetails { account, scheduled_plans: scheduled, link, .. } = found;
+fn details(account: &Account) -> String {
+    let Account { scheduled_plans: scheduled, link, .. } = account;
     let later: Vec<_> = scheduled.iter().map(|later| format!("{} from {}", later.plan, later.from)).collect();
     let key_ids: Vec<&str> = account.keys.iter().map(|key| key.id.as_str()).collect();
     Table::of_fields(&[

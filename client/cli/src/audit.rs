@@ -53,7 +53,7 @@ struct Selection {
 
 impl Selection {
     fn list(&self) -> List<AuditRecord> {
-        List::audit_of(self.function.as_deref(), self.from.as_deref(), self.to.as_deref())
+        List::audit(self.function.as_deref(), self.from.as_deref(), self.to.as_deref())
     }
 }
 

@@ -245,8 +245,8 @@ async fn note_unsaved_volumes(context: &Context, report: &Report) {
     if open.is_empty() {
         return;
     }
-    let Ok(status) = context.client.cluster_status().await else { return };
-    let writer = status.cluster.nodes.iter().find(|node| node.id == report.summary.metadata.node);
+    let Ok(status) = context.client.cluster().await else { return };
+    let writer = status.nodes.iter().find(|node| node.id == report.summary.metadata.node);
     if writer.and_then(|node| node.versions).is_none_or(|range| range.newest >= SAVES_VOLUMES_SINCE) {
         return;
     }

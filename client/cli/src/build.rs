@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::io::BufWriter;
 use std::path::PathBuf;
 
+use muster_client::api::Protocol;
 use muster_core::with_causes;
 use muster_image::package::StoredPackage;
-use muster_wire::Protocol;
 
 use super::failure::Failure;
 use super::output::{Output, note};

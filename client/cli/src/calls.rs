@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use http::StatusCode;
 use muster_client::Invocation;
-use muster_client::api::{CallState, FullInvocationStatus, InvocationStatus};
+use muster_client::api::{CallState, InvocationStatus};
 use tokio::time::sleep;
 
 use super::confirm::Confirmation;
@@ -101,11 +101,8 @@ impl Verb {
         match self {
             Verb::List(arguments) => list(context, arguments).await,
             Verb::Show { id } => {
-                let call = context
-                    .client
-                    .full_invocation(&id)
-                    .await
-                    .doing(format_args!("show invocation `{id}`"))?;
+                let call =
+                    context.client.invocation(&id).await.doing(format_args!("show invocation `{id}`"))?;
                 context.output.show(&call, || table(std::slice::from_ref(&call)).only_row())
             }
             Verb::Delete(arguments) => cancel(context, arguments).await,
@@ -115,11 +112,11 @@ impl Verb {
 
 pub(super) async fn list(context: &Context, arguments: ListArguments) -> Result<(), Failure> {
     let state = if arguments.dead { Some(CallState::Dead) } else { arguments.state };
-    let mut found: Vec<FullInvocationStatus> = Vec::new();
+    let mut found: Vec<InvocationStatus> = Vec::new();
     let tenant = arguments.tenant.as_deref();
     while found.len() <= arguments.limit {
         let before = found.last().map(|last| last.id.as_str()).or(arguments.after.as_deref());
-        let page = context.client.full_invocations(arguments.name.as_deref(), tenant, state, before).await;
+        let page = context.client.invocations(arguments.name.as_deref(), tenant, state, before).await;
         let page = page.doing("list invocations")?;
         if page.is_empty() {
             break;
@@ -189,7 +186,8 @@ pub(super) async fn redrive(context: &Context, arguments: RedriveArguments) -> R
     let mut dead: Vec<(String, String)> = Vec::new();
     loop {
         let before = dead.last().map(|(_, id)| id.as_str());
-        let found = client.invocations(Some(&target), Some(CallState::Dead), before).await.doing(&doing)?;
+        let found =
+            client.invocations(Some(&target), None, Some(CallState::Dead), before).await.doing(&doing)?;
         if found.is_empty() {
             break;
         }
@@ -197,7 +195,7 @@ pub(super) async fn redrive(context: &Context, arguments: RedriveArguments) -> R
     }
     if dead.is_empty() {
         // Fails if there is no such function.
-        client.wire().function(&target).await.doing(&doing)?;
+        client.function(&target).await.doing(&doing)?;
     }
     // In the order of acceptance, which is that of invocations with an ordering key.
     dead.sort_unstable();
@@ -228,14 +226,14 @@ pub(super) async fn cancel(context: &Context, arguments: CancelArguments) -> Res
         return Ok(());
     }
     // Fails if there is no such function.
-    client.wire().function(&target).await.doing(&doing)?;
+    client.function(&target).await.doing(&doing)?;
     arguments.confirmation.require(&format!("cancel all unfinished invocations of `{target}`"))?;
     let mut count = 0;
     // In the order in which an invocation passes through the states, so that none is missed.
     for state in [CallState::Queued, CallState::Retrying, CallState::Running] {
         let mut before = None;
         loop {
-            let found = client.invocations(Some(&target), Some(state), before.as_deref()).await;
+            let found = client.invocations(Some(&target), None, Some(state), before.as_deref()).await;
             let found = found.doing(&doing)?;
             let Some(last) = found.last() else { break };
             before = Some(last.id.clone());
@@ -261,7 +259,7 @@ fn is_id(text: &str) -> bool {
     text.len() == ID_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-fn table(calls: &[FullInvocationStatus]) -> Table {
+fn table(calls: &[InvocationStatus]) -> Table {
     let mut table = Table::new(&[
         "ID",
         "FUNCTION",

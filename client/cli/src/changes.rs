@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use muster_wire::FunctionSpec;
+use muster_client::api::FunctionSpec;
 use serde_json::{Map, Value};
 
 use super::functions::first_words;

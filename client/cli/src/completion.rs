@@ -54,7 +54,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
 pub(super) fn functions() -> ArgValueCompleter {
     ArgValueCompleter::new(|current: &OsStr| {
         names(current, async |client| {
-            Ok(client.wire().functions().await?.into_iter().map(|function| function.name).collect())
+            Ok(client.functions().await?.into_iter().map(|function| function.name).collect())
         })
     })
 }

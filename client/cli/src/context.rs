@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use muster_client::api::ErrorCode;
-use muster_client::{Client, Consistency, DetailedError, Key, Options, detailed};
+use muster_client::{Client, Consistency, Key, Options};
 
 use super::failure::{ErrorContext, Failure};
 use super::logins::Logins;
@@ -84,23 +83,13 @@ pub(super) struct Context {
 }
 
 impl Context {
-    /// Nodes of earlier releases ignore `--as`, and would change the caller's own account.
+    /// Fails before the command has begun if the caller may not act as the chosen account.
     pub(super) async fn check_acting(&self) -> Result<(), Failure> {
         let Some(account) = &self.acting else { return Ok(()) };
         // The status of the cluster is needed most when there is no quorum.
         let client = self.client.clone().with_consistency(Consistency::Local);
-        let Err(DetailedError { error, problem, .. }) = detailed(client.caller()).await else {
-            return Ok(());
-        };
-        match error.status() == Some(404)
-            && problem.is_none_or(|problem| problem.code != ErrorCode::NoAccount)
-        {
-            true => Err(Failure::failed("the nodes are too old for --as: upgrade them")),
-            false if self.names_account => Err(error).doing(format_args!("act as `{account}`")),
-            false => {
-                Err(error).doing(format_args!("act as `{account}`, which `muster login --as` has chosen"))
-            }
-        }
+        let chosen = if self.names_account { "" } else { ", which `muster login --as` has chosen" };
+        client.caller().await.map(drop).doing(format_args!("act as `{account}`{chosen}"))
     }
 }
 

@@ -1,6 +1,6 @@
 //! `muster correct`: add an amount to a statement, or take it off.
 
-use muster_client::api::NewCorrection;
+use muster_client::api::Correction;
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
@@ -30,9 +30,8 @@ pub(super) struct Arguments {
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let Arguments { account, amount, reason, month, deleted, holder } = arguments;
-    let mut correction = NewCorrection::new(amount, reason);
-    (correction.period, correction.deleted, correction.holder) = (month, deleted, holder);
-    let statement = context.client.add_correction(&account, &correction).await;
+    let correction = Correction { amount, reason, period: month, deleted, holder };
+    let statement = context.client.correct(&account, &correction).await;
     if statement.as_ref().is_err_and(|error| error.status() == Some(404)) {
         let list = "`muster statement list` shows the statements";
         let (chosen, hint) = match (holder, deleted) {

@@ -24,7 +24,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let Arguments { name, force, confirmation } = arguments;
     // It can be deployed again, so scripts need no --yes.
     confirmation.ask(&format!("delete function `{name}` with its versions"))?;
-    let before = context.client.wire().function(&name).await.ok();
+    let before = context.client.function(&name).await.ok();
     let result = context.client.delete_function(&name, force).await;
     if result.as_ref().is_err_and(|error| error.status() == Some(409)) && !force {
         note("use --force to delete it although it has live instances or aliases");

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_client::Error;
-use muster_client::detailed;
+use muster_client::PutOptions;
+use muster_client::api::{Function, FunctionSpec, ImageFacts};
 use muster_core::functions::ImageRef;
 use muster_core::unsaved::WARNING;
-use muster_wire::{Function, FunctionSpec, ImageFacts};
 
 use super::confirm::Confirmation;
 use super::context::Context;
@@ -108,17 +108,17 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let notice = volumes::before(client, before.as_ref(), &file.spec, &kept, *restart, confirmation).await?;
     kept.apply(client, name, &path, None, &mut file.spec).await?;
     super::unknown::warn_of_reset(&context.client, before.as_ref(), &file.spec);
-    let query = arguments.restart.then_some(("restart", "true"));
-    let put = detailed(context.client.wire().put_function(name, &file.spec, query.as_slice())).await;
+    let mut options = PutOptions::default();
+    options.restart = *restart;
+    let put = client.replace_function(name, &file.spec, &options).await;
     if let Err(error) = &put
-        && let Some(field) = error.problem.as_ref().and_then(|problem| problem.subject.field.as_ref())
+        && let Some(field) = error.problem().and_then(|problem| problem.subject.field.as_ref())
         && let Some(place) = file.location_of(field)
     {
         note(&place);
     }
-    let (created, mut function) = put
-        .map_err(|failed| failed.error)
-        .changing(format_args!("deploy function `{name}` from {}", path.display()))?;
+    let (created, mut function) =
+        put.changing(format_args!("deploy function `{name}` from {}", path.display()))?;
     kept.save()?;
     let version = function.version;
     let done = match &before {
@@ -145,7 +145,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
 pub(super) async fn wait(context: &Context, function: &Function) -> Result<Function, Failure> {
     let ready = wait_for_one(context, function).await?;
     for name in super::up::workers::declared(&ready.name, &ready.spec) {
-        let worker = context.client.wire().function(&name).await;
+        let worker = context.client.function(&name).await;
         wait_for_one(context, &worker.doing(format_args!("look at worker `{name}`"))?).await?;
         note(&format!("its worker `{name}` is ready"));
     }
@@ -162,7 +162,7 @@ pub(super) async fn wait_for_one(context: &Context, function: &Function) -> Resu
         count => format!("waiting for {count} ready instances"),
     });
     let observed = |why: &str| note(&format!("not ready yet: {why}"));
-    match context.client.wire().wait_ready(name, within, observed).await {
+    match context.client.wait_ready_observed(name, within, observed).await {
         Err(error @ Error::NotReady { .. }) => Err(Failure::failed(format!(
             "{error}\n  `muster logs {name}` shows its output; the function stays deployed"
         ))),
@@ -251,7 +251,7 @@ async fn pack(
                 )));
             }
         }
-        let architecture = super::up::platform(&context.client).await?.platform.architecture;
+        let architecture = super::up::platform(&context.client).await?.architecture;
         facts = archive.facts(spec.image.as_deref().unwrap_or_default(), &architecture)?;
         spec.package = Some(packages::upload_file(&context.client, archive).await?);
     } else if let Some(package) = &arguments.package {

@@ -92,7 +92,7 @@ pub(super) async fn run(
 
 /// If the function cannot be read, starting the command says why.
 async fn has_volumes_of_tenants(context: &Context, name: &str) -> bool {
-    let function = context.client.wire().function(name).await;
+    let function = context.client.function(name).await;
     // The command's output does not show the function.
     context.client.take_unknown();
     function.is_ok_and(|function| function.tenants.is_some() && !function.spec.volumes.is_empty())

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use muster_client::api::{ErrorCode, InvocationState};
-use muster_client::{Client, DetailedError, Error};
+use muster_client::{Client, Error};
 use muster_core::with_causes;
 
 use super::{output, permission_hint, similar};
@@ -38,9 +38,9 @@ impl Failure {
     }
 
     /// Adds the hint that the code of the error allows: how to get a permission, or the name that was probably meant.
-    pub(super) async fn with_suggestion(failed: DetailedError<Failure>, client: &Client) -> Self {
-        let Some(problem) = failed.problem else { return failed.error };
-        let hint = match permission_hint::of(client, &problem).await {
+    pub(super) async fn with_suggestion(self, client: &Client) -> Self {
+        let Failure::Request { error: Error::Problem { problem, .. }, .. } = &self else { return self };
+        let hint = match permission_hint::of(client, problem).await {
             Some(hint) => hint,
             // Nodes of earlier releases have no separate code for this.
             None if matches!(problem.code, ErrorCode::InvalidBody | ErrorCode::InvalidQuery)
@@ -51,12 +51,12 @@ impl Failure {
             None if problem.code == ErrorCode::NoPath => {
                 "the nodes seem to be older than this `muster`: upgrade them".to_owned()
             }
-            None => match similar::of_missing(client, &problem).await {
+            None => match similar::of_missing(client, problem).await {
                 Some(meant) => format!("did you mean `{meant}`?"),
-                None => return failed.error,
+                None => return self,
             },
         };
-        Failure::Failed(format!("{}\n  {hint}", failed.error))
+        Failure::Failed(format!("{self}\n  {hint}"))
     }
 }
 

@@ -1,12 +1,12 @@
 //! `muster functions`: list functions.
 
-use muster_client::Wire;
-use muster_core::tenants::TENANTS_DEFAULT;
-use muster_outbound::redact;
-use muster_wire::{
+use muster_client::List;
+use muster_client::api::{
     Affinity, Function, FunctionSpec, KeepAlive, NamedKeepAlive, Payer, Protocol, ReuseConnections,
     TenantSource,
 };
+use muster_core::tenants::TENANTS_DEFAULT;
+use muster_outbound::redact;
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
@@ -55,8 +55,7 @@ impl Verb {
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     if let Some(name) = arguments.name {
-        let function =
-            context.client.wire().function(&name).await.doing(format_args!("show function `{name}`"))?;
+        let function = context.client.function(&name).await.doing(format_args!("show function `{name}`"))?;
         let grants = match context.output.is_for_people() {
             true => super::grants::section(&context.client, &name).await?,
             false => String::new(),
@@ -64,7 +63,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         return context.output.show(&function, || details(&function) + &grants);
     }
     let functions =
-        arguments.paging.read(&context.client, Wire::function_list()).await.doing("list functions")?;
+        arguments.paging.read(&context.client, List::functions()).await.doing("list functions")?;
     context.output.list(&functions, "functions", || table(&functions))?;
     if context.output.is_for_people() {
         for function in &functions {

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use clap::ValueEnum;
-use muster_client::api::{Account, AccountGrant, Action, Grant};
+use muster_client::api::{Account, AccountGrant, Action, Function, Grant};
 use muster_client::{Client, Error};
-use muster_wire::Function;
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
@@ -175,7 +174,7 @@ pub(super) async fn warn_if_missing(context: &Context, function: &str) {
         return;
     }
     // Best effort: the grant has already succeeded.
-    let Ok(functions) = context.client.wire().functions().await else { return };
+    let Ok(functions) = context.client.functions().await else { return };
     let names = || functions.iter().map(|known| known.name.as_str());
     if names().all(|name| name != function) {
         let meant = closest(function, names()).map(|meant| format!("; did you mean `{meant}`?"));
@@ -195,7 +194,7 @@ pub(super) async fn revoke(context: &Context, arguments: RevokeArguments) -> Res
 /// Best effort: the grant is removed already.
 async fn warn_if_still_granted(client: &Client, account: &str, function: &str) {
     let (Ok(grants), Ok(Function { owner, .. })) =
-        tokio::join!(client.function_grants(function), client.wire().function(function))
+        tokio::join!(client.function_grants(function), client.function(function))
     else {
         return;
     };

@@ -1,7 +1,7 @@
 //! `muster instances`: list instances.
 
 use muster_client::List;
-use muster_client::api::FullInstance;
+use muster_client::api::Instance;
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
@@ -44,7 +44,7 @@ impl Verb {
             Verb::List(arguments) => run(context, arguments).await,
             Verb::Show { id } => {
                 let what = format!("instance `{id}`");
-                let all = Paging::default().read(&context.client, List::full_instances(None, None, true)).await;
+                let all = Paging::default().read(&context.client, List::instances(None, None, true)).await;
                 let all = all.doing(format_args!("show {what}"))?;
                 let instance = nouns::find(all, &what, |instance| instance.id == id)?;
                 context.output.show(&instance, || table(std::slice::from_ref(&instance)).only_row())
@@ -61,13 +61,13 @@ impl Verb {
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let name = arguments.name.as_deref();
     let of = name.map(|name| format!(" of function `{name}`")).unwrap_or_default();
-    let list = List::full_instances(name, arguments.tenant.as_deref(), arguments.all);
+    let list = List::instances(name, arguments.tenant.as_deref(), arguments.all);
     let listed = arguments.paging.read(&context.client, list).await;
     let instances = listed.doing(format_args!("list instances{of}"))?;
     context.output.list(&instances, &format!("instances{of}"), || table(&instances))
 }
 
-fn table(instances: &[FullInstance]) -> Table {
+fn table(instances: &[Instance]) -> Table {
     let mut table = Table::new(&[
         "ID",
         "FUNCTION",

@@ -236,8 +236,8 @@ fn on_cluster(mut global: GlobalOptions, mut command: Command) -> ExitCode {
         command => match context(&global) {
             Ok(context) => {
                 let result = runtime.block_on(async {
-                    match muster_client::detailed(Box::pin(run(&context, command))).await {
-                        Err(failed) => Err(Failure::with_suggestion(failed, &context.client).await),
+                    match Box::pin(run(&context, command)).await {
+                        Err(failed) => Err(failed.with_suggestion(&context.client).await),
                         Ok(()) => Ok(()),
                     }
                 });

@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use clap::ValueEnum;
-use muster_client::api::{Account, AtEnd, Budget, BudgetPeriod, FullAccountLimits, FullLimits};
+use muster_client::api::{Account, AccountLimits, AtEnd, Budget, BudgetPeriod, Limits};
 use serde_json::json;
 
 use super::context::Context;
@@ -86,7 +86,7 @@ impl Verb {
             Verb::List { account } => list(context, account.as_deref()).await,
             Verb::Show { account } => run(context, Arguments { account, ..Arguments::default() }).await,
             Verb::Delete { account } => {
-                let reset = context.client.set_full_limits(&account, &FullLimits::default()).await;
+                let reset = context.client.set_limits(&account, &Limits::default()).await;
                 reset.changing(format_args!("delete the limits of account `{account}`"))?;
                 note(&format!("account `{account}` has the default limits"));
                 Ok(())
@@ -99,8 +99,7 @@ async fn list(context: &Context, account: Option<&str>) -> Result<(), Failure> {
     let client = &context.client;
     let mut rows = Vec::new();
     for Account { name, .. } in accounts::one_or_all(client, account).await.doing("list limits")? {
-        let limits =
-            client.full_limits(&name).await.doing(format_args!("read the limits of account `{name}`"))?;
+        let limits = client.limits(&name).await.doing(format_args!("read the limits of account `{name}`"))?;
         let set = json!(limits.set);
         let set = set.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
         rows.extend(set.map(|(limit, value)| json!({"account": name, "limit": limit, "value": value})));
@@ -145,12 +144,12 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let Context { client, output, .. } = context;
     let account = &arguments.account;
     let present =
-        client.full_limits(account).await.doing(format_args!("read the limits of account `{account}`"))?;
+        client.limits(account).await.doing(format_args!("read the limits of account `{account}`"))?;
     let wanted = arguments.applied_to(present.set.clone())?;
     let limits = match wanted == present.set {
         true => present,
         false => {
-            let set = client.update_full_limits(account, |limits| *limits = wanted).await;
+            let set = client.update_limits(account, |limits| *limits = wanted).await;
             set.changing(format_args!("set the limits of account `{account}`"))?
         }
     };
@@ -166,7 +165,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
 }
 
 impl Arguments {
-    fn applied_to(&self, mut limits: FullLimits) -> Result<FullLimits, Failure> {
+    fn applied_to(&self, mut limits: Limits) -> Result<Limits, Failure> {
         for (setting, limit) in [
             (self.functions, &mut limits.functions),
             (self.spec_bytes, &mut limits.spec_bytes),
@@ -210,7 +209,7 @@ impl Arguments {
     }
 }
 
-fn table(limits: &FullAccountLimits) -> Table {
+fn table(limits: &AccountLimits) -> Table {
     let mut table = Table::new(&["LIMIT", ">USED", ">MAX", ""]);
     let set = values(&limits.set);
     let in_effect = values(&limits.in_effect);
@@ -253,8 +252,8 @@ const NAMES: [&str; 8] = [
 ];
 
 /// In the order of [`NAMES`].
-fn values(limits: &FullLimits) -> [Option<u64>; NAMES.len()] {
-    let FullLimits {
+fn values(limits: &Limits) -> [Option<u64>; NAMES.len()] {
+    let Limits {
         functions,
         spec_bytes,
         instances,

@@ -74,7 +74,7 @@ pub(super) fn describe(link: &AccountLink) -> String {
 }
 
 async fn present(context: &Context, name: &str) -> Result<Option<AccountLink>, Failure> {
-    let found = context.client.account_details(name).await;
+    let found = context.client.account(name).await;
     Ok(found.doing(format_args!("read account `{name}`"))?.link)
 }
 

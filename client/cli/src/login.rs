@@ -103,7 +103,7 @@ pub(super) async fn login(global: GlobalOptions, arguments: LoginArguments) -> R
     };
     let client = Client::with_options(&urls, Some(parse_key(&key, "the key")?), options)
         .map_err(|error| Failure::Usage(error.to_string()))?;
-    let functions = client.wire().functions().await.doing("log in")?;
+    let functions = client.functions().await.doing("log in")?;
     let name = name.unwrap_or_else(|| DEFAULT.to_owned());
     let mut login = Login { urls, key, ca_file, team: None };
     let earlier = logins.clusters.get(&name);

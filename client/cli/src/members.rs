@@ -115,7 +115,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
                 note(&format!("warning: `{team}` has no manager now. An admin can add one"));
             }
             let grants = client.grants().await.unwrap_or_default();
-            let functions = client.wire().functions().await.unwrap_or_default();
+            let functions = client.functions().await.unwrap_or_default();
             let is_teams = |name: &str| functions.iter().any(|it| it.name == name && it.owner == *team);
             for kept in grants.iter().filter(|it| it.account == *account && is_teams(&it.pattern)) {
                 note(&format!(

@@ -128,7 +128,7 @@ mod tests {
             let all = text.replace(NAME, "a-b").replace("\n# ", "\n").replace("Some settings", "# ");
             let with_all = function_file::parse(&all, false).unwrap().spec;
             assert_eq!(with_all.env.len(), 1);
-            assert_eq!(muster_wire::FunctionSpec { env: Default::default(), ..with_all }, file.spec);
+            assert_eq!(muster_client::api::FunctionSpec { env: Default::default(), ..with_all }, file.spec);
         }
     }
 }

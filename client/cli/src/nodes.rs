@@ -6,7 +6,7 @@ use clap::Subcommand;
 use muster_client::List;
 use muster_client::api::Node;
 
-use super::cluster::status::{ask, warnings};
+use super::cluster::status::warnings;
 use super::cluster::{RemoveArguments, remove};
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
@@ -64,9 +64,9 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         Command::List(paging) => {
             // The warning comes at once, while the list may wait for a quorum.
             let status = async {
-                let cluster = ask(client, context).await.ok();
+                let cluster = client.cluster().await.ok();
                 cluster.iter().flat_map(warnings).for_each(|warning| note(&warning));
-                Ok(cluster.map(|status| status.cluster))
+                Ok(cluster)
             };
             let (mut nodes, cluster) =
                 tokio::try_join!(paging.read(client, List::nodes()), status).doing("list nodes")?;

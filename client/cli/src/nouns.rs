@@ -134,7 +134,7 @@ impl Ambiguous {
         let Ambiguous { noun, word, is_account, as_name, as_verb } = self;
         let (kind, found) = match is_account {
             true => ("account", context.client.account(&word).await.map(drop)),
-            false => ("function", context.client.wire().function(&word).await.map(drop)),
+            false => ("function", context.client.function(&word).await.map(drop)),
         };
         match found {
             Err(error) if matches!(error.status(), Some(403 | 404)) => {

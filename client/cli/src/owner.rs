@@ -1,8 +1,7 @@
 //! `muster owner`: transfer a function to another account.
 
-use muster_client::api::CallState;
+use muster_client::api::{CallState, Function};
 use muster_core::functions::Environment;
-use muster_wire::Function;
 
 use super::completion;
 use super::confirm::Confirmation;
@@ -32,7 +31,7 @@ pub(super) struct Arguments {
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let client = &context.client;
     let Arguments { name, account, use_existing_secrets, confirmation } = arguments;
-    let functions = async || client.wire().functions().await.unwrap_or_default();
+    let functions = async || client.functions().await.unwrap_or_default();
     let mut moving = functions().await;
     moving.retain(|it| it.owner != account && (it.name == name || app_of(it) == Some(name.as_str())));
     for function in &moving {
@@ -45,7 +44,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let callers = async || client.function_uses(&name).await.unwrap_or_default();
     // Only for the warnings. The transfer itself says why it is refused.
     let before = callers().await;
-    let changed = client.wire().transfer(&name, &account, use_existing_secrets).await;
+    let changed = client.set_owner(&name, &account, use_existing_secrets).await;
     changed.changing(format_args!("transfer function `{name}` to account `{account}`"))?;
     note(&format!("function `{name}` now belongs to account `{account}`"));
     report_environments(&name, &account, &moving, &functions().await);
@@ -55,7 +54,8 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             "warning: `{sender}` no longer reaches it: transfer that too, or run `muster retarget {sender} {name} --owner {account}`"
         ));
     }
-    let waiting = client.invocations(Some(&name), Some(CallState::Queued), None).await.unwrap_or_default();
+    let waiting =
+        client.invocations(Some(&name), None, Some(CallState::Queued), None).await.unwrap_or_default();
     if let Some(job) =
         waiting.iter().find(|job| job.problem.as_ref().is_some_and(|why| why.contains("--owner")))
     {

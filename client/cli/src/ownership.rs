@@ -2,8 +2,7 @@
 //! and could read the new code and environment.
 
 use muster_client::Client;
-use muster_client::api::{Account, Action, Role};
-use muster_wire::Function;
+use muster_client::api::{Account, Action, Function, Role};
 
 use super::completion;
 use super::failure::{ErrorContext, Failure};
@@ -60,6 +59,6 @@ async fn is_shared(client: &Client, caller: &str, function: &Function) -> Result
         };
     }
     // The oldest version may be from before a transfer, and a deleted account may have had the caller's name.
-    let versions = client.wire().versions(&function.name).await?;
+    let versions = client.versions(&function.name).await?;
     Ok(versions.iter().rev().skip(1).any(|version| version.by == caller && version.created_at >= created_at))
 }

@@ -1,12 +1,12 @@
 //! How a refused caller can get the permission. Following a hint takes nothing from anyone.
 
 use muster_client::Client;
-use muster_client::api::{Caller, ErrorCode, Member, ProblemDetails, ProblemSubject, Role};
+use muster_client::api::{Caller, ErrorCode, Member, Problem, ProblemSubject, Role};
 
 /// Teams that a hint names.
 const TEAMS_MAX: usize = 3;
 
-pub(super) async fn of(client: &Client, problem: &ProblemDetails) -> Option<String> {
+pub(super) async fn of(client: &Client, problem: &Problem) -> Option<String> {
     if problem.status != 403 {
         return None;
     }
@@ -22,7 +22,7 @@ pub(super) fn options<'a>(teams: impl Iterator<Item = &'a str>) -> String {
     teams.take(TEAMS_MAX).map(|team| format!("`--as {team}`")).collect::<Vec<_>>().join(" or ")
 }
 
-fn acting_as(problem: &ProblemDetails, caller: &Caller) -> Option<String> {
+fn acting_as(problem: &Problem, caller: &Caller) -> Option<String> {
     if caller.person.is_some() {
         let lacks_role = problem.detail.contains(&format!("of `{}`, and this needs a", caller.account));
         return lacks_role.then(|| format!("a manager of `{}` can change your role", caller.account));
@@ -33,7 +33,7 @@ fn acting_as(problem: &ProblemDetails, caller: &Caller) -> Option<String> {
     (team_could && !caller.teams.is_empty()).then(|| format!("to act as your team, add {}", options(teams)))
 }
 
-fn by_admin(problem: &ProblemDetails, caller: Option<&Caller>) -> Option<String> {
+fn by_admin(problem: &Problem, caller: Option<&Caller>) -> Option<String> {
     let ProblemSubject { account: Some(account), function, action, role, .. } = &problem.subject else {
         return None;
     };

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use muster_client::List;
-use muster_client::api::{FullNamedPlan, FullPlan, FunctionPrices, Model};
+use muster_client::api::{FunctionPrices, Model, NamedPlan, Plan};
 use serde::Deserialize;
 use toml::de::{DeTable, DeValue};
 
@@ -80,20 +80,20 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let Context { client, output, .. } = context;
     match arguments.command.unwrap_or(Command::List(arguments.paging)) {
         Command::List(paging) => {
-            let plans = paging.read(client, List::full_plans()).await.doing("list plans")?;
+            let plans = paging.read(client, List::plans()).await.doing("list plans")?;
             output.list(&plans, "plans", || table(&plans))?;
             output.append(&function_prices(&plans))
         }
         Command::Show { name } => {
-            let plan = client.full_plan(&name).await.doing(format_args!("show plan `{name}`"))?;
+            let plan = client.plan(&name).await.doing(format_args!("show plan `{name}`"))?;
             output.show(&plan, || as_file(&plan))
         }
         Command::Set { file: path } => {
             let (name, plan) = file::read(&path, parse)?;
-            let set = client.put_full_plan(&name, &plan).await;
+            let set = client.put_plan(&name, &plan).await;
             let plan = set.changing(format_args!("set plan `{name}`"))?;
             for (function, prices) in &plan.plan.functions {
-                let found = match client.wire().function(function).await {
+                let found = match client.function(function).await {
                     Ok(found) => Some((found.owner, found.spec.units)),
                     Err(error) if error.status() == Some(404) => None,
                     Err(_may_not_be_seen) => continue,
@@ -147,7 +147,7 @@ fn why_unused(prices: &FunctionPrices, function: Option<(String, Vec<String>)>) 
     }
 }
 
-fn table(plans: &[FullNamedPlan]) -> Table {
+fn table(plans: &[NamedPlan]) -> Table {
     let mut table = Table::new(&[
         "NAME",
         "MODEL",
@@ -162,7 +162,7 @@ fn table(plans: &[FullNamedPlan]) -> Table {
         "SINCE",
         "NEXT CHANGE",
     ]);
-    for named @ FullNamedPlan { name, plan, .. } in plans {
+    for named @ NamedPlan { name, plan, .. } in plans {
         let model = match plan.model {
             Model::InstanceTime => "instance time",
             Model::PerInvocation => "per invocation",
@@ -188,9 +188,9 @@ fn table(plans: &[FullNamedPlan]) -> Table {
     table
 }
 
-fn function_prices(plans: &[FullNamedPlan]) -> Table {
+fn function_prices(plans: &[NamedPlan]) -> Table {
     let mut table = Table::new(&["PLAN", "FUNCTION", "UNIT", ">PER MILLION", "SINCE"]);
-    for FullNamedPlan { name, plan, .. } in plans {
+    for NamedPlan { name, plan, .. } in plans {
         let since = moment_or_none(plan.from.as_ref());
         for (function, prices) in &plan.functions {
             let invocations = prices.million_invocations.iter().map(|price| ("invocations", price));
@@ -205,14 +205,13 @@ fn function_prices(plans: &[FullNamedPlan]) -> Table {
 }
 
 /// The scheduled prices. Nodes write all times in one format, so they sort as strings.
-fn later(plan: &FullNamedPlan) -> impl Iterator<Item = &FullPlan> {
+fn later(plan: &NamedPlan) -> impl Iterator<Item = &Plan> {
     plan.others.iter().filter(|other| other.from > plan.plan.from)
 }
 
 /// The plan as TOML. `from` and the scheduled prices are comments, so that the edited file changes the prices from now on.
-fn as_file(plan: &FullNamedPlan) -> String {
-    let as_toml =
-        |plan: &FullPlan| toml::to_string(plan).expect("a plan consists of texts, numbers and lists");
+fn as_file(plan: &NamedPlan) -> String {
+    let as_toml = |plan: &Plan| toml::to_string(plan).expect("a plan consists of texts, numbers and lists");
     let mut present = plan.plan.clone();
     let since = present.from.take().unwrap_or_default();
     let prices = as_toml(&present);
@@ -227,13 +226,13 @@ fn as_file(plan: &FullNamedPlan) -> String {
 }
 
 /// A plan file. The caller appends the error text to "in FILE".
-pub(super) fn parse(text: &str) -> Result<(String, FullPlan), String> {
+pub(super) fn parse(text: &str) -> Result<(String, Plan), String> {
     #[derive(Deserialize)]
     struct Named {
         name: String,
     }
     let Named { name } = file::from_toml(text, |_| ())?;
-    let mut plan: FullPlan = file::from_toml(text, |table| {
+    let mut plan: Plan = file::from_toml(text, |table| {
         table.remove("name");
         time_as_string(table, "from");
     })?;
@@ -297,7 +296,7 @@ mod tests {
         let (name, mut plan) = parse(text).unwrap();
         assert_eq!((name.as_str(), plan.from.as_deref()), ("p", Some("2026-12-01T00:00:00Z")));
         assert_eq!(plan.memory_sizes[0].above_mb, 1024);
-        let shown = as_file(&FullNamedPlan::new(name, plan.clone(), Vec::new()));
+        let shown = as_file(&NamedPlan { name: name.to_owned(), plan: plan.clone(), others: Vec::new() });
         plan.from = None;
         assert_eq!(parse(&shown), Ok(("p".to_owned(), plan)), "{shown}");
     }

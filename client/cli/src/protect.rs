@@ -28,7 +28,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         return Ok(());
     }
     client.protect(&name).await.changing(format_args!("protect function `{name}`"))?;
-    let function = client.wire().function(&name).await.doing(format_args!("read function `{name}`"))?;
+    let function = client.function(&name).await.doing(format_args!("read function `{name}`"))?;
     let owner = &function.owner;
     note(&format!("function `{name}` is protected: only the managers of `{owner}` and admins may change it"));
     if let Some(warning) = &function.warning {

@@ -1,12 +1,11 @@
 //! How the specs of workers and connectors say what they are.
 
-use muster_client::api::PlatformDetails;
+use muster_client::api::{Connector, FunctionSpec, Platform};
 use muster_core::functions::{APPS_SINCE, PURPOSES_SINCE, Purpose, STREAM_IDLE_SINCE};
-use muster_wire::{Connector, FunctionSpec};
 
 use super::output::note;
 
-pub(super) type Workers = std::collections::BTreeMap<String, muster_wire::Worker>;
+pub(super) type Workers = std::collections::BTreeMap<String, muster_client::api::Worker>;
 
 pub(super) fn of(spec: &FunctionSpec) -> Option<Purpose> {
     match (&spec.worker_of, spec.connector.clone()) {
@@ -21,7 +20,7 @@ pub(super) fn of(spec: &FunctionSpec) -> Option<Purpose> {
 pub(super) struct Fields(u16);
 
 impl Fields {
-    pub(super) fn of(nodes: &PlatformDetails) -> Fields {
+    pub(super) fn of(nodes: &Platform) -> Fields {
         Fields(nodes.cluster_version.unwrap_or(0))
     }
 

@@ -4,9 +4,8 @@ use std::io::{self, Read};
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
-use muster_client::api::RestoredApp;
+use muster_client::api::{Function, RestoredApp};
 use muster_client::{Client, RestoreOptions};
-use muster_wire::Function;
 
 use super::confirm::Confirmation;
 use super::context::Context;
@@ -46,7 +45,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let Arguments { backup, app, name, owner, with_workers, tenant, confirmation } = arguments;
     let client = &context.client;
     let target = name.clone().unwrap_or_else(|| app.clone());
-    let previous = match client.wire().function(&target).await {
+    let previous = match client.function(&target).await {
         Ok(present) => {
             confirmation.ask(&match &tenant {
                 Some(tenant) => format!("replace the files of the tenant `{tenant}` of `{target}`"),
@@ -85,11 +84,11 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
 
 /// The function with the version that the restore has made, although a deployment may have followed.
 async fn with_version(client: &Client, name: &str, version: u64) -> Result<Function, Failure> {
-    let function = client.wire().function(name).await.doing(format_args!("wait for function `{name}`"))?;
+    let function = client.function(name).await.doing(format_args!("wait for function `{name}`"))?;
     if function.version == version {
         return Ok(function);
     }
-    let versions = client.wire().versions(name).await.doing(format_args!("list the versions of `{name}`"))?;
+    let versions = client.versions(name).await.doing(format_args!("list the versions of `{name}`"))?;
     match versions.into_iter().find(|kept| kept.version == version) {
         Some(made) => Ok(Function { version, spec: made.spec, ..function }),
         None => Err(Failure::failed(format!("version {version} of `{name}` has been replaced already"))),

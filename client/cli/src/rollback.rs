@@ -27,11 +27,11 @@ pub(super) struct Arguments {
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let Arguments { name, to, confirmation } = arguments;
     let doing = format!("roll back function `{name}`");
-    let deployed = context.client.wire().function(&name).await.doing(&doing)?;
+    let deployed = context.client.function(&name).await.doing(&doing)?;
     let notice = Notice::give_for_app(&context.client, &deployed, &Kept::default()).await?;
     notice.confirm(&confirmation, "roll back")?;
     let before = deployed.spec;
-    let function = context.client.wire().roll_back(&name, to).await.changing(&doing)?;
+    let function = context.client.roll_back(&name, to).await.changing(&doing)?;
     let restored =
         function.restores.map_or("an earlier version".to_owned(), |number| format!("version {number}"));
     note(&format!("function `{name}` goes back: version {} is a copy of {restored}", function.version));

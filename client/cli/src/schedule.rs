@@ -67,7 +67,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             let found = found.into_iter().find(|known| known.name == schedule).ok_or_else(|| {
                 Failure::failed(format!("cannot {doing}: the function has no schedule with this name"))
             })?;
-            let spec = client.wire().function(&function).await.ok().map(|function| function.spec);
+            let spec = client.function(&function).await.ok().map(|function| function.spec);
             let command =
                 spec.into_iter().flat_map(|spec| spec.schedules).find(|known| known.name == schedule);
             let command = command

@@ -1,10 +1,7 @@
 //! `muster statement`: what an account pays for a month.
 
-use muster_client::List;
-use muster_client::api::{
-    AccountStatement, CurrencyTotal, FullStatementLine, ItemizedStatement, MonthSummary, Statement,
-    StatementCredit,
-};
+use muster_client::api::{CurrencyTotal, MonthSummary, Statement, StatementCredit};
+use muster_client::{List, StatementQuery};
 
 use super::confirm::Confirmation;
 use super::context::Context;
@@ -91,12 +88,11 @@ async fn list(context: &Context, arguments: ListArguments) -> Result<(), Failure
             &client.statements_csv(month, account, columns.format()).await.doing("export statements")?,
         );
     }
-    let all = match arguments.paging.read(client, List::statements(month, account, true)).await {
-        Err(error) if error.status() == Some(404) && account.is_none() => {
-            return list_existing(context, month).await;
-        }
-        all => all.doing("list statements")?,
-    };
+    let all = arguments
+        .paging
+        .read(client, List::statements(month, account, true))
+        .await
+        .doing("list statements")?;
     output.list(&all, "statements", || table(&all))?;
     if output.is_for_people() && account.is_none() {
         note(&summary(&client.month(month).await.doing("add up the statements")?));
@@ -104,25 +100,13 @@ async fn list(context: &Context, arguments: ListArguments) -> Result<(), Failure
     Ok(())
 }
 
-/// For a node of an earlier release, which has no list of statements.
-async fn list_existing(context: &Context, month: Option<&str>) -> Result<(), Failure> {
-    let mut all = Vec::new();
-    for account in context.client.accounts().await.doing("list statements")? {
-        let statement = context.client.statement(&account.name, month, None).await;
-        all.push(statement.doing(format_args!("read the statement of account `{}`", account.name))?);
-    }
-    note("deleted accounts are missing, because the node runs an earlier release");
-    let rows: Vec<_> = all.iter().map(|one| AccountStatement::new(one.clone(), 1, false)).collect();
-    context.output.list(&all, "statements", || table(&rows))
-}
-
-fn table(all: &[AccountStatement]) -> Table {
+fn table(all: &[Statement]) -> Table {
     let mut table =
         Table::new(&["ACCOUNT", "MONTH", "PLAN", ">TOTAL", "?>CREDIT", ">DUE", "CURRENCY", "NOTE"]);
     let has_credit = all.iter().any(|one| one.credit.is_some());
     let none = String::new();
     for one in all {
-        let Statement { account, period, plan, currency, total, total_rounded, .. } = &one.statement;
+        let Statement { account, period, plan, currency, total, total_rounded, .. } = one;
         let total = total_rounded.as_ref().unwrap_or(total);
         let (covered, due) = match &one.credit {
             Some(credit) => (&credit.covered, &credit.due_rounded),
@@ -137,8 +121,8 @@ fn table(all: &[AccountStatement]) -> Table {
     table
 }
 
-fn remark(one: &AccountStatement) -> String {
-    let holder = (one.holder > 1).then(|| format!("holder {}", one.holder));
+fn remark(one: &Statement) -> String {
+    let holder = one.holder.filter(|holder| *holder > 1).map(|holder| format!("holder {holder}"));
     holder.into_iter().chain(one.deleted.then(|| "deleted".to_owned())).collect::<Vec<_>>().join(", ")
 }
 
@@ -176,15 +160,13 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let Context { client, output, .. } = context;
     let Arguments { account, month, compare, deleted, csv } = arguments;
     let read = format!("read the statement of account `{account}`");
+    let mut query = StatementQuery::default();
+    query.period = month;
+    query.deleted = deleted;
     if let Some(columns) = csv {
-        let format = columns.format();
-        let text = match deleted {
-            true => client.deleted_statement_csv(&account, month.as_deref(), format).await,
-            false => client.statement_csv(&account, month.as_deref(), format).await,
-        };
-        return output.print(&text.doing(&read)?);
+        return output.print(&client.statement_csv(&account, &query, columns.format()).await.doing(&read)?);
     }
-    let own = client.itemized_statement(&account, month.as_deref(), deleted).await.doing(&read)?;
+    let own = client.statement(&account, &query).await.doing(&read)?;
     if own.lines.is_empty() && output.is_for_people() {
         note(
             "nothing was charged. If a plan charges for the time of instances, their function's owner pays, unless the \
@@ -195,25 +177,17 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         return output.show(&own, || text(&own));
     }
     let mut all = Vec::new();
-    for plan in client.full_plans().await.doing("list plans")? {
-        all.push(client.statement(&account, Some(&own.period), Some(&plan.name)).await.doing(&read)?);
+    query.period = Some(own.period.clone());
+    for plan in client.plans().await.doing("list plans")? {
+        query.plan = Some(plan.name);
+        all.push(client.statement(&account, &query).await.doing(&read)?);
     }
     output.show(&all, || comparison(&own, &all))
 }
 
-fn text(statement: &ItemizedStatement) -> String {
-    let ItemizedStatement {
-        account,
-        period,
-        plan,
-        currency,
-        lines,
-        total,
-        total_rounded,
-        closed,
-        credit,
-        ..
-    } = statement;
+fn text(statement: &Statement) -> String {
+    let Statement { account, period, plan, currency, lines, total, total_rounded, closed, credit, .. } =
+        statement;
     let rounded =
         total_rounded.as_ref().map(|rounded| format!("\nRounded: {rounded} {currency}")).unwrap_or_default();
     let state = if *closed { "final" } else { "can still change" };
@@ -226,7 +200,7 @@ fn text(statement: &ItemizedStatement) -> String {
         ">PRICE",
         &format!(">AMOUNT ({currency})"),
     ]);
-    for FullStatementLine { base: line, tenant, .. } in lines {
+    for line in lines {
         let late = line.used_in.as_ref().map(|month| format!(" of {month}")).unwrap_or_default();
         let reason = line.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
         let plan = line.plan.as_ref().map(|plan| format!(", plan {plan}")).unwrap_or_default();
@@ -234,7 +208,7 @@ fn text(statement: &ItemizedStatement) -> String {
         let span = span.map(|(from, to)| format!(", {from:.10} to {to:.10}")).unwrap_or_default();
         table.row([
             line.function.clone().unwrap_or_default(),
-            tenant.clone().unwrap_or_default(),
+            line.tenant.clone().unwrap_or_default(),
             format!("{}{late}{plan}{span}{reason}", line.item.replace('_', " ")),
             line.quantity.clone(),
             line.unit.clone(),
@@ -252,7 +226,7 @@ fn text(statement: &ItemizedStatement) -> String {
     text
 }
 
-fn comparison(own: &ItemizedStatement, all: &[Statement]) -> String {
+fn comparison(own: &Statement, all: &[Statement]) -> String {
     let mut table = Table::new(&["PLAN", ">TOTAL", "CURRENCY", ""]);
     for statement in all {
         let is_own = if statement.plan == own.plan { "the account's plan" } else { "" };

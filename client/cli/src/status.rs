@@ -57,22 +57,21 @@ struct Functions {
 }
 
 pub(super) async fn run(context: &Context, _: Arguments) -> Result<(), Failure> {
-    let health = fetch(context).await?;
-    let cluster = &health.cluster;
+    let cluster = &fetch(context).await?;
     let client = match cluster.has_quorum() {
         true => context.client.clone(),
         false => context.client.clone().with_consistency(Consistency::Local),
     };
     let (hosts, functions, recent) = tokio::join!(
         client.nodes(),
-        client.wire().functions(),
+        client.functions(),
         client.recent_totals(Duration::from_millis(RECENT_MS)),
     );
     let mut unread = Vec::new();
     let hosts = part("the nodes", hosts, &mut unread);
     let functions = part("the functions", functions, &mut unread);
     let recent = part("the recent requests", recent, &mut unread);
-    let mut problems = problem_lines(&health, functions.as_deref().unwrap_or_default());
+    let mut problems = problem_lines(cluster, functions.as_deref().unwrap_or_default());
     problems.extend(unread);
 
     let sum = |of: fn(&Node) -> u64| {

@@ -36,7 +36,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         .await
         .map_err(|error| Failure::failed(format!("cannot listen on port {port}: {error}")))?;
     // Clients such as psql could only say that the connection was closed.
-    context.client.wire().connect(&name).await.doing(format_args!("connect to `{name}`"))?;
+    context.client.connect(&name).await.doing(format_args!("connect to `{name}`"))?;
     let address = listener.local_addr()?.to_string();
     context.output.show(&json!({ "address": address }), || address.clone())?;
     note(&format!("connections to this address go to `{name}`; stop with Ctrl-C"));
@@ -58,7 +58,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
 async fn pass_on(mut local: TcpStream, client: &Client, name: &str) -> Result<(), Failure> {
     let _works_without = local.set_nodelay(true);
     // Without a reset, the client might take a connection that broke for one that is complete.
-    let connected = client.wire().connect(name).await.inspect_err(|_| _ = local.set_zero_linger());
+    let connected = client.connect(name).await.inspect_err(|_| _ = local.set_zero_linger());
     let mut remote = connected.doing(format_args!("connect to `{name}`"))?;
     if let Err(error) = copy_bidirectional(&mut local, &mut remote).await {
         let _is_closed = local.set_zero_linger();

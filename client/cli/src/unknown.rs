@@ -1,7 +1,7 @@
 //! Warnings about what a newer cluster has sent and this version does not know.
 
+use muster_client::api::{Function, FunctionSpec};
 use muster_client::{Client, Unknown};
-use muster_wire::{Function, FunctionSpec};
 
 use super::output::note;
 

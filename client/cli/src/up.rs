@@ -23,10 +23,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use muster_client::api::PlatformDetails;
+use muster_client::PutOptions;
+use muster_client::api::{Function, FunctionSpec, Platform};
 use muster_client::{Client, Error};
 use muster_core::ids::FunctionName;
-use muster_wire::{Function, FunctionSpec};
 use serde::Serialize;
 
 use super::confirm::Confirmation;
@@ -195,12 +195,12 @@ async fn deploy_with(
     kept.apply(client, &name, &dir.join(function_file::NAME), environment.as_deref(), &mut spec).await?;
     random_secrets::create_missing(&ticket, dir, &app_name, &spec, targets.app.as_ref()).await?;
     super::unknown::warn_of_reset(client, targets.app.as_ref(), &spec);
-    let mut query = match &cloning {
+    let mut put = match &cloning {
         Some(cloning) => cloning.begin(client).await?,
-        None => Vec::new(),
+        None => PutOptions::default(),
     };
-    query.extend(options.keeps_access.then_some(("keep_access", "true")));
-    let version = targets.put(&ticket, &name, &spec, query, notice).await?;
+    put.keep_access = options.keeps_access;
+    let version = targets.put(&ticket, &name, &spec, put, notice).await?;
     kept.save()?;
     if let Some(cloning) = &cloning {
         cloning.finish(client, &name, &spec).await?;
@@ -217,13 +217,13 @@ async fn deploy_with(
         let worker = workers::name_of(&name, key);
         let spec = fields.fit(workers::spec_of(&name, &spec, own));
         started.push((
-            targets.put(&ticket, &worker, &spec, Vec::new(), Notice::default()).await?,
+            targets.put(&ticket, &worker, &spec, PutOptions::default(), Notice::default()).await?,
             worker,
             spec,
         ));
     }
     for worker in workers::declared(&name, &spec) {
-        let found = client.wire().function(&worker).await.doing(format_args!("look at worker `{worker}`"))?;
+        let found = client.function(&worker).await.doing(format_args!("look at worker `{worker}`"))?;
         started.push((targets.version_of(&found), worker, found.spec));
     }
     let workers: Vec<String> = started.iter().map(|(_, worker, _)| worker.clone()).collect();
@@ -297,7 +297,7 @@ async fn wait(
     accessories::wait(context, name, version.number, spec).await?;
     let within = context.timeout.unwrap_or(Duration::from_millis(spec.startup_timeout_ms) + WAIT_MARGIN);
     let observed = |why: &str| note(&format!("not ready yet: {why}"));
-    let function = match context.client.wire().wait_ready(name, within, observed).await {
+    let function = match context.client.wait_ready_observed(name, within, observed).await {
         Err(error @ Error::NotReady { .. }) => {
             return Err(Failure::failed(format!("{error}\n  `muster logs {name}` shows its output")));
         }
@@ -322,26 +322,19 @@ pub(super) async fn pack(context: &Context, dir: &Path) -> Result<Packed, Failur
     Ok(packed)
 }
 
-pub(super) async fn platform(client: &Client) -> Result<PlatformDetails, Failure> {
+pub(super) async fn platform(client: &Client) -> Result<Platform, Failure> {
     platform_for(client, &BTreeMap::new()).await
 }
 
-async fn platform_for(
-    client: &Client,
-    placement: &BTreeMap<String, String>,
-) -> Result<PlatformDetails, Failure> {
-    match client.platform_for(placement).await {
-        // A node of an earlier release.
-        Err(error) if error.status() == Some(404) => Ok(PlatformDetails::default()),
-        found => found.doing("ask for the nodes' platform"),
-    }
+async fn platform_for(client: &Client, placement: &BTreeMap<String, String>) -> Result<Platform, Failure> {
+    client.platform(placement).await.doing("ask for the nodes' platform")
 }
 
 async fn pack_file(
     client: &Client,
     dir: &Path,
     mut file: FunctionFile,
-    nodes: &PlatformDetails,
+    nodes: &Platform,
 ) -> Result<Packed, Failure> {
     volumes::check_support(&file.spec, nodes)?;
     let fields = Fields::of(nodes);
@@ -366,7 +359,7 @@ async fn pack_file(
         (Some(files), _) => project::layer::pack(files, nodes)?,
         (None, Some(image)) if has_local_image => {
             let mut archive = project::image::save(image).await?;
-            facts = archive.facts(image, &nodes.platform.architecture)?;
+            facts = archive.facts(image, &nodes.architecture)?;
             vec![Upload::File(archive)]
         }
         (None, _) => Vec::new(),

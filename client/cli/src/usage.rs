@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
-use muster_client::api::{FullUsage, Grain, SetUsageWebhookWithHeaders, UsageWebhook};
+use muster_client::api::{Grain, SetUsageWebhook, Usage, UsageWebhook};
 use muster_client::{List, UsageQuery};
 
 use super::completion;
@@ -87,7 +87,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         Command::Webhook { receiver, interval, header_secret, remove } => {
             let interval_ms = interval.as_millis().try_into().unwrap_or(u64::MAX);
             let header_secrets = header_secret.into_iter().collect();
-            let to = receiver.map(|url| SetUsageWebhookWithHeaders { url, interval_ms, header_secrets });
+            let to = receiver.map(|url| SetUsageWebhook { url, interval_ms, header_secrets });
             webhook(context, to, remove).await
         }
     }
@@ -110,17 +110,13 @@ async fn list(context: &Context, arguments: ListArguments) -> Result<(), Failure
     let query = UsageQuery { account, function, from, to, by: Some(grain) };
     let list = match tenants || tenant.is_some() {
         true => List::tenant_usage(&query, tenant.as_deref()),
-        false => List::full_usage(&query),
+        false => List::usage(&query),
     };
     let usage = paging.read(&context.client, list).await.doing(format_args!("show usage{of}"))?;
     context.output.list(&usage, &format!("usage{of}"), || table(&usage))
 }
 
-async fn webhook(
-    context: &Context,
-    to: Option<SetUsageWebhookWithHeaders>,
-    remove: bool,
-) -> Result<(), Failure> {
+async fn webhook(context: &Context, to: Option<SetUsageWebhook>, remove: bool) -> Result<(), Failure> {
     let Context { client, output, .. } = context;
     if remove {
         client.delete_usage_webhook().await.changing("stop sending usage")?;
@@ -128,7 +124,7 @@ async fn webhook(
         return Ok(());
     }
     let webhook = match to {
-        Some(to) => client.set_usage_webhook_with_headers(&to).await.changing("set where usage is sent")?,
+        Some(to) => client.set_usage_webhook(&to).await.changing("set where usage is sent")?,
         None => client.usage_webhook().await.doing("show where usage is sent")?,
     };
     output.show(&webhook, || details(&webhook))
@@ -156,7 +152,7 @@ fn details(webhook: &UsageWebhook) -> String {
     ])
 }
 
-fn table(usage: &[FullUsage]) -> Table {
+fn table(usage: &[Usage]) -> Table {
     let mut table = Table::new(&[
         "ACCOUNT",
         "FUNCTION",

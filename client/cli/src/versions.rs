@@ -1,7 +1,7 @@
 //! `muster versions`: the versions of a function.
 
-use muster_client::Wire;
-use muster_wire::Version;
+use muster_client::List;
+use muster_client::api::Version;
 
 use super::changes::{changes, program};
 use super::confirm::Confirmation;
@@ -59,7 +59,7 @@ impl Verb {
             Verb::List(arguments) => run(context, arguments).await,
             Verb::Show(Chosen { name, number }) => {
                 let what = format!("version {number} of function `{name}`");
-                let all = context.client.wire().versions(&name).await.doing(format_args!("show {what}"))?;
+                let all = context.client.versions(&name).await.doing(format_args!("show {what}"))?;
                 let version = nouns::find(all.clone(), &what, |version| version.version == number)?;
                 let public = public_by_settings(context, &name).await?;
                 let health = health(context, &name).await?;
@@ -80,14 +80,10 @@ impl Verb {
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let name = arguments.name;
-    let versions = arguments.paging.read(&context.client, Wire::version_list(&name)).await;
+    let versions = arguments.paging.read(&context.client, List::versions(&name)).await;
     let versions = versions.doing(format_args!("list the versions of function `{name}`"))?;
-    let all = context
-        .client
-        .wire()
-        .versions(&name)
-        .await
-        .doing(format_args!("list the versions of function `{name}`"))?;
+    let all =
+        context.client.versions(&name).await.doing(format_args!("list the versions of function `{name}`"))?;
     let public = public_by_settings(context, &name).await?;
     let health = health(context, &name).await?;
     context.output.list(&versions, &format!("versions of function `{name}`"), || {
@@ -97,7 +93,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
 
 /// The versions and aliases that their own settings make public.
 async fn public_by_settings(context: &Context, name: &str) -> Result<Vec<String>, Failure> {
-    let found = match context.client.wire().function_settings(name).await {
+    let found = match context.client.function_settings(name).await {
         // A node of an earlier release.
         Err(error) if error.status() == Some(404) => return Ok(Vec::new()),
         found => found.doing(format_args!("read the settings of function `{name}`"))?,
@@ -106,7 +102,7 @@ async fn public_by_settings(context: &Context, name: &str) -> Result<Vec<String>
 }
 
 async fn health(context: &Context, name: &str) -> Result<String, Failure> {
-    let function = context.client.wire().function(name).await;
+    let function = context.client.function(name).await;
     Ok(function.doing(format_args!("read function `{name}`"))?.health)
 }
 

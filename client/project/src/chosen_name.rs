@@ -7,7 +7,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 use std::{fs, io};
 
-use muster_wire::FunctionSpec;
+use muster_api::FunctionSpec;
 
 /// Its value is `NAME:ID`. With the name in it, it loses its effect once the user edits `name`.
 pub const ANNOTATION: &str = "muster/chosen-name";

@@ -4,8 +4,8 @@
 use std::io::Read;
 use std::path::Path;
 
+use muster_api::FunctionSpec;
 use muster_quantity::units::{self, Refused};
-use muster_wire::FunctionSpec;
 use serde::de::DeserializeOwned;
 use toml::de::{DeTable, DeValue};
 

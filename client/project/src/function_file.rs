@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use muster_api::FunctionSpec;
 use muster_core::ids::FunctionName;
-use muster_wire::FunctionSpec;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error as _, MapAccess, Visitor};
 
@@ -125,7 +125,7 @@ pub fn parse(text: &str, is_json: bool) -> Result<FunctionFile, String> {
 
 fn checked(mut file: FunctionFile) -> Result<FunctionFile, String> {
     accessories::complete(&mut file)?;
-    for (key, muster_wire::Worker { command, .. }) in &file.spec.workers {
+    for (key, muster_api::Worker { command, .. }) in &file.spec.workers {
         FunctionName::new(key).map_err(|why| format!(": field `workers`: {why}"))?;
         if command.first().is_none_or(String::is_empty) {
             return Err(format!(": field `workers.{key}`: the command must begin with an executable"));

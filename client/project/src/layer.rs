@@ -6,7 +6,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use flate2::Compression;
-use muster_api::PlatformDetails;
+use muster_api::Platform;
 use muster_core::ids::PackageDigest;
 use muster_core::packages::{DEPENDENCIES_FILE, PIECES_SINCE};
 
@@ -44,9 +44,9 @@ impl Pieced {
 }
 
 /// The packages in the order of their upload. A spec names the last one.
-pub fn pack(mut files: Files, nodes: &PlatformDetails) -> Result<Vec<Upload>, Failure> {
+pub fn pack(mut files: Files, nodes: &Platform) -> Result<Vec<Upload>, Failure> {
     let has_pieces = nodes.cluster_version.is_some_and(|version| version >= PIECES_SINCE.0);
-    let (layer, mut own) = match nodes.platform.shares_dependencies {
+    let (layer, mut own) = match nodes.shares_dependencies {
         true => split(&files, has_pieces)?,
         false => (Vec::new(), files.entries()?),
     };

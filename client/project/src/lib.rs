@@ -50,8 +50,7 @@ mod workspace;
 
 use std::path::{Path, PathBuf};
 
-use muster_api::PlatformDetails;
-use muster_wire::FunctionSpec;
+use muster_api::{FunctionSpec, Platform};
 
 pub use detect::helpers::serve_files_with_script;
 pub use detect::{declared_secret, django_entry, locate};
@@ -90,7 +89,7 @@ pub struct Project {
 impl Project {
     /// Reads a function's folder, installs its dependencies and compiles it. Without `nodes`, that is done for this machine.
     #[cfg(target_os = "linux")]
-    pub async fn build(dir: &Path, nodes: Option<PlatformDetails>) -> Result<Project, Failure> {
+    pub async fn build(dir: &Path, nodes: Option<Platform>) -> Result<Project, Failure> {
         Project::build_file(dir, function_file::read(&ensure_function_file(dir)?, false)?, nodes).await
     }
 
@@ -98,7 +97,7 @@ impl Project {
     pub async fn build_file(
         dir: &Path,
         mut file: FunctionFile,
-        nodes: Option<PlatformDetails>,
+        nodes: Option<Platform>,
     ) -> Result<Project, Failure> {
         detect::refuse_exposure(dir, &file)?;
         if file.spec.image.is_none() {

@@ -2,7 +2,7 @@
 
 use std::path::{Component, Path};
 
-use muster_wire::FunctionSpec;
+use muster_api::FunctionSpec;
 use serde_json::Value;
 use tokio::process::Command;
 

@@ -6,7 +6,7 @@ use std::fs;
 use std::io::{self, Read, Seek};
 use std::path::Path;
 
-use muster_api::PlatformDetails;
+use muster_api::Platform;
 use muster_core::interpreters::INTERPRETERS_SINCE;
 
 const IS_LINUX: bool = cfg!(target_os = "linux");
@@ -29,22 +29,19 @@ pub(super) struct Target {
 }
 
 impl Target {
-    pub(super) fn new(nodes: Option<PlatformDetails>) -> Self {
+    pub(super) fn new(nodes: Option<Platform>) -> Self {
         let is_this_machine = nodes.is_none();
-        let PlatformDetails { platform, interpreters, creates_environments, cluster_version, .. } =
-            nodes.unwrap_or_default();
-        let python = platform.python.map(|version| ("python3".to_owned(), version));
+        let Platform {
+            architecture, python, glibc, interpreters, creates_environments, cluster_version, ..
+        } = nodes.unwrap_or_default();
+        let python = python.map(|version| ("python3".to_owned(), version));
         Target {
-            architecture: if platform.architecture.is_empty() {
-                ARCH.to_owned()
-            } else {
-                platform.architecture
-            },
+            architecture: if architecture.is_empty() { ARCH.to_owned() } else { architecture },
             interpreters: python.into_iter().chain(interpreters).collect(),
             is_this_machine,
             creates_environments: creates_environments || is_this_machine,
             isolates: cluster_version >= Some(INTERPRETERS_SINCE.0) || is_this_machine,
-            glibc: platform.glibc.as_deref().and_then(glibc_minor),
+            glibc: glibc.as_deref().and_then(glibc_minor),
         }
     }
 

@@ -1,7 +1,7 @@
 //! What diffs and messages leave out of a spec, because many people can read the logs of CI.
 
+use muster_api::{FunctionSpec, Printing};
 use muster_outbound::redact::{HIDDEN, tokens};
-use muster_wire::{FunctionSpec, Printing};
 use serde_json::Value;
 
 /// Whether a path such as `schedules[0].body.token` leads to or through a field whose value may be a secret.
@@ -46,7 +46,7 @@ pub fn line(path: &str, line: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use muster_wire::FunctionSpec;
+    use muster_api::FunctionSpec;
 
     use crate::file::from_toml;
 

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Component, Path, PathBuf};
 
 use data_encoding::HEXLOWER;
-use muster_wire::FunctionSpec;
+use muster_api::FunctionSpec;
 use sha2::{Digest, Sha256};
 
 use super::commands::Words;

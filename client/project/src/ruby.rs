@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use muster_wire::FunctionSpec;
+use muster_api::FunctionSpec;
 use tokio::process::Command;
 
 use super::detect::{matches, regex};

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use muster_api::PlatformDetails;
+use muster_api::Platform;
 use muster_pieces::UNPACKED_BYTES_MAX;
 
 use super::entry::{Entry, total_bytes};
@@ -16,7 +16,7 @@ const SHOWN: usize = 5;
 /// The directories that tools fill with dependencies. Their subdirectories say more.
 const INSTALLED: [&str; 4] = ["node_modules", "packages", "python_packages", "vendor"];
 
-pub(super) fn check(layers: [&[Entry]; 2], nodes: &PlatformDetails) -> Result<(), Failure> {
+pub(super) fn check(layers: [&[Entry]; 2], nodes: &Platform) -> Result<(), Failure> {
     let sizes = layers.map(total_bytes);
     let total = sizes[0] + sizes[1];
     let largest = sizes[0].max(sizes[1]);
@@ -79,7 +79,7 @@ mod tests {
         };
         let torch = entries(&[("packages/torch/a", 1), ("packages/nvidia/a", 2), ("packages/nvidia/b", 2)]);
         let refusal = |own: u64, limit: Option<u64>, shared: &[Entry]| {
-            let mut nodes = PlatformDetails::default();
+            let mut nodes = Platform::default();
             nodes.account_package_bytes = limit.map(|gib| gib << 30);
             check([shared, &entries(&[("data/a", own)])], &nodes)
                 .err()

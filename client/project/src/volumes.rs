@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use muster_api::VolumeSpec;
 use muster_core::volumes::{MOUNTS_MAX, is_database};
-use muster_wire::VolumeSpec;
 use toml::Value;
 
 use crate::failure::Failure;

@@ -28,14 +28,14 @@ pub(super) fn routes() -> OpenApiRouter<App> {
     get,
     path = "/v1/accounts/{name}/limits",
     params(Read),
-    responses((status = 200, description = "The limits.", body = api::FullAccountLimits), (status = 403), (status = 404))
+    responses((status = 200, description = "The limits.", body = api::AccountLimits), (status = 403), (status = 404))
 )]
 async fn get_limits(
     State(app): State<App>,
     caller: Caller,
     Path(name): Path<String>,
     Params(params): Params<Read>,
-) -> Result<Json<api::FullAccountLimits>, ApiError> {
+) -> Result<Json<api::AccountLimits>, ApiError> {
     let name = AccountName::new(&name)?;
     caller.must_be(&name)?;
     params.consistency.wait_for_state(&app).await?;
@@ -49,16 +49,16 @@ async fn get_limits(
 #[utoipa::path(
     put,
     path = "/v1/accounts/{name}/limits",
-    request_body(content = api::FullLimits, description = "All limits of the account."),
-    responses((status = 200, description = "The limits.", body = api::FullAccountLimits), (status = 404))
+    request_body(content = api::Limits, description = "All limits of the account."),
+    responses((status = 200, description = "The limits.", body = api::AccountLimits), (status = 404))
 )]
 async fn set_limits(
     State(app): State<App>,
     caller: Caller,
     Path(name): Path<String>,
     _: Params<NoParams>,
-    JsonBody(body): JsonBody<api::FullLimits>,
-) -> Result<Json<api::FullAccountLimits>, ApiError> {
+    JsonBody(body): JsonBody<api::Limits>,
+) -> Result<Json<api::AccountLimits>, ApiError> {
     let name = AccountName::new(&name)?;
     let limits = from_api(body).map_err(ApiError::BadRequest)?;
     let command = Command::SetLimits { name: name.clone(), limits };
@@ -71,7 +71,7 @@ async fn set_limits(
     present(&app, &name)
 }
 
-fn present(app: &App, name: &AccountName) -> Result<Json<api::FullAccountLimits>, ApiError> {
+fn present(app: &App, name: &AccountName) -> Result<Json<api::AccountLimits>, ApiError> {
     let set = read(app, name, |_, account| account.limits)?;
     let published = app.consensus.state();
     let state = &published.state;
@@ -86,7 +86,7 @@ fn present(app: &App, name: &AccountName) -> Result<Json<api::FullAccountLimits>
              that charges for invocations: `muster plans assign {name} PLAN`"
         )
     });
-    let mut shown = api::FullAccountLimits::default();
+    let mut shown = api::AccountLimits::default();
     (shown.warning, shown.set, shown.in_effect) = (warning, to_api(set), to_api(state.limits_of(name)));
     shown.used = to_api(Limits {
         functions: Some(owned.functions),
@@ -105,7 +105,7 @@ fn present(app: &App, name: &AccountName) -> Result<Json<api::FullAccountLimits>
     Ok(Json(shown))
 }
 
-pub(super) fn from_api(limits: api::FullLimits) -> Result<Limits, String> {
+pub(super) fn from_api(limits: api::Limits) -> Result<Limits, String> {
     let budget = limits.budget.map(|budget| {
         let api::Budget { amount, period: api::BudgetPeriod::Month, at_end } = budget;
         let at_end = match at_end {
@@ -130,23 +130,20 @@ pub(super) fn from_api(limits: api::FullLimits) -> Result<Limits, String> {
     })
 }
 
-pub(super) fn to_api(limits: Limits) -> api::FullLimits {
-    let mut shown = api::FullLimits::default();
-    Limits {
-        functions: shown.functions,
-        spec_bytes: shown.spec_bytes,
-        instances: shown.instances,
-        memory_mb: shown.memory_mb,
-        cpu_millis: shown.cpu_millis,
-        package_bytes: shown.package_bytes,
-        changes_per_minute: shown.changes_per_minute,
-        requests_per_second: shown.requests_per_second,
-        in_flight: shown.in_flight,
-        secrets: shown.secrets,
-        budget: _,
-    } = limits;
-    shown.budget = limits.budget.map(budget_to_api);
-    shown
+pub(super) fn to_api(limits: Limits) -> api::Limits {
+    api::Limits {
+        functions: limits.functions,
+        spec_bytes: limits.spec_bytes,
+        instances: limits.instances,
+        memory_mb: limits.memory_mb,
+        cpu_millis: limits.cpu_millis,
+        package_bytes: limits.package_bytes,
+        changes_per_minute: limits.changes_per_minute,
+        requests_per_second: limits.requests_per_second,
+        in_flight: limits.in_flight,
+        secrets: limits.secrets,
+        budget: limits.budget.map(budget_to_api),
+    }
 }
 
 fn budget_to_api(budget: Budget) -> api::Budget {

@@ -104,18 +104,18 @@ async fn list_accounts(
     get,
     path = "/v1/accounts/{name}",
     params(Read),
-    responses((status = 200, description = "The account.", body = api::AccountDetails), (status = 403), (status = 404))
+    responses((status = 200, description = "The account.", body = AccountDetails), (status = 403), (status = 404))
 )]
 async fn get_account(
     State(app): State<App>,
     caller: Caller,
     Path(name): Path<String>,
     Params(params): Params<Read>,
-) -> Result<Json<api::AccountDetails>, ApiError> {
+) -> Result<Json<api::Account>, ApiError> {
     let name = AccountName::new(&name)?;
     caller.must_be(&name)?;
     params.consistency.wait_for_state(&app).await?;
-    let mut details = api::AccountDetails::from(show(&app, &name)?);
+    let mut details = show(&app, &name)?;
     let state = &app.consensus.state().state;
     details.scheduled_plans = crate::plan_changes::of_account(state, &name, plans::present(&app, state));
     let link = state.accounts.get(name.as_str()).and_then(|account| account.link());
@@ -197,6 +197,8 @@ pub(super) fn account(
         plan: state.plans.of(name, now).0.to_string(),
         keys: keys::keys(account),
         grants: account.grants.iter().map(|(pattern, actions)| grants::grant(pattern, *actions)).collect(),
+        scheduled_plans: Vec::new(),
+        link: None,
     }
 }
 
@@ -222,4 +224,11 @@ pub(super) fn role(role: api::Role) -> accounts::Role {
         api::Role::Billing => accounts::Role::Billing,
         api::Role::Auditor => accounts::Role::Auditor,
     }
+}
+
+/// An account with `scheduled_plans` and `link`.
+#[derive(serde::Serialize, utoipa::ToSchema)]
+struct AccountDetails {
+    #[serde(flatten)]
+    account: api::Account,
 }

@@ -13,7 +13,6 @@ use muster_core::rejection::{Rejection, ResourceKind};
 use muster_core::{ClusterState, Command as Any};
 use muster_problem::ApiError;
 use muster_util::random;
-use muster_wire as wire;
 use utoipa_axum::router::OpenApiRouter;
 
 use super::app::App;
@@ -33,7 +32,7 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 #[utoipa::path(
     put,
     path = "/v1/functions/{name}/aliases/{alias}",
-    request_body(content = wire::PutAlias, description = "The versions and their weights."),
+    request_body(content = api::PutAlias, description = "The versions and their weights."),
     responses(
         (status = 200, description = "The alias.", body = api::Alias),
         (status = 404),
@@ -45,7 +44,7 @@ async fn put_alias(
     caller: Caller,
     Path((name, alias)): Path<(String, String)>,
     _: Params<NoParams>,
-    JsonBody(body): JsonBody<wire::PutAlias>,
+    JsonBody(body): JsonBody<api::PutAlias>,
 ) -> Result<Json<api::Alias>, ApiError> {
     let name = FunctionName::new(&name)?;
     let alias = AliasName::new(&alias)?;
@@ -139,7 +138,7 @@ fn aliases<'s>(
     }
 }
 
-pub(super) fn setting(body: wire::PutAlias) -> Result<Alias, String> {
+pub(super) fn setting(body: api::PutAlias) -> Result<Alias, String> {
     let version = |(version, weight): (String, u32)| match version.parse::<u64>() {
         Ok(number) => Ok((number, weight)),
         Err(_) => Err(format!("`weights`: `{version}` is not a version number")),
@@ -179,7 +178,7 @@ mod tests {
     #[test]
     fn a_setting_is_shown_as_it_was_given() {
         let json = r#"{"weights":{"7":90,"8":10},"sticky":true,"rollback_above":0.01}"#;
-        let given: wire::PutAlias = serde_json::from_str(json).unwrap();
+        let given: api::PutAlias = serde_json::from_str(json).unwrap();
         let shown = shown(&AliasName::new("live").unwrap(), &setting(given.clone()).unwrap());
         assert_eq!((shown.weights, shown.sticky), (given.weights, true));
         assert_eq!(shown.rollback_above, Some(0.01));

@@ -63,13 +63,13 @@ struct ListParams {
     get,
     path = "/v1/invocations",
     params(ListParams, PageParams),
-    responses((status = 200, description = "The invocations.", body = [api::FullInvocationStatus]))
+    responses((status = 200, description = "The invocations.", body = [api::InvocationStatus]))
 )]
 async fn list_invocations(
     State(app): State<App>,
     caller: Caller,
     Paged(params, paging): Paged<ListParams>,
-) -> Result<Page<api::FullInvocationStatus>, ApiError> {
+) -> Result<Page<api::InvocationStatus>, ApiError> {
     let function = params.function.as_deref().map(FunctionName::new).transpose()?;
     let tenant = params.tenant.as_deref().map(super::tenants::parse).transpose()?;
     let before = params.before.as_deref().map(str::parse::<CallId>).transpose()?;
@@ -100,14 +100,14 @@ async fn list_invocations(
     get,
     path = "/v1/invocations/{id}",
     params(Read),
-    responses((status = 200, description = "The invocation.", body = api::FullInvocationStatus), (status = 404))
+    responses((status = 200, description = "The invocation.", body = api::InvocationStatus), (status = 404))
 )]
 async fn get_invocation(
     State(app): State<App>,
     caller: Caller,
     Path(id): Path<String>,
     Params(read): Params<Read>,
-) -> Result<Json<api::FullInvocationStatus>, ApiError> {
+) -> Result<Json<api::InvocationStatus>, ApiError> {
     let (id, call) = find(&app, &caller, &id, read).await?;
     // The status is returned even if the request cannot be read.
     let request = if must_read_bodies(&app, &caller, &call).is_ok() {
@@ -120,8 +120,8 @@ async fn get_invocation(
     let is_foreign = call.is_callback() && call.account != caller.account && !caller.admin;
     let path = path.map(|path| if is_foreign { muster_outbound::redact::tokens(&path) } else { path });
     let mut status = status(&app.consensus.cluster_state(), id, &call);
-    status.base.method = method;
-    status.base.path = path;
+    status.method = method;
+    status.path = path;
     Ok(Json(status))
 }
 
@@ -171,7 +171,7 @@ struct ResultParams {
     params(ResultParams),
     responses(
         (status = 200, description = "The function's response, with its own status."),
-        (status = 202, description = "The invocation has not ended.", body = api::FullInvocationStatus),
+        (status = 202, description = "The invocation has not ended.", body = api::InvocationStatus),
         (status = 404),
     )
 )]
@@ -203,14 +203,14 @@ async fn get_result(
 #[utoipa::path(
     post,
     path = "/v1/invocations/{id}/redrive",
-    responses((status = 202, description = "The invocation.", body = api::FullInvocationStatus), (status = 404), (status = 409))
+    responses((status = 202, description = "The invocation.", body = api::InvocationStatus), (status = 404), (status = 409))
 )]
 async fn redrive_invocation(
     State(app): State<App>,
     caller: Caller,
     Path(id): Path<String>,
     _: Params<NoParams>,
-) -> Result<(StatusCode, Json<api::FullInvocationStatus>), ApiError> {
+) -> Result<(StatusCode, Json<api::InvocationStatus>), ApiError> {
     let (id, call) = find(&app, &caller, &id, Read::default()).await?;
     if let Some(why) = app.consensus.with_state(|state| state.never_runs(&call))
         && call.phase.is_ended()

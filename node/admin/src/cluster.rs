@@ -6,8 +6,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use http::StatusCode;
-use muster_api as api;
-use muster_api::ErrorCode;
+use muster_api::{self as api, ErrorCode};
 use muster_consensus::TransferError;
 use muster_core::accounts::{Right, SECRET_BYTES};
 use muster_core::ids::{NodeId, TokenId};
@@ -53,13 +52,13 @@ pub(super) fn routes() -> OpenApiRouter<App> {
     get,
     path = "/v1/cluster",
     params(Read),
-    responses((status = 200, description = "The cluster.", body = api::ClusterStatus))
+    responses((status = 200, description = "The cluster.", body = api::Cluster))
 )]
 async fn get_cluster(
     State(app): State<App>,
     caller: Caller,
     Params(read): Params<Read>,
-) -> Result<Json<api::ClusterStatus>, ApiError> {
+) -> Result<Json<api::Cluster>, ApiError> {
     let deadline = Instant::now() + app.controller.health().stalled_after();
     let (applied_by_node, reported) = ask_leader(&app, read, deadline).await;
     let status = settled_status(&app.consensus, deadline).await;
@@ -127,6 +126,10 @@ async fn get_cluster(
             digest: digest.to_string(),
         }),
         nodes,
+        healthy: None,
+        problems: Vec::new(),
+        zones: crate::redundancy::nodes_by_zone(state),
+        zone_loss_tolerated: crate::redundancy::is_zone_loss_tolerated(&app),
     };
     if !app.consensus.has_quorum() {
         cluster.set_no_quorum();
@@ -140,13 +143,11 @@ async fn get_cluster(
         }
     }
     let found = problems::with_known(&app, reported);
-    let mut response = api::ClusterStatus::new(cluster, problems::shown_to(&app, &caller.account, found));
+    cluster.set_problems(problems::shown_to(&app, &caller.account, found));
     if mutant!("status-always-healthy") {
-        response.healthy = Some(true);
+        cluster.healthy = Some(true);
     }
-    response.zones = crate::redundancy::nodes_by_zone(state);
-    response.zone_loss_tolerated = crate::redundancy::is_zone_loss_tolerated(&app);
-    Ok(Json(response))
+    Ok(Json(cluster))
 }
 
 /// Customers only invoke functions, and have no use for the addresses and versions of the nodes.

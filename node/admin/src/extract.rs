@@ -171,7 +171,7 @@ pub(crate) struct Read {
 
 #[cfg(test)]
 mod tests {
-    use muster_wire::FunctionSpec;
+    use muster_api::FunctionSpec;
 
     use super::*;
 

@@ -2,6 +2,7 @@
 
 use axum::Json;
 use axum::extract::State;
+use muster_api as api;
 use muster_core::accounts::Action;
 use muster_core::functions::{
     Background, Command, Edit, Function, InvalidSpec, Qualifier, Settings, SpecEdit,
@@ -13,7 +14,6 @@ use muster_core::rejection::{Rejection, ResourceKind};
 use muster_core::{ClusterState, Command as Any};
 use muster_problem::ApiError;
 use muster_util::random;
-use muster_wire as wire;
 use utoipa_axum::router::OpenApiRouter;
 
 use super::app::App;
@@ -34,14 +34,14 @@ pub(super) fn routes() -> OpenApiRouter<App> {
     get,
     path = "/v1/functions/{name}/settings",
     params(Read),
-    responses((status = 200, description = "The settings.", body = wire::FunctionSettings), (status = 403), (status = 404))
+    responses((status = 200, description = "The settings.", body = api::FunctionSettings), (status = 403), (status = 404))
 )]
 async fn get_function_settings(
     State(app): State<App>,
     caller: Caller,
     Path(name): Path<String>,
     Params(read): Params<Read>,
-) -> Result<Json<wire::FunctionSettings>, ApiError> {
+) -> Result<Json<api::FunctionSettings>, ApiError> {
     let name = FunctionName::new(&name)?;
     read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
@@ -58,9 +58,9 @@ async fn get_function_settings(
 #[utoipa::path(
     patch,
     path = "/v1/functions/{name}/settings",
-    request_body(content = wire::EditFunction, description = "The changes."),
+    request_body(content = api::EditFunction, description = "The changes."),
     responses(
-        (status = 200, description = "The settings after the edit.", body = wire::FunctionSettings),
+        (status = 200, description = "The settings after the edit.", body = api::FunctionSettings),
         (status = 404),
         (status = 409),
         (status = 507),
@@ -71,8 +71,8 @@ async fn edit_function(
     caller: Caller,
     Path(name): Path<String>,
     _: Params<NoParams>,
-    JsonBody(body): JsonBody<wire::EditFunction>,
-) -> Result<Json<wire::FunctionSettings>, ApiError> {
+    JsonBody(body): JsonBody<api::EditFunction>,
+) -> Result<Json<api::FunctionSettings>, ApiError> {
     let name = FunctionName::new(&name)?;
     let mut edit = Edit { if_revision: body.if_revision, ..Edit::default() };
     for (alias, setting) in body.aliases {
@@ -108,7 +108,7 @@ async fn edit_function(
         let made = function.versions().iter().rfind(|version| version.change == change);
         let version = made.unwrap_or(function.current()).number;
         deployment::record_version(version);
-        Ok(Json(wire::FunctionSettings { version, ..shown(&published.state, &caller, &name, function) }))
+        Ok(Json(api::FunctionSettings { version, ..shown(&published.state, &caller, &name, function) }))
     };
     if is_deployment { deployment::traced(&name, &caller, editing).await } else { editing.await }
 }
@@ -137,13 +137,13 @@ fn shown(
     caller: &Caller,
     name: &FunctionName,
     function: &Function,
-) -> wire::FunctionSettings {
+) -> api::FunctionSettings {
     let clearance = caller.spec_clearance(state, name);
     let provisioned = function.all_settings().filter(|(_, settings)| settings.provisioned > 0);
     let provisioning = provisioned.map(|(of, settings)| {
         (of.to_string(), provisioning(state, caller, name, function, of, settings.provisioned))
     });
-    wire::FunctionSettings {
+    api::FunctionSettings {
         revision: function.revision(),
         version: function.current().number,
         settings: function.all_settings().map(|(of, own)| (of.to_string(), to_api(own, clearance))).collect(),
@@ -159,7 +159,7 @@ fn provisioning(
     function: &Function,
     of: &Qualifier,
     wanted: u32,
-) -> wire::Provisioning {
+) -> api::Provisioning {
     let share = |version: u64| match of {
         Qualifier::Alias(alias) => {
             function.aliases().get(alias).map_or(0, |alias| alias.share_of(wanted, version))
@@ -167,7 +167,7 @@ fn provisioning(
         _ if *of == Qualifier::Version(version) => wanted,
         _ => 0,
     };
-    let mut found = wire::Provisioning { ready: wanted, failure: None };
+    let mut found = api::Provisioning { ready: wanted, failure: None };
     for version in function.versions().iter().filter(|version| share(version.number) > 0) {
         let instances = state.instances.of_function(name.as_str()).map(|(_, instance)| instance);
         let ready =
@@ -186,10 +186,10 @@ fn provisioning(
     found
 }
 
-fn from_api(settings: wire::Settings) -> Result<Settings, InvalidSpec> {
+fn from_api(settings: api::Settings) -> Result<Settings, InvalidSpec> {
     let background =
-        settings.background.map(|wire::AsyncSettings { retry, max_age_ms, on_success, on_failure }| {
-            let limits = wire::Background { max_age_ms, ..wire::Background::default() };
+        settings.background.map(|api::AsyncSettings { retry, max_age_ms, on_success, on_failure }| {
+            let limits = api::Background { max_age_ms, ..api::Background::default() };
             spec::background_from_api(retry, on_success, on_failure, Vec::new(), Vec::new(), None, &limits)
         });
     Ok(Settings {
@@ -205,7 +205,7 @@ fn from_api(settings: wire::Settings) -> Result<Settings, InvalidSpec> {
     })
 }
 
-fn to_api(settings: &Settings, clearance: Option<Clearance>) -> wire::Settings {
+fn to_api(settings: &Settings, clearance: Option<Clearance>) -> api::Settings {
     let Settings {
         description,
         primary,
@@ -218,13 +218,13 @@ fn to_api(settings: &Settings, clearance: Option<Clearance>) -> wire::Settings {
         annotations,
     } = settings.clone();
     let background =
-        background.map(|Background { retry, max_age, on_success, on_failure, .. }| wire::AsyncSettings {
+        background.map(|Background { retry, max_age, on_success, on_failure, .. }| api::AsyncSettings {
             retry: spec::retry_to_api(retry),
             max_age_ms: max_age.map(|age| age.0),
             on_success: spec::destination_to_api(on_success, clearance),
             on_failure: spec::destination_to_api(on_failure, clearance),
         });
-    wire::Settings {
+    api::Settings {
         description,
         primary,
         follows_current,

@@ -7,7 +7,7 @@ pub(super) mod spec;
 use axum::Json;
 use axum::extract::State;
 use http::StatusCode;
-use muster_api::ErrorCode;
+use muster_api::{self as api, ErrorCode};
 use muster_core::accounts::{Action, Right};
 use muster_core::functions::{Command, Function, PURPOSES_SINCE, PutOutcome, Spec};
 use muster_core::ids::{AccountName, ChangeId, FunctionName};
@@ -21,7 +21,6 @@ use muster_jobs::CronSchedule;
 use muster_problem::ApiError;
 use muster_util::random;
 use muster_util::time::time;
-use muster_wire as wire;
 use serde::Deserialize;
 use utoipa_axum::router::OpenApiRouter;
 
@@ -68,10 +67,10 @@ struct PutParams {
     put,
     path = "/v1/functions/{name}",
     params(PutParams),
-    request_body(content = wire::FunctionSpec, description = "The whole spec. An omitted field gets its default."),
+    request_body(content = api::FunctionSpec, description = "The whole spec. An omitted field gets its default."),
     responses(
-        (status = 200, description = "The function was updated, or is unchanged.", body = wire::Function),
-        (status = 201, description = "The function is new.", body = wire::Function),
+        (status = 200, description = "The function was updated, or is unchanged.", body = api::Function),
+        (status = 201, description = "The function is new.", body = api::Function),
         (status = 404),
         (status = 409),
         (status = 507),
@@ -83,8 +82,8 @@ async fn put_function(
     Path(name): Path<String>,
     Params(params): Params<PutParams>,
     origin: Origin,
-    JsonBody(given): JsonBody<wire::FunctionSpec>,
-) -> Result<(StatusCode, Json<wire::Function>), ApiError> {
+    JsonBody(given): JsonBody<api::FunctionSpec>,
+) -> Result<(StatusCode, Json<api::Function>), ApiError> {
     let name = FunctionName::new(&name)?;
     let mut spec = checked(&app, given.clone())?;
     let may_put = |state: &ClusterState| state.may_put(&caller.account, &name);
@@ -166,7 +165,7 @@ async fn put_function(
 }
 
 /// These settings do no harm, and often come from a template or an option that was meant for the app.
-fn ignored_by_worker(spec: &wire::FunctionSpec) -> Option<String> {
+fn ignored_by_worker(spec: &api::FunctionSpec) -> Option<String> {
     let is_set = spec.public || spec.scaling.sleep_after_ms.is_some();
     (spec.is_worker() && is_set)
         .then(|| "`public` and `scaling.sleep_after_ms` have no effect on a worker".to_owned())
@@ -209,7 +208,7 @@ fn missing_grant(
 }
 
 /// The spec of a request, if it is valid on this node.
-pub(super) fn checked(app: &App, spec: wire::FunctionSpec) -> Result<Spec, ApiError> {
+pub(super) fn checked(app: &App, spec: api::FunctionSpec) -> Result<Spec, ApiError> {
     let mut spec = spec::from_api(spec).map_err(Rejection::Invalid)?;
     // An older cluster cannot store the default. Its upgrade to version 20 sets it.
     spec.close_old_versions &= app.consensus.version() >= PURPOSES_SINCE;
@@ -247,7 +246,7 @@ fn must_be_understood(app: &App, spec: &Spec) -> Result<(), ApiError> {
     get,
     path = "/v1/functions/{name}",
     params(Read),
-    responses((status = 200, description = "The function.", body = wire::Function), (status = 403), (status = 404))
+    responses((status = 200, description = "The function.", body = api::Function), (status = 403), (status = 404))
 )]
 async fn get_function(
     State(app): State<App>,
@@ -255,7 +254,7 @@ async fn get_function(
     Path(name): Path<String>,
     Params(read): Params<Read>,
     origin: Origin,
-) -> Result<Json<wire::Function>, ApiError> {
+) -> Result<Json<api::Function>, ApiError> {
     let name = FunctionName::new(&name)?;
     read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
@@ -283,13 +282,13 @@ struct ListParams {
     get,
     path = "/v1/functions",
     params(ListParams, PageParams),
-    responses((status = 200, description = "The functions, by name.", body = [wire::Function]))
+    responses((status = 200, description = "The functions, by name.", body = [api::Function]))
 )]
 async fn list_functions(
     State(app): State<App>,
     caller: Caller,
     Paged(params, paging): Paged<ListParams>,
-) -> Result<Page<wire::Function>, ApiError> {
+) -> Result<Page<api::Function>, ApiError> {
     let only = params.app.as_deref().map(FunctionName::new).transpose()?;
     params.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
@@ -415,12 +414,12 @@ pub(super) fn find(
     caller: &Caller,
     name: &FunctionName,
     now: Timestamp,
-) -> Result<wire::Function, ApiError> {
+) -> Result<api::Function, ApiError> {
     let found = state.functions.get(name.as_str());
     let found =
         found.ok_or_else(|| Rejection::NotFound { kind: ResourceKind::Function, name: name.to_string() })?;
     let blocked = spec::private(state.clearance(&caller.account, name), blocked(state, caller, name));
-    let mut shown = wire::Function { blocked, ..function(state, caller, name, found, now) };
+    let mut shown = api::Function { blocked, ..function(state, caller, name, found, now) };
     // Not in lists, because it reads all functions.
     if shown.may.change {
         let warnings = shown.warning.take().into_iter().chain(state.protection_warning(name));
@@ -437,13 +436,13 @@ pub(super) fn find_deployed(
     name: &FunctionName,
     version: u64,
     now: Timestamp,
-) -> Result<wire::Function, ApiError> {
+) -> Result<api::Function, ApiError> {
     let shown = find(state, caller, name, now)?;
     let made = state.functions.get(name.as_str()).and_then(|function| function.version(version));
     let made = made.ok_or_else(|| {
         Rejection::Stale(format!("version {version} of `{name}` has been replaced already"))
     })?;
-    Ok(wire::Function {
+    Ok(api::Function {
         version,
         restores: made.restores,
         changed_at: time(made.created_at),
@@ -477,8 +476,8 @@ fn function(
     name: &FunctionName,
     function: &Function,
     now: Timestamp,
-) -> wire::Function {
-    let mut instances = wire::InstanceCounts::default();
+) -> api::Function {
+    let mut instances = api::InstanceCounts::default();
     for (_, instance) in state.instances.of_function(name.as_str()) {
         match instance.phase {
             _ if instance.cause.trigger == muster_core::instances::Trigger::Exec => {}
@@ -494,7 +493,7 @@ fn function(
     let failing = health.consecutive_failures > 0;
     let current = function.current();
     let dead_jobs = state.calls.records.failing(name, current.number);
-    let mut shown = wire::Function {
+    let mut shown = api::Function {
         name: name.to_string(),
         owner: function.owner.to_string(),
         version: current.number,
@@ -507,7 +506,7 @@ fn function(
             _ if current.release.has_failed() => "release_failed".to_owned(),
             (true, _) => "crash_loop".to_owned(),
             (false, true) => "failing".to_owned(),
-            (false, false) if dead_jobs.is_some() => wire::Function::JOBS_FAILING.to_owned(),
+            (false, false) if dead_jobs.is_some() => api::Function::JOBS_FAILING.to_owned(),
             (false, false) => "ok".to_owned(),
         },
         last_failure: failing
@@ -524,14 +523,14 @@ fn function(
             .reduce(|first, next| format!("{first}; {next}"))
             .filter(|_| clearance.is_some()),
         url: None,
-        tenants: function.tenancy().map(|tenancy| wire::FunctionTenants {
+        tenants: function.tenancy().map(|tenancy| api::FunctionTenants {
             from: spec::tenancy_to_api(tenancy).from,
             count: clearance.map(|_| state.tenants.count(name) as u64),
         }),
         protected: state.is_protected(name),
         may: super::protection::permitted(state, caller, name, &function.owner),
         environment: (state.functions.environment(name))
-            .map(|found| wire::Environment { app: found.app.to_string(), name: found.name }),
+            .map(|found| api::Environment { app: found.app.to_string(), name: found.name }),
     };
     accessories::show_wait(state, caller, name, &mut shown);
     shown
@@ -543,9 +542,9 @@ fn deleted_function(
     owner: &AccountName,
     version: u64,
     put_at: Timestamp,
-    spec: wire::FunctionSpec,
-) -> wire::Function {
-    wire::Function {
+    spec: api::FunctionSpec,
+) -> api::Function {
+    api::Function {
         name: name.to_string(),
         owner: owner.to_string(),
         version,
@@ -553,6 +552,6 @@ fn deleted_function(
         changed_at: time(put_at),
         spec,
         health: "ok".to_owned(),
-        ..wire::Function::default()
+        ..api::Function::default()
     }
 }

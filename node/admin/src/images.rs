@@ -2,10 +2,10 @@
 
 use axum::Json;
 use axum::extract::State;
+use muster_api as api;
 use muster_core::ClusterState;
 use muster_core::ids::FunctionName;
 use muster_problem::ApiError;
-use muster_wire as wire;
 use utoipa_axum::router::OpenApiRouter;
 
 use super::app::App;
@@ -24,9 +24,9 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 #[utoipa::path(
     post,
     path = "/v1/functions/{name}/inspect-image",
-    request_body = wire::InspectImage,
+    request_body = api::InspectImage,
     responses(
-        (status = 200, description = "What the image declares, or nothing yet.", body = wire::ImageInspection),
+        (status = 200, description = "What the image declares, or nothing yet.", body = api::ImageInspection),
         (status = 409),
     )
 )]
@@ -34,8 +34,8 @@ async fn inspect_image(
     State(app): State<App>,
     caller: Caller,
     Path(name): Path<String>,
-    JsonBody(asked): JsonBody<wire::InspectImage>,
-) -> Result<Json<wire::ImageInspection>, ApiError> {
+    JsonBody(asked): JsonBody<api::InspectImage>,
+) -> Result<Json<api::ImageInspection>, ApiError> {
     let name = FunctionName::new(&name)?;
     let may_put = |state: &ClusterState| state.may_put(&caller.account, &name);
     must_be_allowed(&app, &caller, &name, may_put).await?;
@@ -43,6 +43,6 @@ async fn inspect_image(
     caller.must_have_changes_left(&app)?;
     let inspected = app.images.inspect(&name, &asked.image, &caller.account).await;
     let declared = inspected.map_err(|why| ApiError::Conflict(why.to_string()))?;
-    let facts = declared.map(|it| wire::ImageFacts::new(&it.ports, &it.volumes, &it.working_dir));
-    Ok(Json(wire::ImageInspection { facts }))
+    let facts = declared.map(|it| api::ImageFacts::new(&it.ports, &it.volumes, &it.working_dir));
+    Ok(Json(api::ImageInspection { facts }))
 }

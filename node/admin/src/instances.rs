@@ -46,13 +46,13 @@ struct ListParams {
     get,
     path = "/v1/instances",
     params(ListParams, PageParams),
-    responses((status = 200, description = "The instances, by function and age.", body = [api::FullInstance]), (status = 403))
+    responses((status = 200, description = "The instances, by function and age.", body = [api::Instance]), (status = 403))
 )]
 async fn list_instances(
     State(app): State<App>,
     caller: Caller,
     Paged(params, paging): Paged<ListParams>,
-) -> Result<Page<api::FullInstance>, ApiError> {
+) -> Result<Page<api::Instance>, ApiError> {
     let name = params.function.as_deref().map(FunctionName::new).transpose()?;
     let tenant = super::tenants::filter(name.as_ref(), params.tenant.as_deref())?;
     params.consistency.wait_for_state(&app).await?;
@@ -96,11 +96,9 @@ async fn list_instances(
     let after = paging.after::<InstanceId>()?.map(position).transpose()?;
     let after = after.map(|last| (&last.function, last.generation));
     let later = found.into_iter().skip_while(|(_, i)| Some((&i.function, i.generation)) <= after);
-    let shown = paging.first_of(later, |(id, _)| *id).map(|(id, found)| {
-        let clearance = clearance(found);
-        let tenant = private(clearance, found.tenant.as_ref().map(ToString::to_string));
-        api::FullInstance::new(instance(id, found, loads.get(&id), clearance), tenant)
-    });
+    let shown = paging
+        .first_of(later, |(id, _)| *id)
+        .map(|(id, found)| instance(id, found, loads.get(&id), clearance(found)));
     Ok(shown)
 }
 
@@ -121,6 +119,7 @@ fn instance(
     let sleeping = instance.sleep.is_asleep() && !instance.phase.is_ended();
     api::Instance {
         id: id.to_string(),
+        tenant: private(clearance, instance.tenant.as_ref().map(ToString::to_string)),
         function: instance.function.to_string(),
         version: instance.version,
         node: instance.node.0,

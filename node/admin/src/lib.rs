@@ -183,7 +183,6 @@ static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
     document.merge(admin);
     invocations::describe(&mut document.paths);
     openapi::merge_flattened(&mut document);
-    openapi::add_credit_to_statement(&mut document);
     openapi::name_variants(&mut document);
     document.to_json().expect("the document is plain data")
 });

@@ -39,9 +39,8 @@ pub(super) fn base() -> OpenApi {
         .scheme(HttpAuthScheme::Basic)
         .description(Some("An API key as the password, with any user name."))
         .build();
-    let mut schemas =
-        vec![(muster_api::ProblemDetails::name().into_owned(), muster_api::ProblemDetails::schema())];
-    muster_api::ProblemDetails::schemas(&mut schemas);
+    let mut schemas = vec![(muster_api::Problem::name().into_owned(), muster_api::Problem::schema())];
+    muster_api::Problem::schemas(&mut schemas);
     let components = ComponentsBuilder::new()
         .schemas_from_iter(schemas)
         .security_scheme(KEY, SecurityScheme::Http(bearer))
@@ -154,27 +153,19 @@ pub(super) fn merge_flattened(document: &mut OpenApi) {
     let named = components.schemas.clone();
     for schema in components.schemas.values_mut() {
         if let RefOr::T(Schema::AllOf(all)) = schema
-            && let [RefOr::Ref(flattened), RefOr::T(Schema::Object(own))] = all.items.as_slice()
+            && let [RefOr::Ref(flattened), own @ ..] = all.items.as_slice()
             && let Some((_, name)) = flattened.ref_location.rsplit_once('/')
             && let Some(RefOr::T(Schema::Object(flattened))) = named.get(name)
         {
-            let mut merged = own.clone();
+            let mut merged = flattened.clone();
             merged.description.clone_from(&all.description);
-            merged.properties.extend(flattened.properties.clone());
-            merged.required.extend(flattened.required.clone());
+            merged.additional_properties = None;
+            if let [RefOr::T(Schema::Object(own))] = own {
+                merged.properties.extend(own.properties.clone());
+                merged.required.extend(own.required.clone());
+            }
             *schema = Schema::Object(merged).into();
         }
-    }
-}
-
-/// The schema `Statement` describes a [`muster_api::FullStatement`]. Generated clients depend on its name.
-pub(super) fn add_credit_to_statement(document: &mut OpenApi) {
-    let Some(components) = &mut document.components else { return };
-    if let Some(RefOr::T(Schema::Object(mut listed))) = components.schemas.get("AccountStatement").cloned()
-        && let Some(RefOr::T(Schema::Object(statement))) = components.schemas.get_mut("Statement")
-    {
-        listed.properties.retain(|name, _| name == "credit");
-        statement.properties.extend(listed.properties);
     }
 }
 

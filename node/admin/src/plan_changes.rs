@@ -90,14 +90,14 @@ async fn list_plan_changes(
     let page =
         paging.first_up_to(paging.limit().unwrap_or(PAGE_MAX).min(PAGE_MAX), later, |(key, ..)| key.clone());
     Ok(page.map(|(_, from, plan, account, terms)| {
-        let mut change = api::PlanChange::default();
-        (change.from, change.plan) = (time(from), plan.to_string());
-        change.account = account.map(ToString::to_string);
-        if let Some((currency, prices)) = terms {
-            let terms = to_api(currency, from, prices);
-            (change.functions, change.terms) = (terms.functions.clone(), Some(terms.into_base()));
+        let mut terms = terms.map(|(currency, prices)| to_api(currency, from, prices));
+        api::PlanChange {
+            from: time(from),
+            plan: plan.to_string(),
+            account: account.map(ToString::to_string),
+            functions: terms.as_mut().map(|terms| std::mem::take(&mut terms.functions)).unwrap_or_default(),
+            terms,
         }
-        change
     }))
 }
 

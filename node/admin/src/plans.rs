@@ -34,13 +34,13 @@ pub(super) fn routes() -> OpenApiRouter<App> {
     get,
     path = "/v1/plans",
     params(Read, PageParams),
-    responses((status = 200, description = "The plans, by name.", body = [api::FullNamedPlan]))
+    responses((status = 200, description = "The plans, by name.", body = [api::NamedPlan]))
 )]
 async fn list_plans(
     State(app): State<App>,
     caller: Caller,
     Paged(params, paging): Paged<Read>,
-) -> Result<Page<api::FullNamedPlan>, ApiError> {
+) -> Result<Page<api::NamedPlan>, ApiError> {
     params.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let now = present(&app, &published.state);
@@ -53,11 +53,7 @@ async fn list_plans(
     Ok(page.map(|(name, plan)| {
         let next = plan.prices.changes_after(now).first();
         let next = next.map(|(from, prices)| to_api(plan.currency, *from, prices));
-        api::FullNamedPlan::new(
-            name.as_str(),
-            named(name, plan, now).plan,
-            next.into_iter().collect::<Vec<_>>(),
-        )
+        api::NamedPlan { others: next.into_iter().collect(), ..named(name, plan, now) }
     }))
 }
 
@@ -66,14 +62,14 @@ async fn list_plans(
     get,
     path = "/v1/plans/{name}",
     params(Read),
-    responses((status = 200, description = "The plan.", body = api::FullNamedPlan), (status = 404))
+    responses((status = 200, description = "The plan.", body = api::NamedPlan), (status = 404))
 )]
 async fn get_plan(
     State(app): State<App>,
     caller: Caller,
     Path(name): Path<String>,
     Params(params): Params<Read>,
-) -> Result<Json<api::FullNamedPlan>, ApiError> {
+) -> Result<Json<api::NamedPlan>, ApiError> {
     let name = PlanName::new(&name)?;
     params.consistency.wait_for_state(&app).await?;
     read(&app, &caller, &name).map(Json)
@@ -86,10 +82,10 @@ async fn get_plan(
 #[utoipa::path(
     put,
     path = "/v1/plans/{name}",
-    request_body = api::FullPlan,
+    request_body = api::Plan,
     responses(
-        (status = 200, description = "The plan existed.", body = api::FullNamedPlan),
-        (status = 201, description = "The plan is new.", body = api::FullNamedPlan),
+        (status = 200, description = "The plan existed.", body = api::NamedPlan),
+        (status = 201, description = "The plan is new.", body = api::NamedPlan),
         (status = 409),
     )
 )]
@@ -98,8 +94,8 @@ async fn put_plan(
     caller: Caller,
     Path(name): Path<String>,
     _: Params<NoParams>,
-    JsonBody(body): JsonBody<api::FullPlan>,
-) -> Result<(StatusCode, Json<api::FullNamedPlan>), ApiError> {
+    JsonBody(body): JsonBody<api::Plan>,
+) -> Result<(StatusCode, Json<api::NamedPlan>), ApiError> {
     caller.must_have(Right::ManageBilling)?;
     let name = PlanName::new(&name)?;
     if !body.functions.is_empty() {
@@ -174,7 +170,7 @@ async fn assign_plan(
     Ok(Json(api::AssignedPlan { account: name, plan: body.plan, from: time(from) }))
 }
 
-fn read(app: &App, caller: &Caller, name: &PlanName) -> Result<api::FullNamedPlan, ApiError> {
+fn read(app: &App, caller: &Caller, name: &PlanName) -> Result<api::NamedPlan, ApiError> {
     let found = app.consensus.with_state(|state| {
         let now = present(app, state);
         let plan = state.plans.get(name.as_str())?;
@@ -191,17 +187,17 @@ pub(super) fn present(app: &App, state: &ClusterState) -> Timestamp {
     app.consensus.now().max(state.clock) + Millis(1)
 }
 
-fn named(name: &PlanName, plan: &Plan, now: Timestamp) -> api::FullNamedPlan {
+fn named(name: &PlanName, plan: &Plan, now: Timestamp) -> api::NamedPlan {
     let present = plan.prices.at(now);
-    let mut all: Vec<api::FullPlan> =
+    let mut all: Vec<api::Plan> =
         plan.prices.iter().map(|(from, prices)| to_api(plan.currency, *from, prices)).collect();
     let position = plan.prices.iter().position(|(_, prices)| std::ptr::eq(prices, present));
     let mut shown = all.remove(position.expect("the present prices are among all"));
     shown.private = plan.is_private.then_some(true);
-    api::FullNamedPlan::new(name.as_str(), shown, all)
+    api::NamedPlan { name: name.to_string(), plan: shown, others: all }
 }
 
-pub(super) fn to_api(currency: Currency, from: Timestamp, prices: &Prices) -> api::FullPlan {
+pub(super) fn to_api(currency: Currency, from: Timestamp, prices: &Prices) -> api::Plan {
     let tiers = |graded: &TieredPrice| {
         graded
             .tiers
@@ -213,7 +209,7 @@ pub(super) fn to_api(currency: Currency, from: Timestamp, prices: &Prices) -> ap
         above_mb: size.above_mb,
         gib_second: size.gib_second.to_string(),
     };
-    let mut plan = api::FullPlan::from(api::Plan {
+    api::Plan {
         model: match prices.model {
             Model::InstanceTime => api::Model::InstanceTime,
             Model::PerInvocation => api::Model::PerInvocation,
@@ -235,9 +231,9 @@ pub(super) fn to_api(currency: Currency, from: Timestamp, prices: &Prices) -> ap
             million_invocations: tiers(&prices.million_invocations),
         },
         memory_sizes: prices.memory_sizes.iter().map(size).collect(),
-    });
-    plan.functions = function_prices::to_api(&prices.functions);
-    plan
+        functions: function_prices::to_api(&prices.functions),
+        private: None,
+    }
 }
 
 pub(super) fn parse_from(from: Option<&str>) -> Result<Option<Timestamp>, String> {
@@ -245,7 +241,7 @@ pub(super) fn parse_from(from: Option<&str>) -> Result<Option<Timestamp>, String
 }
 
 pub(super) fn from_api(
-    plan: &api::FullPlan,
+    plan: &api::Plan,
     setter: Setter<'_>,
 ) -> Result<(Currency, Prices, Option<Timestamp>), String> {
     let from = parse_from(plan.from.as_deref())?;
@@ -315,7 +311,7 @@ mod tests {
         "memory_sizes": [{"above_mb": 1024, "gib_second": "0.00002"}],
         "functions": {"alpha": {"million_invocations": "2", "million_units": {"pages": "0.60"}}} }"#;
 
-    fn from_api(plan: &api::FullPlan) -> Result<(Currency, Prices, Option<Timestamp>), String> {
+    fn from_api(plan: &api::Plan) -> Result<(Currency, Prices, Option<Timestamp>), String> {
         let mut state = ClusterState::default();
         let key = KeyId(1);
         let commands = [Any::Bootstrap { cluster: ClusterId(1), key, hash: KeyHash::of("secret") }].into();
@@ -329,7 +325,7 @@ mod tests {
 
     #[test]
     fn a_converted_plan_converts_back() {
-        let plan: api::FullPlan = serde_json::from_str(PLAN).unwrap();
+        let plan: api::Plan = serde_json::from_str(PLAN).unwrap();
         let (currency, prices, from) = from_api(&plan).unwrap();
         let shown = to_api(currency, from.unwrap(), &prices);
         assert_eq!(shown.prices.million_invocations, "0.2");

@@ -45,30 +45,29 @@ struct PlatformParams {
     get,
     path = "/v1/platform",
     params(PlatformParams),
-    responses((status = 200, description = "The platform.", body = api::PlatformDetails))
+    responses((status = 200, description = "The platform.", body = api::Platform))
 )]
 async fn get_platform(
     State(app): State<App>,
     caller: Caller,
     Params(params): Params<PlatformParams>,
-) -> Json<api::PlatformDetails> {
+) -> Json<api::Platform> {
     let own = interpreters::installed().await.ok();
     let installed = common(&app, own.as_ref(), &params.placement.unwrap_or_default());
-    let mut details = api::PlatformDetails::default();
-    details.platform = api::Platform {
+    Json(api::Platform {
         architecture: std::env::consts::ARCH.to_owned(),
         python: installed.default_of(Language::Python).map(|python| without_patch(&python.version)),
         glibc: glibc().await,
         shares_dependencies: app.consensus.version() >= Version::FOURTH,
-    };
-    details.interpreters = installed.0.into_iter().map(|(name, found)| (name, found.version)).collect();
-    details.creates_environments = app.consensus.version() >= ENVIRONMENTS_SINCE;
-    details.cluster_version = Some(app.consensus.version().0);
-    details.package_bytes_max = Some(app.packages.bytes_max);
-    details.body_max_bytes = Some(app.gateway.largest_body_limit());
-    details.account_package_bytes =
-        app.consensus.with_state(|state| state.limits_of(&caller.account).package_bytes);
-    Json(details)
+        interpreters: installed.0.into_iter().map(|(name, found)| (name, found.version)).collect(),
+        creates_environments: app.consensus.version() >= ENVIRONMENTS_SINCE,
+        cluster_version: Some(app.consensus.version().0),
+        package_bytes_max: Some(app.packages.bytes_max),
+        account_package_bytes: app
+            .consensus
+            .with_state(|state| state.limits_of(&caller.account).package_bytes),
+        body_max_bytes: Some(app.gateway.largest_body_limit()),
+    })
 }
 
 /// `own` has this host's interpreters, which its report may not show yet.

@@ -2,12 +2,12 @@
 
 use axum::extract::State;
 use http::StatusCode;
+use muster_api as api;
 use muster_core::accounts::{self, Action, Pattern, ROOT};
 use muster_core::ids::{AccountName, FunctionName};
 use muster_core::protection::PROTECTION_SINCE;
 use muster_core::{ClusterState, Command, functions};
 use muster_problem::ApiError;
-use muster_wire as wire;
 use utoipa_axum::router::OpenApiRouter;
 
 use super::app::App;
@@ -80,10 +80,10 @@ pub(super) fn permitted(
     caller: &Caller,
     name: &FunctionName,
     owner: &AccountName,
-) -> wire::Permitted {
+) -> api::Permitted {
     let invoke = state.may_invoke(&caller.account, name);
     if !state.allows(&caller.account, Action::Manage, name) {
-        return wire::Permitted { invoke, ..wire::Permitted::default() };
+        return api::Permitted { invoke, ..api::Permitted::default() };
     }
     let actor = caller.actor();
     let may = |command: Command| state.check_rights(&actor, &command).is_ok();
@@ -94,7 +94,7 @@ pub(super) fn permitted(
         actions: [Action::Invoke].into(),
     };
     let protect = Command::Protect { owner: owner.clone(), name: name.clone(), is_on: true };
-    wire::Permitted {
+    api::Permitted {
         invoke,
         observe: true,
         change: may(Command::Functions(functions::Command::Start { name: name.clone() })),

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use http::StatusCode;
-use muster_api as api;
-use muster_api::ErrorCode;
+use muster_api::{self as api, ErrorCode};
 use muster_core::accounts::Action;
 use muster_core::calls::{Call, CallId, Command, Run, Schedule, ScheduleCommand, ScheduleKey};
 use muster_core::ids::FunctionName;
@@ -115,14 +114,14 @@ async fn list_all_schedules(
 #[utoipa::path(
     post,
     path = "/v1/functions/{name}/schedules/{schedule}/run",
-    responses((status = 202, description = "The invocation.", body = api::FullInvocationStatus), (status = 404))
+    responses((status = 202, description = "The invocation.", body = api::InvocationStatus), (status = 404))
 )]
 async fn run_schedule(
     State(app): State<App>,
     caller: Caller,
     Path((name, schedule)): Path<(String, String)>,
     _: Params<NoParams>,
-) -> Result<(StatusCode, Json<api::FullInvocationStatus>), ApiError> {
+) -> Result<(StatusCode, Json<api::InvocationStatus>), ApiError> {
     let key = find(&app, &caller, &name, schedule).await?;
     let published = app.consensus.state();
     let schedule = published.state.schedule(&key).ok_or_else(|| missing(&key.function, Some(&key.name)))?;

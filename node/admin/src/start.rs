@@ -2,11 +2,11 @@
 
 use axum::Json;
 use axum::extract::State;
+use muster_api as api;
 use muster_core::functions::Command;
 use muster_core::ids::FunctionName;
 use muster_core::{ClusterState, Command as Any};
 use muster_problem::ApiError;
-use muster_wire as wire;
 use utoipa_axum::router::OpenApiRouter;
 
 use super::app::App;
@@ -27,14 +27,14 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 #[utoipa::path(
     post,
     path = "/v1/functions/{name}/start",
-    responses((status = 200, description = "The function.", body = wire::Function), (status = 403), (status = 404), (status = 409))
+    responses((status = 200, description = "The function.", body = api::Function), (status = 403), (status = 404), (status = 409))
 )]
 async fn start_function(
     State(app): State<App>,
     caller: Caller,
     Path(name): Path<String>,
     _: Params<NoParams>,
-) -> Result<Json<wire::Function>, ApiError> {
+) -> Result<Json<api::Function>, ApiError> {
     let name = FunctionName::new(&name)?;
     must_manage(&app, &caller, &name).await?;
     caller.change(&app, Any::Functions(Command::Start { name: name.clone() })).await?;

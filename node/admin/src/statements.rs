@@ -146,7 +146,7 @@ fn csv_response(text: String) -> Response {
     ([(CONTENT_TYPE, "text/csv; charset=utf-8")], text).into_response()
 }
 
-fn to_api(statement: &Statement) -> api::ItemizedStatement {
+fn to_api(statement: &Statement) -> api::Statement {
     let line = |line: &Line| api::StatementLine {
         item: line.item.name().to_owned(),
         function: line.function.as_ref().map(ToString::to_string),
@@ -159,24 +159,23 @@ fn to_api(statement: &Statement) -> api::ItemizedStatement {
         plan: line.plan.as_ref().filter(|plan| **plan != statement.plan).map(ToString::to_string),
         from: line.span.as_ref().map(|span| time(span.start)),
         to: line.span.as_ref().map(|span| time(span.end)),
+        tenant: line.tenant.as_ref().map(ToString::to_string),
     };
-    let with_tenant =
-        |one: &Line| api::FullStatementLine::new(line(one), one.tenant.as_ref().map(ToString::to_string));
-    let mut view = api::ItemizedStatement::default();
-    view.account = statement.account.to_string();
-    view.period = month(statement.month);
-    view.plan = statement.plan.to_string();
-    view.currency = statement.currency.to_string();
-    view.lines = statement.lines.iter().map(with_tenant).collect();
-    view.total = statement.total.to_string();
-    view.total_rounded = Some(statement.currency.rounded(statement.total));
-    view.closed = statement.closed;
-    view.credit = statement.covered.map(|covered| {
-        let mut credit = api::StatementCredit::default();
-        credit.covered = covered.to_string();
-        credit.due = statement.due().to_string();
-        credit.due_rounded = statement.currency.rounded(statement.due());
-        credit
-    });
-    view
+    api::Statement {
+        account: statement.account.to_string(),
+        period: month(statement.month),
+        plan: statement.plan.to_string(),
+        currency: statement.currency.to_string(),
+        lines: statement.lines.iter().map(line).collect(),
+        total: statement.total.to_string(),
+        total_rounded: Some(statement.currency.rounded(statement.total)),
+        closed: statement.closed,
+        holder: None,
+        deleted: false,
+        credit: statement.covered.map(|covered| api::StatementCredit {
+            covered: covered.to_string(),
+            due: statement.due().to_string(),
+            due_rounded: statement.currency.rounded(statement.due()),
+        }),
+    }
 }

@@ -12,7 +12,6 @@ use muster_core::secrets::SecretName;
 use muster_core::teams::TEAMS_SINCE;
 use muster_problem::ApiError;
 use muster_util::random;
-use muster_wire as wire;
 use serde::Deserialize;
 use utoipa_axum::router::OpenApiRouter;
 
@@ -43,7 +42,7 @@ struct TransferParams {
     path = "/v1/functions/{name}/owner",
     params(TransferParams),
     request_body(content = api::ChangeOwner, description = "The new owner."),
-    responses((status = 200, description = "The function.", body = wire::Function), (status = 404), (status = 409))
+    responses((status = 200, description = "The function.", body = api::Function), (status = 404), (status = 409))
 )]
 async fn set_owner(
     State(app): State<App>,
@@ -51,7 +50,7 @@ async fn set_owner(
     Path(name): Path<String>,
     Params(params): Params<TransferParams>,
     JsonBody(body): JsonBody<api::ChangeOwner>,
-) -> Result<Json<wire::Function>, ApiError> {
+) -> Result<Json<api::Function>, ApiError> {
     caller.must_be_admin()?;
     let name = FunctionName::new(&name)?;
     let owner = AccountName::new(&body.account)?;

@@ -9,7 +9,6 @@ use muster_core::ids::FunctionName;
 use muster_core::unsaved::{KEEP_SINCE, WARNING};
 use muster_core::volumes::MOUNTS_MAX;
 use muster_problem::ApiError;
-use muster_wire as wire;
 use serde::Deserialize;
 use utoipa_axum::router::OpenApiRouter;
 
@@ -88,7 +87,7 @@ impl Loss {
     }
 
     /// Adds to the warning of the deployed function, if it has a new version. Who keeps files has seen the listing.
-    pub(super) fn warn(mut self, app: &App, name: &FunctionName, deployed: &mut wire::Function) {
+    pub(super) fn warn(mut self, app: &App, name: &FunctionName, deployed: &mut api::Function) {
         if self.paths.is_empty()
             || self.version == Some(deployed.version)
             || app.volumes.awaits_kept_files(name)

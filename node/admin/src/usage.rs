@@ -65,7 +65,7 @@ struct UsageParams {
     path = "/v1/usage",
     params(UsageParams, PageParams),
     responses(
-        (status = 200, description = "One row per account, function and period with usage.", body = [api::FullUsage]),
+        (status = 200, description = "One row per account, function and period with usage.", body = [api::Usage]),
         (status = 403),
     )
 )]
@@ -122,7 +122,7 @@ enum RowsOf {
     Tenants { only: Option<TenantId> },
 }
 
-fn row(Key(account, function, period, tenant): &Key, sums: &Sums) -> api::FullUsage {
+fn row(Key(account, function, period, tenant): &Key, sums: &Sums) -> api::Usage {
     let mut row = usage_row(account, function, *period, sums);
     row.tenant = tenant.as_ref().map(ToString::to_string);
     row
@@ -294,10 +294,7 @@ mod tests {
         let found = select(&state(), &selection, &RowsOf::Functions, grain, None, None, 1_000)
             .map_err(|error| error.to_string())?;
         let found = found.iter().map(|(key, sums)| row(key, sums));
-        Ok(found
-            .map(|row| row.usage)
-            .map(|row| (row.from.unwrap_or_default(), row.period, row.invocations))
-            .collect())
+        Ok(found.map(|row| (row.from.unwrap_or_default(), row.period, row.invocations)).collect())
     }
 
     #[test]

@@ -73,14 +73,14 @@ async fn get_usage_webhook(
 #[utoipa::path(
     put,
     path = "/v1/usage/webhook",
-    request_body = api::SetUsageWebhookWithHeaders,
+    request_body = api::SetUsageWebhook,
     responses((status = 200, description = "The receiver.", body = api::UsageWebhook))
 )]
 async fn put_usage_webhook(
     State(app): State<App>,
     caller: Caller,
     _: Params<NoParams>,
-    JsonBody(body): JsonBody<api::SetUsageWebhookWithHeaders>,
+    JsonBody(body): JsonBody<api::SetUsageWebhook>,
 ) -> Result<Json<api::UsageWebhook>, ApiError> {
     caller.must_have(Right::ManageBilling)?;
     let url = web_url("url", &body.url)?;
@@ -125,7 +125,7 @@ async fn delete_usage_webhook(
 async fn check_headers(
     app: &App,
     caller: &Caller,
-    body: &api::SetUsageWebhookWithHeaders,
+    body: &api::SetUsageWebhook,
 ) -> Result<Option<SecretHeaders>, String> {
     if body.header_secrets.len() > HEADERS_MAX {
         return Err(format!("must have at most {HEADERS_MAX} headers"));

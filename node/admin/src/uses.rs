@@ -8,7 +8,6 @@ use muster_core::functions;
 use muster_core::ids::{AccountName, FunctionName};
 use muster_core::{ClusterState, Command, Rejection};
 use muster_problem::ApiError;
-use muster_wire as wire;
 use utoipa_axum::router::OpenApiRouter;
 
 use super::accounts;
@@ -107,7 +106,7 @@ async fn account_uses(
 #[utoipa::path(
     put,
     path = "/v1/functions/{name}/routes",
-    request_body(content = wire::FunctionRoutes, description = "All routes of the function."),
+    request_body(content = api::FunctionRoutes, description = "All routes of the function."),
     responses((status = 204, description = "Every node uses the routes."), (status = 404), (status = 409))
 )]
 async fn take_routes(
@@ -115,7 +114,7 @@ async fn take_routes(
     caller: Caller,
     Path(name): Path<String>,
     _: Params<NoParams>,
-    JsonBody(body): JsonBody<wire::FunctionRoutes>,
+    JsonBody(body): JsonBody<api::FunctionRoutes>,
 ) -> Result<http::StatusCode, ApiError> {
     let name = FunctionName::new(&name)?;
     must_manage(&app, &caller, &name).await?;
@@ -127,7 +126,7 @@ async fn take_routes(
 
 pub(super) fn routes_command(
     name: &FunctionName,
-    routes: Vec<wire::Route>,
+    routes: Vec<api::Route>,
     by: AccountName,
 ) -> Result<Command, Rejection> {
     let routes =

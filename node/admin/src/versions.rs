@@ -15,7 +15,6 @@ use muster_core::{Command as Any, Reply};
 use muster_problem::ApiError;
 use muster_util::random;
 use muster_util::time::time;
-use muster_wire as wire;
 use utoipa_axum::router::OpenApiRouter;
 
 use super::app::App;
@@ -39,14 +38,14 @@ pub(super) fn routes() -> OpenApiRouter<App> {
     get,
     path = "/v1/functions/{name}/versions",
     params(Read, PageParams),
-    responses((status = 200, description = "The versions, the newest first.", body = [wire::Version]), (status = 403), (status = 404))
+    responses((status = 200, description = "The versions, the newest first.", body = [api::Version]), (status = 403), (status = 404))
 )]
 async fn list_versions(
     State(app): State<App>,
     caller: Caller,
     Path(name): Path<String>,
     Paged(read, paging): Paged<Read>,
-) -> Result<Page<wire::Version>, ApiError> {
+) -> Result<Page<api::Version>, ApiError> {
     let name = FunctionName::new(&name)?;
     read.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
@@ -94,7 +93,7 @@ async fn delete_version(
     path = "/v1/functions/{name}/rollback",
     request_body(content = api::Rollback, description = "The version to restore."),
     responses(
-        (status = 200, description = "The function with its new version.", body = wire::Function),
+        (status = 200, description = "The function with its new version.", body = api::Function),
         (status = 404),
         (status = 409),
     )
@@ -105,7 +104,7 @@ async fn roll_back(
     Path(name): Path<String>,
     _: Params<NoParams>,
     JsonBody(body): JsonBody<api::Rollback>,
-) -> Result<Json<wire::Function>, ApiError> {
+) -> Result<Json<api::Function>, ApiError> {
     let name = FunctionName::new(&name)?;
     must_manage(&app, &caller, &name).await?;
     let rolling_back = async {
@@ -153,7 +152,7 @@ fn must_stay_closed(app: &App, name: &FunctionName, to: Option<u64>) -> Result<(
 }
 
 /// What a rollback has done that its caller may not expect.
-fn warning(before: &Function, after: &wire::Function) -> Option<String> {
+fn warning(before: &Function, after: &api::Function) -> Option<String> {
     let mut warnings: Vec<_> = after.warning.clone().into_iter().collect();
     let restored = after.restores.and_then(|number| before.version(number));
     warnings.extend(restored.and_then(|version| withheld(&before.restrict(&mut Spec::clone(&version.spec)))));
@@ -192,14 +191,14 @@ fn withheld(keys: &[&str]) -> Option<String> {
     })
 }
 
-fn version(function: &Function, version: &Version, clearance: Option<Clearance>) -> wire::Version {
+fn version(function: &Function, version: &Version, clearance: Option<Clearance>) -> api::Version {
     let number = version.number;
     let weight = |weights: &BTreeMap<u64, u32>| weights.get(&number).copied();
     let aliases = function.aliases().iter();
     let aliases = aliases.filter_map(|(name, alias)| Some((name.to_string(), weight(&alias.weights)?)));
     let public = function.settings(&Qualifier::Version(number)).and_then(|own| own.public);
     let author = version.author.as_deref();
-    wire::Version {
+    api::Version {
         version: number,
         current: number == function.current().number,
         created_at: time(version.created_at),
@@ -210,7 +209,7 @@ fn version(function: &Function, version: &Version, clearance: Option<Clearance>)
         worked: version.has_worked,
         image_id: version.image.map(|image| image.id.to_string()),
         aliases: aliases.collect(),
-        spec: wire::FunctionSpec {
+        spec: api::FunctionSpec {
             public: public.unwrap_or(version.spec.public),
             ..spec::to_api(&version.spec, clearance)
         },

@@ -4,10 +4,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::{AccountLink, AssignedPlan};
+
 /// `POST /v1/accounts`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct CreateAccount {
     /// 1 to 63 of a-z, 0-9, `-` and `_`, with a letter or digit at both ends.
     pub name: String,
@@ -18,6 +21,7 @@ pub struct CreateAccount {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum Role {
     /// Can do what it was granted, and manage the functions that it owns.
     #[default]
@@ -54,93 +58,15 @@ impl fmt::Display for Role {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ChangeAccount {
     pub role: Role,
-}
-
-/// `PUT /v1/accounts/{name}/limits`: how much of the cluster an account may use. If a limit is absent, the default
-/// applies to users, and admins have no limit.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields, default)]
-pub struct Limits {
-    /// The number of functions that it owns.
-    pub functions: Option<u64>,
-    /// The size of its functions' specs in the nodes' memory, including old versions, in bytes.
-    pub spec_bytes: Option<u64>,
-    /// The number of live instances of its functions.
-    pub instances: Option<u64>,
-    /// The memory that is reserved for its instances, in mebibytes. The default is half of the cluster's memory.
-    pub memory_mb: Option<u64>,
-    /// The CPU that is reserved for its instances, in thousandths of a core. The default is half of the
-    /// cluster's.
-    pub cpu_millis: Option<u64>,
-    /// The size of its unpacked packages, in bytes.
-    pub package_bytes: Option<u64>,
-    /// The number of changes through the API in one minute.
-    pub changes_per_minute: Option<u64>,
-    /// The number of its invocations in one second, through all nodes. No limit if absent, like the next two.
-    pub requests_per_second: Option<u64>,
-    /// The number of its invocations that run or wait at the same time, through all nodes.
-    pub in_flight: Option<u64>,
-    pub budget: Option<Budget>,
-}
-
-/// How much an account may use, in money.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
-pub struct Budget {
-    /// A decimal number as a string, in the currency of the account's plan.
-    pub amount: String,
-    #[serde(default)]
-    pub period: BudgetPeriod,
-    #[serde(default)]
-    pub at_end: AtEnd,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(rename_all = "lowercase")]
-pub enum BudgetPeriod {
-    /// A month in UTC.
-    #[default]
-    Month,
-}
-
-/// What happens when a budget is used up.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(rename_all = "lowercase")]
-pub enum AtEnd {
-    /// Invocations are refused until the next month.
-    #[default]
-    Stop,
-    /// One invocation per second is admitted.
-    Throttle,
-    /// Only a warning in the leader's log.
-    Warn,
-}
-
-/// `GET /v1/accounts/{name}/limits`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct AccountLimits {
-    /// As they were set.
-    #[serde(flatten)]
-    pub set: Limits,
-    /// The limits in effect, including defaults. If one is absent, there is no limit.
-    pub in_effect: Limits,
-    /// What the account uses now.
-    pub used: Limits,
-    /// Why the budget has no effect.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub warning: Option<String>,
 }
 
 /// An account with its keys and grants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Account {
     pub name: String,
     pub role: Role,
@@ -150,11 +76,18 @@ pub struct Account {
     pub created_at: String,
     pub keys: Vec<Key>,
     pub grants: Vec<Grant>,
+    /// The plans that it gets later, in order. Absent in lists.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub scheduled_plans: Vec<AssignedPlan>,
+    /// Who signs in to it through an identity provider. Absent in lists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link: Option<AccountLink>,
 }
 
 /// An API key without its secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Key {
     /// The public half of the key, 16 hexadecimal digits.
     pub id: String,
@@ -174,6 +107,7 @@ pub struct Key {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct CreateKey {
     /// How long the key is valid, in milliseconds. At most about ten years. If absent, until it is revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -191,6 +125,7 @@ pub struct CreateKey {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct RotateKey {
     /// How long the old key still works, in milliseconds. A day if absent.
     #[serde(default)]
@@ -200,6 +135,7 @@ pub struct RotateKey {
 /// A new API key. No other response contains it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct CreatedKey {
     pub id: String,
     /// `mk_<id>_<secret>`. The cluster keeps only a hash of it, unless it is a signing key.
@@ -211,6 +147,7 @@ pub struct CreatedKey {
 /// The permission of an account for the functions that match a pattern.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Grant {
     /// A function's name, in which `*` stands for any characters.
     pub pattern: String,
@@ -221,6 +158,7 @@ pub struct Grant {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct PutGrant {
     /// The granted actions. They replace those of an earlier grant for the pattern. Must not be empty.
     pub actions: Vec<Action>,
@@ -229,6 +167,7 @@ pub struct PutGrant {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum Action {
     /// Invoke the function.
     Invoke,

@@ -3,6 +3,7 @@ use serde::{Deserialize, Serialize};
 /// A record of the audit log: one change of functions, permissions, money or members, or one read of data or secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct AuditRecord {
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
     pub time: String,

@@ -4,7 +4,7 @@ use data_encoding::BASE64;
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::{CallState, ProblemDetails};
+use crate::{CallState, Problem};
 
 /// The most items of a [`Batch`], and the most ids of a [`ResultsQuery`].
 pub const BATCH_ITEMS_MAX: usize = 1_000;
@@ -13,7 +13,7 @@ pub const BATCH_ITEMS_MAX: usize = 1_000;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Batch {
     /// The function, optionally with a version or an alias, as in `report:live`.
     pub function: String,
@@ -29,7 +29,7 @@ pub struct Batch {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct BatchItem {
     /// A body that is text. The function gets it in UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -48,7 +48,7 @@ pub struct BatchItem {
 /// What has become of a batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct BatchOutcome {
     /// One for each item, in the same order.
     pub items: Vec<ItemOutcome>,
@@ -57,19 +57,19 @@ pub struct BatchOutcome {
 /// The id of an accepted item, or the error that refuses it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ItemOutcome {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub error: Option<ProblemDetails>,
+    pub error: Option<Problem>,
 }
 
 /// The async invocations whose results are wanted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ResultsQuery {
     /// 1 to 1,000 ids.
     pub ids: Vec<String>,
@@ -81,7 +81,7 @@ pub struct ResultsQuery {
 /// The wanted invocations that have ended or do not exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct InvocationResults {
     /// Sorted by id.
     pub results: Vec<InvocationResult>,
@@ -90,7 +90,7 @@ pub struct InvocationResults {
 /// The response of an invocation, or the error that says why there is none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct InvocationResult {
     pub id: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -98,13 +98,13 @@ pub struct InvocationResult {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub response: Option<StoredResponse>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub error: Option<ProblemDetails>,
+    pub error: Option<Problem>,
 }
 
 /// The last response of an invocation. It has either `body` or `body_base64`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct StoredResponse {
     /// The HTTP status.
     pub status: u16,

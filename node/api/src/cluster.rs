@@ -4,14 +4,17 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::ClusterProblem;
+
 /// The label in which a node says which protections its engine cannot give on its host.
 pub const LIMITATIONS_LABEL: &str = "muster.limitations";
 /// The condition of a member that does not respond and was not declared down.
 pub const SILENT: &str = "silent";
 
-/// The cluster's members, as the responding node knows them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+/// The cluster's members and health, as the responding node knows them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = ClusterStatus))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Cluster {
     /// Absent before the cluster was created.
     pub cluster_id: Option<String>,
@@ -40,6 +43,18 @@ pub struct Cluster {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<AppliedDigest>,
     pub nodes: Vec<ClusterNode>,
+    /// Whether writes and invocations work, and no problem is `failing`. Nodes of earlier releases omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub healthy: Option<bool>,
+    /// What is wrong, the failing problems first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<ClusterProblem>,
+    /// The ids of the nodes by their label `zone`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub zones: BTreeMap<String, Vec<u64>>,
+    /// Whether the quorum survives the loss of any one zone. Absent if no node has a zone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone_loss_tolerated: Option<bool>,
 }
 
 impl Cluster {
@@ -81,6 +96,7 @@ impl Cluster {
 /// of one of them is damaged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct AppliedDigest {
     /// The index of the last applied log entry.
     pub index: u64,
@@ -91,6 +107,7 @@ pub struct AppliedDigest {
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ClusterNode {
     pub id: u64,
     /// `host:port` of its public listener. For a customer it is empty, and the versions are absent.
@@ -119,6 +136,7 @@ pub struct ClusterNode {
 /// A range of cluster versions, including both ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct VersionRange {
     pub oldest: u16,
     pub newest: u16,
@@ -127,6 +145,7 @@ pub struct VersionRange {
 /// A cluster version that is not in effect yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct NextVersion {
     pub version: u16,
     /// The nodes that prevent it.
@@ -136,6 +155,7 @@ pub struct NextVersion {
 /// A node that prevents the next cluster version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct HeldBack {
     pub node: u64,
     /// The reason, for people.
@@ -146,6 +166,7 @@ pub struct HeldBack {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct CreateToken {
     /// How long the token is valid, in milliseconds. At most a week; ten minutes if absent.
     pub expires_in_ms: Option<u64>,
@@ -156,6 +177,7 @@ pub struct CreateToken {
 /// A new token to join the cluster. No other response contains it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct CreatedToken {
     /// `mj_<id>_<secret>_<fingerprint of the certificate authority>`. The cluster keeps only a hash of the secret.
     pub token: String,
@@ -171,6 +193,7 @@ pub struct CreatedToken {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Transfer {
     /// The new leader. If absent, any voter that has caught up.
     pub to: Option<u64>,
@@ -179,6 +202,7 @@ pub struct Transfer {
 /// The result of a transfer of leadership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Transferred {
     pub leader: u64,
 }
@@ -186,6 +210,7 @@ pub struct Transferred {
 /// A host of instances.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Node {
     pub id: u64,
     /// `host:port` of its public listener.
@@ -233,6 +258,7 @@ fn is_zero(count: &u32) -> bool {
 /// Memory and CPU.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Resources {
     /// Mebibytes.
     pub memory_mb: u64,

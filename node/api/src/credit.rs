@@ -2,12 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::Statement;
-
 /// An account's credit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Credit {
     pub account: String,
     /// Whether the account pays from its credit, and not by invoice.
@@ -32,7 +30,7 @@ pub struct Credit {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct TopUp {
     pub reference: String,
     pub amount: String,
@@ -43,7 +41,7 @@ pub struct TopUp {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct NewTopUp {
     /// In the currency of the account's plan, such as `50.00`. Negative to take credit back.
     pub amount: String,
@@ -55,7 +53,7 @@ pub struct NewTopUp {
 /// How the total of a statement is paid.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct StatementCredit {
     /// What was taken from the credit.
     pub covered: String,
@@ -63,21 +61,4 @@ pub struct StatementCredit {
     pub due: String,
     /// The amount for an invoice.
     pub due_rounded: String,
-}
-
-/// A statement with what credit has covered.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct FullStatement {
-    #[serde(flatten)]
-    pub statement: Statement,
-    /// Absent unless the account was prepaid.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub credit: Option<StatementCredit>,
-}
-
-impl FullStatement {
-    pub fn new(statement: Statement, credit: Option<StatementCredit>) -> Self {
-        FullStatement { statement, credit }
-    }
 }

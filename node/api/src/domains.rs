@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 /// A host name with its routes and the state of its certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Domain {
     pub host: String,
     /// The functions that the caller may see, by the paths of their routes.

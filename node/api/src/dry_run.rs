@@ -1,14 +1,15 @@
 //! Dry runs: what a sequence of changes would do.
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{Action, FullLimits, FullPlan, FullSpec, FunctionSpec, Limits, Plan, Role};
+use crate::{Action, FunctionSpec, Limits, Plan, Role};
 
 /// `POST /v1/dry-run`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct DryRun {
     /// At most 10,000. Each is tried on the state that the accepted ones before it have left.
     pub changes: Vec<Change>,
@@ -17,8 +18,8 @@ pub struct DryRun {
 /// A request that changes a function, a plan or an account, with the name from its path.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(remote = "Self", rename_all = "snake_case", deny_unknown_fields)]
-#[non_exhaustive]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum Change {
     /// Assumes that a package of this size is uploaded, so that later changes can use it.
     PutPackage {
@@ -26,7 +27,6 @@ pub enum Change {
         bytes: u64,
     },
     /// An image's tag is not looked up.
-    #[serde(skip_deserializing)]
     PutFunction {
         name: String,
         spec: Box<FunctionSpec>,
@@ -35,7 +35,6 @@ pub enum Change {
     DeleteFunction {
         name: String,
     },
-    #[serde(skip_deserializing)]
     PutPlan {
         name: String,
         plan: Box<Plan>,
@@ -51,7 +50,6 @@ pub enum Change {
         name: String,
         role: Role,
     },
-    #[serde(skip_deserializing)]
     SetLimits {
         name: String,
         limits: Box<Limits>,
@@ -76,76 +74,16 @@ pub enum Change {
     SchedulePlan(crate::AssignedPlan),
     CancelPlanChanges(crate::Reschedule),
     /// As `PUT /v1/functions/{name}/routes`.
-    #[non_exhaustive]
     TakeRoutes {
         name: String,
         routes: Vec<crate::Route>,
     },
-    /// An image's tag is not looked up.
-    #[serde(rename = "put_function")]
-    #[non_exhaustive]
-    PutFullFunction {
-        name: String,
-        spec: Box<FullSpec>,
-    },
-    #[serde(rename = "put_plan")]
-    #[non_exhaustive]
-    PutFullPlan {
-        name: String,
-        plan: Box<FullPlan>,
-    },
-    #[serde(rename = "set_limits")]
-    #[non_exhaustive]
-    SetFullLimits {
-        name: String,
-        limits: Box<FullLimits>,
-    },
-}
-
-impl Change {
-    /// A [`Change::PutFullFunction`].
-    pub fn put_function(name: &str, spec: FullSpec) -> Self {
-        Change::PutFullFunction { name: name.to_owned(), spec: Box::new(spec) }
-    }
-
-    /// A [`Change::SetFullLimits`].
-    pub fn set_limits(name: &str, limits: FullLimits) -> Self {
-        Change::SetFullLimits { name: name.to_owned(), limits: Box::new(limits) }
-    }
-
-    /// A [`Change::PutFullPlan`].
-    pub fn put_plan(name: &str, plan: FullPlan) -> Self {
-        Change::PutFullPlan { name: name.to_owned(), plan: Box::new(plan) }
-    }
-}
-
-impl Serialize for Change {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        Change::serialize(self, serializer)
-    }
-}
-
-/// `put_function`, `put_plan` and `set_limits` are read as the variants without `Full` if that loses nothing.
-impl<'de> Deserialize<'de> for Change {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Ok(match Change::deserialize(deserializer)? {
-            Change::PutFullFunction { name, spec } if *spec == FullSpec::from(FunctionSpec::clone(&spec)) => {
-                Change::PutFunction { name, spec: Box::new(spec.into_base()) }
-            }
-            Change::PutFullPlan { name, plan } if plan.functions.is_empty() && plan.private.is_none() => {
-                Change::PutPlan { name, plan: Box::new(plan.into_base()) }
-            }
-            Change::SetFullLimits { name, limits } if limits.secrets.is_none() => {
-                Change::SetLimits { name, limits: Box::new(limits.into_base()) }
-            }
-            change => change,
-        })
-    }
 }
 
 /// The result of a dry run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct DryRunResult {
     /// The caller, with whose permissions the changes were tried.
     pub account: String,
@@ -160,6 +98,7 @@ pub struct DryRunResult {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Effect {
     /// The function's spec, the plan or the account's settings before the change. Absent if it would be created.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -174,6 +113,7 @@ pub struct Effect {
 /// The error that the request would return.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct RefusedChange {
     /// The HTTP status.
     pub status: u16,

@@ -11,7 +11,7 @@ macro_rules! error_codes {
     ($($status:literal $variant:ident $name:literal $meaning:literal,)*) => {
         /// Why a request failed. A code is never renamed or reused, and later releases add more.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-        #[non_exhaustive]
+        #[cfg_attr(not(feature = "internal"), non_exhaustive)]
         pub enum ErrorCode {
             $(#[doc = $meaning] #[serde(rename = $name)] $variant,)*
         }

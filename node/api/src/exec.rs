@@ -9,7 +9,7 @@ pub const EXEC_STDIN_MAX: usize = 128 * 1024;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ExecRequest {
     /// The executable and its arguments. No shell reads them.
     pub command: Vec<String>,
@@ -28,7 +28,7 @@ pub struct ExecRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ExecTerminal {
     pub rows: u16,
     pub columns: u16,
@@ -39,7 +39,7 @@ pub struct ExecTerminal {
 /// A command that was started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ExecStarted {
     pub instance: String,
     pub version: u64,
@@ -49,7 +49,7 @@ pub struct ExecStarted {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ExecInput {
     /// At most 128 KiB, in Base64. They are accepted as a whole or not at all.
     #[serde(with = "base64")]
@@ -75,7 +75,7 @@ pub struct ExecInput {
 /// The state of a command.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ExecOutput {
     /// How many bytes of input were accepted so far.
     pub stdin_offset: u64,
@@ -94,7 +94,7 @@ pub struct ExecOutput {
 /// A part of a command's output.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ExecChunk {
     /// False for standard output.
     pub stderr: bool,
@@ -113,7 +113,7 @@ impl ExecChunk {
 /// What a node sends to the adapter in the instance, as one line per connection. It is not part of the public API.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ExecMessage {
     /// The value of `MUSTER_CONNECTION_TOKEN`.
     pub token: String,

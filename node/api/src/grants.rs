@@ -7,7 +7,7 @@ use crate::{Action, Grant};
 /// A grant and the account that holds it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct AccountGrant {
     /// The account that holds the grant.
     pub account: String,

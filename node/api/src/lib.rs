@@ -4,7 +4,10 @@
 //! so that a misspelled field is an error. The client reads responses with a deserializer that skips what these types do not
 //! know.
 //!
-//! The types of functions are views: a node may have more settings than they hold. [`FullSpec`] keeps those too.
+//! Types may gain fields and variants, so they are `#[non_exhaustive]`. To make a request, begin with `default()` or `new`, and
+//! assign to its fields.
+
+#![cfg_attr(not(feature = "internal"), warn(clippy::exhaustive_structs, clippy::exhaustive_enums))]
 
 #[doc(hidden)]
 pub mod ahead;
@@ -15,21 +18,18 @@ mod accounts;
 mod audit;
 mod batches;
 mod cluster;
-mod cluster_status;
-mod corrections;
 mod credit;
 mod domains;
 mod dry_run;
 mod error_code;
 mod exec;
-mod extended_schema;
-mod full_function;
-mod full_limits;
-mod full_plan;
-mod full_spec;
 mod functions;
 mod grants;
+mod health;
+mod image;
+mod instances;
 mod invocations;
+mod limits;
 mod logs;
 mod margin;
 mod months;
@@ -39,7 +39,6 @@ mod plan_changes;
 mod plans;
 mod platform;
 mod problem;
-mod problem_details;
 mod requests;
 mod restore;
 mod rotation;
@@ -48,11 +47,11 @@ mod series;
 mod services;
 mod settings;
 mod sign_in;
+mod spec;
 mod statements;
 mod teams;
 mod tenants;
 mod tickets;
-mod traffic;
 mod usage;
 mod uses;
 mod versions;
@@ -62,20 +61,18 @@ pub use accounts::*;
 pub use audit::*;
 pub use batches::*;
 pub use cluster::*;
-pub use cluster_status::*;
-pub use corrections::*;
 pub use credit::*;
 pub use domains::*;
 pub use dry_run::*;
 pub use error_code::*;
 pub use exec::*;
-pub use full_function::*;
-pub use full_limits::*;
-pub use full_plan::*;
-pub use full_spec::*;
 pub use functions::*;
 pub use grants::*;
+pub use health::*;
+pub use image::*;
+pub use instances::*;
 pub use invocations::*;
+pub use limits::*;
 pub use logs::*;
 pub use margin::*;
 pub use months::*;
@@ -85,7 +82,6 @@ pub use plan_changes::*;
 pub use plans::*;
 pub use platform::*;
 pub use problem::*;
-pub use problem_details::*;
 pub use requests::*;
 pub use restore::*;
 pub use rotation::*;
@@ -94,11 +90,11 @@ pub use series::*;
 pub use services::*;
 pub use settings::*;
 pub use sign_in::*;
+pub use spec::*;
 pub use statements::*;
 pub use teams::*;
 pub use tenants::*;
 pub use tickets::*;
-pub use traffic::*;
 pub use usage::*;
 pub use uses::*;
 pub use versions::*;

@@ -16,6 +16,7 @@ pub const LOG_TAIL_MAX: usize = 10_000;
 /// A line of an instance's output, or a message from Muster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct LogLine {
     /// When the host read the line, by the host's clock, in nanoseconds.
     pub time: String,

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 /// `GET /v1/margin`. Amounts are exact decimal numbers as strings; a margin can be negative.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Margin {
     /// The month, such as `2026-11`, in UTC.
     pub period: String,
@@ -27,6 +28,7 @@ pub struct Margin {
 /// One function, as far as one account has used it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct MarginRow {
     pub account: String,
     /// `null` for charges that do not belong to one function.

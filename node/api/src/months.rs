@@ -2,35 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Statement, StatementCredit};
-
-/// A statement with the account that it belongs to. It succeeds `Statement`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
-pub struct AccountStatement {
-    #[serde(flatten)]
-    pub statement: Statement,
-    /// 1 for the first account with this name, 2 for the one that was created after its deletion, and so on.
-    pub holder: usize,
-    /// Present and `true` if the account is deleted by now.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub deleted: bool,
-    /// Absent unless the account was prepaid.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub credit: Option<StatementCredit>,
-}
-
-impl AccountStatement {
-    pub fn new(statement: Statement, holder: usize, deleted: bool) -> Self {
-        AccountStatement { statement, holder, deleted, credit: None }
-    }
-}
-
 /// The state of a month, and the sums of the statements that the caller may read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct MonthSummary {
     /// The month, such as `2026-11`, in UTC.
     pub period: String,
@@ -49,7 +24,7 @@ pub struct MonthSummary {
 /// The statements with lines in one currency.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct CurrencyTotal {
     pub currency: String,
     /// Their number.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct SetNotifications {
     /// It gets JSON with a `text`, such as an incoming webhook of Slack or Mattermost accepts.
     pub url: String,
@@ -15,7 +15,7 @@ pub struct SetNotifications {
 /// `GET /v1/notifications`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Notifications {
     pub account: String,
     /// Without its password, path and query, which allow anyone to post there.
@@ -33,7 +33,7 @@ pub struct Notifications {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct UnsentNotification {
     /// `test`, `dead_letter`, `schedule_failed`, `callback_failed`, `deployment_failed`, `crash_loop`, `volume` or `budget`.
     pub kind: String,

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 /// An uploaded package.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Package {
     /// `sha256:` and the SHA-256 of the file in hexadecimal.
     pub digest: String,
@@ -21,7 +22,7 @@ pub struct Package {
 /// The state of a package that is uploaded in pieces.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Upload {
     /// The digests of the pieces that must still be uploaded. Empty if the package is stored.
     pub missing: Vec<String>,

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Account, AccountLink, AssignedPlan, FunctionPrices, Plan};
+use crate::{FunctionPrices, Plan};
 
 /// A change that has not begun. It has either `account` or `terms`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct PlanChange {
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
     pub from: String,
@@ -19,7 +19,6 @@ pub struct PlanChange {
     pub account: Option<String>,
     /// The plan with its new prices.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(value_type = Option<crate::FullPlan>))]
     pub terms: Option<Plan>,
     /// The new prices of single functions, which `terms` leaves out.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -30,7 +29,7 @@ pub struct PlanChange {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Reschedule {
     /// The plan whose prices change.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -54,26 +53,5 @@ impl Reschedule {
 
     pub fn of_account(name: &str) -> Self {
         Reschedule { account: Some(name.to_owned()), ..Reschedule::default() }
-    }
-}
-
-/// `GET /v1/accounts/{name}`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
-pub struct AccountDetails {
-    #[serde(flatten)]
-    pub account: Account,
-    /// The plans that it gets later, in order.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub scheduled_plans: Vec<AssignedPlan>,
-    /// Who signs in to it through an identity provider.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub link: Option<AccountLink>,
-}
-
-impl From<Account> for AccountDetails {
-    fn from(account: Account) -> Self {
-        AccountDetails { account, scheduled_plans: Vec::new(), link: None }
     }
 }

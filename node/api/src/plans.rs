@@ -1,5 +1,7 @@
 //! Plans: what usage costs.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// `PUT /v1/plans/{name}`. Prices are decimal numbers as strings, with at most 12 decimals. An omitted price is not
@@ -7,6 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Plan {
     pub model: Model,
     /// Three letters in any case, such as `EUR`.
@@ -27,11 +30,54 @@ pub struct Plan {
     /// Other prices of a GiB-second for large instances.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub memory_sizes: Vec<MemorySize>,
+    /// The prices of at most 100 single functions, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub functions: BTreeMap<String, FunctionPrices>,
+    /// Whether only the accounts that have the plan, admins, auditors and `billing` see it. It applies at once, whatever `from` says.
+    /// If absent, it stays as it is; a new plan is public.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub private: Option<bool>,
+}
+
+impl Plan {
+    pub fn new(model: Model, currency: impl Into<String>) -> Self {
+        Plan {
+            model,
+            currency: currency.into(),
+            from: None,
+            prices: Prices::default(),
+            free: Free::default(),
+            minimum: zero(),
+            tiers: Tiers::default(),
+            memory_sizes: Vec::new(),
+            functions: BTreeMap::new(),
+            private: None,
+        }
+    }
+}
+
+/// What the callers of one function pay, with either model.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields, default)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
+pub struct FunctionPrices {
+    /// The prices apply only while this account owns the function. If absent, the one that the plan names already, or else
+    /// the function's owner, or else the admin who sets the plan.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+    /// Replaces the plan's price of invocations, with its tiers and its free allowance.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub million_invocations: Option<String>,
+    /// The price of a million of each unit, for at most 8 of the function's `units`. Other units are free.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub million_units: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum Model {
     /// Instance time is charged, from launch to end.
     InstanceTime,
@@ -42,6 +88,7 @@ pub enum Model {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Prices {
     /// A GiB of memory for a second. `instance_time`: while an instance is awake. `per_invocation`: while it serves requests.
     pub gib_second: String,
@@ -67,7 +114,7 @@ impl Default for Prices {
     }
 }
 
-pub(crate) fn zero() -> String {
+fn zero() -> String {
     "0".to_owned()
 }
 
@@ -75,6 +122,7 @@ pub(crate) fn zero() -> String {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Free {
     pub gib_seconds: u64,
     pub invocations: u64,
@@ -84,29 +132,32 @@ pub struct Free {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Tiers {
     pub gib_second: Vec<Tier>,
     pub million_invocations: Vec<Tier>,
 }
 
 impl Tiers {
-    pub(crate) fn is_empty(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.gib_second.is_empty() && self.million_invocations.is_empty()
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Tier {
     /// GiB-seconds or invocations in the month, the free ones included.
     pub above: u64,
     pub price: String,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct MemorySize {
     /// For instances with more memory than this. A power of two.
     pub above_mb: u64,
@@ -116,6 +167,7 @@ pub struct MemorySize {
 /// A plan with its current prices.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct NamedPlan {
     pub name: String,
     #[serde(flatten)]
@@ -129,6 +181,7 @@ pub struct NamedPlan {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct AssignPlan {
     pub plan: String,
     /// When the plan takes effect for the account. If absent, now.
@@ -140,6 +193,7 @@ pub struct AssignPlan {
 /// The plan of an account.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct AssignedPlan {
     pub account: String,
     pub plan: String,

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 /// The platform for which the dependencies of a package must be installed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = PlatformDetails))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Platform {
     /// The CPU architecture: `x86_64` or `aarch64`.
     pub architecture: String,
@@ -19,16 +20,6 @@ pub struct Platform {
     /// Whether a package may name another one with its dependencies. It needs cluster version 4.
     #[serde(default)]
     pub shares_dependencies: bool,
-}
-
-/// A platform with its interpreters.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
-pub struct PlatformDetails {
-    /// The architecture, Python and C library.
-    #[serde(flatten)]
-    pub platform: Platform,
     /// The full versions of `node`, `python3` and programs such as `python3.13`, by their names in the node's PATH.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub interpreters: BTreeMap<String, String>,

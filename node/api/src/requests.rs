@@ -14,7 +14,7 @@ pub const REQUESTS_LIMIT_MAX: u32 = 1_000;
 /// `GET /v1/functions/{name}/requests`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct RecentRequests {
     /// Newest first.
     pub requests: Vec<RecentRequest>,
@@ -25,7 +25,7 @@ pub struct RecentRequests {
 /// A request that has ended, or one attempt of an async invocation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct RecentRequest {
     /// When it arrived.
     pub time: String,

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// `POST /v1/functions/{name}/restore`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct RestoredApp {
     pub function: String,
     pub owner: String,

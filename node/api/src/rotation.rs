@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The cluster's keys, and how far their rotation has come. It contains no key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct KeyRotation {
     /// What is being replaced: `peer-secret` or `secrets-key`. Absent if no rotation is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]

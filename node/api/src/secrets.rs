@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 /// A secret without its value, which is never shown.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Secret {
     pub name: String,
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
@@ -19,7 +20,7 @@ pub struct Secret {
 /// The response of `PATCH /v1/secrets`: the names of the secrets, by what has happened to them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ImportedSecrets {
     pub created: Vec<String>,
     pub replaced: Vec<String>,

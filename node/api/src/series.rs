@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 /// `GET /v1/series`. Each list of numbers has one value for each of `times`. The last step is still running.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Series {
     /// Absent for the sum of all functions that the caller may see.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -51,6 +52,7 @@ pub struct Series {
 /// The requests that ended in a range of time.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Totals {
     pub requests: u64,
     /// Those with 429 or 5xx, or whose response broke off.
@@ -66,6 +68,7 @@ pub struct Totals {
 /// Something that may explain a change in a series.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Mark {
     pub at: String,
     /// `at` in seconds since 1970.
@@ -85,6 +88,7 @@ pub struct Mark {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct MissingNode {
     pub node: u64,
     /// Such as `does not respond`.
@@ -99,6 +103,7 @@ impl MissingNode {
 /// `GET /v1/series/totals`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct RecentTotals {
     /// The time that was counted: the requested range, and the running step.
     pub seconds: f64,
@@ -113,6 +118,7 @@ pub struct RecentTotals {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct FunctionTotals {
     pub function: String,
     /// Requests that wait for a slot now.
@@ -122,6 +128,7 @@ pub struct FunctionTotals {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct NodeTotals {
     pub node: u64,
     /// The part of `totals.requests` that entered at this node.

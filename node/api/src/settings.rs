@@ -9,6 +9,7 @@ use crate::{Cors, FunctionSpec, PutAlias, Retry};
 /// `GET /v1/functions/{name}/settings`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct FunctionSettings {
     /// Increases with each new version and each edit.
     pub revision: u64,
@@ -25,6 +26,7 @@ pub struct FunctionSettings {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Settings {
     pub description: String,
     /// Of an alias: the version that keeps the requests when a split ends. Replacing the alias clears it.
@@ -53,6 +55,7 @@ pub struct Settings {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct AsyncSettings {
     pub retry: Retry,
     pub max_age_ms: Option<u64>,
@@ -63,6 +66,7 @@ pub struct AsyncSettings {
 /// How much of `provisioned` is there.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Provisioning {
     /// The requests that ready instances can serve, at most `provisioned`.
     pub ready: u32,
@@ -75,6 +79,7 @@ pub struct Provisioning {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct EditFunction {
     /// The revision that was read. If the function has another one, the response is 409.
     pub if_revision: u64,

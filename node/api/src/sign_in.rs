@@ -3,6 +3,7 @@ use serde::{Deserialize, Serialize};
 /// `GET /v1/sign-in`: where people sign in with a browser.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct SignInProvider {
     /// The address that the browser opens, with the parameters of RFC 6749, section 4.1.1, and RFC 7636.
     pub authorization_endpoint: String,
@@ -11,9 +12,10 @@ pub struct SignInProvider {
 }
 
 /// `POST /v1/sign-in`: the authorization code that the browser got from the provider.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct SignIn {
     pub code: String,
     /// The secret whose SHA-256 was in the request to the provider.
@@ -25,6 +27,7 @@ pub struct SignIn {
 /// An API key of the person that signed in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct SignedIn {
     pub account: String,
     #[serde(flatten)]
@@ -35,7 +38,7 @@ pub struct SignedIn {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct LinkAccount {
     /// The claim `sub` of the person's tokens.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -51,7 +54,7 @@ pub struct LinkAccount {
 /// The person who signs in to an account. It has either `subject` or `email`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct AccountLink {
     pub account: String,
     pub issuer: String,
@@ -71,6 +74,7 @@ pub struct AccountLink {
 /// A session without its token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Session {
     /// The public half of the token. The audit log shows it as the key.
     pub id: String,
@@ -91,6 +95,7 @@ pub struct Session {
 /// `POST /v1/sessions`: a new session. No other response contains its token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct CreatedSession {
     pub id: String,
     pub account: String,

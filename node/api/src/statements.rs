@@ -3,11 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use crate::StatementCredit;
-use crate::extended_schema::extended_schema;
 
 /// What an account pays for a month. Quantities, prices and amounts are exact decimal numbers as strings.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Statement {
     pub account: String,
     /// The month, such as `2026-11`, in UTC.
@@ -15,7 +15,6 @@ pub struct Statement {
     /// The plan at the end of the month, or now.
     pub plan: String,
     pub currency: String,
-    #[cfg_attr(feature = "openapi", schema(value_type = Vec<FullStatementLine>))]
     pub lines: Vec<StatementLine>,
     /// The sum of the lines. Negative if credits exceed the charges.
     pub total: String,
@@ -26,10 +25,21 @@ pub struct Statement {
     /// Present and `true` once the month is closed, so that the statement cannot change any more.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub closed: bool,
+    /// 1 for the first account with this name, 2 for the one that was created after its deletion, and so on. Only in the list
+    /// of a month's statements.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holder: Option<usize>,
+    /// Present and `true` if the account is deleted by now.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deleted: bool,
+    /// Absent unless the account was prepaid.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credit: Option<StatementCredit>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct StatementLine {
     /// `invocations`, `units`, `busy_time`, `instance_time`, `sleep`, `burst_startup`, `packages`, `minimum` or `correction`.
     pub item: String,
@@ -60,58 +70,28 @@ pub struct StatementLine {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
     pub to: Option<String>,
-}
-
-/// A line with its tenant.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct FullStatementLine {
-    #[serde(flatten)]
-    pub base: StatementLine,
     /// The tenant whose instances have caused the usage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,
 }
 
-extended_schema!(FullStatementLine, StatementLine, { "tenant": String });
-
-impl FullStatementLine {
-    pub fn new(base: StatementLine, tenant: Option<String>) -> Self {
-        FullStatementLine { base, tenant }
-    }
-}
-
-/// A statement whose lines have their tenants. It has the fields of [`AccountStatement`](crate::AccountStatement), and succeeds
-/// all other types of statements.
+/// `POST /v1/statements/{account}/corrections`: a charge or credit on a statement that is still open.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct ItemizedStatement {
-    pub account: String,
-    pub period: String,
-    pub plan: String,
-    pub currency: String,
-    pub lines: Vec<FullStatementLine>,
-    pub total: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub total_rounded: Option<String>,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub closed: bool,
-    /// Only in the list of a month's statements.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub holder: Option<usize>,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub deleted: bool,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub credit: Option<StatementCredit>,
-}
-
-/// A charge or credit on a statement.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Correction {
-    /// In the currency of the account's plan, such as `-12.50`. Negative for a credit.
+    /// In the currency of the statement, such as `-12.50`. Negative for a credit.
     pub amount: String,
     /// The reason, which is shown to the account. At most 200 characters.
     pub reason: String,
+    /// The month in UTC, such as `2026-11`. The current month if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub period: Option<String>,
+    /// Corrects the last deleted account that had the name in that month.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deleted: bool,
+    /// Corrects the n-th account that had the name, as the list of statements numbers them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holder: Option<usize>,
 }

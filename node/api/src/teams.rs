@@ -10,7 +10,7 @@ use crate::Role;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum MemberRole {
     /// Invokes functions, and reads their state, logs and usage.
     Viewer,
@@ -35,7 +35,7 @@ impl fmt::Display for MemberRole {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct PutMember {
     pub role: MemberRole,
 }
@@ -43,7 +43,7 @@ pub struct PutMember {
 /// The membership of an account in a team.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Member {
     pub team: String,
     pub account: String,
@@ -60,7 +60,7 @@ pub struct Member {
 /// `GET /v1/caller`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Caller {
     /// The account whose rights the request has.
     pub account: String,
@@ -82,7 +82,7 @@ pub struct Caller {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct BeginVisit {
     /// The host name of the app, without a port.
     pub host: String,
@@ -95,7 +95,7 @@ pub struct BeginVisit {
 /// The response to `POST /v1/visits`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct BegunVisit {
     /// The path and query at the app's host where the browser gets its cookie, within a minute.
     pub location: String,

@@ -1,16 +1,11 @@
 //! The tenants of a function.
 
-use std::ops::Deref;
-
 use serde::{Deserialize, Serialize};
-
-use crate::Instance;
-use crate::extended_schema::extended_schema;
 
 /// A user of a function with `tenants`. It has its own volumes, and at most one instance that serves requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Tenant {
     /// The value of `Muster-Tenant`, or the name of an account.
     pub tenant: String,
@@ -33,30 +28,3 @@ pub struct Tenant {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failure: Option<String>,
 }
-
-/// An [`Instance`] with its tenant. In JSON they are one object.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct FullInstance {
-    #[serde(flatten)]
-    pub base: Instance,
-    /// The only tenant that it serves. Shown to accounts that may change the function.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tenant: Option<String>,
-}
-
-impl FullInstance {
-    pub fn new(base: Instance, tenant: Option<String>) -> Self {
-        FullInstance { base, tenant }
-    }
-}
-
-impl Deref for FullInstance {
-    type Target = Instance;
-
-    fn deref(&self) -> &Instance {
-        &self.base
-    }
-}
-
-extended_schema!(FullInstance, Instance, { "tenant": String });

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// `POST /v1/tickets`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Ticket {
     /// The caller.
     pub account: String,
@@ -18,7 +18,7 @@ pub struct Ticket {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct TicketClaim {
     pub functions: Vec<String>,
     pub plans: Vec<String>,

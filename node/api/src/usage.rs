@@ -1,15 +1,13 @@
 //! Usage of functions.
 
 use std::collections::BTreeMap;
-use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
-
-use crate::extended_schema::extended_schema;
 
 /// The usage of one function by one account in one period.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Usage {
     /// The account that is charged.
     pub account: String,
@@ -50,36 +48,12 @@ pub struct Usage {
     /// The time asleep multiplied by the instances' `memory_mb`. Omitted if zero.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub sleep_memory_mb_ms: u64,
-}
-
-/// The usage of one function by one account in one period, with its units.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct FullUsage {
-    #[serde(flatten)]
-    pub usage: Usage,
     /// What the function has reported of each of its `units`. Omitted if there is nothing.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub units: BTreeMap<String, u64>,
     /// Only in usage by tenant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,
-}
-
-impl FullUsage {
-    pub fn new(usage: Usage, units: BTreeMap<String, u64>) -> Self {
-        FullUsage { usage, units, tenant: None }
-    }
-}
-
-extended_schema!(FullUsage, Usage, { "units": BTreeMap<String, u64>, "tenant": String });
-
-impl Deref for FullUsage {
-    type Target = Usage;
-
-    fn deref(&self) -> &Usage {
-        &self.usage
-    }
 }
 
 fn is_zero(count: &u64) -> bool {
@@ -90,6 +64,7 @@ fn is_zero(count: &u64) -> bool {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum Grain {
     Hour,
     #[default]
@@ -98,23 +73,12 @@ pub enum Grain {
     Total,
 }
 
-/// Where usage is to be sent.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
-pub struct SetUsageWebhook {
-    pub url: String,
-    /// The time between two events about the same account and function.
-    #[serde(default = "minute")]
-    pub interval_ms: u64,
-}
-
 /// Where usage is to be sent, and with which headers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[cfg_attr(feature = "openapi", schema(as = SetUsageWebhook))]
 #[serde(deny_unknown_fields)]
-pub struct SetUsageWebhookWithHeaders {
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
+pub struct SetUsageWebhook {
     /// `user:password@` in it is sent as Basic authentication.
     pub url: String,
     /// The time between two events about the same account and function.
@@ -125,6 +89,12 @@ pub struct SetUsageWebhookWithHeaders {
     pub header_secrets: BTreeMap<String, String>,
 }
 
+impl SetUsageWebhook {
+    pub fn new(url: impl Into<String>) -> Self {
+        SetUsageWebhook { url: url.into(), interval_ms: minute(), header_secrets: BTreeMap::new() }
+    }
+}
+
 fn minute() -> u64 {
     60_000
 }
@@ -132,6 +102,7 @@ fn minute() -> u64 {
 /// Where usage is sent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct UsageWebhook {
     pub url: String,
     pub interval_ms: u64,

@@ -1,14 +1,12 @@
-//! What depends on a function or an account, and the move of routes to a successor.
+//! What depends on a function or an account.
 
 use serde::{Deserialize, Serialize};
-
-use crate::{Change, Route};
 
 /// What a deletion would break.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Uses {
     /// Stored invocations and callbacks that wait or run.
     pub unfinished: u64,
@@ -22,20 +20,4 @@ pub struct Uses {
     pub hidden: u64,
     /// Whether the caller has a `manage` grant for exactly this name, and it applies to the present owner.
     pub managed_by_name: bool,
-}
-
-/// `PUT /v1/functions/{name}/routes`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
-#[non_exhaustive]
-pub struct FunctionRoutes {
-    /// As in a spec, but they may belong to other functions.
-    pub routes: Vec<Route>,
-}
-
-impl Change {
-    pub fn take_routes(name: String, routes: Vec<Route>) -> Change {
-        Change::TakeRoutes { name, routes }
-    }
 }

@@ -9,6 +9,7 @@ use crate::FunctionSpec;
 /// A version of a function that is kept.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Version {
     /// From 1. `/function/NAME:VERSION` invokes it.
     pub version: u64,
@@ -16,8 +17,14 @@ pub struct Version {
     pub current: bool,
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
     pub created_at: String,
-    /// The account that deployed it.
+    /// The account with whose rights it was deployed.
     pub by: String,
+    /// Who made it, if that is not `by`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub person: Option<String>,
+    /// The account that the person acted as, if it is not their own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<String>,
     /// The earlier version that it restores, if it was made by a rollback.
     pub restores: Option<u64>,
     /// Whether an instance of it has been ready. A rollback that names no version prefers such a version.
@@ -31,19 +38,32 @@ pub struct Version {
     pub spec: FunctionSpec,
 }
 
+impl Version {
+    /// Who made it: `dan`, or `dan as shop`.
+    pub fn author(&self) -> String {
+        let person = self.person.as_ref().unwrap_or(&self.by);
+        match &self.team {
+            Some(team) => format!("{person} as {team}"),
+            None => person.clone(),
+        }
+    }
+}
+
 /// `POST /v1/functions/{name}/rollback`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Rollback {
     /// The version to restore. If absent, the last one that worked and has another spec or image than the current one.
     pub to: Option<u64>,
 }
 
 /// `PUT /v1/functions/{name}/aliases/{alias}`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct PutAlias {
     /// The versions that share the traffic, each with its weight: `{"7": 90, "8": 10}` gives 90 % to version 7.
     pub weights: BTreeMap<String, u32>,
@@ -59,6 +79,7 @@ pub struct PutAlias {
 /// An alias of a function. `/function/NAME:ALIAS` invokes it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Alias {
     pub name: String,
     /// The versions that share the traffic, each with its weight.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// A directory that outlives the instances of an app.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Volume {
     pub id: String,
     /// Its app.
@@ -65,7 +65,7 @@ pub struct Volume {
 /// The files of a volume at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct VolumeSnapshot {
     pub number: u64,
     pub taken_at: String,
@@ -85,7 +85,7 @@ pub struct VolumeSnapshot {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct SnapshotVolume {
     /// Whether it counts as `periodic`, so that it displaces no `manual` one.
     pub routine: bool,
@@ -95,7 +95,7 @@ pub struct SnapshotVolume {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct RestoreVolume {
     /// The number of a snapshot. If absent, the latest one, which needs `accept_loss`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -107,7 +107,7 @@ pub struct RestoreVolume {
 /// `GET /v1/functions/{name}/unsaved-files`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct UnsavedFiles {
     /// Files, and directories, which end in `/`. Those below the working directory are relative to it. Control characters are
     /// escaped.
@@ -133,7 +133,7 @@ pub struct UnsavedFiles {
 /// What instances have written at one path.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct UnsavedPath {
     pub path: String,
     pub files: u64,

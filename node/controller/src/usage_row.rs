@@ -10,7 +10,7 @@ pub fn usage_row(
     function: &FunctionName,
     period: Option<Period>,
     sums: &Sums,
-) -> api::FullUsage {
+) -> api::Usage {
     let Sums { usage, time: instances } = sums;
     let grain = match period {
         Some(Period::Hour(_)) => api::Grain::Hour,
@@ -18,7 +18,7 @@ pub fn usage_row(
         Some(Period::Month(_)) => api::Grain::Month,
         None => api::Grain::Total,
     };
-    let row = api::Usage {
+    api::Usage {
         account: account.to_string(),
         function: function.to_string(),
         period: grain,
@@ -37,6 +37,7 @@ pub fn usage_row(
         burst_startup_ms: instances.burst_startup_millis,
         sleep_ms: instances.sleep_millis,
         sleep_memory_mb_ms: instances.sleep_mb_ms,
-    };
-    api::FullUsage::new(row, usage.units.iter().map(|(name, count)| (name.to_string(), count)).collect())
+        units: usage.units.iter().map(|(name, count)| (name.to_string(), count)).collect(),
+        tenant: None,
+    }
 }

@@ -7,8 +7,7 @@ use axum::extract::{Path, Query};
 use axum::response::Redirect;
 use http::{Method, Request, Response, StatusCode};
 use maud::{Markup, html};
-use muster_api::{CallState, FullInvocationStatus, InvocationStatus, MemberRole};
-use muster_wire::Function;
+use muster_api::{CallState, Function, InvocationStatus, MemberRole};
 use serde::Deserialize;
 
 use crate::failure::Failure;
@@ -50,7 +49,7 @@ pub(crate) async fn list(visitor: Visitor, Query(filter): Query<Filter>) -> Resu
     if !tenant.is_empty() {
         path.push_str(&format!("&tenant={}", encoded(tenant)));
     }
-    let calls: Vec<FullInvocationStatus> = visitor.get(&path).await?;
+    let calls: Vec<InvocationStatus> = visitor.get(&path).await?;
     let last = if calls.len() == 100 { calls.last().map(|call| call.id.clone()) } else { None };
     let names = calls.iter().map(|call| call.function.clone()).collect();
     let functions = Mentioned::read(&visitor, names).await;
@@ -91,7 +90,7 @@ pub(crate) fn may_handle(visitor: &Visitor, function: Option<&Function>, sender:
     visitor.acts_at_least_as(MemberRole::Developer) && !function.is_some_and(is_withheld)
 }
 
-fn row(visitor: &Visitor, call: &FullInvocationStatus, functions: &Mentioned) -> Markup {
+fn row(visitor: &Visitor, call: &InvocationStatus, functions: &Mentioned) -> Markup {
     html! {
         th scope="row" { a href={ "/ui/calls/" (call.id) } { code { (call.id.get(..12).unwrap_or(&call.id)) "…" } } }
         td { (functions.link(&call.function)) @if let Some(tenant) = &call.tenant { div.quiet { "tenant " (tenant) } } }
@@ -133,7 +132,7 @@ fn actions(visitor: &Visitor, call: &InvocationStatus, functions: &Mentioned) ->
 
 pub(crate) async fn show(visitor: Visitor, Path(id): Path<String>) -> Result<Markup, Failure> {
     let path = format!("/v1/invocations/{}", name(&id)?);
-    let call: FullInvocationStatus = visitor.get(&path).await?;
+    let call: InvocationStatus = visitor.get(&path).await?;
     let functions = Mentioned::read(&visitor, [call.function.clone()].into()).await;
     let function = functions.get(&call.function);
     let may_read = may_handle(&visitor, function, &call.account);

@@ -6,7 +6,7 @@ use axum::extract::{Path, Query};
 use axum::response::Redirect;
 use http::Method;
 use maud::{Markup, html};
-use muster_api::{ClusterStatus, Node, Role};
+use muster_api::{Cluster, Node, Role};
 
 use crate::failure::Failure;
 use crate::format::number;
@@ -19,8 +19,7 @@ use crate::visitor::{VerifiedForm, Visitor};
 
 pub(crate) async fn show(visitor: Visitor, Query(position): Query<Position>) -> Result<Markup, Failure> {
     let mut nodes: Page<Node> = position.read(&visitor, "/v1/nodes").await?;
-    let status: ClusterStatus = visitor.get("/v1/cluster").await?;
-    let cluster = &status.cluster;
+    let cluster: Cluster = visitor.get("/v1/cluster").await?;
     cluster.mark_silent(&mut nodes.items);
     let may_change = cluster.has_quorum() && matches!(visitor.role(), Role::Admin | Role::Operator);
     let row = |node: &Node| {
@@ -60,11 +59,11 @@ pub(crate) async fn show(visitor: Visitor, Query(position): Query<Position>) -> 
     let content = html! {
         h1 { "Nodes" }
         (live("nodes", html! {
-            @for problem in status.problems.iter().filter(|problem| problem.account.is_none()) {
+            @for problem in cluster.problems.iter().filter(|problem| problem.account.is_none()) {
                 p { (badge(problems::level(problem))) " " (problem.message) }
             }
-            (topology(cluster))
-            @if let Some(zones) = status.zone_summary() { p { "Zones: " (zones) "." } }
+            (topology(&cluster))
+            @if let Some(zones) = cluster.zone_summary() { p { "Zones: " (zones) "." } }
             (table("Nodes", &columns, rows, "You may see no nodes."))
         }))
         (position.links("/ui/nodes", &nodes))

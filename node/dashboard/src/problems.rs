@@ -1,7 +1,7 @@
 //! Shows the cluster's list of problems. The dashboard has no rules of its own for what is wrong.
 
 use maud::{Markup, html};
-use muster_api::{ClusterProblem, ClusterStatus, Role};
+use muster_api::{Cluster, ClusterProblem, Role};
 
 use crate::format::counted;
 use crate::layout::{badge, table};
@@ -11,7 +11,7 @@ use crate::visitor::Visitor;
 const SHOWN_MAX: usize = 100;
 
 /// The whole list, or that it is empty. `status` is `None` if it cannot be read.
-pub(crate) fn section(visitor: &Visitor, status: Option<&ClusterStatus>) -> Markup {
+pub(crate) fn section(visitor: &Visitor, status: Option<&Cluster>) -> Markup {
     let Some(status) = status else { return html! { p.warn { "The problems cannot be read." } } };
     let problems = &status.problems;
     let row = |problem: &ClusterProblem| {

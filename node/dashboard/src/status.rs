@@ -3,7 +3,7 @@
 use axum::body::Body;
 use http::Request;
 use maud::{Markup, html};
-use muster_api::{Cluster, ClusterStatus, ErrorCode};
+use muster_api::{Cluster, ErrorCode};
 
 use crate::failure::Failure;
 use crate::layout::{live, page};
@@ -19,9 +19,9 @@ pub(crate) async fn show(visitor: Visitor) -> Result<Markup, Failure> {
 
 /// Empty while all is well, and for a customer.
 pub(crate) async fn banner(visitor: &Visitor) -> Markup {
-    let status: Option<ClusterStatus> =
+    let status: Option<Cluster> =
         if visitor.is_customer() { None } else { visitor.get("/v1/cluster").await.ok() };
-    let addresses = status.iter().flat_map(|status| &status.cluster.nodes).filter(|node| !node.silent);
+    let addresses = status.iter().flat_map(|status| &status.nodes).filter(|node| !node.silent);
     let addresses: Vec<&str> = addresses.map(|node| node.address.as_str()).take(ADDRESSES_MAX).collect();
     live(
         "cluster",
@@ -56,9 +56,8 @@ pub(crate) fn tolerance(cluster: &Cluster) -> Markup {
 }
 
 /// The problems of functions and accounts are left to the overview, because they do not concern every page.
-fn gravest_problem(status: &ClusterStatus) -> Markup {
-    let cluster = &status.cluster;
-    let gravest = status.problems.iter().find(|problem| problem.account.is_none());
+fn gravest_problem(cluster: &Cluster) -> Markup {
+    let gravest = cluster.problems.iter().find(|problem| problem.account.is_none());
     html! {
         @if !cluster.has_quorum() {
             p.banner.bad role="alert" {

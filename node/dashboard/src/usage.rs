@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::extract::Query;
 use jiff::civil::Date;
 use maud::{Markup, html};
-use muster_api::{FullUsage, ItemizedStatement, Role, Usage};
+use muster_api::{Role, Statement, Usage};
 use serde::Deserialize;
 
 use crate::failure::Failure;
@@ -50,7 +50,7 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<UsageFilter>) ->
     let yesterday = date(24);
     let day = if filter.day.is_empty() { &today } else { name(&filter.day)? };
     let (from, to) = day_range(day)?;
-    let usage: Vec<FullUsage> = visitor.get_all(&format!("/v1/usage?by=total&from={from}&to={to}")).await?;
+    let usage: Vec<Usage> = visitor.get_all(&format!("/v1/usage?by=total&from={from}&to={to}")).await?;
     // Left out in a cluster with so much usage that reading it would take long.
     let month: Page<Usage> =
         visitor.get_page(&format!("/v1/usage?by=day&from={}", date(24 * 29)), BATCH, "").await?;
@@ -61,14 +61,14 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<UsageFilter>) ->
             *busy += row.busy_ms;
         }
     }
-    let mut users: Vec<&FullUsage> = usage.iter().collect();
+    let mut users: Vec<&Usage> = usage.iter().collect();
     users.sort_by_key(|row| std::cmp::Reverse(row.busy_ms));
     let total: u64 = users.iter().map(|row| row.busy_ms).sum();
     let has_units = usage.iter().any(|row| !row.units.is_empty());
     let names = users.iter().skip(filter.skip).take(ROWS).map(|row| row.function.clone()).collect();
     let functions = Mentioned::read(&visitor, names).await;
     let reads_all = matches!(visitor.role(), Role::Admin | Role::Billing | Role::Auditor);
-    let row = |row: &&FullUsage| {
+    let row = |row: &&Usage| {
         html! {
             th scope="row" {
                 @if reads_all || row.account == visitor.caller.account {
@@ -93,7 +93,7 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<UsageFilter>) ->
     let mut columns = vec!["Account", "Function", "Invocations", "Failed", "Busy time", "Instance time"];
     columns.extend(has_units.then_some("Units"));
     let account = if filter.account.is_empty() { &visitor.caller.account } else { &filter.account };
-    let statement: ItemizedStatement = visitor.get(&format!("/v1/statements/{}", name(account)?)).await?;
+    let statement: Statement = visitor.get(&format!("/v1/statements/{}", name(account)?)).await?;
     let content = html! {
         h1 { "Usage on " (day) }
         form.filter method="get" action="/ui/usage" {
@@ -120,7 +120,7 @@ fn day_range(day: &str) -> Result<(Date, Date), Failure> {
     range.map_err(|_| Failure::bad_request(format!("`{day}` is not a date like 2026-11-23")))
 }
 
-fn accounts_table(usage: &[&FullUsage], total_ms: u64, skip: usize) -> Markup {
+fn accounts_table(usage: &[&Usage], total_ms: u64, skip: usize) -> Markup {
     let mut sums: BTreeMap<&str, UsageTotals> = BTreeMap::new();
     for row in usage {
         sums.entry(&row.account).or_default().add(row);

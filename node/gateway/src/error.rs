@@ -2,7 +2,7 @@
 
 use http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderMap, Response, StatusCode};
-use muster_api::{ErrorCode, ErrorSummary, InvocationState, ProblemDetails, ProblemSubject};
+use muster_api::{ErrorCode, ErrorSummary, InvocationState, Problem, ProblemSubject};
 use muster_core::accounts::{Action, Role};
 use muster_core::ids::{AccountName, FunctionName, InstanceId, NodeId};
 use muster_core::private::{Clearance, Private};
@@ -289,7 +289,7 @@ impl InvocationError {
     }
 
     pub(crate) fn into_response(self, invocation: &str) -> Response<Body> {
-        let mut problem = ProblemDetails::new(self.code(), self.kind.row().1, self.detail);
+        let mut problem = Problem::new(self.code(), self.kind.row().1, self.detail);
         problem.subject = self.cause.map(|cause| cause.1).unwrap_or_default();
         problem.invocation_id = Some(invocation.to_owned());
         problem.invocation_state = Some(self.state);

@@ -4,8 +4,7 @@ use std::io;
 
 use futures_util::{Stream, TryStreamExt, stream};
 use http::{Method, StatusCode};
-use muster_api::{ErrorCode, LogLine};
-use muster_wire::{Function, FunctionSpec};
+use muster_api::{ErrorCode, Function, FunctionSpec, LogLine};
 use tokio::io::AsyncBufReadExt;
 use tokio_util::io::StreamReader;
 

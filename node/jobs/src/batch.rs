@@ -14,7 +14,7 @@ use http::header::{ACCEPT_ENCODING, CONTENT_TYPE};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri};
 use hyper::body::Body as _;
-use muster_api::{Batch, BatchItem, BatchOutcome, ErrorCode, ItemOutcome, ProblemDetails, headers};
+use muster_api::{Batch, BatchItem, BatchOutcome, ErrorCode, ItemOutcome, Problem, headers};
 use muster_core::ids::AccountName;
 use muster_net::ClientConnection;
 use muster_problem::ApiError;
@@ -169,7 +169,7 @@ async fn outcome_of(response: Response) -> ItemOutcome {
         outcome.id = id.map(str::to_owned);
     } else {
         let document = to_bytes(body, BODY_MAX).await.unwrap_or_default();
-        let problem = serde_json::from_slice::<ProblemDetails>(&document);
+        let problem = serde_json::from_slice::<Problem>(&document);
         outcome.error = Some(problem.unwrap_or_else(|error| ApiError::unavailable(error).into()));
     }
     outcome

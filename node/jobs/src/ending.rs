@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, HeaderName, Method};
-use muster_api::{ErrorCode, ProblemDetails};
+use muster_api::{ErrorCode, Problem};
 use muster_blobs::Hold;
 use muster_core::calls::{AttemptResult, BrokenOff, Call, CallId, CallKind, DEPTH_MAX, NewCall, NextStep};
 use muster_core::functions::Destination;
@@ -220,7 +220,7 @@ fn delivered(id: CallId, attempt: &Attempt) -> CallResponse {
         },
         None => attempt.problem.clone().unwrap_or_default(),
     };
-    let mut problem = ProblemDetails::new(ErrorCode::NoResponse, "No answer", why);
+    let mut problem = Problem::new(ErrorCode::NoResponse, "No answer", why);
     (problem.status, problem.invocation_id) = (NO_ANSWER, Some(id.to_string()));
     let (head, body) = problem.to_response().into_parts();
     let head = AnswerHead { status: NO_ANSWER, headers: Headers::from(&head.headers), is_cut: false };

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use http::header::LOCATION;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri};
-use muster_api::{Problem, ProblemDetails, headers};
+use muster_api::{ErrorCode, headers};
 use muster_core::calls::{CallId, CallKind};
 use muster_core::functions::Qualifier;
 use muster_core::ids::TenantId;
@@ -224,11 +224,8 @@ fn accepted(id: CallId) -> Response<Body> {
 pub fn response(answer: CallResponse) -> Response<Body> {
     let mut headers = answer.headers();
     // An error of the gateway that an earlier release has stored.
-    if headers.contains_key(headers::INTERNAL)
-        && !headers.contains_key(headers::ERROR_CODE)
-        && let Ok(problem) = serde_json::from_slice::<Problem>(&answer.body)
-    {
-        headers.extend([ProblemDetails::from(problem).code.header()]);
+    if headers.contains_key(headers::INTERNAL) && !headers.contains_key(headers::ERROR_CODE) {
+        headers.extend([ErrorCode::general(answer.head.status).header()]);
     }
     let mut response = Response::new(Body::from(answer.body));
     *response.status_mut() = StatusCode::from_u16(answer.head.status).unwrap_or(StatusCode::OK);

@@ -141,12 +141,12 @@ pub fn state_of(call: &Call) -> api::CallState {
     }
 }
 
-pub fn status(state: &ClusterState, id: CallId, call: &Call) -> api::FullInvocationStatus {
+pub fn status(state: &ClusterState, id: CallId, call: &Call) -> api::InvocationStatus {
     let abandoned = state.calls.abandoned().get(id);
     // So that the sender learns it before the invocation is due.
     let foreseen = matches!(call.phase, Phase::Waiting { .. }).then(|| state.never_runs(call)).flatten();
     let last = call.last.as_ref();
-    let base = api::InvocationStatus {
+    api::InvocationStatus {
         id: id.to_string(),
         function: call.function.to_string(),
         account: call.account.to_string(),
@@ -173,8 +173,8 @@ pub fn status(state: &ClusterState, id: CallId, call: &Call) -> api::FullInvocat
         problem: foreseen.or_else(|| last?.problem.clone()),
         deliveries: call.follow_ups.iter().map(ToString::to_string).collect(),
         stopping_on: abandoned.into_iter().flat_map(|attempt| &attempt.hosts).map(|host| host.0).collect(),
-    };
-    api::FullInvocationStatus::new(base, call.tenant().map(ToString::to_string))
+        tenant: call.tenant().map(ToString::to_string),
+    }
 }
 
 /// The answer while a call has not ended.

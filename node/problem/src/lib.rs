@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, Method, StatusCode, Uri, header};
-use muster_api::{ErrorCode, ProblemDetails, ProblemSubject};
+use muster_api::{ErrorCode, Problem, ProblemSubject};
 use muster_consensus::{ProposeError, ReadError};
 use muster_core::Rejection;
 use muster_core::accounts::Unauthenticated;
@@ -237,10 +237,10 @@ fn shown(uri: &Uri) -> String {
     uri.path().chars().take(SHOWN_PATH_MAX).collect()
 }
 
-impl From<ApiError> for ProblemDetails {
+impl From<ApiError> for Problem {
     fn from(error: ApiError) -> Self {
         let (_, title) = error.status();
-        let mut problem = ProblemDetails::new(error.code(), title, error.to_string());
+        let mut problem = Problem::new(error.code(), title, error.to_string());
         problem.subject = error.into_subject();
         problem
     }
@@ -253,7 +253,7 @@ impl IntoResponse for ApiError {
             _ => 1,
         };
         let status = self.code().status();
-        let problem = ProblemDetails::from(self);
+        let problem = Problem::from(self);
         let mut response = problem.to_response().map(Body::from);
         let headers = response.headers_mut();
         if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {

@@ -1,7 +1,7 @@
 //! A node that sends reports but cannot work loses its work, is named in the status, and returns by itself.
 
 use http::Method;
-use muster_api::{CallState, ClusterProblem, ClusterStatus};
+use muster_api::{CallState, ClusterProblem};
 use muster_core::health::Cause;
 use muster_core::ids::NodeId;
 use muster_core::nodes::Condition;
@@ -18,7 +18,7 @@ fn begin(cluster: &mut Cluster) -> [u64; 3] {
     [host, others[0], others[1]]
 }
 
-fn status(cluster: &mut Cluster, node: u64) -> ClusterStatus {
+fn status(cluster: &mut Cluster, node: u64) -> muster_api::Cluster {
     serde_json::from_value(cluster.status(node)).expect("a status")
 }
 
@@ -56,7 +56,7 @@ fn check_replaced(code: &'static str, readiness: u16, fault: fn(&mut Cluster, [u
         });
         check_shows(cluster, third, (code, Some(host)), true);
         assert_eq!((readyz(cluster, host), readyz(cluster, third)), (readiness, 200));
-        assert_eq!(status(cluster, leader).cluster.failures_tolerated, Some(usize::from(readiness == 200)));
+        assert_eq!(status(cluster, leader).failures_tolerated, Some(usize::from(readiness == 200)));
 
         cluster.network.repair();
         cluster.host(host).disk.set_frozen(false);

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use http::Method;
-use muster_api::FullSpec;
+use muster_api::FunctionSpec;
 use muster_testing::wait::{DEADLINE, until_within};
 use serde::Deserialize;
 use serde_json::json;
@@ -49,7 +49,7 @@ struct ListedInstance {
 
 /// Deploys the app, and waits until it serves a tenant.
 pub(super) async fn prepare(context: &RunContext) -> Result<()> {
-    context.cluster.client().put_full_function(PER_TENANT, &spec(context)?).await?;
+    context.cluster.client().put_function(PER_TENANT, &spec(context)?).await?;
     until_within("a tenant is created", DEADLINE, || send(context, 1, history::BUSIEST, None)).await
 }
 
@@ -91,8 +91,7 @@ pub(super) async fn redeploy(context: RunContext, stop: CancellationToken) -> Re
             return Ok(());
         }
         context.recorder.note("tenants: restarting the app")?;
-        let _faults_may_prevent_it =
-            timeout(RESTART_LIMIT, client.restart_full_function(PER_TENANT, &spec)).await;
+        let _faults_may_prevent_it = timeout(RESTART_LIMIT, client.restart_function(PER_TENANT, &spec)).await;
     }
 }
 
@@ -118,14 +117,14 @@ pub(super) async fn finish(context: &RunContext) -> Result<TenantHistory> {
     Ok(context.tenants.lock().clone())
 }
 
-fn spec(context: &RunContext) -> Result<FullSpec> {
+fn spec(context: &RunContext) -> Result<FunctionSpec> {
     let dir = context.cluster.dir();
     let mut base = app::base_spec(dir, &writers_file(dir), context.bounds.timeout_ms)?;
     base.scaling.max = INSTANCES_MAX;
     base.scaling.sleep_after_ms = serde_json::from_value(json!(1_000))?;
     let mut volume = app::volume_spec();
     volume["durability"] = json!("replicated");
-    let mut spec = FullSpec::from(base);
+    let mut spec = base;
     spec.set_setting("volumes", json!([volume]))?;
     spec.set_setting("tenants", json!({ "from": "header" }))?;
     Ok(spec)

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use http::Method;
-use muster_api::{FullSpec, FunctionSpec};
+use muster_api::FunctionSpec;
 use muster_runtime::{BODY_LIMIT_BYTES, Failure, Request, Server, read_body};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
@@ -51,11 +51,11 @@ pub async fn serve() -> Result<()> {
 }
 
 /// The spec of the app without tenants.
-pub(super) fn spec(dir: &Path, timeout_ms: u64) -> Result<FullSpec> {
+pub(super) fn spec(dir: &Path, timeout_ms: u64) -> Result<FunctionSpec> {
     let mut base = base_spec(dir, &dir.join(WRITERS_FILE), timeout_ms)?;
     base.scaling.min = 1;
     base.scaling.max = 1;
-    let mut spec = FullSpec::from(base);
+    let mut spec = base;
     spec.set_setting("volumes", json!([volume_spec()]))?;
     Ok(spec)
 }

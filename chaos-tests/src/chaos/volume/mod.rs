@@ -42,7 +42,7 @@ const STREAM: u64 = 2_000;
 pub(super) async fn prepare(context: &RunContext) -> Result<()> {
     let client = context.cluster.client();
     let spec = app::spec(context.cluster.dir(), context.bounds.timeout_ms)?;
-    client.put_full_function(STATEFUL, &spec).await?;
+    client.put_function(STATEFUL, &spec).await?;
     client.wait_ready(STATEFUL, DEADLINE).await?;
     Ok(())
 }
@@ -123,8 +123,8 @@ async fn operate_forever(context: &RunContext, plan: &Plan) -> Result<()> {
 
 async fn restart(context: &RunContext) -> Result<()> {
     let client = context.cluster.client();
-    let deployed = client.full_function(STATEFUL).await?;
-    client.restart_full_function(STATEFUL, &deployed.spec).await?;
+    let deployed = client.function(STATEFUL).await?;
+    client.restart_function(STATEFUL, &deployed.spec).await?;
     Ok(())
 }
 

@@ -79,7 +79,9 @@ async fn cloning_needs_the_rights_of_an_export() {
         "volumes": [{ "name": "uploads", "path": "uploads", "size_mb": 8 }],
     });
     let spec = serde_json::from_value(spec).unwrap();
-    let clone = async |name: &str| eve.wire().put_function(name, &spec, &[("clone_data", "shop")]).await;
+    let mut options = muster_client::PutOptions::default();
+    options.clone_data = Some("shop".into());
+    let clone = async |name: &str| eve.replace_function(name, &spec, &options).await;
 
     desk.shell("muster grant eve shop --action invoke");
     assert_eq!(clone("mine").await.unwrap_err().status(), Some(403));
@@ -101,12 +103,11 @@ async fn an_accessory_returns_from_a_backup_with_its_package_data_and_password()
     // The CLI gives an accessory a package only for an image, which this engine cannot run.
     desk.write("code", &[("function.toml", "command = ['cat']\nprotocol = 'stdio'"), ("db.py", DB)]);
     desk.shell("muster up code");
-    let mut spec = client.wire().function("shop").await.unwrap().spec;
+    let mut spec = client.function("shop").await.unwrap().spec;
     spec.release = None;
-    spec.accessories.get_mut("db").unwrap().package =
-        client.wire().function("code").await.unwrap().spec.package;
-    client.wire().put_function("shop", &spec, &[]).await.unwrap();
-    client.wire().wait_ready("shop", muster_testing::wait::DEADLINE, |_| {}).await.unwrap();
+    spec.accessories.get_mut("db").unwrap().package = client.function("code").await.unwrap().spec.package;
+    client.put_function("shop", &spec).await.unwrap();
+    client.wait_ready("shop", muster_testing::wait::DEADLINE).await.unwrap();
     desk.shell("muster cluster backup all.backup");
     assert_eq!(append(&desk, "shop", "b"), "Rab Rab");
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_client::api::{Account, Action, Change, FullLimits, Role};
+use muster_client::api::{Account, Action, Change, Limits, Role};
 use serde::Deserialize;
 
 use crate::plans::files::Scheduled;
@@ -19,7 +19,7 @@ pub(super) struct AccountFile {
     /// A time, or `now`.
     plan_from: Option<String>,
     #[serde(default)]
-    limits: FullLimits,
+    limits: Limits,
     /// By function name or pattern.
     #[serde(default)]
     grants: BTreeMap<String, BTreeSet<Action>>,
@@ -62,7 +62,10 @@ impl AccountFile {
         changes.extend(of_plan);
         // A budget is in the currency of the new plan, and the old one must be gone before that changes.
         let position = if self.limits.budget.is_some() { changes.len() } else { before_plan };
-        changes.insert(position, Change::set_limits(&self.name, self.limits.clone()));
+        changes.insert(
+            position,
+            Change::SetLimits { name: self.name.clone(), limits: Box::new(self.limits.clone()) },
+        );
         let granted = present.map_or(&[][..], |present| &present.grants);
         // New grants come first, so that a renamed pattern never leaves a caller without its permission.
         for (pattern, actions) in &self.grants {

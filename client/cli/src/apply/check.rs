@@ -24,7 +24,7 @@ pub(super) async fn all(context: &Context, steps: &mut [Step]) -> Result<(), Fai
             continue;
         }
         let is_of_other =
-            |change: &Change| matches!(change, Change::PutFullFunction { name, .. } if *name != step.name);
+            |change: &Change| matches!(change, Change::PutFunction { name, .. } if *name != step.name);
         let shown = own.iter().zip(step.requests()).filter(|(_, change)| !is_of_other(change));
         let shown: Vec<_> =
             shown.map(|(effect, _)| effect).filter(|effect| effect.before != effect.after).collect();

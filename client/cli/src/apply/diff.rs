@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use muster_client::api::{FunctionSpec, Printing};
 use muster_outbound::redact::HIDDEN;
-use muster_wire::{FunctionSpec, Printing};
 use serde::Serialize;
 use serde_json::{Value, json};
 

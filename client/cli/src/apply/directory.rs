@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use muster_client::api::FullPlan;
+use muster_client::api::Plan;
 
 use super::account_file::AccountFile;
 use super::steps::Kind;
@@ -42,7 +42,7 @@ pub(super) enum Content {
     /// The absolute path of a directory with a `function.toml`.
     Project(PathBuf),
     Connector(Box<Connector>),
-    Plan(Box<FullPlan>),
+    Plan(Box<Plan>),
     Account(Box<AccountFile>),
 }
 

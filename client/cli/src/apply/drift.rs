@@ -1,8 +1,8 @@
 //! What was set on a function outside its spec. What contradicts the file is reset, and what no file can say is reported.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use muster_client::api::{EditFunction, FunctionSpec, Settings};
 use muster_client::{Client, Error};
-use muster_wire::{EditFunction, FunctionSpec, Settings};
 use serde_json::json;
 
 use super::Present;
@@ -25,7 +25,7 @@ pub(super) async fn find(client: &Client, present: &Present, steps: &mut [Step])
 async fn find_one(client: &Client, step: &mut Step) -> Result<(), Error> {
     let Some(spec) = step.spec().cloned() else { return Ok(()) };
     let mut left = Vec::new();
-    for (of, found) in client.wire().function_settings(&step.name).await?.settings {
+    for (of, found) in client.function_settings(&step.name).await?.settings {
         let wanted = corrected(&found, &spec);
         if wanted != found {
             step.show(&format!("settings.{of}"), json!(found), json!(wanted));
@@ -52,7 +52,7 @@ async fn find_one(client: &Client, step: &mut Step) -> Result<(), Error> {
 }
 
 pub(super) async fn reset(client: &Client, name: &str, spec: &FunctionSpec) -> Result<(), Error> {
-    let found = client.wire().function_settings(name).await?;
+    let found = client.function_settings(name).await?;
     let mut if_revision = found.revision;
     // One by one, because all settings together may not fit into a request.
     for (of, found) in found.settings {
@@ -60,7 +60,7 @@ pub(super) async fn reset(client: &Client, name: &str, spec: &FunctionSpec) -> R
         if wanted != found {
             let edit =
                 EditFunction { if_revision, settings: [(of, wanted)].into(), ..EditFunction::default() };
-            if_revision = client.wire().edit_function(name, &edit).await?.revision;
+            if_revision = client.edit_function(name, &edit).await?.revision;
         }
     }
     Ok(())

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use muster_client::api::{CallState, Uses};
+use muster_client::api::{CallState, FunctionSpec, Uses};
 use muster_client::{Client, Error};
-use muster_wire::FunctionSpec;
 
 use super::directory::Content;
 use super::order::invoked;
@@ -124,7 +123,8 @@ async fn uses(client: &Client, present: &Present, step: &Step) -> Result<Uses, E
     let mut uses = Uses::default();
     if step.kind != Kind::Account {
         for state in [CallState::Queued, CallState::Running, CallState::Retrying] {
-            uses.unfinished += client.invocations(Some(&step.name), Some(state), None).await?.len() as u64;
+            uses.unfinished +=
+                client.invocations(Some(&step.name), None, Some(state), None).await?.len() as u64;
         }
         let calling = present.functions.iter().filter(|other| invoked(&other.spec).any(|to| to == step.name));
         uses.functions = calling.map(|other| other.name.clone()).collect();

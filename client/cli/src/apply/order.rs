@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_wire::{Function, FunctionSpec};
+use muster_client::api::{Function, FunctionSpec};
 
 use super::routes::{address, wanted};
 use super::steps::{Kind, Step};

@@ -1,9 +1,8 @@
 //! Makes the changes, waits until they are ready, and prunes last.
 
-use muster_client::api::{Change, TicketClaim};
+use muster_client::api::{Change, Function, TicketClaim};
 use muster_client::{Client, Error};
 use muster_core::tickets::CLAIMED_MAX;
-use muster_wire::Function;
 
 use super::steps::{Builds, Kind, Step, send};
 use super::{Present, Run, drift, guards, workers};
@@ -58,7 +57,7 @@ pub(super) async fn all(
         }
         if deployed.is_some() && prunes {
             // Now, so that a repeated run finds it starting or failing. The wait below reports an error.
-            let _started = client.wire().start_function(&step.name).await;
+            let _started = client.start_function(&step.name).await;
         }
         awaited.extend(deployed);
     }
@@ -94,7 +93,7 @@ async fn unsettled(client: &Client, present: &Present, steps: &[Step]) -> Result
     let mut has_served = false;
     for function in pruned() {
         has_served =
-            has_served || client.wire().versions(&function.name).await?.iter().any(|version| version.worked);
+            has_served || client.versions(&function.name).await?.iter().any(|version| version.worked);
     }
     let mut found = Vec::new();
     let unchanged = steps.iter().filter(|step| step.file.is_some() && step.changes.is_empty());
@@ -107,7 +106,6 @@ async fn unsettled(client: &Client, present: &Present, steps: &[Step]) -> Result
         if is_starting
             || may_succeed
                 && !client
-                    .wire()
                     .versions(&function.name)
                     .await?
                     .iter()
@@ -157,7 +155,7 @@ async fn one(
 
 /// Moves routes to the step's function once that is ready.
 async fn hand_over(context: &Context, client: &Client, step: &Step) -> Result<Function, Failure> {
-    let function = client.wire().function(&step.name).await.doing(format_args!("look at {step}"))?;
+    let function = client.function(&step.name).await.doing(format_args!("look at {step}"))?;
     let ready = deploy::wait(context, &function).await;
     let ready = ready.inspect_err(|_| note(&format!("no route was moved to {step}: if a limit keeps it from starting beside the old function, raise that with `muster limit`")))?;
     send_all(client, step, &step.handover).await?;

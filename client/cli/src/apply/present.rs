@@ -1,7 +1,6 @@
 //! What the cluster has, as far as the caller may see it.
 
-use muster_client::api::{Account, FullNamedPlan};
-use muster_wire::Function;
+use muster_client::api::{Account, Function, NamedPlan};
 use serde_json::{Value, json};
 
 use super::steps::{Kind, Step};
@@ -13,7 +12,7 @@ pub(super) struct Present {
     pub(super) caller: String,
     /// Sorted by name.
     pub(super) functions: Vec<Function>,
-    pub(super) plans: Vec<FullNamedPlan>,
+    pub(super) plans: Vec<NamedPlan>,
     pub(super) accounts: Vec<Account>,
     pub(super) scheduled: Scheduled,
 }
@@ -22,12 +21,8 @@ impl Present {
     pub(super) async fn read(context: &Context, caller: String) -> Result<Present, Failure> {
         // A stale list could prune what was just created.
         let client = context.client.clone().with_consistency(muster_client::Consistency::Linearizable);
-        let lists = tokio::try_join!(
-            client.wire().functions(),
-            client.full_plans(),
-            client.accounts(),
-            Scheduled::read(&client)
-        );
+        let lists =
+            tokio::try_join!(client.functions(), client.plans(), client.accounts(), Scheduled::read(&client));
         let (mut functions, plans, accounts, scheduled) =
             lists.doing("list the functions, plans and accounts")?;
         functions.sort_by(|a, b| a.name.cmp(&b.name));

@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_client::api::{self, Change};
-use muster_wire::{FunctionSpec, Route};
+use muster_client::api::{Change, FunctionSpec, Route};
 use serde_json::json;
 
 use super::Present;
-use super::steps::{Step, converted, put};
+use super::steps::{Step, put};
 
 /// As nodes compare routes: the host and the prefix.
 pub(super) type Address = (String, String);
@@ -54,11 +53,7 @@ pub(super) fn postpone(steps: &mut [Step], present: &Present) {
         step.changes.pop();
         step.changes.push(put(&step.name, &spec));
         if spec.routes != routes {
-            let routes = routes
-                .into_iter()
-                .map(|Route { host, path, alias }| api::Route { host, path, alias })
-                .collect();
-            step.handover.push(Change::take_routes(step.name.clone(), routes));
+            step.handover.push(Change::TakeRoutes { name: step.name.clone(), routes });
         }
     }
 }
@@ -72,7 +67,6 @@ pub(super) fn by_deployments(steps: &mut [Step], present: &Present) {
     for step in steps {
         let Some(mut spec) = deployed(step) else { continue };
         if let Some(Change::TakeRoutes { routes, .. }) = step.handover.pop() {
-            let routes: Vec<Route> = converted(&routes);
             for (name, other) in specs.iter_mut().filter(|(name, _)| **name != step.name) {
                 if other.routes.extract_if(.., |route| has(&routes, route)).count() > 0 {
                     step.handover.push(put(name, other));
@@ -86,8 +80,8 @@ pub(super) fn by_deployments(steps: &mut [Step], present: &Present) {
 }
 
 fn deployed(step: &Step) -> Option<FunctionSpec> {
-    let Change::PutFullFunction { spec, .. } = step.changes.last()? else { return None };
-    Some(converted(spec))
+    let Change::PutFunction { spec, .. } = step.changes.last()? else { return None };
+    Some(FunctionSpec::clone(spec))
 }
 
 fn has(routes: &[Route], route: &Route) -> bool {

@@ -4,11 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-use muster_client::api::Change;
-use muster_client::{Client, Error};
-use muster_wire::{Function, FunctionSpec};
+use muster_client::api::{Change, Function, FunctionSpec};
+use muster_client::{Client, Error, PutOptions};
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::Present;
@@ -235,27 +233,22 @@ fn packages_of(spec: &FunctionSpec) -> impl Iterator<Item = &String> {
 }
 
 pub(super) fn put(name: &str, spec: &FunctionSpec) -> Change {
-    Change::put_function(name, converted(spec))
-}
-
-/// Between a spec and the view of it that a [`Change`] holds.
-pub(super) fn converted<T: DeserializeOwned>(spec: &impl Serialize) -> T {
-    serde_json::from_value(json!(spec)).expect("both types hold every setting")
+    Change::PutFunction { name: name.to_owned(), spec: Box::new(spec.clone()) }
 }
 
 /// Returns the function that it has deployed.
 pub(super) async fn send(client: &Client, change: &Change) -> Result<Option<Function>, Error> {
     match change {
-        Change::PutFullFunction { name, spec, .. } => {
-            return Ok(Some(client.wire().put_function(name, &converted(spec), &[]).await?.1));
+        Change::PutFunction { name, spec } => {
+            return Ok(Some(client.replace_function(name, spec, &PutOptions::default()).await?.1));
         }
-        Change::TakeRoutes { name, routes, .. } => client.take_routes(name, routes).await?,
+        Change::TakeRoutes { name, routes } => client.take_routes(name, routes).await?,
         Change::DeleteFunction { name } => client.delete_function(name, true).await?,
-        Change::PutFullPlan { name, plan, .. } => drop(client.put_full_plan(name, plan).await?),
+        Change::PutPlan { name, plan } => drop(client.put_plan(name, plan).await?),
         Change::DeletePlan { name } => client.delete_plan(name).await?,
         Change::CreateAccount { name, role } => drop(client.create_account(name, *role).await?),
         Change::SetRole { name, role } => drop(client.set_role(name, *role).await?),
-        Change::SetFullLimits { name, limits, .. } => drop(client.set_full_limits(name, limits).await?),
+        Change::SetLimits { name, limits } => drop(client.set_limits(name, limits).await?),
         Change::AssignPlan { name, plan } => drop(client.assign_plan(name, plan, None).await?),
         Change::SchedulePlan(new) => {
             client.assign_plan(&new.account, &new.plan, Some(new.from.clone())).await?;

@@ -93,8 +93,7 @@ pub(super) async fn await_release(context: &Context, step: &Step, steps: &[Step]
     let Some(app) = &step.worker_of else { return Ok(()) };
     if steps.iter().filter(|step| step.name == *app).filter_map(Step::spec).any(|spec| spec.release.is_some())
     {
-        let function =
-            context.client.wire().function(app).await.doing(format_args!("look at function `{app}`"))?;
+        let function = context.client.function(app).await.doing(format_args!("look at function `{app}`"))?;
         deploy::wait(context, &function).await?;
     }
     Ok(())

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use muster_client::api::{Cluster, ClusterProblem, ClusterStatus};
+use muster_client::api::{Cluster, ClusterProblem, Function};
 use muster_client::{Client, Options};
-use muster_wire::Function;
 use tokio::time::{sleep, timeout};
 
 use super::super::context::Context;
@@ -38,8 +37,8 @@ pub(super) async fn run(context: &Context, is_strict: bool) -> Result<(), Failur
     }
 }
 
-fn must_be_healthy(status: &ClusterStatus) -> Result<(), Failure> {
-    must_have_quorum(&status.cluster)?;
+fn must_be_healthy(status: &Cluster) -> Result<(), Failure> {
+    must_have_quorum(status)?;
     match status.problems.iter().find(|problem| problem.failing) {
         Some(problem) => Err(Failure::failed(format!("the cluster is unhealthy: {}", problem.message))),
         None => Ok(()),
@@ -57,20 +56,20 @@ pub(crate) fn must_have_quorum(cluster: &Cluster) -> Result<(), Failure> {
 }
 
 /// The status from a node that has a quorum, if any of the given nodes has one: another may just be cut off.
-pub(crate) async fn fetch(context: &Context) -> Result<ClusterStatus, Failure> {
+pub(crate) async fn fetch(context: &Context) -> Result<Cluster, Failure> {
     let options = Options { wait_and_retry: false, ..context.options.clone() };
     let clients: Vec<Client> = (context.urls.iter())
         .filter_map(|url| Client::with_options([url], context.key.clone(), options.clone()).ok())
         .collect();
     // The ordinary client retries until its deadline, and its error names all nodes.
-    let ordinary = async { ask(&context.client, context).await.doing("show the cluster's status") };
+    let ordinary = async { context.client.cluster().await.doing("show the cluster's status") };
     if clients.len() < 2 {
         return ordinary.await;
     }
     let mut responses: FuturesUnordered<_> = (clients.iter().zip(1..))
         .map(|(client, place): (_, u32)| async move {
             sleep(STAGGER * place.min(STAGGERED_MAX)).await;
-            ask(client, context).await.ok()
+            client.cluster().await.ok()
         })
         .collect();
     let any = async {
@@ -99,35 +98,15 @@ pub(crate) async fn fetch(context: &Context) -> Result<ClusterStatus, Failure> {
     Ok(timeout(OTHERS_WITHIN, with_quorum).await.ok().flatten().unwrap_or(first))
 }
 
-fn can_serve(status: &ClusterStatus) -> bool {
-    status.cluster.has_quorum()
-        && status.problems.iter().all(|problem| problem.code != ClusterProblem::NOT_READY)
+fn can_serve(status: &Cluster) -> bool {
+    status.has_quorum() && status.problems.iter().all(|problem| problem.code != ClusterProblem::NOT_READY)
 }
 
-/// The status from one node, of this or an earlier release.
-pub(crate) async fn ask(client: &Client, context: &Context) -> Result<ClusterStatus, muster_client::Error> {
-    let mut status = client.cluster_status().await?;
-    let cluster = &mut status.cluster;
-    // A node of an earlier release does not report the quorum, and names its last leader even without one.
-    if cluster.quorum.is_none() {
-        let node = Client::with_options([client.node()], None, context.options.clone())?;
-        if node.readyz().await.is_err_and(|error| error.status() == Some(503)) {
-            cluster.set_no_quorum();
-            // Nor does it know which members are silent.
-            for node in cluster.nodes.iter_mut().filter(|node| node.condition == "ready") {
-                node.condition = "unknown".to_owned();
-            }
-        }
-    }
-    Ok(status)
-}
-
-fn text(status: &ClusterStatus) -> String {
-    let cluster = &status.cluster;
-    let health = match status.healthy {
+fn text(cluster: &Cluster) -> String {
+    let health = match cluster.healthy {
         None => "",
         Some(false) => "unhealthy",
-        Some(true) if status.problems.is_empty() => "healthy",
+        Some(true) if cluster.problems.is_empty() => "healthy",
         Some(true) => "degraded",
     };
     let tolerated = cluster.failures_tolerated.map(|count| match count {
@@ -141,7 +120,7 @@ fn text(status: &ClusterStatus) -> String {
         ("Quorum", if cluster.has_quorum() { "" } else { "none, so the rest may be stale" }.to_owned()),
         ("Paused", if cluster.paused { "until `muster cluster resume`" } else { "" }.to_owned()),
         ("Tolerates", tolerated.unwrap_or_default()),
-        ("Zones", status.zone_summary().unwrap_or_default()),
+        ("Zones", cluster.zone_summary().unwrap_or_default()),
         ("Term", cluster.term.to_string()),
         ("Version", version(cluster)),
     ]);
@@ -159,14 +138,14 @@ fn text(status: &ClusterStatus) -> String {
             node.versions.map(|range| format!("{} to {}", range.oldest, range.newest)).unwrap_or_default(),
         ]);
     }
-    let problems = problem_lines(status, &[]);
+    let problems = problem_lines(cluster, &[]);
     let gap = if problems.is_empty() { "" } else { "\n\n" };
     format!("{}{gap}{head}\n\n{table}", problems.join("\n"))
 }
 
 /// One line for each problem, and one more if the list is incomplete. A problem of one of `functions` ends with that
 /// function's last failure, which the cluster's list never quotes.
-pub(crate) fn problem_lines(status: &ClusterStatus, functions: &[Function]) -> Vec<String> {
+pub(crate) fn problem_lines(status: &Cluster, functions: &[Function]) -> Vec<String> {
     let failures: BTreeMap<&str, &str> = functions
         .iter()
         .filter_map(|function| Some((function.name.as_str(), function.last_failure.as_deref()?)))
@@ -185,21 +164,21 @@ pub(crate) fn problem_lines(status: &ClusterStatus, functions: &[Function]) -> V
 }
 
 /// The problems of the cluster and its nodes, without those of functions and accounts.
-pub(crate) fn warnings(status: &ClusterStatus) -> Vec<String> {
+pub(crate) fn warnings(status: &Cluster) -> Vec<String> {
     let of_cluster = listed(status).into_iter().filter(|problem| problem.account.is_none());
     of_cluster.map(|problem| problem.message).collect()
 }
 
 /// The node's list. A node of a release before 1.0 has none, so its quorum and its silent members stand in for it.
-fn listed(status: &ClusterStatus) -> Vec<ClusterProblem> {
+fn listed(status: &Cluster) -> Vec<ClusterProblem> {
     if status.healthy.is_some() {
         return status.problems.clone();
     }
     let mut problems = Vec::new();
-    if !status.cluster.has_quorum() {
+    if !status.has_quorum() {
         problems.push(ClusterProblem::failure(ClusterProblem::NO_QUORUM, None, "no quorum"));
     }
-    if let Some(silence) = status.cluster.silence() {
+    if let Some(silence) = status.silence() {
         problems.push(ClusterProblem::warning(ClusterProblem::NODE_SILENT, None, silence));
     }
     problems

@@ -11,7 +11,7 @@ mod status;
 use std::time::Duration;
 
 use clap::Subcommand;
-use muster_wire::Function;
+use muster_client::api::Function;
 use tokio::time::{Instant, sleep};
 
 pub(super) use connector::{Connector, FILE};
@@ -141,7 +141,7 @@ async fn deploy(context: &Context, connector: &Connector, owners: &Owners) -> Re
     let name = connector.name();
     let target = connector.target();
     // The likely mistakes are found before a library is installed or a secret is stored.
-    match client.wire().function(name).await {
+    match client.function(name).await {
         Ok(function) if !is_connector(&function.spec) => return Err(no_connector(name)),
         Err(error) if error.status() == Some(404) => {}
         found => {
@@ -151,7 +151,7 @@ async fn deploy(context: &Context, connector: &Connector, owners: &Owners) -> Re
             }
         }
     }
-    match client.wire().function(target).await {
+    match client.function(target).await {
         // Invoking needs less permission than reading.
         Err(error) if error.status() == Some(403) => {}
         found => drop(found.doing(format_args!("look up function `{target}`"))?),
@@ -216,8 +216,7 @@ async fn delete(context: &Context, name: &str, confirmation: &Confirmation) -> R
 }
 
 async fn find(context: &Context, name: &str) -> Result<Function, Failure> {
-    let function =
-        context.client.wire().function(name).await.doing(format_args!("look up connector `{name}`"))?;
+    let function = context.client.function(name).await.doing(format_args!("look up connector `{name}`"))?;
     if is_connector(&function.spec) { Ok(function) } else { Err(no_connector(name)) }
 }
 

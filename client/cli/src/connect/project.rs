@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use muster_client::api::FunctionSpec;
 use muster_core::functions::Purpose;
-use muster_wire::FunctionSpec;
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -95,7 +95,7 @@ impl Connector {
             "name": self.name(),
             "command": ["python3", "-m", "connector"],
             "env": { "CONNECTOR": for_code.to_string() },
-            "connector": muster_wire::Connector { from: source.shown(), alias: self.alias.clone() },
+            "connector": muster_client::api::Connector { from: source.shown(), alias: self.alias.clone() },
             "sends_events_to": self.target(),
             "secrets": self.secrets().collect::<BTreeSet<_>>(),
             "services": services,

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use muster_client::api::Function;
 use muster_client::{Error, Request};
 use muster_core::functions::Purpose;
-use muster_wire::Function;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -40,7 +40,7 @@ struct Report {
 }
 
 pub(super) async fn list(context: &Context) -> Result<(), Failure> {
-    let functions = context.client.wire().functions().await.doing("list the connectors")?;
+    let functions = context.client.functions().await.doing("list the connectors")?;
     let connectors = functions.into_iter().filter(|function| is_connector(&function.spec));
     let asked = stream::iter(connectors).map(|function| ask(context, function)).buffered(ASKED_MAX);
     let statuses: Vec<Status> = asked.collect().await;

@@ -5,10 +5,9 @@
 use std::time::Duration;
 
 use muster_client::Client;
-use muster_client::api::PlatformDetails;
+use muster_client::api::{Function, FunctionSpec, ImageFacts, ImageInspection, Platform, Protocol};
 use muster_core::volumes::VOLUMES_SINCE;
 use muster_project::image::add_volumes;
-use muster_wire::{Function, FunctionSpec, ImageFacts, ImageInspection, Protocol};
 use tokio::time::{Instant, sleep};
 
 use crate::context::Context;
@@ -55,7 +54,7 @@ pub(crate) fn recorded(spec: &FunctionSpec) -> Option<ImageFacts> {
 
 /// The function that a deployment replaces. An account that may not see it gets the reason from the attempt to change it.
 pub(crate) async fn deployed(client: &Client, name: &str) -> Result<Option<Function>, Failure> {
-    match client.wire().function(name).await {
+    match client.function(name).await {
         Err(error) if matches!(error.status(), Some(403 | 404)) => Ok(None),
         found => found.map(Some).doing(format_args!("look at function `{name}`")),
     }
@@ -110,7 +109,7 @@ pub(crate) async fn inspect(client: &Client, function: &str, image: &str) -> Opt
     let deadline = Instant::now() + PULL_LIMIT;
     let mut has_waited = false;
     let why = loop {
-        match client.wire().inspect_image(function, image).await {
+        match client.inspect_image(function, image).await {
             Ok(ImageInspection { facts: Some(facts) }) => return Some(facts),
             Ok(_) if Instant::now() >= deadline => break "its pull takes too long".to_owned(),
             Ok(_) => {}
@@ -135,7 +134,7 @@ fn fit_server(
     spec: &mut FunctionSpec,
     given: Given,
     facts: &ImageFacts,
-    nodes: &PlatformDetails,
+    nodes: &Platform,
     before: Option<&FunctionSpec>,
 ) {
     let is_http = matches!(spec.protocol, Protocol::Http | Protocol::H2c);
@@ -162,7 +161,7 @@ fn fit_server(
 fn obstacle(
     spec: &FunctionSpec,
     given: Given,
-    nodes: &PlatformDetails,
+    nodes: &Platform,
     before: Option<&Function>,
     has_aliases: bool,
 ) -> Option<&'static str> {
@@ -195,8 +194,8 @@ mod tests {
         serde_json::from_str(json).unwrap()
     }
 
-    fn nodes(version: u16) -> PlatformDetails {
-        let mut nodes = PlatformDetails::default();
+    fn nodes(version: u16) -> Platform {
+        let mut nodes = Platform::default();
         nodes.cluster_version = Some(version);
         nodes.body_max_bytes = (version >= 19).then_some(7);
         nodes

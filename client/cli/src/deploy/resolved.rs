@@ -1,7 +1,7 @@
 //! Before cluster version 10, a package does not describe its environment, and `muster up` writes the paths of dependencies into the
 //! spec. The function file lacks them, so a deployment of the same package takes them from the deployed spec.
 
-use muster_wire::FunctionSpec;
+use muster_client::api::FunctionSpec;
 
 /// Where a package has Python's dependencies.
 const PACKAGES: [&str; 2] = ["packages", "python_packages"];

@@ -5,10 +5,9 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
-use muster_client::api::{Action, CreateKey, Role};
+use muster_client::api::{Action, CreateKey, Function, FunctionSpec, Role};
 use muster_client::{Client, Consistency, Error, Key, Options};
 use muster_local::{Cluster, Engine};
-use muster_wire::{Function, FunctionSpec};
 
 use super::super::cluster::today;
 use super::super::failure::ErrorContext;
@@ -70,11 +69,7 @@ pub(super) async fn populate(
         specs.insert(EXAMPLE.to_owned(), spec);
     }
     for (name, spec) in &specs {
-        client
-            .wire()
-            .put_function(name, spec, &[])
-            .await
-            .changing(format_args!("deploy function `{name}`"))?;
+        client.put_function(name, spec).await.changing(format_args!("deploy function `{name}`"))?;
     }
     if cluster.settings().engine == Engine::Sandbox {
         super::super::nodes::note_limitations(&client.nodes().await.doing("list the nodes")?);
@@ -86,7 +81,7 @@ pub(super) async fn populate(
     for n in cluster.numbers() {
         let root = client_of(cluster, n, &root_key)?;
         for name in specs.keys() {
-            until_known(n, || async { root.wire().function(name).await.map(drop) }).await?;
+            until_known(n, || async { root.function(name).await.map(drop) }).await?;
         }
         for key in &keys {
             let client = client_of(cluster, n, key)?;
@@ -101,7 +96,7 @@ async fn example(client: &Client) -> Result<Option<FunctionSpec>, Failure> {
     let program = std::env::current_exe().ok().and_then(|path| path.to_str().map(str::to_owned));
     let program = program.ok_or_else(|| Failure::failed("cannot find the path of this binary"))?;
     let command: Vec<String> = std::iter::once(program).chain(EXAMPLE_ARGUMENTS.map(str::to_owned)).collect();
-    match client.wire().function(EXAMPLE).await {
+    match client.function(EXAMPLE).await {
         // The program may have moved. Settings that the user has changed stay.
         Ok(Function { spec, .. }) => {
             let is_example =
@@ -143,7 +138,7 @@ async fn create(cluster: &Cluster, client: &Client, account: &Account) -> Result
 
 /// Whether a node takes the client's key; any other refusal shows that it does.
 async fn accepts(client: &Client) -> Result<(), Error> {
-    match client.wire().functions().await {
+    match client.functions().await {
         Err(error) if matches!(error.status(), None | Some(401 | 500..)) => Err(error),
         Ok(_) | Err(_) => Ok(()),
     }

@@ -1,6 +1,6 @@
 //! The requests with which `muster apply` makes the scheduled changes match a plan or account file.
 
-use muster_client::api::{AssignedPlan, Change, FullPlan, PlanChange, Reschedule};
+use muster_client::api::{AssignedPlan, Change, Plan, PlanChange, Reschedule};
 use muster_client::{Client, Error};
 
 use super::start_millis;
@@ -25,7 +25,7 @@ impl Scheduled {
     }
 
     /// Afterwards, no other prices than those of the file are scheduled. Also returns a note for the user.
-    pub(crate) fn put_plan(&self, name: &str, plan: &FullPlan) -> (Vec<Change>, Option<String>) {
+    pub(crate) fn put_plan(&self, name: &str, plan: &Plan) -> (Vec<Change>, Option<String>) {
         let mut plan = plan.clone();
         let passed = plan.from.take_if(|from| self.has_passed(from));
         let note = passed
@@ -34,7 +34,13 @@ impl Scheduled {
         // Prices without `from` cancel the scheduled ones by themselves.
         let has_others = plan.from.as_ref().is_some_and(|from| own.any(|change| !begins_at(change, from)));
         let cancel = has_others.then(|| Change::CancelPlanChanges(Reschedule::of_plan(name)));
-        (cancel.into_iter().chain([Change::put_plan(name, plan)]).collect(), note)
+        (
+            cancel
+                .into_iter()
+                .chain([Change::PutPlan { name: name.to_owned(), plan: Box::new(plan) }])
+                .collect(),
+            note,
+        )
     }
 
     /// With `from`, no other plan stays scheduled. `present`: the plan that the account has. Also returns a note for the user.

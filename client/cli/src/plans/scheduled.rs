@@ -1,6 +1,6 @@
 //! `muster plans scheduled`, `move` and `cancel`.
 
-use muster_client::api::{FullNamedPlan, FullPlan, PlanChange, Reschedule};
+use muster_client::api::{NamedPlan, Plan, PlanChange, Reschedule};
 
 use crate::context::Context;
 use crate::failure::{ErrorContext, Failure};
@@ -59,10 +59,9 @@ pub(super) fn parse_time_or_now(text: &str) -> Result<String, String> {
 }
 
 /// The plan as it will be. `None` for a change of an account's plan.
-pub(super) fn new_prices(change: PlanChange) -> Option<FullNamedPlan> {
-    let mut plan = FullPlan::from(change.terms?);
-    plan.functions = change.functions;
-    Some(FullNamedPlan::new(change.plan, plan, Vec::new()))
+pub(super) fn new_prices(change: PlanChange) -> Option<NamedPlan> {
+    let plan = Plan { functions: change.functions, ..change.terms? };
+    Some(NamedPlan { name: change.plan, plan, others: Vec::new() })
 }
 
 /// The times are exact, because they choose a change.

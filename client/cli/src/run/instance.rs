@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use muster_client::api::{FunctionSpec, Protocol};
 use muster_core::functions::FILE_SERVER;
 use muster_image::start;
-use muster_wire::{FunctionSpec, Protocol};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tempfile::TempDir;

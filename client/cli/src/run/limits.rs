@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
+use muster_client::api::FunctionSpec;
 use muster_image::start::volume_mb;
-use muster_wire::FunctionSpec;
 use nix::unistd::{Pid, getpgid};
 
 use super::super::human::{bytes, cores, duration};

@@ -3,7 +3,7 @@
 use std::env;
 use std::path::{Path, PathBuf};
 
-use muster_wire::FunctionSpec;
+use muster_client::api::FunctionSpec;
 
 use super::super::failure::Failure;
 use super::super::output::note;

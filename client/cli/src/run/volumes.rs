@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Command;
 use std::{fs, io};
 
+use muster_client::api::VolumeSpec;
 use muster_core::volumes::is_database;
-use muster_wire::VolumeSpec;
 
 use crate::output::note;
 use crate::project::BUILD_DIR;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_wire::Function;
+use muster_client::api::Function;
 
 use crate::context::Context;
 use crate::failure::{ErrorContext, Failure};
@@ -20,7 +20,7 @@ pub(super) async fn check(context: &Context, names: &[&str]) -> Result<(), Failu
         // Nodes of earlier releases do not say who the caller is, and other errors will occur again.
         _ => return Ok(()),
     };
-    let functions = client.wire().functions().await.doing("list the functions")?;
+    let functions = client.functions().await.doing("list the functions")?;
     let mut unchanged = BTreeMap::<&str, BTreeSet<&str>>::new();
     for name in names {
         let users: Vec<_> = functions.iter().filter(|function| uses(function, name)).collect();

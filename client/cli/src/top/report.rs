@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use muster_client::api::{Cluster, Decision, Instance, MissingNode, Node, RecentTotals};
+use muster_client::api::{Cluster, Decision, Function, Instance, MissingNode, Node, RecentTotals};
 use muster_client::{Client, Error};
-use muster_wire::Function;
 use serde::Serialize;
 use tokio::time::{Instant, timeout};
 
@@ -69,12 +68,6 @@ pub(super) struct NodeRow {
     pub(super) node: Node,
 }
 
-/// The type of [`Client::instances`] has no tenant, which would be reported as unknown.
-async fn instances(client: &Client) -> Result<Vec<Instance>, Error> {
-    let page = client.page(&muster_client::List::full_instances(None, None, false), None, None).await?;
-    Ok(page.items.into_iter().map(|instance| instance.base).collect())
-}
-
 impl ClusterSample {
     /// Reads everything at once. `connect` makes a client for one node of an earlier release. What the account may not
     /// read is left out.
@@ -84,8 +77,8 @@ impl ClusterSample {
     ) -> Result<Self, Failure> {
         let (cluster, functions, instances, nodes, decisions, recent) = tokio::join!(
             client.cluster(),
-            client.wire().functions(),
-            instances(client),
+            client.functions(),
+            client.instances(None),
             client.nodes(),
             client.decisions(None),
             client.recent_totals(RECENT),

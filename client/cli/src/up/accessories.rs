@@ -5,8 +5,8 @@ mod images;
 
 use std::time::{Duration, Instant};
 
+use muster_client::api::{Function, FunctionSpec};
 use muster_client::{Client, Error, LogFilter, LogQuery};
-use muster_wire::{Function, FunctionSpec};
 
 pub(crate) use images::{Images, Prepared, prepare};
 
@@ -46,7 +46,7 @@ pub(crate) async fn wait(
     let began = Instant::now();
     let mut reported = String::new();
     loop {
-        let found = context.client.wire().function(app).await;
+        let found = context.client.function(app).await;
         let Function { waits_for, health, last_failure, blocked, fallback_version, .. } =
             found.map_err(|error| crate::deploy::unobserved(app, version, error))?;
         let Some(accessory) = waits_for else { return Ok(()) };

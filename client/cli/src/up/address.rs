@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use muster_client::Client;
-use muster_wire::{FunctionSpec, Protocol, TenantSource};
+use muster_client::api::{FunctionSpec, Protocol, TenantSource};
 
 use super::DeployedFunction;
 use crate::context::Context;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use http::header::LOCATION;
 use http::{HeaderValue, StatusCode, Uri};
+use muster_client::api::Protocol;
 use muster_client::{Client, Request};
-use muster_wire::Protocol;
 use tokio::time::timeout;
 
 use super::DeployedFunction;
@@ -71,7 +71,7 @@ async fn first_page(client: &Client, deployed: &DeployedFunction) -> Option<(Str
     let host = url.parse::<Uri>().ok()?.authority()?.clone();
     let mut path = "/".to_owned();
     for _ in 0..=REDIRECTS_MAX {
-        let page = client.wire().get_at_host(HeaderValue::from_str(host.as_str()).ok()?, &path).await.ok()?;
+        let page = client.get_at_host(HeaderValue::from_str(host.as_str()).ok()?, &path).await.ok()?;
         let Some(next) = page.headers.get(LOCATION) else {
             return Some((path, page.status));
         };

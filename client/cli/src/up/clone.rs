@@ -3,8 +3,8 @@
 //! The CLI only asks for fresh snapshots. The cluster gives them to the new volumes, with the deployment.
 
 use futures_util::future::try_join_all;
-use muster_client::Client;
-use muster_wire::{Function, FunctionSpec};
+use muster_client::api::{Function, FunctionSpec};
+use muster_client::{Client, PutOptions};
 
 use crate::confirm::Confirmation;
 use crate::failure::{ErrorContext, Failure};
@@ -44,7 +44,7 @@ impl CloneData {
                 "--clone-data copies the data of `{app}`: add --environment or --name for the function that gets it"
             )));
         }
-        let source = client.wire().function(app).await.doing(format_args!("clone the data of `{app}`"))?;
+        let source = client.function(app).await.doing(format_args!("clone the data of `{app}`"))?;
         let present = volumes::of_app(client, name, &file.spec).await?;
         let replaces = present.iter().any(|volume| !volume.snapshots.is_empty());
         if replaces {
@@ -56,16 +56,16 @@ impl CloneData {
 }
 
 impl Cloning {
-    /// Takes the snapshots, and returns the query of the deployment. Call it right before that.
-    pub(super) async fn begin(&self, client: &Client) -> Result<Vec<(&'static str, &str)>, Failure> {
+    /// Takes the snapshots, and returns the options of the deployment. Call it right before that.
+    pub(super) async fn begin(&self, client: &Client) -> Result<PutOptions, Failure> {
         let Function { name, spec, .. } = &self.source;
         let mut used = volumes::of_app(client, name, spec).await?;
         used.retain(|volume| volume.path.is_some());
         try_join_all(used.into_iter().map(|volume| volumes::with_fresh_snapshot(client, volume))).await?;
-        Ok(vec![
-            ("clone_data", name.as_str()),
-            ("replace_data", if self.replaces { "true" } else { "false" }),
-        ])
+        let mut options = PutOptions::default();
+        options.clone_data = Some(name.clone());
+        options.replace_data = self.replaces;
+        Ok(options)
     }
 
     /// Waits until the volumes of the deployed function have the data.

@@ -1,8 +1,7 @@
 //! An app, its environments and its previews have one owner, whichever of them is deployed first.
 
-use muster_client::api::{Caller, MemberRole, Role};
+use muster_client::api::{Caller, Function, MemberRole, Role};
 use muster_core::functions::Environment;
-use muster_wire::Function;
 
 use crate::context::Context;
 use crate::failure::{ErrorContext, Failure};
@@ -50,7 +49,7 @@ pub(super) async fn check_owner(
         found => found.doing("look up your account")?,
     };
     let own = &caller.account;
-    let functions = client.wire().functions().await.doing(format_args!("look for the owner of `{app}`"))?;
+    let functions = client.functions().await.doing(format_args!("look for the owner of `{app}`"))?;
     let may_have_forgotten = deployed.is_none() && !context.names_account;
     let Some(Function { name: relative, owner, .. }) = nearest_relative(&functions, app, file, &caller)
     else {

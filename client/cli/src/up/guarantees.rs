@@ -1,6 +1,6 @@
 //! Says how a new version keeps tenants apart, or keeps data, less well than the present one.
 
-use muster_wire::{FunctionSpec, VolumeSpec};
+use muster_client::api::{FunctionSpec, VolumeSpec};
 
 use crate::human::duration;
 use crate::output::note;

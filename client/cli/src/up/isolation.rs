@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use muster_client::api::FunctionSpec;
 use muster_project::random_secrets::is_of_compose;
-use muster_wire::FunctionSpec;
 use serde_json::{Value, json};
 
 use super::{chosen_name, random_secrets};

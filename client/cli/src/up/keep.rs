@@ -5,10 +5,9 @@
 use std::path::{Path, PathBuf};
 
 use muster_client::Client;
-use muster_client::api::UnsavedFiles;
+use muster_client::api::{Function, FunctionSpec, UnsavedFiles, VolumeSpec};
 use muster_core::unsaved::keep_annotation;
 use muster_core::volumes::{SIZE_MB_DEFAULT, SIZE_MB_MAX};
-use muster_wire::{Function, FunctionSpec, VolumeSpec};
 
 use crate::failure::{ErrorContext, Failure};
 use crate::output::note;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use muster_wire::FunctionSpec;
+use muster_client::api::FunctionSpec;
 use serde::{Deserialize, Serialize};
 
 use crate::deploy::variable_of;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use muster_client::Client;
+use muster_client::api::{Function, FunctionSpec};
 use muster_core::functions::Environment;
-use muster_wire::{Function, FunctionSpec};
 use serde_json::{Value, json};
 
 use super::isolation::{self, REACHING};
@@ -41,7 +41,7 @@ impl Preview {
         if self.name.as_ref().is_none_or(|name| name == original) {
             return Ok(false);
         }
-        match client.wire().function(original).await {
+        match client.function(original).await {
             Err(error) if error.status() == Some(404) => Ok(file.has_environments()),
             Err(error) if error.status() == Some(403) => Ok(true),
             found => found.map(|_| true).doing(format_args!("look up function `{original}`")),

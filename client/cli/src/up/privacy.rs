@@ -1,6 +1,6 @@
 //! An environment or a preview is private, unless its own table or `--public` opens it.
 
-use muster_wire::FunctionSpec;
+use muster_client::api::FunctionSpec;
 
 use super::isolation;
 use super::overrides::Overrides;

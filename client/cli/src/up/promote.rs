@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use muster_client::Client;
-use muster_client::api::PlatformDetails;
-use muster_wire::FunctionSpec;
+use muster_client::api::{FunctionSpec, Platform};
 
 use super::{Options, Packed, commit, volumes};
 use crate::confirm::Confirmation;
@@ -69,12 +68,12 @@ pub(super) async fn pack(
     client: &Client,
     source: &FunctionFile,
     file: FunctionFile,
-    nodes: &PlatformDetails,
+    nodes: &Platform,
 ) -> Result<Packed, Failure> {
     let from = &source.name;
     let fields = Fields::of(nodes);
     volumes::check_support(&file.spec, nodes)?;
-    let versions = client.wire().versions(from).await.doing(format_args!("list the versions of `{from}`"))?;
+    let versions = client.versions(from).await.doing(format_args!("list the versions of `{from}`"))?;
     let ran = versions.first().ok_or_else(|| Failure::failed(format!("`{from}` has no version")))?;
     let given = image::Given::of(&file);
     let mut spec = fields.fit(file.spec);

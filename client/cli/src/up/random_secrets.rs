@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use muster_client::api::{Function, FunctionSpec};
 use muster_project::random_secrets::value_for;
 pub(super) use muster_project::random_secrets::{is_random, name_for, name_in};
-use muster_wire::{Function, FunctionSpec};
 
 use crate::failure::{ErrorContext, Failure};
 use crate::output::note;

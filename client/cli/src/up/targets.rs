@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use muster_client::Client;
-use muster_wire::{Function, FunctionSpec};
+use muster_client::api::{Function, FunctionSpec};
+use muster_client::{Client, PutOptions};
 
 use super::unsaved::Notice;
 use super::{chosen_name, workers};
@@ -45,7 +45,7 @@ impl Targets {
                  directory\n  change `name` in function.toml{more}"
             ))
         };
-        let app = match client.wire().function(name).await {
+        let app = match client.function(name).await {
             Err(error) if error.status() == Some(404) => None,
             Err(error) if error.status() == Some(403) && is_chosen => return Err(taken("")),
             found => Some(found.doing(format_args!("look up function `{name}`"))?),
@@ -76,7 +76,7 @@ impl Targets {
         for key in keys {
             if fields.knows_apps() {
                 // The cluster checks the name. This only tells a new version of the worker from an unchanged one.
-                self.workers.extend(client.wire().function(&workers::name_of(&file.name, key)).await.ok());
+                self.workers.extend(client.function(&workers::name_of(&file.name, key)).await.ok());
                 continue;
             }
             match workers::find(client, &file.name, key).await? {
@@ -117,11 +117,11 @@ impl Targets {
         ticket: &Ticket,
         name: &str,
         spec: &FunctionSpec,
-        mut query: Vec<(&str, &str)>,
+        mut options: PutOptions,
         notice: Notice,
     ) -> Result<Version, Failure> {
-        query.extend(self.free.contains(name).then_some(("if_version", "0")));
-        let put = ticket.client.wire().put_function(name, spec, query.as_slice()).await;
+        options.if_version = self.free.contains(name).then_some(0);
+        let put = ticket.client.replace_function(name, spec, &options).await;
         let (_, function) = put.changing(format_args!("deploy function `{name}`"))?;
         if let Some(warning) = notice.rest_of(&function) {
             note(&format!("warning: {warning}"));

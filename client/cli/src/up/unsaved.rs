@@ -2,10 +2,9 @@
 
 use futures_util::future::join_all;
 use muster_client::Client;
-use muster_client::api::{UnsavedFiles, UnsavedPath};
+use muster_client::api::{Function, UnsavedFiles, UnsavedPath};
 use muster_core::unsaved::WARNING;
 use muster_core::volumes::is_database;
-use muster_wire::Function;
 
 use super::keep::Kept;
 use super::workers;

@@ -1,9 +1,8 @@
 //! Says what a deployment means for an app's files.
 
 use muster_client::Client;
-use muster_client::api::PlatformDetails;
+use muster_client::api::{Function, FunctionSpec, Platform, VolumeSpec};
 use muster_core::volumes::VOLUMES_SINCE;
-use muster_wire::{Function, FunctionSpec, VolumeSpec};
 
 use super::keep::Kept;
 use super::unsaved::Notice;
@@ -12,7 +11,7 @@ use crate::confirm::Confirmation;
 use crate::failure::Failure;
 use crate::output::note;
 
-pub(super) fn check_support(spec: &FunctionSpec, nodes: &PlatformDetails) -> Result<(), Failure> {
+pub(super) fn check_support(spec: &FunctionSpec, nodes: &Platform) -> Result<(), Failure> {
     match spec.volumes.is_empty() || nodes.cluster_version >= Some(VOLUMES_SINCE.0) {
         true => Ok(()),
         false => Err(Failure::failed(

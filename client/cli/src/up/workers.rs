@@ -1,9 +1,9 @@
 //! Each entry of `workers` is a function of its own. Before cluster version 16, the CLI deploys them after their app.
 
 use muster_client::Client;
+use muster_client::api::{Container, Function, FunctionSpec, Protocol, Scaling, Worker};
 use muster_core::functions::Purpose;
 use muster_core::ids::FunctionName;
-use muster_wire::{Container, Function, FunctionSpec, Protocol, Scaling, Worker};
 
 use super::{chosen_name, overrides};
 use crate::failure::{ErrorContext, Failure};
@@ -70,7 +70,7 @@ pub(crate) fn spec_of(app: &str, spec: &FunctionSpec, own: &Worker) -> FunctionS
 pub(super) async fn find(client: &Client, app: &str, key: &str) -> Result<Option<Function>, Failure> {
     let name = name_of(app, key);
     FunctionName::new(&name).map_err(|why| Failure::Usage(format!("`workers.{key}`: {why}")))?;
-    let found = match client.wire().function(&name).await {
+    let found = match client.function(&name).await {
         Err(error) if error.status() == Some(404) => return Ok(None),
         Err(error) if error.status() == Some(403) => None,
         found => Some(found.doing(format_args!("look up function `{name}`"))?),
@@ -85,7 +85,7 @@ pub(super) async fn find(client: &Client, app: &str, key: &str) -> Result<Option
 
 /// The functions that were deployed as workers of an app.
 pub(crate) async fn deployed(client: &Client, app: &str) -> Result<Vec<Function>, Failure> {
-    let mut all = client.wire().functions().await.doing(format_args!("list the workers of `{app}`"))?;
+    let mut all = client.functions().await.doing(format_args!("list the workers of `{app}`"))?;
     all.retain(|found| belongs_to(&found.spec, app) && found.name.starts_with(&name_of(app, "")));
     Ok(all)
 }

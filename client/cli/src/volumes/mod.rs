@@ -6,10 +6,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
-use muster_client::api::{RestoreVolume, SnapshotVolume, Volume};
+use muster_client::api::{FunctionSpec, RestoreVolume, SnapshotVolume, Volume};
 use muster_client::{Client, List};
 use muster_core::ids::VolumeId;
-use muster_wire::FunctionSpec;
 
 use super::confirm::Confirmation;
 use super::context::Context;
@@ -303,7 +302,7 @@ pub(super) async fn wait_until_restored(
     app: &str,
     previous: Option<u64>,
 ) -> Result<(), Failure> {
-    let function = client.wire().function(app).await.doing(format_args!("look up function `{app}`"))?;
+    let function = client.function(app).await.doing(format_args!("look up function `{app}`"))?;
     let volumes = of_app(client, app, &function.spec).await?;
     let count = volumes.len();
     let failures = failed_restores(client, volumes).await?;
@@ -314,7 +313,7 @@ pub(super) async fn wait_until_restored(
     let Some(version) = (if failures.len() == count { previous } else { None }) else {
         return Err(Failure::failed(format!("`{app}` has the code of the backup, but {why}")));
     };
-    let rolled_back = client.wire().roll_back(app, Some(version)).await;
+    let rolled_back = client.roll_back(app, Some(version)).await;
     rolled_back.changing(format_args!("return `{app}` to version {version}, although {why}"))?;
     Err(Failure::failed(format!("{why}\n  `{app}` was rolled back to the code of version {version}")))
 }

@@ -1,6 +1,6 @@
 //! Heroku's `app.json`, which has the defaults of an app's variables, and Dokku's scheduled commands.
 
-use muster_wire::FunctionSpec;
+use muster_api::FunctionSpec;
 use serde_json::Value;
 
 use super::settings::Detected;

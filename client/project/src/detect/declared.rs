@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use muster_wire::FunctionSpec;
+use muster_api::FunctionSpec;
 use serde_json::Value;
 
 use super::procfile::Procfile;

@@ -29,7 +29,7 @@ pub(super) struct Detected {
     /// The paths of its SQLite file and its uploads, if its kind says where they are.
     pub(super) database: Option<String>,
     pub(super) uploads: Vec<String>,
-    pub(super) volumes: Vec<muster_wire::VolumeSpec>,
+    pub(super) volumes: Vec<muster_api::VolumeSpec>,
     /// The image to run, if it is not built from the project.
     pub(super) image: Option<String>,
     /// Tables for the end of the file.

@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use muster_api::FunctionSpec;
 use muster_core::volumes::is_database;
-use muster_wire::FunctionSpec;
 use serde_json::Value;
 
 use super::paths::{Scope, joined};

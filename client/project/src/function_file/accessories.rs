@@ -3,8 +3,8 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use muster_api::Accessory;
 use muster_core::ids::FunctionName;
-use muster_wire::Accessory;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error as _, MapAccess, Visitor};
 

@@ -1,6 +1,6 @@
 //! Adds volumes to the text of a function file, and leaves the rest as its author wrote it.
 
-use muster_wire::VolumeSpec;
+use muster_api::VolumeSpec;
 
 use super::{FunctionFile, parse};
 use crate::volumes::{entries_of, to_toml};

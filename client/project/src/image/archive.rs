@@ -5,8 +5,8 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use muster_api::ImageFacts;
 use muster_core::functions::ImageRef;
-use muster_wire::ImageFacts;
 use serde_json::Value;
 
 use super::dockerfile::docker_architecture;

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use muster_api::{ImageFacts, VolumeSpec};
 use muster_core::volumes::{MOUNTS_MAX, is_database};
-use muster_wire::{ImageFacts, VolumeSpec};
 
 use crate::detect::matches;
 use crate::terminal::note;

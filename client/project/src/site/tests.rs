@@ -98,7 +98,7 @@ fn earlier_nodes_get_the_script_in_place_of_the_file_server() {
         ("node a.js", "node a.js"),
     ] {
         let command = Some(before.split(' ').map(str::to_owned).collect());
-        let mut spec = muster_wire::FunctionSpec { command, ..Default::default() };
+        let mut spec = muster_api::FunctionSpec { command, ..Default::default() };
         helpers::serve_files_with_script(&mut spec);
         assert_eq!(spec.command.unwrap().join(" "), after);
     }

@@ -1,7 +1,6 @@
 //! The body of a dry run.
 
-use muster_api::{Action, AssignedPlan, FullLimits, FullPlan, Reschedule, Role};
-use muster_wire::{FunctionSpec, Route};
+use muster_api::{Action, AssignedPlan, FunctionSpec, Limits, Plan, Reschedule, Role, Route};
 use serde::{Deserialize, Serialize};
 
 /// `POST /v1/dry-run`.
@@ -27,7 +26,7 @@ pub(super) enum Change {
     },
     PutPlan {
         name: String,
-        plan: Box<FullPlan>,
+        plan: Box<Plan>,
     },
     DeletePlan {
         name: String,
@@ -42,7 +41,7 @@ pub(super) enum Change {
     },
     SetLimits {
         name: String,
-        limits: Box<FullLimits>,
+        limits: Box<Limits>,
     },
     AssignPlan {
         name: String,

@@ -1,21 +1,21 @@
 //! Accessories between `muster-wire` and `muster-core`, and what an app shows while it waits for one.
 
+use muster_api as api;
 use muster_core::ClusterState;
 use muster_core::functions::{AccessorySpec, Container, InvalidSpec, Spec};
 use muster_core::ids::FunctionName;
-use muster_wire as wire;
 
 use super::spec::{scaling_to_api, unchecked_from_api, volume_to_api};
 use crate::extract::Caller;
 
 /// Its settings are read as those of a function.
-pub(super) fn from_api(key: &str, accessory: wire::Accessory) -> Result<AccessorySpec, InvalidSpec> {
+pub(super) fn from_api(key: &str, accessory: api::Accessory) -> Result<AccessorySpec, InvalidSpec> {
     let invalid = |field: &str, problem: String| InvalidSpec {
         field: format!("accessories.{key:.100}.{field}"),
         problem,
     };
     let port = accessory.port.ok_or_else(|| invalid("port", "give the port on which it listens".into()))?;
-    let settings = wire::FunctionSpec {
+    let settings = api::FunctionSpec {
         // A function must have one of the two, and an accessory may have both.
         command: Some(Vec::new()),
         package: accessory.package,
@@ -26,7 +26,7 @@ pub(super) fn from_api(key: &str, accessory: wire::Accessory) -> Result<Accessor
         volumes: accessory.volumes,
         startup_timeout_ms: accessory.startup_timeout_ms,
         stop_grace_ms: accessory.stop_grace_ms,
-        ..wire::FunctionSpec::default()
+        ..api::FunctionSpec::default()
     };
     let Spec { source, container, secrets, scaling, hosting, startup_timeout, app, .. } =
         unchecked_from_api(settings).map_err(|why| invalid(&why.field, why.problem))?;
@@ -52,14 +52,14 @@ pub(super) fn from_api(key: &str, accessory: wire::Accessory) -> Result<Accessor
 }
 
 /// Only for readers with a clearance.
-pub(super) fn to_api(accessory: AccessorySpec) -> wire::Accessory {
+pub(super) fn to_api(accessory: AccessorySpec) -> api::Accessory {
     let Container { entrypoint, args, working_dir } = accessory.container;
-    wire::Accessory {
+    api::Accessory {
         image: accessory.image,
         command: accessory.command,
         package: accessory.package.map(|package| package.to_string()),
         revision: accessory.revision,
-        container: wire::Container { entrypoint, args, working_dir },
+        container: api::Container { entrypoint, args, working_dir },
         port: Some(accessory.port),
         aliases: accessory.aliases,
         readiness_path: accessory.readiness_path,
@@ -84,7 +84,7 @@ pub(super) fn show_wait(
     state: &ClusterState,
     caller: &Caller,
     app: &FunctionName,
-    shown: &mut wire::Function,
+    shown: &mut api::Function,
 ) {
     let Some((name, accessory)) = state.awaited_accessory(app) else { return };
     let health = &accessory.health;

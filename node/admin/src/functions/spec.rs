@@ -2,6 +2,7 @@
 //!
 //! Stored structs are taken apart without `..`, so a new field does not compile until [`to_api`] says who may read it.
 
+use muster_api as api;
 use muster_core::calls::{CatchUp, Overlap, Retry, Rule, Schedule};
 use muster_core::functions::{
     self, Affinity, Destination, EventFilter, InvalidSpec, KeepAlive, Program, Purpose, ReuseConnections,
@@ -13,12 +14,11 @@ use muster_core::tenants::{Tenancy, TenantSource};
 use muster_core::units::Millis;
 use muster_core::volumes::{Durability, Failover, VolumeSpec};
 use muster_jobs::CronSchedule;
-use muster_wire as wire;
 use serde_json::Value;
 
 use super::accessories;
 
-pub(super) fn from_api(spec: wire::FunctionSpec) -> Result<Spec, InvalidSpec> {
+pub(super) fn from_api(spec: api::FunctionSpec) -> Result<Spec, InvalidSpec> {
     let mut spec = unchecked_from_api(spec)?;
     if spec.is_worker() {
         // No request would ever start it.
@@ -28,7 +28,7 @@ pub(super) fn from_api(spec: wire::FunctionSpec) -> Result<Spec, InvalidSpec> {
     Ok(spec)
 }
 
-fn app_from_api(spec: &wire::FunctionSpec) -> Result<functions::App, InvalidSpec> {
+fn app_from_api(spec: &api::FunctionSpec) -> Result<functions::App, InvalidSpec> {
     let secret_env = spec.secret_env.iter().map(|(variable, secret)| {
         functions::check_secret_variable(variable)?;
         // Without the string, which is probably the value itself.
@@ -45,11 +45,11 @@ fn app_from_api(spec: &wire::FunctionSpec) -> Result<functions::App, InvalidSpec
             Some(Purpose::Worker(app.parse().map_err(|error: InvalidId| invalid(error.rule))?))
         }
         (None, connector) => {
-            connector.map(|wire::Connector { from, alias }| Purpose::Connector { from, alias })
+            connector.map(|api::Connector { from, alias }| Purpose::Connector { from, alias })
         }
     };
     let workers = spec.workers.clone().into_iter().map(|(key, worker)| {
-        let wire::Worker { command, count, memory_mb, stop_grace_ms } = worker;
+        let api::Worker { command, count, memory_mb, stop_grace_ms } = worker;
         (key, functions::WorkerSpec { command, count, memory_mb, stop_grace: stop_grace_ms.map(Millis) })
     });
     let accessories =
@@ -72,7 +72,7 @@ fn app_from_api(spec: &wire::FunctionSpec) -> Result<functions::App, InvalidSpec
     })
 }
 
-pub(super) fn unchecked_from_api(spec: wire::FunctionSpec) -> Result<Spec, InvalidSpec> {
+pub(super) fn unchecked_from_api(spec: api::FunctionSpec) -> Result<Spec, InvalidSpec> {
     let invalid = |field: &str, problem: &str| InvalidSpec { field: field.into(), problem: problem.into() };
     let app = Box::new(app_from_api(&spec)?);
     let traffic = Box::new(traffic_from_api(&spec)?);
@@ -122,26 +122,26 @@ pub(super) fn unchecked_from_api(spec: wire::FunctionSpec) -> Result<Spec, Inval
         max_waiting: spec.queue.max_waiting,
         max_wait: spec.queue.max_wait_ms.map(Millis),
         payer: match spec.payer {
-            wire::Payer::Owner => functions::Payer::Owner,
-            wire::Payer::Callers => functions::Payer::Callers,
+            api::Payer::Owner => functions::Payer::Owner,
+            api::Payer::Callers => functions::Payer::Callers,
         },
         usage_durability: match spec.usage_durability {
-            wire::UsageDurability::Interval => functions::UsageDurability::Interval,
-            wire::UsageDurability::Acknowledged => functions::UsageDurability::Acknowledged,
-            wire::UsageDurability::Replicated => functions::UsageDurability::Replicated,
+            api::UsageDurability::Interval => functions::UsageDurability::Interval,
+            api::UsageDurability::Acknowledged => functions::UsageDurability::Acknowledged,
+            api::UsageDurability::Replicated => functions::UsageDurability::Replicated,
         },
         idempotent: spec.idempotent,
         public: spec.public,
         close_old_versions: spec.close_old_versions,
         cors: Box::new(cors_from_api(spec.cors)),
         protocol: match spec.protocol {
-            wire::Protocol::Http => functions::Protocol::Http1,
-            wire::Protocol::H2c => functions::Protocol::H2c,
-            wire::Protocol::Stdio => functions::Protocol::Stdio,
-            wire::Protocol::Lines => functions::Protocol::Lines,
-            wire::Protocol::Lambda => functions::Protocol::Lambda,
-            wire::Protocol::None => functions::Protocol::None,
-            wire::Protocol::Tcp => functions::Protocol::Tcp,
+            api::Protocol::Http => functions::Protocol::Http1,
+            api::Protocol::H2c => functions::Protocol::H2c,
+            api::Protocol::Stdio => functions::Protocol::Stdio,
+            api::Protocol::Lines => functions::Protocol::Lines,
+            api::Protocol::Lambda => functions::Protocol::Lambda,
+            api::Protocol::None => functions::Protocol::None,
+            api::Protocol::Tcp => functions::Protocol::Tcp,
         },
         secrets,
         calls,
@@ -182,53 +182,53 @@ pub(super) fn unchecked_from_api(spec: wire::FunctionSpec) -> Result<Spec, Inval
     })
 }
 
-fn volume_from_api((at, volume): (usize, wire::VolumeSpec)) -> Result<VolumeSpec, InvalidSpec> {
-    let wire::VolumeSpec { name, path, size_mb, failover, shared, durability } = volume;
+fn volume_from_api((at, volume): (usize, api::VolumeSpec)) -> Result<VolumeSpec, InvalidSpec> {
+    let api::VolumeSpec { name, path, size_mb, failover, shared, durability } = volume;
     let invalid =
         |error: InvalidId| InvalidSpec { field: format!("volumes[{at}].name"), problem: error.to_string() };
     let failover = match failover {
-        wire::Failover::Wait => Failover::Wait,
-        wire::Failover::Snapshot => Failover::Snapshot,
+        api::Failover::Wait => Failover::Wait,
+        api::Failover::Snapshot => Failover::Snapshot,
     };
     let durability = match durability {
-        wire::Durability::Snapshot => Durability::Snapshot,
-        wire::Durability::Replicated => Durability::Replicated,
+        api::Durability::Snapshot => Durability::Snapshot,
+        api::Durability::Replicated => Durability::Replicated,
     };
     Ok(VolumeSpec { name: name.parse().map_err(invalid)?, path, size_mb, failover, shared, durability })
 }
 
 pub(super) fn volume_to_api(
     VolumeSpec { name, path, size_mb, failover, shared, durability }: VolumeSpec,
-) -> wire::VolumeSpec {
+) -> api::VolumeSpec {
     let failover = match failover {
-        Failover::Wait => wire::Failover::Wait,
-        Failover::Snapshot => wire::Failover::Snapshot,
+        Failover::Wait => api::Failover::Wait,
+        Failover::Snapshot => api::Failover::Snapshot,
     };
     let durability = match durability {
-        Durability::Snapshot => wire::Durability::Snapshot,
-        Durability::Replicated => wire::Durability::Replicated,
+        Durability::Snapshot => api::Durability::Snapshot,
+        Durability::Replicated => api::Durability::Replicated,
     };
-    wire::VolumeSpec { name: name.to_string(), path, size_mb, failover, shared, durability }
+    api::VolumeSpec { name: name.to_string(), path, size_mb, failover, shared, durability }
 }
 
-fn tenancy_from_api(wire::Tenants { from, max, delete_after_ms }: wire::Tenants) -> Tenancy {
+fn tenancy_from_api(api::Tenants { from, max, delete_after_ms }: api::Tenants) -> Tenancy {
     let from = match from {
-        wire::TenantSource::Header => TenantSource::Header,
-        wire::TenantSource::Account => TenantSource::Account,
+        api::TenantSource::Header => TenantSource::Header,
+        api::TenantSource::Account => TenantSource::Account,
     };
     Tenancy { from, max, delete_after: delete_after_ms.map(Millis) }
 }
 
-pub(super) fn tenancy_to_api(&Tenancy { from, max, delete_after }: &Tenancy) -> wire::Tenants {
+pub(super) fn tenancy_to_api(&Tenancy { from, max, delete_after }: &Tenancy) -> api::Tenants {
     let from = match from {
-        TenantSource::Header => wire::TenantSource::Header,
-        TenantSource::Account => wire::TenantSource::Account,
+        TenantSource::Header => api::TenantSource::Header,
+        TenantSource::Account => api::TenantSource::Account,
     };
-    wire::Tenants { from, max, delete_after_ms: delete_after.map(|idle| idle.0) }
+    api::Tenants { from, max, delete_after_ms: delete_after.map(|idle| idle.0) }
 }
 
-fn traffic_from_api(spec: &wire::FunctionSpec) -> Result<Traffic, InvalidSpec> {
-    let affinity = spec.affinity.clone().map(|wire::Affinity { header, cookie }| match (header, cookie) {
+fn traffic_from_api(spec: &api::FunctionSpec) -> Result<Traffic, InvalidSpec> {
+    let affinity = spec.affinity.clone().map(|api::Affinity { header, cookie }| match (header, cookie) {
         (Some(name), None) => Ok(Affinity::Header(name)),
         (None, Some(name)) => Ok(Affinity::Cookie(name)),
         _ => Err(InvalidSpec {
@@ -245,9 +245,9 @@ fn traffic_from_api(spec: &wire::FunctionSpec) -> Result<Traffic, InvalidSpec> {
         public_paths: functions::PathPrefixes(spec.public_paths.clone()),
         units: units.map_err(|error| InvalidSpec { field: "units".into(), problem: error.to_string() })?,
         reuse_connections: spec.reuse_connections.map(|reuse| match reuse {
-            wire::ReuseConnections::Auto => ReuseConnections::Auto,
-            wire::ReuseConnections::Always => ReuseConnections::Always,
-            wire::ReuseConnections::Never => ReuseConnections::Never,
+            api::ReuseConnections::Auto => ReuseConnections::Auto,
+            api::ReuseConnections::Always => ReuseConnections::Always,
+            api::ReuseConnections::Never => ReuseConnections::Never,
         }),
         affinity: affinity.transpose()?,
         anonymous_in_flight: spec.anonymous_in_flight,
@@ -255,35 +255,35 @@ fn traffic_from_api(spec: &wire::FunctionSpec) -> Result<Traffic, InvalidSpec> {
     })
 }
 
-pub(crate) fn cors_from_api(cors: wire::Cors) -> functions::Cors {
-    let wire::Cors { origins, methods, headers, exposed_headers, credentials } = cors;
+pub(crate) fn cors_from_api(cors: api::Cors) -> functions::Cors {
+    let api::Cors { origins, methods, headers, exposed_headers, credentials } = cors;
     functions::Cors { origins, methods, headers, exposed_headers, credentials }
 }
 
-pub(crate) fn cors_to_api(cors: &functions::Cors) -> wire::Cors {
+pub(crate) fn cors_to_api(cors: &functions::Cors) -> api::Cors {
     let functions::Cors { origins, methods, headers, exposed_headers, credentials } = cors.clone();
-    wire::Cors { origins, methods, headers, exposed_headers, credentials }
+    api::Cors { origins, methods, headers, exposed_headers, credentials }
 }
 
-pub(crate) fn retry_to_api(Retry { attempts, min_wait, max_wait }: Retry) -> wire::Retry {
-    wire::Retry { attempts, min_wait_ms: min_wait.0, max_wait_ms: max_wait.0 }
+pub(crate) fn retry_to_api(Retry { attempts, min_wait, max_wait }: Retry) -> api::Retry {
+    api::Retry { attempts, min_wait_ms: min_wait.0, max_wait_ms: max_wait.0 }
 }
 
-fn keep_alive_from_api(time: wire::KeepAlive) -> KeepAlive {
+fn keep_alive_from_api(time: api::KeepAlive) -> KeepAlive {
     match time {
-        wire::KeepAlive::Millis(millis) => KeepAlive::Fixed(Millis(millis)),
-        wire::KeepAlive::Named(wire::NamedKeepAlive::Adaptive) => KeepAlive::Adaptive,
+        api::KeepAlive::Millis(millis) => KeepAlive::Fixed(Millis(millis)),
+        api::KeepAlive::Named(api::NamedKeepAlive::Adaptive) => KeepAlive::Adaptive,
     }
 }
 
-fn keep_alive_to_api(time: KeepAlive) -> wire::KeepAlive {
+fn keep_alive_to_api(time: KeepAlive) -> api::KeepAlive {
     match time {
-        KeepAlive::Fixed(span) => wire::KeepAlive::Millis(span.0),
-        KeepAlive::Adaptive => wire::KeepAlive::ADAPTIVE,
+        KeepAlive::Fixed(span) => api::KeepAlive::Millis(span.0),
+        KeepAlive::Adaptive => api::KeepAlive::ADAPTIVE,
     }
 }
 
-pub(crate) fn route_from_api(route: wire::Route) -> Result<functions::Route, InvalidSpec> {
+pub(crate) fn route_from_api(route: api::Route) -> Result<functions::Route, InvalidSpec> {
     let invalid = |error: InvalidId| InvalidSpec { field: "routes.alias".into(), problem: error.to_string() };
     Ok(functions::Route {
         host: route.host.trim_end_matches('.').to_ascii_lowercase(),
@@ -292,29 +292,29 @@ pub(crate) fn route_from_api(route: wire::Route) -> Result<functions::Route, Inv
     })
 }
 
-pub(crate) fn route_to_api(route: &functions::Route) -> wire::Route {
+pub(crate) fn route_to_api(route: &functions::Route) -> api::Route {
     let functions::Route { host, prefix, alias } = route.clone();
     let path = if prefix.is_empty() { "/".to_owned() } else { prefix };
-    wire::Route { host, path, alias: alias.map(|alias| alias.to_string()) }
+    api::Route { host, path, alias: alias.map(|alias| alias.to_string()) }
 }
 
-fn scheme_from_api(scheme: wire::WebhookScheme) -> functions::Scheme {
+fn scheme_from_api(scheme: api::WebhookScheme) -> functions::Scheme {
     match scheme {
-        wire::WebhookScheme::GitHub => functions::Scheme::GitHub,
-        wire::WebhookScheme::Stripe => functions::Scheme::Stripe,
-        wire::WebhookScheme::Slack => functions::Scheme::Slack,
-        wire::WebhookScheme::Standard => functions::Scheme::Standard,
+        api::WebhookScheme::GitHub => functions::Scheme::GitHub,
+        api::WebhookScheme::Stripe => functions::Scheme::Stripe,
+        api::WebhookScheme::Slack => functions::Scheme::Slack,
+        api::WebhookScheme::Standard => functions::Scheme::Standard,
     }
 }
 
 pub(crate) fn background_from_api(
-    retry: wire::Retry,
+    retry: api::Retry,
     on_success: Option<String>,
     on_failure: Option<String>,
-    schedules: Vec<wire::Schedule>,
-    events: Vec<wire::EventFilter>,
+    schedules: Vec<api::Schedule>,
+    events: Vec<api::EventFilter>,
     events_to: Option<&str>,
-    limits: &wire::Background,
+    limits: &api::Background,
 ) -> Result<functions::Background, InvalidSpec> {
     let destination =
         |text: Option<String>, field| text.map(|text| Destination::parse(&text, field)).transpose();
@@ -349,7 +349,7 @@ fn ratio(permille: u32) -> f64 {
 }
 
 /// The spec as a reader may see it. Whatever may hold a secret goes through [`private`].
-pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::FunctionSpec {
+pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> api::FunctionSpec {
     let Spec {
         source: Source { program, package },
         env,
@@ -424,11 +424,11 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
     let accessories = accessories.into_iter().map(|(key, accessory)| (key, accessories::to_api(accessory)));
     let workers = workers.into_iter().map(|(key, worker)| {
         let functions::WorkerSpec { command, count, memory_mb, stop_grace } = worker;
-        (key, wire::Worker { command, count, memory_mb, stop_grace_ms: stop_grace.map(|grace| grace.0) })
+        (key, api::Worker { command, count, memory_mb, stop_grace_ms: stop_grace.map(|grace| grace.0) })
     });
     let (worker_of, connector) = match purpose {
         Some(Purpose::Worker(app)) => (Some(app.to_string()), None),
-        Some(Purpose::Connector { from, alias }) => (None, Some(wire::Connector { from, alias })),
+        Some(Purpose::Connector { from, alias }) => (None, Some(api::Connector { from, alias })),
         None => (None, None),
     };
     let (image, command) = match program {
@@ -436,14 +436,14 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         Program::Command(words) if clearance.is_some() => (None, Some(words)),
         Program::Command(words) => (None, Some(words.into_iter().take(1).collect())),
     };
-    let filter = |EventFilter { source, kind, subject }| wire::EventFilter { source, kind, subject };
+    let filter = |EventFilter { source, kind, subject }| api::EventFilter { source, kind, subject };
     let secret_env = secret_env.into_iter().map(|(variable, secret)| (variable, secret.to_string()));
-    wire::FunctionSpec {
+    api::FunctionSpec {
         // For accounts that manage the function.
         env: private(clearance, env),
         secret_env: private(clearance, secret_env.collect()),
         annotations: private(clearance, annotations),
-        container: private(clearance, wire::Container { entrypoint, args, working_dir }),
+        container: private(clearance, api::Container { entrypoint, args, working_dir }),
         release: private(clearance, release),
         release_timeout_ms: private(clearance, release_timeout.map(|timeout| timeout.0)),
         schedules: private(clearance, schedules.into_iter().map(schedule_to_api).collect()),
@@ -468,36 +468,36 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         stream_idle_ms: stream_idle.map(|idle| idle.0),
         startup_timeout_ms: startup_timeout.0,
         scaling: scaling_to_api(scaling),
-        queue: wire::Queue { max_waiting, max_wait_ms: max_wait.map(|wait| wait.0) },
+        queue: api::Queue { max_waiting, max_wait_ms: max_wait.map(|wait| wait.0) },
         payer: match payer {
-            functions::Payer::Owner => wire::Payer::Owner,
-            functions::Payer::Callers => wire::Payer::Callers,
+            functions::Payer::Owner => api::Payer::Owner,
+            functions::Payer::Callers => api::Payer::Callers,
         },
         usage_durability: match usage_durability {
-            functions::UsageDurability::Interval => wire::UsageDurability::Interval,
-            functions::UsageDurability::Acknowledged => wire::UsageDurability::Acknowledged,
-            functions::UsageDurability::Replicated => wire::UsageDurability::Replicated,
+            functions::UsageDurability::Interval => api::UsageDurability::Interval,
+            functions::UsageDurability::Acknowledged => api::UsageDurability::Acknowledged,
+            functions::UsageDurability::Replicated => api::UsageDurability::Replicated,
         },
         idempotent,
         public,
         close_old_versions,
         cors: cors_to_api(&cors),
         protocol: match protocol {
-            functions::Protocol::Http1 => wire::Protocol::Http,
-            functions::Protocol::H2c => wire::Protocol::H2c,
-            functions::Protocol::Stdio => wire::Protocol::Stdio,
-            functions::Protocol::Lines => wire::Protocol::Lines,
-            functions::Protocol::Lambda => wire::Protocol::Lambda,
-            functions::Protocol::None => wire::Protocol::None,
-            functions::Protocol::Tcp => wire::Protocol::Tcp,
+            functions::Protocol::Http1 => api::Protocol::Http,
+            functions::Protocol::H2c => api::Protocol::H2c,
+            functions::Protocol::Stdio => api::Protocol::Stdio,
+            functions::Protocol::Lines => api::Protocol::Lines,
+            functions::Protocol::Lambda => api::Protocol::Lambda,
+            functions::Protocol::None => api::Protocol::None,
+            functions::Protocol::Tcp => api::Protocol::Tcp,
         },
         secrets: secrets.iter().map(ToString::to_string).collect(),
         calls: calls.iter().map(ToString::to_string).collect(),
         retry: retry_to_api(retry),
         events: events.into_iter().map(filter).collect(),
-        rate: wire::Rate { requests_per_second, in_flight },
+        rate: api::Rate { requests_per_second, in_flight },
         webhook: webhook.map(|webhook| webhook_to_api(*webhook)),
-        background: wire::Background { concurrency: jobs, max_age_ms: max_age.map(|age| age.0) },
+        background: api::Background { concurrency: jobs, max_age_ms: max_age.map(|age| age.0) },
         routes: routes.iter().map(route_to_api).collect(),
         labels,
         serve_without_quorum,
@@ -506,13 +506,13 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> wire::Functio
         body_max_bytes,
         startup_probe: !skips_probe,
         reuse_connections: reuse_connections.map(|reuse| match reuse {
-            ReuseConnections::Auto => wire::ReuseConnections::Auto,
-            ReuseConnections::Always => wire::ReuseConnections::Always,
-            ReuseConnections::Never => wire::ReuseConnections::Never,
+            ReuseConnections::Auto => api::ReuseConnections::Auto,
+            ReuseConnections::Always => api::ReuseConnections::Always,
+            ReuseConnections::Never => api::ReuseConnections::Never,
         }),
         affinity: affinity.map(|affinity| match affinity {
-            Affinity::Header(name) => wire::Affinity { header: Some(name), cookie: None },
-            Affinity::Cookie(name) => wire::Affinity { header: None, cookie: Some(name) },
+            Affinity::Header(name) => api::Affinity { header: Some(name), cookie: None },
+            Affinity::Cookie(name) => api::Affinity { header: None, cookie: Some(name) },
         }),
         worker_of,
         accessory_of: accessory_of.map(|app| app.to_string()),
@@ -539,9 +539,9 @@ pub(crate) fn destination_to_api(to: Option<Destination>, clearance: Option<Clea
     private(clearance, to.map(|to| to.as_str().to_owned()))
 }
 
-pub(super) fn scaling_to_api(policy: ScalingPolicy) -> wire::Scaling {
+pub(super) fn scaling_to_api(policy: ScalingPolicy) -> api::Scaling {
     let ScalingPolicy { min, max, step, target_permille, window, keep_alive, sleep_after } = policy;
-    wire::Scaling {
+    api::Scaling {
         min,
         max,
         step,
@@ -552,17 +552,17 @@ pub(super) fn scaling_to_api(policy: ScalingPolicy) -> wire::Scaling {
     }
 }
 
-fn webhook_to_api(functions::Webhook { scheme, secret, paths }: functions::Webhook) -> wire::Webhook {
+fn webhook_to_api(functions::Webhook { scheme, secret, paths }: functions::Webhook) -> api::Webhook {
     let scheme = match scheme {
-        functions::Scheme::GitHub => wire::WebhookScheme::GitHub,
-        functions::Scheme::Stripe => wire::WebhookScheme::Stripe,
-        functions::Scheme::Slack => wire::WebhookScheme::Slack,
-        functions::Scheme::Standard => wire::WebhookScheme::Standard,
+        functions::Scheme::GitHub => api::WebhookScheme::GitHub,
+        functions::Scheme::Stripe => api::WebhookScheme::Stripe,
+        functions::Scheme::Slack => api::WebhookScheme::Slack,
+        functions::Scheme::Standard => api::WebhookScheme::Standard,
     };
-    wire::Webhook { scheme, secret: secret.to_string(), paths: paths.map(|paths| paths.0) }
+    api::Webhook { scheme, secret: secret.to_string(), paths: paths.map(|paths| paths.0) }
 }
 
-fn schedule_from_api(schedule: wire::Schedule) -> Result<Schedule, InvalidSpec> {
+fn schedule_from_api(schedule: api::Schedule) -> Result<Schedule, InvalidSpec> {
     let rule = Rule { cron: schedule.cron, time_zone: schedule.time_zone };
     CronSchedule::check(&rule)?;
     let (body, is_json) = match schedule.body {
@@ -577,23 +577,23 @@ fn schedule_from_api(schedule: wire::Schedule) -> Result<Schedule, InvalidSpec> 
         body,
         is_json,
         overlap: match schedule.overlap {
-            wire::Overlap::Skip => Overlap::Skip,
-            wire::Overlap::Queue => Overlap::Queue,
-            wire::Overlap::Allow => Overlap::Allow,
+            api::Overlap::Skip => Overlap::Skip,
+            api::Overlap::Queue => Overlap::Queue,
+            api::Overlap::Allow => Overlap::Allow,
         },
         catch_up: match schedule.catch_up {
-            wire::CatchUp::None => CatchUp::None,
-            wire::CatchUp::One => CatchUp::One,
-            wire::CatchUp::All => CatchUp::All,
+            api::CatchUp::None => CatchUp::None,
+            api::CatchUp::One => CatchUp::One,
+            api::CatchUp::All => CatchUp::All,
         },
     })
 }
 
-fn schedule_to_api(schedule: Schedule) -> wire::Schedule {
+fn schedule_to_api(schedule: Schedule) -> api::Schedule {
     let Schedule { name, rule: Rule { cron, time_zone }, body, is_json, overlap, catch_up, command } =
         schedule;
     let text = || Value::String(body.clone());
-    wire::Schedule {
+    api::Schedule {
         name,
         cron,
         time_zone,
@@ -603,14 +603,14 @@ fn schedule_to_api(schedule: Schedule) -> wire::Schedule {
             false => (!body.is_empty()).then(text),
         },
         overlap: match overlap {
-            Overlap::Skip => wire::Overlap::Skip,
-            Overlap::Queue => wire::Overlap::Queue,
-            Overlap::Allow => wire::Overlap::Allow,
+            Overlap::Skip => api::Overlap::Skip,
+            Overlap::Queue => api::Overlap::Queue,
+            Overlap::Allow => api::Overlap::Allow,
         },
         catch_up: match catch_up {
-            CatchUp::None => wire::CatchUp::None,
-            CatchUp::One => wire::CatchUp::One,
-            CatchUp::All => wire::CatchUp::All,
+            CatchUp::None => api::CatchUp::None,
+            CatchUp::One => api::CatchUp::One,
+            CatchUp::All => api::CatchUp::All,
         },
     }
 }

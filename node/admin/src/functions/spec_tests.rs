@@ -14,7 +14,7 @@ fn clearance() -> Option<Clearance> {
 
 #[test]
 fn without_a_clearance_a_spec_has_no_private_setting() {
-    let parse = |json: &str| serde_json::from_str::<wire::FunctionSpec>(json).unwrap();
+    let parse = |json: &str| serde_json::from_str::<api::FunctionSpec>(json).unwrap();
     let private = r#""env":{"A":"b"},"secret_env":{"B":"b"},"release":"b","release_timeout_ms":1,"annotations":{"a":"b"},
         "accessories":{"db":{"image":"b","port":1}},
         "schedules":[{"name":"b","cron":"@daily"}],"services":["b"],"egress":["b"],"on_success":"b","on_failure":"b""#;
@@ -66,7 +66,7 @@ fn a_converted_spec_converts_back() {
         r#"{"image":"a:b","schedules":[{"name":"a","cron":"0 * * * *"},{"name":"b","cron":"@daily","time_zone":"Europe/Berlin","body":{"a":1},"overlap":"queue","catch_up":"all"}]}"#,
         r#"{"image":"a:b","public":true,"cors":{"origins":["https://a.example"],"methods":["PUT"],"credentials":true}}"#,
     ] {
-        let spec: wire::FunctionSpec = serde_json::from_str(json).unwrap();
+        let spec: api::FunctionSpec = serde_json::from_str(json).unwrap();
         assert_eq!(to_api(&from_api(spec.clone()).unwrap(), clearance()), spec);
     }
 }
@@ -164,7 +164,7 @@ fn errors_name_the_invalid_field() {
         (r#"{"image":"a","scaling":{"sleep_after_ms":2592000001}}"#, "scaling.sleep_after_ms"),
         (r#"{"image":"a","scaling":{"keep_alive_ms":18446744073709551615}}"#, "scaling.keep_alive_ms"),
     ] {
-        let spec: wire::FunctionSpec = serde_json::from_str(json).unwrap();
+        let spec: api::FunctionSpec = serde_json::from_str(json).unwrap();
         assert_eq!(from_api(spec).unwrap_err().field, field, "{json}");
     }
 }

@@ -24,7 +24,7 @@ use crate::extract::{Caller, JsonBody, NoParams, Params, Path};
 #[utoipa::path(
     post,
     path = "/v1/statements/{account}/corrections",
-    request_body = api::NewCorrection,
+    request_body = api::Correction,
     responses(
         (status = 201, description = "The statement.", body = api::Statement),
         (status = 403),
@@ -37,8 +37,8 @@ pub(super) async fn correct_statement(
     caller: Caller,
     Path(name): Path<String>,
     _: Params<NoParams>,
-    JsonBody(body): JsonBody<api::NewCorrection>,
-) -> Result<(StatusCode, Json<api::ItemizedStatement>), ApiError> {
+    JsonBody(body): JsonBody<api::Correction>,
+) -> Result<(StatusCode, Json<api::Statement>), ApiError> {
     caller.must_have(Right::ManageBilling)?;
     let account = AccountName::new(&name)?;
     let wrong = |field: &str, problem: &str| ApiError::BadRequest(format!("`{field}`: {problem}"));

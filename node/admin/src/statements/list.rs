@@ -53,7 +53,7 @@ struct ListParams {
     path = "/v1/statements",
     params(ListParams, PageParams),
     responses(
-        (status = 200, description = "Sorted by account and holder.", content((Vec<api::AccountStatement> = "application/json"), (String = "text/csv"))),
+        (status = 200, description = "Sorted by account and holder.", content((Vec<AccountStatement> = "application/json"), (String = "text/csv"))),
         (status = 403),
     )
 )]
@@ -76,6 +76,15 @@ async fn list_statements(
         respond(selection.read(&published.state, &caller, month, now), &paging, params.format)
     });
     responding.await.expect("reading the ledger does not panic")
+}
+
+/// A statement in a list, which always has its `holder`.
+#[derive(serde::Serialize, utoipa::ToSchema)]
+struct AccountStatement {
+    #[serde(flatten)]
+    statement: api::Statement,
+    /// 1 for the first account with this name, 2 for the one that was created after its deletion, and so on.
+    holder: usize,
 }
 
 /// By default, all statements with lines.
@@ -141,11 +150,10 @@ fn respond(
     let focus = |version| focus::focus(page.items.iter().map(|one| &one.statement), version);
     let text = match format {
         Format::Json => {
-            let page = page.map(|one| {
-                let mut listed = to_api(&one.statement);
-                listed.holder = Some(one.holder);
-                listed.deleted = one.deleted;
-                listed
+            let page = page.map(|one| api::Statement {
+                holder: Some(one.holder),
+                deleted: one.deleted,
+                ..to_api(&one.statement)
             });
             return Ok(page.into_response());
         }

@@ -14,6 +14,7 @@ const SOURCES_MAX: usize = 16_384;
 
 /// Identifies a line. As strings, the ids of one instance and stream sort in the order of their lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct LogId {
     pub instance: String,
     pub stream: String,

@@ -36,7 +36,7 @@ const PHP_FAILURES: [&str; 2] = ["PHP Fatal error:", "PHP Parse error:"];
 
 /// The severity of a log line, lowest first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum LogLevel {
     /// Includes `trace`.
     Debug,

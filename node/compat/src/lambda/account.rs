@@ -1,8 +1,7 @@
 //! `GetAccountSettings`.
 
 use http::header::AUTHORIZATION;
-use muster_api::FullAccountLimits;
-use muster_wire::Function;
+use muster_api::{AccountLimits, Function};
 use serde_json::{Value, json};
 
 use super::annotations;
@@ -20,10 +19,8 @@ pub(super) async fn settings(call: &Call) -> Result<Value, Refusal> {
         client.credentials.get(AUTHORIZATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let account = client.backend.account(bearer.trim_start_matches("Bearer ")).await?.unwrap_or_default();
     let functions: Vec<Function> = client.get("/v1/functions").await?;
-    let limits = client
-        .get::<FullAccountLimits>(&format!("/v1/accounts/{}/limits", encode(&account)))
-        .await?
-        .in_effect;
+    let limits =
+        client.get::<AccountLimits>(&format!("/v1/accounts/{}/limits", encode(&account))).await?.in_effect;
     let concurrency = limits.in_flight.unwrap_or(u64::MAX).min(UNLIMITED_CONCURRENCY);
     let reserved: u64 = functions.iter().filter_map(|function| function.spec.rate.in_flight).sum();
     let size = |function: &Function| annotations::get_json::<u32>(&function.spec.annotations, "code-size");

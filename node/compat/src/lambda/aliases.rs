@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use http::StatusCode;
-use muster_api::ErrorCode;
-use muster_wire::PutAlias;
+use muster_api::{ErrorCode, PutAlias};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

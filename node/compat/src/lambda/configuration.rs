@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use data_encoding::{BASE64, HEXLOWER};
-use muster_api::ErrorCode;
-use muster_wire::{Container, Function, FunctionSpec, Protocol, Retry, TenantSource, Tenants};
+use muster_api::{Container, ErrorCode, Function, FunctionSpec, Protocol, Retry, TenantSource, Tenants};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};

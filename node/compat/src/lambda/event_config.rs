@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use http::Method;
 use jiff::Timestamp;
-use muster_wire::{AsyncSettings, FunctionSpec};
+use muster_api::{AsyncSettings, FunctionSpec};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

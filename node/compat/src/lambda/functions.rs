@@ -1,6 +1,6 @@
 //! Operations on functions.
 
-use muster_wire::{Function, FunctionSpec};
+use muster_api::{Function, FunctionSpec};
 use serde_json::{Value, json};
 
 use super::call::{Call, LATEST, Target};

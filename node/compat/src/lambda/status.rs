@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use http::StatusCode;
-use muster_api::Instance;
-use muster_wire::Function;
+use muster_api::{Function, Instance};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 

@@ -1,8 +1,7 @@
 //! Function URLs. Every function and alias has a URL; its configuration decides who may call it.
 
 use jiff::Timestamp;
-use muster_api::ErrorCode;
-use muster_wire::Cors;
+use muster_api::{Cors, ErrorCode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

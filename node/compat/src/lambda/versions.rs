@@ -1,8 +1,7 @@
 //! Published versions. They have Muster's numbers, so the changes between two of them leave gaps.
 
 use http::StatusCode;
-use muster_api::ErrorCode;
-use muster_wire::{Function, FunctionSpec, Version};
+use muster_api::{ErrorCode, Function, FunctionSpec, Version};
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use http::{Method, StatusCode};
-use muster_api::{Alias, ErrorCode};
-use muster_wire::{EditFunction, Function, FunctionSettings, Provisioning, PutAlias, Settings};
+use muster_api::{
+    Alias, EditFunction, ErrorCode, Function, FunctionSettings, Provisioning, PutAlias, Settings,
+};
 
 use super::call::{Call, LATEST, Target};
 use crate::client::{Refusal, encode, function_path, read};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use muster_wire::{Function, FunctionSpec, Retry, Scaling, Schedule};
+use muster_api::{Function, FunctionSpec, Retry, Scaling, Schedule};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -332,7 +332,7 @@ mod tests {
     fn status_of(spec: &FunctionSpec) -> Value {
         let function = json!({
             "name": "f", "owner": "root", "version": 1, "created_at": "", "changed_at": "", "health": "ok",
-            "spec": spec, "instances": muster_wire::InstanceCounts::default(),
+            "spec": spec, "instances": muster_api::InstanceCounts::default(),
         });
         status(&serde_json::from_value(function).unwrap(), &BTreeMap::new())
     }

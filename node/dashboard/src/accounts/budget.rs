@@ -4,7 +4,7 @@ use axum::extract::Path;
 use axum::response::Response;
 use http::Method;
 use maud::{Markup, html};
-use muster_api::{Account, AtEnd, FullAccountLimits, FullNamedPlan, Role};
+use muster_api::{Account, AccountLimits, AtEnd, NamedPlan, Role};
 use serde_json::json;
 
 use super::path_of;
@@ -19,10 +19,10 @@ const AT_END: [(&str, &str); 3] =
 pub(super) async fn section(
     visitor: &Visitor,
     account: &Account,
-    plans: &[FullNamedPlan],
+    plans: &[NamedPlan],
     role: Role,
 ) -> Result<Markup, Failure> {
-    let limits: FullAccountLimits = visitor.get(&format!("/v1/accounts/{}/limits", account.name)).await?;
+    let limits: AccountLimits = visitor.get(&format!("/v1/accounts/{}/limits", account.name)).await?;
     let own = plans.iter().find(|plan| plan.name == account.plan);
     let currency = own.map_or("", |plan| plan.plan.currency.as_str());
     let path = path_of(&account.name);
@@ -63,7 +63,7 @@ pub(super) async fn set(
     VerifiedForm { visitor, fields }: VerifiedForm,
 ) -> Result<Response, Failure> {
     let path = format!("/v1/accounts/{}/limits", name(&account)?);
-    let limits: FullAccountLimits = visitor.get_latest(&path).await?;
+    let limits: AccountLimits = visitor.get_latest(&path).await?;
     let mut body = json!(limits.set);
     let (budget, notice) = match fields.text("amount") {
         "" => (json!(null), "The account has no budget now."),

@@ -13,7 +13,7 @@ use axum::extract::{Path, Query};
 use axum::response::Response;
 use http::Method;
 use maud::{Markup, html};
-use muster_api::{Account, FullNamedPlan, MemberRole, Role};
+use muster_api::{Account, MemberRole, NamedPlan, Role};
 use muster_in_process::handler::{get, post};
 use serde_json::json;
 
@@ -96,7 +96,7 @@ async fn show(visitor: Visitor, Path(account): Path<String>) -> Result<Markup, F
     let sessions = keys::sessions(&visitor, &account).await?;
     let members = members::section(&visitor, &account).await?;
     let is_own = visitor.caller.account == *name;
-    let plans: Vec<FullNamedPlan> = visitor.get_all("/v1/plans").await?;
+    let plans: Vec<NamedPlan> = visitor.get_all("/v1/plans").await?;
     let plan = plan::section(&visitor, &account, &plans, role).await?;
     let budget = budget::section(&visitor, &account, &plans, role).await?;
     let credit = credit::section(&visitor, name).await?;

@@ -6,7 +6,7 @@ use axum::extract::Path;
 use axum::response::Response;
 use http::Method;
 use maud::{Markup, html};
-use muster_api::{Account, AssignedPlan, FullNamedPlan, FunctionPrices, Plan, PlanChange, Role};
+use muster_api::{Account, AssignedPlan, FunctionPrices, NamedPlan, Plan, PlanChange, Role};
 use serde_json::json;
 
 use super::path_of;
@@ -18,7 +18,7 @@ use crate::visitor::{VerifiedForm, Visitor, name, parse};
 pub(super) async fn section(
     visitor: &Visitor,
     account: &Account,
-    plans: &[FullNamedPlan],
+    plans: &[NamedPlan],
     role: Role,
 ) -> Result<Markup, Failure> {
     let mut changes: Vec<PlanChange> =
@@ -45,8 +45,8 @@ pub(super) async fn section(
     let columns = ["From", "Plan", "Change", "Actions"];
     Ok(html! {
         h2 { "Plan" }
-        @if let Some(FullNamedPlan { plan, .. }) = plans.iter().find(|plan| plan.name == account.plan) {
-            (prices(&plan.clone().into_base()))
+        @if let Some(NamedPlan { plan, .. }) = plans.iter().find(|plan| plan.name == account.plan) {
+            (prices(plan))
             (function_prices(&plan.functions, &plan.currency))
         }
         (table("Scheduled changes", &columns, changes.iter().map(row).collect(), "No change of its plan or prices is scheduled."))

@@ -5,8 +5,7 @@ use axum::extract::Path;
 use axum::response::Response;
 use http::{Method, StatusCode};
 use maud::{Markup, html};
-use muster_api::{AccountGrant, Action};
-use muster_wire::{Function, FunctionSpec};
+use muster_api::{AccountGrant, Action, Function, FunctionSpec};
 use serde_json::json;
 
 use super::{api_path, path_of};

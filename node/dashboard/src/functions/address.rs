@@ -2,8 +2,7 @@
 
 use http::request::Parts;
 use maud::{Markup, html};
-use muster_api::Cluster;
-use muster_wire::{Function, Route, TenantSource};
+use muster_api::{Cluster, Function, Route, TenantSource};
 
 use crate::failure::Failure;
 use crate::layout::copyable;

@@ -6,8 +6,7 @@ use axum::extract::Path;
 use axum::response::Response;
 use http::Method;
 use maud::{Markup, html};
-use muster_api::Alias;
-use muster_wire::{Function, Version};
+use muster_api::{Alias, Function, Version};
 use serde_json::json;
 
 use super::routing::PAGE;

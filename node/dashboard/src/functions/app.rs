@@ -3,7 +3,7 @@
 use axum::extract::Path;
 use axum::response::Response;
 use maud::{Markup, html};
-use muster_wire::{Environment, Function, Version};
+use muster_api::{Environment, Function, Version};
 
 use super::access::exposure;
 use super::deployment::{adopt, put_at};

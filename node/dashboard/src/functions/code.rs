@@ -6,7 +6,7 @@ use axum::response::Response;
 use http::Method;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use maud::{Markup, html};
-use muster_wire::{Function, FunctionSpec};
+use muster_api::{Function, FunctionSpec};
 use serde::Deserialize;
 use tokio::task::spawn_blocking;
 

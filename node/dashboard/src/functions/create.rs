@@ -3,7 +3,7 @@
 use axum::response::Response;
 use http::StatusCode;
 use maud::{Markup, html};
-use muster_wire::{Function, FunctionSpec, KeepAlive, Protocol, Scaling};
+use muster_api::{Function, FunctionSpec, KeepAlive, Protocol, Scaling};
 
 use super::api_path;
 use super::archive::Archive;

@@ -6,7 +6,7 @@ use axum::response::Response;
 use data_encoding::HEXLOWER;
 use http::Method;
 use maud::{Markup, html};
-use muster_wire::{Function, FunctionSpec};
+use muster_api::{Function, FunctionSpec};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use muster_api::Series;
-use muster_wire::Version;
+use muster_api::{Series, Version};
 use serde_json::{Value, json};
 
 use crate::format::unix_seconds;

@@ -1,8 +1,7 @@
 //! A function's instances, why they were started, and what they make callers wait for.
 
 use maud::{Markup, html};
-use muster_api::{Decision, FullInstance, Usage};
-use muster_wire::Function;
+use muster_api::{Decision, Function, Instance, Usage};
 
 use super::{log, tenants};
 use crate::format::{duration, percent};
@@ -14,11 +13,11 @@ const DECISIONS_SHOWN: usize = 8;
 const SLEEP_DECISIONS_SHOWN: usize = 2;
 
 /// What the time of a call consists of, and what could be changed.
-pub(super) fn speed(function: &Function, usage: &[Usage], instances: &[FullInstance]) -> Markup {
+pub(super) fn speed(function: &Function, usage: &[Usage], instances: &[Instance]) -> Markup {
     let mut sum = UsageTotals::default();
     usage.iter().for_each(|row| sum.add(row));
     let spec = &function.spec;
-    let in_flight: u32 = instances.iter().filter_map(|instance| instance.base.in_flight).sum();
+    let in_flight: u32 = instances.iter().filter_map(|instance| instance.in_flight).sum();
     let slots = function.instances.ready * spec.concurrency;
     let start = sum.startup_ms.checked_div(sum.cold_starts);
     html! {
@@ -47,9 +46,10 @@ pub(super) fn speed(function: &Function, usage: &[Usage], instances: &[FullInsta
     }
 }
 
-pub(super) fn instances_table(function: &Function, instances: &[&FullInstance]) -> Markup {
+pub(super) fn instances_table(function: &Function, instances: &[&Instance]) -> Markup {
     let has_tenants = instances.iter().any(|instance| instance.tenant.is_some());
-    let row = |FullInstance { base: instance, tenant, .. }: &FullInstance| {
+    let row = |instance: &Instance| {
+        let tenant = &instance.tenant;
         html! {
             th scope="row" {
                 @if log::may_read(function) {

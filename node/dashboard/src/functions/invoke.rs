@@ -8,8 +8,7 @@ use axum::response::Redirect;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Request};
 use maud::{Markup, html};
-use muster_api::ScheduleStatus;
-use muster_wire::{Function, TenantSource};
+use muster_api::{Function, ScheduleStatus, TenantSource};
 use serde::Deserialize;
 
 use crate::calls::may_handle;

@@ -4,8 +4,7 @@ use axum::extract::{Path, Query};
 use axum::response::{IntoResponse, Response};
 use http::header::CONTENT_TYPE;
 use maud::{Markup, html};
-use muster_api::NDJSON;
-use muster_wire::Function;
+use muster_api::{Function, NDJSON};
 use serde::Deserialize;
 
 use super::{api_path, function_page, observed, path_of};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use http::StatusCode;
 use maud::{Markup, html};
-use muster_wire::Function;
+use muster_api::Function;
 
 use super::path_of;
 use crate::failure::Failure;

@@ -26,9 +26,8 @@ use axum::Router;
 use axum::extract::{Path, Query, State};
 use http::request::Parts;
 use maud::{Markup, html};
-use muster_api::{ClusterStatus, Decision, FullInstance, MemberRole, ScheduleStatus, Usage};
+use muster_api::{Cluster, Decision, Function, Instance, MemberRole, ScheduleStatus, Usage, Version};
 use muster_in_process::handler::{get, post};
-use muster_wire::{Function, Version};
 use serde::Deserialize;
 
 use crate::charts::{self, Range};
@@ -97,12 +96,12 @@ async fn show(
         return Ok(function_page(&visitor, &function, "", content).await);
     }
     let traffic = charts::read(&visitor, Some(name), range).await?;
-    let status: Option<ClusterStatus> = visitor.get_if_allowed("/v1/cluster").await?;
+    let status: Option<Cluster> = visitor.get_if_allowed("/v1/cluster").await?;
     let mut own_problems = status.map(|status| status.problems).unwrap_or_default();
     own_problems.retain(|problem| problem.function.as_ref() == Some(name));
     let usage: Vec<Usage> =
         visitor.get_all(&format!("/v1/usage?by=total&function={name}&from={}", hours_ago(24))).await?;
-    let instances: Option<Vec<FullInstance>> =
+    let instances: Option<Vec<Instance>> =
         visitor.get_if_allowed(&format!("/v1/instances?function={name}")).await?;
     let decisions: Option<Vec<Decision>> =
         visitor.get_if_allowed(&format!("/v1/decisions?function={name}")).await?;
@@ -122,7 +121,7 @@ async fn show(
     let instances = instances.unwrap_or_default();
     let versions = versions.unwrap_or_default();
     let impacts = impact::of_versions(&versions, traffic.as_ref().ok());
-    let shown = position.cut(&instances, |instance| &instance.base.id);
+    let shown = position.cut(&instances, |instance| &instance.id);
     let content = html! {
         (live("state", html! {
             p {

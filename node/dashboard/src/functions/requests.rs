@@ -5,8 +5,7 @@ use std::time::Duration;
 use axum::extract::{Path, Query};
 use jiff::Timestamp;
 use maud::{Markup, html};
-use muster_api::{REQUESTS_LIMIT_DEFAULT, RecentRequest, RecentRequests, SLOW_REQUEST_MS};
-use muster_wire::Function;
+use muster_api::{Function, REQUESTS_LIMIT_DEFAULT, RecentRequest, RecentRequests, SLOW_REQUEST_MS};
 use serde::Deserialize;
 
 use super::{api_path, function_page, path_of};

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use axum::extract::Path;
 use maud::{Markup, html};
-use muster_api::{Instance, LogLine, without_escapes};
-use muster_wire::{Function, Version};
+use muster_api::{Function, Instance, LogLine, Version, without_escapes};
 use tokio::time::timeout;
 
 use super::{api_path, function_page, observed, path_of};

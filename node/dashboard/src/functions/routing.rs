@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use axum::extract::Path;
 use axum::response::Response;
 use maud::{Markup, html};
-use muster_api::{Alias, Domain, Role};
-use muster_wire::Route;
+use muster_api::{Alias, Domain, Role, Route};
 
 use super::address::of_route;
 use super::deployment::{put, revision, revision_field, unchanged};

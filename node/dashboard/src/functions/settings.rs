@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::extract::Path;
 use axum::response::Response;
 use maud::{Markup, html};
-use muster_wire::{Function, FunctionSpec, KeepAlive};
+use muster_api::{Function, FunctionSpec, KeepAlive};
 use serde_json::{Value, json};
 
 use super::deployment::{put, revision_field, unchanged};

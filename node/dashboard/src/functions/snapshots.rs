@@ -4,8 +4,7 @@ use axum::extract::Path;
 use axum::response::Response;
 use http::Method;
 use maud::{Markup, html};
-use muster_api::{Volume, VolumeSnapshot};
-use muster_wire::Function;
+use muster_api::{Function, Volume, VolumeSnapshot};
 use serde_json::json;
 
 use super::volumes::{page_of, problems};

@@ -3,8 +3,7 @@
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use maud::{Markup, html};
-use muster_api::Tenant;
-use muster_wire::Function;
+use muster_api::{Function, Tenant};
 use serde::Deserialize;
 
 use super::{api_path, function_page, path_of, volumes};

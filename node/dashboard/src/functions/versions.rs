@@ -4,8 +4,7 @@ use axum::extract::Path;
 use axum::response::Response;
 use http::Method;
 use maud::{Markup, html};
-use muster_api::Rollback;
-use muster_wire::Function;
+use muster_api::{Function, Rollback};
 
 use super::deployment::deployed;
 use super::impact::{Impact, culprit};

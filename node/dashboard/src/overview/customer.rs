@@ -1,7 +1,7 @@
 //! The first page of an account that only invokes functions: its problems, its usage, its statement and its keys.
 
 use maud::{Markup, html};
-use muster_api::{Account, Credit, FullAccountLimits, FullUsage, ItemizedStatement};
+use muster_api::{Account, AccountLimits, Credit, Statement, Usage};
 
 use super::Summary;
 use crate::accounts::{credit, keys};
@@ -19,10 +19,10 @@ pub(super) async fn show(
 ) -> Result<Markup, Failure> {
     let name = &visitor.caller.account;
     let account: Account = visitor.get(&format!("/v1/accounts/{name}")).await?;
-    let statement: ItemizedStatement = visitor.get(&format!("/v1/statements/{name}")).await?;
+    let statement: Statement = visitor.get(&format!("/v1/statements/{name}")).await?;
     let prepaid: Credit = visitor.get(&credit::api_path(name)?).await?;
-    let limits: FullAccountLimits = visitor.get(&format!("/v1/accounts/{name}/limits")).await?;
-    let usage: Vec<FullUsage> =
+    let limits: AccountLimits = visitor.get(&format!("/v1/accounts/{name}/limits")).await?;
+    let usage: Vec<Usage> =
         visitor.get_all(&format!("/v1/usage?by=total&account={name}&from={}-01", statement.period)).await?;
     let unused =
         functions.iter().filter(|function| usage.iter().all(|row| row.function != function.name)).take(ROWS);

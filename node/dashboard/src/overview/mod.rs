@@ -8,8 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::extract::Query;
 use futures_util::future::join;
 use maud::{Markup, html};
-use muster_api::{Account, Action, ClusterStatus, FunctionTotals, Grant, MemberRole, RecentTotals, Role};
-use muster_wire::{Environment, FunctionSpec, InstanceCounts, Permitted, Protocol, Webhook};
+use muster_api::{
+    Account, Action, Cluster, Environment, FunctionSpec, FunctionTotals, Grant, InstanceCounts, MemberRole,
+    Permitted, Protocol, RecentTotals, Role, Webhook,
+};
 use serde::Deserialize;
 
 use self::list::Filter;
@@ -75,7 +77,7 @@ struct Row<'a> {
 pub(crate) async fn show(visitor: Visitor, Query(filter): Query<Filter>) -> Result<Markup, Failure> {
     let range = Range::parse(&filter.range, "15m")?;
     let functions: Vec<Summary> = visitor.get_in_batches("/v1/functions", BATCH).await?;
-    let cluster: Option<ClusterStatus> = visitor.get_if_allowed("/v1/cluster").await?;
+    let cluster: Option<Cluster> = visitor.get_if_allowed("/v1/cluster").await?;
     let problem_list = live("problems", problems::section(&visitor, cluster.as_ref()));
     if visitor.is_customer() {
         return customer::show(&visitor, &functions, problem_list).await;
@@ -100,7 +102,7 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<Filter>) -> Resu
         @if !sees_all { p.quiet { "Requests and failures are shown only for the functions that you manage." (teams::hint(&visitor)) } }
         div.status {
             (problem_list)
-            (live("topology", html! { @if let Some(status) = &cluster { (topology(&status.cluster)) } }))
+            (live("topology", html! { @if let Some(status) = &cluster { (topology(status)) } }))
         }
         (charts::section(&traffic, range, true, None))
         div.heading { h2 #list { "Functions" } (list::search_form(&filter)) }

@@ -13,7 +13,7 @@ use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use jiff::ToSpan;
 use jiff::civil::Date;
 use maud::{Markup, html};
-use muster_api::{ItemizedStatement, MonthSummary, Role};
+use muster_api::{MonthSummary, Role, Statement};
 use muster_in_process::handler::{get, post};
 use serde::Deserialize;
 
@@ -61,7 +61,7 @@ async fn list(visitor: Visitor, Query(filter): Query<Filter>) -> Result<Markup, 
     let account = encoded(filter.account.trim());
     // An account that is asked for is shown even if it owes nothing, so that it can be corrected.
     let list = format!("/v1/statements?period={month}&account={account}&all={}", !account.is_empty());
-    let statements: Page<ItemizedStatement> = visitor.get_page(&list, ROWS, &encoded(&filter.after)).await?;
+    let statements: Page<Statement> = visitor.get_page(&list, ROWS, &encoded(&filter.after)).await?;
     let may_close = summary.ended && !summary.closed && manages_billing(role) && account.is_empty();
     let rows = statements.items.iter().map(row).collect();
     let first = format!("{PATH}?month={month}&account={account}");
@@ -106,8 +106,8 @@ fn totals(summary: &MonthSummary) -> Markup {
     }
 }
 
-fn row(statement: &ItemizedStatement) -> Markup {
-    let corrections = statement.lines.iter().filter(|line| line.base.reason.is_some()).count();
+fn row(statement: &Statement) -> Markup {
+    let corrections = statement.lines.iter().filter(|line| line.reason.is_some()).count();
     html! {
         th scope="row" {
             a href=(sheet::path(&statement.account, &statement.period, statement.holder.unwrap_or(1))) { (statement.account) }

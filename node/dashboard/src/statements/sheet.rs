@@ -4,7 +4,7 @@ use axum::extract::{Path, Query};
 use axum::response::Response;
 use http::Method;
 use maud::{Markup, html};
-use muster_api::{FullStatementLine, ItemizedStatement};
+use muster_api::{Statement, StatementLine};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -32,11 +32,11 @@ pub(super) async fn show(
 ) -> Result<Markup, Failure> {
     let list =
         format!("/v1/statements?account={}&period={}&all=true", name(&account)?, encoded(&choice.month));
-    let holders: Vec<ItemizedStatement> = visitor.get(&list).await?;
+    let holders: Vec<Statement> = visitor.get(&list).await?;
     let one = holders.iter().rfind(|one| choice.holder.is_none() || choice.holder == one.holder);
     let one =
         one.ok_or_else(|| Failure::not_found(format!("`{account}` has no statement for this month")))?;
-    let ItemizedStatement { period, plan, closed, .. } = one;
+    let Statement { period, plan, closed, .. } = one;
     let may_correct = !closed && manages_billing(visitor.role());
     let content = html! {
         div.heading {
@@ -66,14 +66,13 @@ pub(super) async fn show(
 }
 
 /// The lines, their total, and what is due after credit.
-pub(crate) fn lines(statement: &ItemizedStatement) -> Markup {
-    let ItemizedStatement { currency, lines, total: exact, credit, .. } = statement;
-    let row = |full: &FullStatementLine| {
-        let line = &full.base;
+pub(crate) fn lines(statement: &Statement) -> Markup {
+    let Statement { currency, lines, total: exact, credit, .. } = statement;
+    let row = |line: &StatementLine| {
         let is_metered = !matches!(line.item.as_str(), "minimum" | "correction");
         html! {
             th scope="row" { (line.item.replace('_', " ")) }
-            td.text { (details(full)) }
+            td.text { (details(line)) }
             td.number { @if is_metered { (grouped(&line.quantity)) " " small { (line.unit) @if line.quantity != "1" && line.item != "units" { "s" } } } }
             td.number { @if is_metered { (exact_amount(&line.price)) } }
             td.number { (exact_amount(&line.amount)) }
@@ -94,7 +93,8 @@ pub(crate) fn lines(statement: &ItemizedStatement) -> Markup {
     }
 }
 
-fn details(FullStatementLine { base: line, tenant, .. }: &FullStatementLine) -> Markup {
+fn details(line: &StatementLine) -> Markup {
+    let tenant = &line.tenant;
     html! {
         (line.function.as_deref().or(line.reason.as_deref()).unwrap_or_default())
         @if let Some(tenant) = tenant { div { "tenant " code { (tenant) } } }
@@ -104,7 +104,7 @@ fn details(FullStatementLine { base: line, tenant, .. }: &FullStatementLine) -> 
     }
 }
 
-pub(crate) fn total(statement: &ItemizedStatement) -> String {
+pub(crate) fn total(statement: &Statement) -> String {
     format!(
         "{} {}",
         grouped(statement.total_rounded.as_ref().unwrap_or(&statement.total)),
@@ -112,7 +112,7 @@ pub(crate) fn total(statement: &ItemizedStatement) -> String {
     )
 }
 
-pub(super) fn holder_badges(one: &ItemizedStatement) -> Markup {
+pub(super) fn holder_badges(one: &Statement) -> Markup {
     html! {
         @if let Some(holder @ 2..) = one.holder { " " span title="Another account had this name before" { (badge(&format!("holder {holder}"))) } }
         @if one.deleted { " " (badge("deleted")) }
@@ -123,8 +123,8 @@ pub(super) fn path(account: &str, month: &str, holder: usize) -> String {
     format!("{PATH}/{account}?month={month}&holder={holder}")
 }
 
-fn correction_form(visitor: &Visitor, one: &ItemizedStatement) -> Markup {
-    let ItemizedStatement { account, period, currency, .. } = one;
+fn correction_form(visitor: &Visitor, one: &Statement) -> Markup {
+    let Statement { account, period, currency, .. } = one;
     html! {
         h2 { "Correct this statement" }
         (form(visitor, &format!("{PATH}/{account}/corrections"), html! {

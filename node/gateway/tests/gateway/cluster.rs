@@ -546,7 +546,7 @@ pub(crate) async fn problem(response: Response<Incoming>) -> (Head, Problem) {
     assert_eq!(head.get("content-type"), "application/problem+json", "{head:?} {body:?}");
     let problem: Problem = serde_json::from_slice(&body).unwrap();
     assert_eq!(problem.status, head.status);
-    let code = serde_json::from_slice::<muster_api::ProblemDetails>(&body).unwrap().code;
+    let code = serde_json::from_slice::<Problem>(&body).unwrap().code;
     assert_eq!((code.as_str(), code.status().as_u16()), (head.get("muster-error-code"), head.status));
     assert_eq!(problem.invocation_id.as_deref(), Some(head.get("muster-invocation-id")));
     assert!(problem.invocation_state.is_some() && !problem.detail.is_empty());

@@ -21,7 +21,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use hyper::rt::{Read, ReadBuf, ReadBufCursor, Write};
-use muster_api::{ErrorCode, InvocationState, ProblemDetails};
+use muster_api::{ErrorCode, InvocationState, Problem};
 use tokio::time::{Instant, Sleep};
 
 /// How long the server waits for the client to close its end, or to send more.
@@ -52,7 +52,7 @@ static HEAD_TOO_LARGE: LazyLock<Vec<u8>> = LazyLock::new(|| {
 });
 
 fn last_response(code: ErrorCode, title: &str, detail: &str) -> Vec<u8> {
-    let mut problem = ProblemDetails::new(code, title, detail);
+    let mut problem = Problem::new(code, title, detail);
     problem.invocation_state = Some(InvocationState::NotStarted);
     let (head, body) = problem.to_response().into_parts();
     let mut bytes = format!("HTTP/1.1 {}\r\n", head.status).into_bytes();

@@ -2,7 +2,7 @@
 
 use http::header::{CONNECTION, COOKIE, HOST, HeaderValue, TRANSFER_ENCODING};
 use http::{HeaderMap, Method, Request, Response, Version};
-use muster_api::{ErrorCode, ProblemDetails};
+use muster_api::{ErrorCode, Problem};
 
 use crate::body::Body;
 
@@ -104,7 +104,7 @@ fn join_cookies(headers: &mut HeaderMap) {
 /// begins.
 pub(super) fn response((code, detail): Refusal, version: Version) -> Response<Body> {
     let title = code.status().canonical_reason().unwrap_or_default();
-    let mut response = ProblemDetails::new(code, title, detail).to_response().map(Body::from);
+    let mut response = Problem::new(code, title, detail).to_response().map(Body::from);
     if version < Version::HTTP_2 {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }

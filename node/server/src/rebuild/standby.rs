@@ -77,11 +77,13 @@ fn respond(method: &Method, path: &str) -> Response<Body> {
     let is_read = method == Method::GET && path.starts_with("/v1/");
     let id = (!is_read).then(|| format!("{:032x}", u128::from_le_bytes(muster_util::random::bytes())));
     let problem = Problem {
-        status: status.as_u16(),
-        title: status.canonical_reason().unwrap_or_default().to_owned(),
-        detail: "this node's data is lost or wrong, and it waits to rebuild itself: see its log".to_owned(),
         invocation_id: id.clone(),
         invocation_state: (!is_read).then_some(InvocationState::NotStarted),
+        ..Problem::new(
+            code,
+            "Service Unavailable",
+            "this node's data is lost or wrong, and it waits to rebuild itself: see its log",
+        )
     };
     let headers = [(header::CONTENT_TYPE, PROBLEM_JSON), (header::RETRY_AFTER, "1")];
     let id = id.map(|id| [(muster_api::headers::INVOCATION_ID, id)]);

@@ -38,7 +38,7 @@ async fn an_owner_sees_the_grants_that_cover_its_functions_and_no_others() {
     assert_eq!(page.headers()["link"], r#"</v1/grants?limit=1&after=bob/shop>; rel="next""#);
     assert_eq!(get("/v1/grants?after=bob").await.status(), 400);
 
-    root.set_owner("shop", "bob").await.unwrap();
+    root.set_owner("shop", "bob", false).await.unwrap();
     assert_eq!(text(&alice.grants().await.unwrap()), "alice/own");
     assert_eq!(bob.function_grants("shop").await.unwrap().len(), 3);
     node.stop().await;

@@ -29,7 +29,7 @@ async fn a_new_owner_reads_no_earlier_requests() {
     send("/async-function/f:1/early?token=1").await;
     assert_eq!(paths(&root).await, ["/early", "/early"]);
 
-    root.set_owner("f", "heir").await.unwrap();
+    root.set_owner("f", "heir", false).await.unwrap();
     let seen = until("the heir reads a later request", || async {
         send("/function/f/late").await;
         let seen = paths(&heir).await;

@@ -38,7 +38,7 @@ async fn only_admins_read_the_output_from_before_a_transfer() {
     let logs = "/v1/functions/f/logs";
     finds(&admin, "/v1/functions/f", "mark-early").await;
     finds(&admin, logs, "mark-late").await;
-    root.set_owner("f", "heir").await.unwrap();
+    root.set_owner("f", "heir", false).await.unwrap();
     assert!(!read(&heir, "/v1/functions/f").await.contains("mark-early"));
     finds(&heir, logs, "mark-late").await;
     for path in [logs, "/system/logs?name=f&follow=false", "/v1/instances?all=true"] {

@@ -31,7 +31,7 @@ fn root(dir: &Path, address: SocketAddr) -> Result<Client> {
 
 async fn problems_become(dir: &Path, address: SocketAddr, codes: &[&str]) {
     let are_shown = || async {
-        let problems = root(dir, address)?.cluster_status().await?.problems;
+        let problems = root(dir, address)?.cluster().await?.problems;
         ensure!(
             problems.iter().map(|problem| problem.code.as_str()).eq(codes.iter().copied()),
             "{problems:?}"

@@ -62,12 +62,12 @@ async fn tenants_return_alone_with_their_app_and_with_their_cluster() {
         desk.note("notes", tenant, "2");
     }
 
-    let version = client.wire().function("notes").await.unwrap().version;
+    let version = client.function("notes").await.unwrap().version;
     desk.refuses_restore("first --app notes --tenant new", "has no tenant `new` in the backup");
     desk.shell("muster restore first --app notes --tenant ada");
     assert_eq!(desk.note("notes", "ada", "3"), "+a+3", "the release runs on the restored files");
     assert_eq!(desk.note("notes", ODD, "3"), "+o23");
-    assert_eq!(client.wire().function("notes").await.unwrap().version, version);
+    assert_eq!(client.function("notes").await.unwrap().version, version);
     let snapshots = client.volumes_of_tenant("notes", "ada").await.unwrap().remove(0).snapshots;
     let replaced = snapshots.iter().find(|snapshot| snapshot.cause == "replaced").unwrap().number;
     let export = format!("muster volume export notes --tenant ada --snapshot {replaced} - | tar xO list");
@@ -79,7 +79,7 @@ async fn tenants_return_alone_with_their_app_and_with_their_cluster() {
     desk.deploy_notes("from = 'header', max = 300");
     let said = desk.shell("muster restore first --app notes").0;
     assert!(said.contains("202 of its tenants") && said.contains("the settings in `[tenants]`"), "{said}");
-    let kept = client.wire().function("notes").await.unwrap().spec.tenants.unwrap();
+    let kept = client.function("notes").await.unwrap().spec.tenants.unwrap();
     assert_eq!((kept.max, kept.delete_after_ms), (Some(300), None));
     assert_eq!(desk.note("notes", "ada", "4"), "+a+4");
     assert_eq!(desk.note("notes", ODD, "4"), "+o+4");

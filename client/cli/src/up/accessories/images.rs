@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use muster_client::Client;
+use muster_client::api::{Accessory, ImageFacts};
 use muster_core::services::TCP_SINCE;
-use muster_wire::{Accessory, ImageFacts};
 
 use crate::failure::Failure;
 use crate::function_file::{FunctionFile, Source};
@@ -48,7 +48,7 @@ pub(crate) async fn prepare(
     if nodes.cluster_version < Some(TCP_SINCE.0) {
         return Err(Failure::failed("this cluster has no accessories yet: upgrade it"));
     }
-    let architecture = &nodes.platform.architecture;
+    let architecture = &nodes.architecture;
     let deployed = accessories_of(client, &file.name).await?;
     let built = match images {
         Images::Build => Accessories::new(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use muster_wire::{FunctionSpec, VolumeSpec};
+use muster_api::{FunctionSpec, VolumeSpec};
 use serde_json::Value;
 use toml::Value as Toml;
 

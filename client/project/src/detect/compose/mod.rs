@@ -18,7 +18,7 @@ mod variables;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use muster_wire::FunctionSpec;
+use muster_api::FunctionSpec;
 use serde_json::Value;
 
 pub(crate) use images::GENERATED;

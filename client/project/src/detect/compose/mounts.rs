@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
+use muster_api::VolumeSpec;
 use muster_core::volumes::is_database;
-use muster_wire::VolumeSpec;
 use serde_json::Value;
 
 use super::conversion::{Converter, Part};

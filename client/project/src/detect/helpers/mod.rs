@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use muster_wire::FunctionSpec;
+use muster_api::FunctionSpec;
 
 use crate::failure::Failure;
 use crate::tools::{self, Built};

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use muster_wire::FunctionSpec;
+use muster_api::FunctionSpec;
 
 use super::super::helpers;
 use super::super::tree::Tree;

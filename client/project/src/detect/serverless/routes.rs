@@ -81,7 +81,7 @@ pub(super) fn table(service: &Service) -> String {
 }
 
 /// The handlers in a function's [`table`], each as `DIRECTORY/module.name`.
-pub(crate) fn lambda_handlers(spec: &muster_wire::FunctionSpec) -> impl Iterator<Item = String> {
+pub(crate) fn lambda_handlers(spec: &muster_api::FunctionSpec) -> impl Iterator<Item = String> {
     let lines = spec.env.get(TABLE_VARIABLE).into_iter().flat_map(|table| table.lines());
     lines
         .filter(|line| !line.starts_with(' '))

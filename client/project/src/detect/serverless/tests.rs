@@ -1,4 +1,4 @@
-use muster_wire::FunctionSpec;
+use muster_api::FunctionSpec;
 
 use super::*;
 use crate::function_file;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use muster_wire::FunctionSpec;
+use muster_api::FunctionSpec;
 use serde_json::Value;
 
 pub(super) use metadata::Metadata;

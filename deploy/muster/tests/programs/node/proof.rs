@@ -50,7 +50,7 @@ impl Fixture {
         let key = fs::read_to_string(self.path("root.key")).unwrap();
         let client = self.client(Some(key.trim()));
         let is_as_wanted = || async {
-            let problems = client.cluster_status().await?.problems;
+            let problems = client.cluster().await?.problems;
             ensure!(problems.iter().any(|problem| problem.code == code) == is_listed, "{problems:?}");
             Ok(())
         };

@@ -11,8 +11,8 @@ mod source;
 use std::fs;
 use std::path::Path;
 
+use muster_client::api::FunctionSpec;
 use muster_node::Config;
-use muster_wire::FunctionSpec;
 
 use self::keys::Page;
 use self::source::Sources;
@@ -60,7 +60,7 @@ fn the_cli_page_is_current() {
 
 #[test]
 fn the_function_toml_page_is_current() {
-    let sources = Sources::below(&["node/wire/src", "client/cli/src", "client/project/src"]);
+    let sources = Sources::below(&["node/api/src/spec", "client/cli/src", "client/project/src"]);
     let mut page = Page::new(&sources);
     page.add_key("FunctionFile", "name", "required");
     page.add_key("FunctionFile", "build", "unset");

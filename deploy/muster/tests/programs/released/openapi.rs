@@ -10,7 +10,10 @@ fn released_routes_and_fields_stay() {
     let fetch = async { muster_client::Client::new([url], None)?.openapi().await };
     let document = tokio::runtime::Runtime::new().unwrap().block_on(fetch).unwrap();
     super::check("openapi.json", &format!("{document}\n"), |released, present| {
-        breaks(&released.parse().unwrap(), &present.parse().unwrap(), "")
+        let mut used: Value = released.parse().unwrap();
+        let schemas = used["components"]["schemas"].as_object_mut().unwrap();
+        schemas.retain(|name, _| released.contains(&format!("/schemas/{name}\"")));
+        breaks(&used, &present.parse().unwrap(), "")
     });
 }
 

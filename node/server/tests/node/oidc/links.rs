@@ -179,7 +179,7 @@ async fn a_verified_address_claims_an_account_once() {
     company.gets(&with_address("1", "free", json!(true)), "ann").await;
     company.gets(&with_address("3", "successor", json!(true)), "successor").await;
     company.gets(&person("1", "free"), "ann").await;
-    let link = company.root.account_details("ann").await.unwrap().link.unwrap();
+    let link = company.root.account("ann").await.unwrap().link.unwrap();
     assert_eq!((link.subject.as_deref(), link.email.as_deref()), (Some("1"), None));
     assert_eq!(
         company.audited("ann").await,

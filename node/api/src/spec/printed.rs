@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crate::FunctionSpec;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum Printing {
     Shown,
     /// It may be a secret.
@@ -35,7 +36,7 @@ macro_rules! printed {
                 let _every_field = |of: $type| $type { $($shown: of.$shown),+ $($(, $hidden: of.$hidden)+)? };
                 match path {
                     [] => $crate::Printing::Shown,
-                    $([stringify!($shown) $(| $key)?, rest @ ..] => $crate::printed::within(|of: &$type| &of.$shown, rest),)+
+                    $([stringify!($shown) $(| $key)?, rest @ ..] => $crate::spec::printed::within(|of: &$type| &of.$shown, rest),)+
                     $($([stringify!($hidden), ..] => $crate::Printing::Hidden,)+)?
                     _ => $crate::Printing::Unknown,
                 }

@@ -2,12 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::printed::{Printed, printed};
+use crate::spec::printed::{Printed, printed};
 
 /// Limits on the function's async invocations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Background {
     /// How many async invocations run at the same time, at least 1. If absent, `scaling.max` times `concurrency`.
     /// Those on draining instances count too.
@@ -24,6 +25,7 @@ printed!(Background; shown: concurrency, max_age_ms);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Retry {
     /// The number of attempts, including the first: 1 to 100. Waiting for a rate limit, a budget or a free instance
     /// uses no attempt.
@@ -49,6 +51,7 @@ impl Default for Retry {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Schedule {
     /// The schedule's name, unique within the function.
     pub name: String,
@@ -77,12 +80,27 @@ pub struct Schedule {
     pub command: Option<String>,
 }
 
+impl Schedule {
+    pub fn new(name: impl Into<String>, cron: impl Into<String>) -> Self {
+        Schedule {
+            name: name.into(),
+            cron: cron.into(),
+            time_zone: utc(),
+            body: None,
+            overlap: Overlap::default(),
+            catch_up: CatchUp::default(),
+            command: None,
+        }
+    }
+}
+
 printed!(Schedule; shown: name, cron, time_zone, overlap, catch_up; hidden: body, command);
 
 /// What happens if a schedule is due while its last run has not ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum Overlap {
     /// The new run is skipped.
     #[default]
@@ -99,6 +117,7 @@ impl Printed for Overlap {}
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum CatchUp {
     /// They are skipped.
     #[default]
@@ -116,6 +135,7 @@ impl Printed for CatchUp {}
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct EventFilter {
     /// The event's `source`, such as `/shop`.
     pub source: Option<String>,
@@ -129,9 +149,10 @@ pub struct EventFilter {
 printed!(EventFilter; shown: source, kind as "type", subject);
 
 /// Marks a function with `sends_events_to` as a connector, whose backlog stays in its broker. `muster connect` sets it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Connector {
     /// The broker's URL, without credentials and options.
     pub from: String,

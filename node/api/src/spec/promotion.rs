@@ -4,6 +4,7 @@ use crate::{FunctionSpec, Version};
 
 /// Each message follows the name of the function that has the version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum NotPromotable {
     #[error("has never been ready with its current version: deploy it again, or roll it back")]
     NeverReady,

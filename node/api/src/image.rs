@@ -12,6 +12,7 @@ const SSH_PORT: u16 = 22;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ImageFacts {
     /// The TCP ports of `EXPOSE`: the lowest 16, in ascending order.
     pub ports: Vec<u16>,
@@ -44,6 +45,7 @@ impl ImageFacts {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct InspectImage {
     /// As the `image` of a function.
     pub image: String,
@@ -52,6 +54,7 @@ pub struct InspectImage {
 /// The result of an inspection so far.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ImageInspection {
     /// Absent while the node pulls the image. Repeat the request then.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -5,13 +5,14 @@ use std::fmt;
 use serde::de::{self, Deserializer, Unexpected, Visitor};
 use serde::{Deserialize, Serialize};
 
-use crate::printed::{Printed, printed};
+use crate::spec::printed::{Printed, printed};
 
 /// When instances are launched and stopped. A version that is invoked by its number or an alias is scaled separately:
 /// `max` applies to each version, and `min` to each version with a share of an alias.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Scaling {
     /// The number of instances that are kept even without requests: 0 to `max`.
     pub min: u32,
@@ -79,6 +80,7 @@ fn given_max<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(untagged)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum KeepAlive {
     /// A fixed time in milliseconds: 0 to 2,592,000,000 (30 days).
     Millis(u64),
@@ -134,6 +136,7 @@ impl<'de> Deserialize<'de> for KeepAlive {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum NamedKeepAlive {
     Adaptive,
 }
@@ -142,6 +145,7 @@ pub enum NamedKeepAlive {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Queue {
     /// The maximum number of waiting requests on each node: 0 to 100,000. Further requests return 429, except that
     /// accounts with fewer waiting requests still get places. 0 also refuses the request that would start the first

@@ -8,13 +8,14 @@ use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::Printing;
-use crate::printed::{Printed, printed};
+use crate::spec::printed::{Printed, printed};
 
 /// A process without a port that runs beside an app, with its code, variables, secrets and volumes. A list of strings stands for a
 /// table with only a `command`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, remote = "Self")]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Worker {
     /// An executable and its arguments. For an image, they replace `CMD`.
     pub command: Vec<String>,
@@ -28,6 +29,12 @@ pub struct Worker {
     /// The time between SIGTERM and SIGKILL, in milliseconds. If absent, the app's `stop_grace_ms`, or else 30 seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_grace_ms: Option<u64>,
+}
+
+impl Worker {
+    pub fn new(command: Vec<String>) -> Self {
+        Worker { command, count: one(), memory_mb: None, stop_grace_ms: None }
+    }
 }
 
 printed!(Worker; shown: count, memory_mb, stop_grace_ms; hidden: command);

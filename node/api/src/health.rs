@@ -1,7 +1,5 @@
 //! Whether the cluster works, and what is wrong with it.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use crate::{Cluster, ClusterNode};
@@ -9,33 +7,12 @@ use crate::{Cluster, ClusterNode};
 /// Nodes that support this cluster version report all problems, such as those of functions, accounts and backups.
 const ALL_PROBLEMS_SINCE: u16 = 19;
 
-/// The cluster's members and health. It succeeds `Cluster`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
-pub struct ClusterStatus {
-    #[serde(flatten)]
-    pub cluster: Cluster,
-    /// Whether writes and invocations work, and no problem is `failing`. Nodes of earlier releases omit it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub healthy: Option<bool>,
-    /// What is wrong, the failing problems first.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub problems: Vec<ClusterProblem>,
-    /// The ids of the nodes by their label `zone`.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub zones: BTreeMap<String, Vec<u64>>,
-    /// Whether the quorum survives the loss of any one zone. Absent if no node has a zone.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub zone_loss_tolerated: Option<bool>,
-}
-
-impl ClusterStatus {
-    /// A status that is healthy unless one of the problems is failing.
-    pub fn new(cluster: Cluster, mut problems: Vec<ClusterProblem>) -> Self {
+impl Cluster {
+    /// The cluster is then healthy unless one of the problems is failing.
+    pub fn set_problems(&mut self, mut problems: Vec<ClusterProblem>) {
         problems.sort_by_key(|problem| (!problem.failing, problem.node));
-        let healthy = Some(problems.iter().all(|problem| !problem.failing));
-        ClusterStatus { cluster, healthy, problems, zones: BTreeMap::new(), zone_loss_tolerated: None }
+        self.healthy = Some(problems.iter().all(|problem| !problem.failing));
+        self.problems = problems;
     }
 
     /// The problems that neither the quorum nor the members' conditions show.
@@ -48,7 +25,7 @@ impl ClusterStatus {
     pub fn lists_all_problems(&self) -> bool {
         let reports_all =
             |node: &ClusterNode| node.versions.is_some_and(|range| range.newest >= ALL_PROBLEMS_SINCE);
-        self.cluster.version >= ALL_PROBLEMS_SINCE || self.cluster.nodes.iter().all(reports_all)
+        self.version >= ALL_PROBLEMS_SINCE || self.nodes.iter().all(reports_all)
     }
 
     /// For people: "a, b, c; the loss of one zone is tolerated". `None` without zones.
@@ -60,14 +37,14 @@ impl ClusterStatus {
 
     /// Whether the cluster works. A node that does not report it is judged by its quorum.
     pub fn is_healthy(&self) -> bool {
-        self.healthy.unwrap_or_else(|| self.cluster.has_quorum())
+        self.healthy.unwrap_or_else(|| self.has_quorum())
     }
 }
 
 /// Something that is wrong with the cluster, a node, a function or an account.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ClusterProblem {
     /// A stable name in snake case, such as `disk_full`. Later releases may add others.
     pub code: String,

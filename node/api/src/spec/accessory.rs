@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::printed::{Printed, printed};
+use crate::spec::printed::{Printed, printed};
 use crate::{Container, FunctionSpec, KeepAlive, Printing, Scaling, VolumeSpec};
 
 /// A private TCP server of an app, such as its database. It gets none of the app's settings, variables or secrets.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Accessory {
     /// A container image. Its tag is resolved only when the accessory changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -2,13 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::printed::{Printed, printed};
+use crate::spec::printed::{Printed, printed};
 
 /// Serves the function under a custom domain. Callers need the same permissions as at `/function/NAME`. Only an admin
 /// can add a new host name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Route {
     /// A host name without a port or wildcard, such as `shop.example.com`.
     pub host: String,
@@ -30,6 +31,7 @@ printed!(Route; shown: host, path, alias);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Webhook {
     /// How the service signs its requests.
     pub scheme: WebhookScheme,
@@ -42,12 +44,19 @@ pub struct Webhook {
     pub paths: Option<Vec<String>>,
 }
 
+impl Webhook {
+    pub fn new(scheme: WebhookScheme, secret: impl Into<String>) -> Self {
+        Webhook { scheme, secret: secret.into(), paths: None }
+    }
+}
+
 printed!(Webhook; shown: scheme, secret, paths);
 
 /// How a service signs its requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum WebhookScheme {
     /// `X-Hub-Signature-256`. It has no timestamp, so the function must detect replays by `X-GitHub-Delivery`.
     GitHub,
@@ -66,6 +75,7 @@ impl Printed for WebhookScheme {}
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Rate {
     /// Invocations per second: 1 to 1,000,000,000. If absent, there is no limit.
     pub requests_per_second: Option<u64>,
@@ -82,6 +92,7 @@ printed!(Rate; shown: requests_per_second, in_flight);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Cors {
     /// The allowed origins, such as `https://app.example`, or `*` for all.
     pub origins: Vec<String>,
@@ -101,6 +112,7 @@ printed!(Cors; shown: origins, methods, headers, exposed_headers, credentials);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum ReuseConnections {
     /// If a probe or `Muster-Keep-Alive` shows that the server never takes an unread body for a request.
     Auto,
@@ -118,6 +130,7 @@ impl Printed for ReuseConnections {}
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, expecting = "a table with `header` or `cookie`")]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Affinity {
     /// The name of a header, such as `Mcp-Session-Id`, in any case. Hop-by-hop headers and `Muster-…` are refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]

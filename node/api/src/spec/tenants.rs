@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::printed::{Printed, printed};
+use crate::spec::printed::{Printed, printed};
 
 /// Gives each tenant an instance and volumes of its own. The first request for a tenant creates it. Not with `scaling.min`,
 /// `workers`, `schedules`, `events`, `webhook`, `affinity`, `serve_without_quorum`, `shared` volumes, or the protocols `tcp` and
@@ -10,6 +10,7 @@ use crate::printed::{Printed, printed};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Tenants {
     /// What names the tenant of a request. It cannot change while tenants exist.
     pub from: TenantSource,
@@ -22,11 +23,18 @@ pub struct Tenants {
     pub delete_after_ms: Option<u64>,
 }
 
+impl Tenants {
+    pub fn new(from: TenantSource) -> Self {
+        Tenants { from, max: None, delete_after_ms: None }
+    }
+}
+
 printed!(Tenants; shown: from, max, delete_after_ms);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum TenantSource {
     /// The header `Muster-Tenant`. Any account that may invoke the function can name any tenant.
     Header,

@@ -2,12 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::printed::{Printed, printed};
+use crate::spec::printed::{Printed, printed};
 
 /// A directory that outlives the function's instances.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct VolumeSpec {
     /// 1 to 64 of `A-Z`, `a-z`, `0-9`, `-` and `_`. Another name is another volume.
     pub name: String,
@@ -34,6 +35,7 @@ printed!(VolumeSpec; shown: name, path, size_mb, failover, shared, durability);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum Durability {
     /// Writes are only on the host's disk until the next snapshot.
     #[default]
@@ -54,6 +56,7 @@ impl Printed for Durability {}
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum Failover {
     /// The app waits until the host returns, or someone accepts the loss.
     #[default]

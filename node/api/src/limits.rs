@@ -1,16 +1,14 @@
-//! The sealed successors of [`Limits`] and [`AccountLimits`](crate::AccountLimits).
+//! How much of the cluster an account may use.
 
 use serde::{Deserialize, Serialize};
-
-use crate::{Budget, Limits};
 
 /// `PUT /v1/accounts/{name}/limits`: how much of the cluster an account may use. If a limit is absent, the default
 /// applies to users, and admins have no limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Limits))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
-pub struct FullLimits {
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
+pub struct Limits {
     /// The number of functions that it owns.
     pub functions: Option<u64>,
     /// The size of its functions' specs in the nodes' memory, including old versions, in bytes.
@@ -30,42 +28,63 @@ pub struct FullLimits {
     /// The number of its invocations that run or wait at the same time, through all nodes.
     pub in_flight: Option<u64>,
     pub budget: Option<Budget>,
-    /// The number of its secrets. Needs cluster version 16.
+    /// The number of its secrets.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secrets: Option<u64>,
 }
 
 /// `GET /v1/accounts/{name}/limits`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = AccountLimits))]
-#[non_exhaustive]
-pub struct FullAccountLimits {
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
+pub struct AccountLimits {
     /// As they were set.
     #[serde(flatten)]
-    pub set: FullLimits,
+    pub set: Limits,
     /// The limits in effect, including defaults. If one is absent, there is no limit.
-    pub in_effect: FullLimits,
+    pub in_effect: Limits,
     /// What the account uses now.
-    pub used: FullLimits,
+    pub used: Limits,
     /// Why the budget has no effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
 
-impl FullLimits {
-    /// Drops what a [`Limits`] cannot hold.
-    pub fn into_base(self) -> Limits {
-        Limits {
-            functions: self.functions,
-            spec_bytes: self.spec_bytes,
-            instances: self.instances,
-            memory_mb: self.memory_mb,
-            cpu_millis: self.cpu_millis,
-            package_bytes: self.package_bytes,
-            changes_per_minute: self.changes_per_minute,
-            requests_per_second: self.requests_per_second,
-            in_flight: self.in_flight,
-            budget: self.budget,
-        }
-    }
+/// How much an account may use, in money.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
+pub struct Budget {
+    /// A decimal number as a string, in the currency of the account's plan.
+    pub amount: String,
+    #[serde(default)]
+    pub period: BudgetPeriod,
+    #[serde(default)]
+    pub at_end: AtEnd,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
+pub enum BudgetPeriod {
+    /// A month in UTC.
+    #[default]
+    Month,
+}
+
+/// What happens when a budget is used up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
+pub enum AtEnd {
+    /// Invocations are refused until the next month.
+    #[default]
+    Stop,
+    /// One invocation per second is admitted.
+    Throttle,
+    /// Only a warning in the leader's log.
+    Warn,
 }

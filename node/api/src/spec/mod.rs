@@ -1,15 +1,38 @@
-//! The spec of a function.
+//! The spec of a function. A new setting, at any depth, needs:
+//!
+//! 1. a field here, where `printed!` asks whether the CLI may print its value. It must be omitted when it is not set;
+//! 2. a field in `muster-core`, with `Since` and its validation;
+//! 3. the conversion in `node/admin/src/functions/spec.rs`, which asks whether a reader needs a clearance.
+//!
+//! The reference of `function.toml` is generated from the doc comments.
+
+mod accessory;
+mod background;
+mod paths;
+mod printed;
+mod promotion;
+mod requests;
+mod scaling;
+mod tenants;
+mod volume;
+mod worker;
+
+pub use accessory::*;
+pub use background::*;
+pub use printed::Printing;
+pub use promotion::NotPromotable;
+pub use requests::*;
+pub use scaling::*;
+pub use tenants::*;
+pub use volume::*;
+pub use worker::*;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::printed::{Printed, printed};
-use crate::scaling::ABSENT_MAX;
-use crate::{
-    Accessory, Affinity, Background, Connector, Cors, EventFilter, Queue, Rate, Retry, ReuseConnections,
-    Route, Scaling, Schedule, Tenants, VolumeSpec, Webhook, Worker,
-};
+use self::printed::{Printed, printed};
+use self::scaling::ABSENT_MAX;
 
 /// The pools of all callers keep their connections open, and each takes a slot.
 const TCP_CONCURRENCY: u32 = 1_000;
@@ -21,6 +44,7 @@ const TENANT_INSTANCES: u32 = 100;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, remote = "Self")]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct FunctionSpec {
     /// A container image, `[host[:port]/]name[:tag]` or `name@sha256:…`, for the sandbox and Docker engines. Hosts pull
     /// it, or load it from `package`. Each version is pinned to one exact image, even if the tag moves: deploy again to
@@ -353,6 +377,7 @@ fn given_concurrency<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Container {
     /// Replaces `ENTRYPOINT`.
     pub entrypoint: Option<Vec<String>>,
@@ -368,6 +393,7 @@ printed!(Container; shown: working_dir; hidden: entrypoint, args);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum Protocol {
     /// The function is an HTTP/1.1 server.
     #[default]
@@ -394,6 +420,7 @@ impl Printed for Protocol {}
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum Payer {
     /// The function's owner.
     #[default]
@@ -408,6 +435,7 @@ impl Printed for Payer {}
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum UsageDurability {
     /// In memory. A crash may lose the usage of the last 100 ms.
     #[default]
