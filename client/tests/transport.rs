@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use fake::{ClosedPort, FakeNode, Reply};
 use muster_client::api::{InvocationState, Role};
-use muster_client::{Body, Client, Consistency, Error, Key, LogFilter, Options, Request};
+use muster_client::{Body, Client, Consistency, Error, Key, Options, Request};
 use muster_testing::wait::{DEADLINE, done};
 use serde_json::json;
 
@@ -331,24 +331,6 @@ async fn logs_skip_heartbeats_and_report_a_line_that_a_proxy_has_cut_off() {
         assert_eq!(logs.next().await.unwrap().unwrap().text, "a b");
         assert_eq!(matches!(logs.next().await, Ok(None)), is_whole);
     }
-}
-
-/// A node of an earlier release also sends the lines after `until`, and a current one refuses a `since` after it.
-#[tokio::test]
-async fn logs_resume_before_their_end_time() {
-    let time = "2026-11-25T11:00:00Z";
-    let line = json!({"time": time, "node": 1, "instance": "i-1", "stream": "stdout", "text": "late"});
-    let node = FakeNode::new(move |seen, _| match seen.target.contains("until=") {
-        true => Reply::problem(400, "Bad request", "the query is invalid: unknown field `until`"),
-        false => Reply::raw(200, format!("{line}\n")),
-    });
-    let mut filter = LogFilter::default();
-    filter.until = Some("2026-11-25T10:00:30Z".to_owned());
-    let mut logs = client(&[&node.url]).read_logs("alpha", &Default::default(), &filter).await.unwrap();
-    assert_eq!(logs.next().await.unwrap(), None);
-    logs.resume(false).await.unwrap();
-    let resumed = node.lines().pop().unwrap();
-    assert!(resumed.contains("since=2026-11-25T10%3A00%3A20Z"), "{resumed}");
 }
 
 #[tokio::test]

@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 
 use axum::body::{Body, Bytes, to_bytes};
 use axum::http::{HeaderMap, Request, Response};
+use muster_client::api::ErrorCode;
 use muster_tls::{PublicTls, TlsStream};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -61,6 +62,14 @@ impl Reply {
     pub(crate) fn problem(status: u16, title: &str, detail: &str) -> Self {
         Reply::raw(status, json!({"status": status, "title": title, "detail": detail}).to_string())
             .with("content-type", "application/problem+json")
+    }
+
+    /// A problem document with a code, and with what it is about.
+    pub(crate) fn coded(code: ErrorCode, subject: &Value, detail: &str) -> Self {
+        let status = code.status().as_u16();
+        let body =
+            json!({"status": status, "code": code, "title": "refused", "detail": detail, "subject": subject});
+        Reply::raw(status, body.to_string()).with("content-type", "application/problem+json")
     }
 
     /// A problem document for an invocation.

@@ -42,6 +42,7 @@ pub struct Instance {
     pub sleeping: bool,
     /// The only tenant that it serves. Shown to accounts that may change the function.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub tenant: Option<String>,
 }
 

@@ -45,6 +45,7 @@ pub struct InvocationStatus {
     pub stopping_on: Vec<u64>,
     /// The tenant that gets the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub tenant: Option<String>,
 }
 

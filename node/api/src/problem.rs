@@ -18,7 +18,7 @@ pub struct Problem {
     /// The HTTP status.
     pub status: u16,
     // A replayed response that an earlier release has stored has it only in the header.
-    #[cfg_attr(feature = "openapi", schema(required = false))]
+    #[serde(default = "unstated_code")]
     pub code: ErrorCode,
     /// The kind of problem. It is the same for each occurrence.
     pub title: String,
@@ -35,6 +35,10 @@ pub struct Problem {
     /// The same for the clients of OpenAI's protocol. Only in responses to invocations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<ErrorSummary>,
+}
+
+fn unstated_code() -> ErrorCode {
+    ErrorCode::Internal
 }
 
 /// A problem in the form that the clients of OpenAI's protocol read.

@@ -72,6 +72,7 @@ pub struct StatementLine {
     pub to: Option<String>,
     /// The tenant whose instances have caused the usage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub tenant: Option<String>,
 }
 

@@ -53,6 +53,7 @@ pub struct Usage {
     pub units: BTreeMap<String, u64>,
     /// Only in usage by tenant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub tenant: Option<String>,
 }
 

@@ -274,17 +274,13 @@ pub fn web_url(field: &str, text: &str) -> Result<String, ApiError> {
 
 #[cfg(test)]
 mod tests {
-    use muster_api::ErrorCode;
-
     use super::*;
     use crate::message::{AnswerHead, Headers};
 
     #[test]
     fn a_stored_error_without_a_code_gets_one_unless_it_is_the_functions() {
         let body = r#"{"status":502,"title":"Function broke off","detail":"","invocation_state":"started"}"#;
-        for (header, code) in
-            [(headers::INTERNAL, Some(ErrorCode::FunctionAborted)), (headers::INSTANCE, None)]
-        {
+        for (header, code) in [(headers::INTERNAL, Some(ErrorCode::NoResponse)), (headers::INSTANCE, None)] {
             let stored = HeaderMap::from_iter([(HeaderName::from_static(header), HeaderValue::from(1))]);
             let head = AnswerHead { status: 502, headers: Headers::from(&stored), is_cut: false };
             let replayed = response(CallResponse { head, body: body.into() });

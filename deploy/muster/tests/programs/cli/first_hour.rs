@@ -5,6 +5,7 @@ use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use muster_client::api::ErrorCode;
 use serde_json::{Value, json};
 
 use crate::cli::fake::{self, FakeNode, Reply};
@@ -84,9 +85,11 @@ fn deploy_finds_the_file_and_says_what_changed() {
         function["spec"]["package"] = "sha256:1".into();
         match (seen.method.as_str(), seen.target.as_str()) {
             ("GET", "/v1/functions/alpha") => Reply::json(200, &function),
-            ("PUT", "/v1/functions/alpha") if seen.json()["memory_mb"] == 0 => {
-                Reply::problem(400, "Bad request", "`memory_mb`: must be between 1 and 9")
-            }
+            ("PUT", "/v1/functions/alpha") if seen.json()["memory_mb"] == 0 => Reply::coded(
+                ErrorCode::InvalidField,
+                &json!({"field": "memory_mb"}),
+                "`memory_mb`: must be between 1 and 9",
+            ),
             ("PUT", "/v1/functions/alpha") => {
                 function["version"] = if seen.json()["memory_mb"] == 64 { 4 } else { 3 }.into();
                 Reply::json(200, &function)
@@ -124,17 +127,15 @@ fn deploy_finds_the_file_and_says_what_changed() {
 
 #[test]
 fn names_with_typing_errors_are_recognized() {
-    let missing =
-        |kind: &str, name: &str| Reply::problem(404, "Not found", &format!("there is no {kind} `{name}`"));
     let node = FakeNode::new(move |seen, _| match seen.target.as_str() {
         "/v1/functions" => Reply::json(200, &json!([fake::function("alpha", 3)])),
         "/v1/accounts" => Reply::json(200, &json!([fake::account("alice")])),
         "/v1/accounts/alice" => Reply::json(200, &fake::account("alice")),
-        "/v1/accounts/alcie" => missing("account", "alcie"),
+        "/v1/accounts/alcie" => Reply::coded(ErrorCode::NoAccount, &json!({"account": "alcie"}), "missing"),
         "/v1/accounts/alice/grants/alhpa" => {
             Reply::json(200, &json!({"pattern": "alhpa", "actions": ["invoke"]}))
         }
-        _ => missing("function", "alhpa"),
+        _ => Reply::coded(ErrorCode::NoFunction, &json!({"function": "alhpa"}), "missing"),
     });
     for (line, status, reported) in [
         ("functions alhpa", 1, "did you mean `alpha`?"),
@@ -190,6 +191,7 @@ fn an_image_archive_comes_from_standard_input() {
             201,
             &json!({"digest": "sha256:1", "bytes": 1, "unpacked_bytes": 1, "stored_at": fake::THEN, "functions": []}),
         ),
+        ("GET", "/v1/platform") => Reply::json(200, &json!({"architecture": "x86_64"})),
         _ => Reply::problem(404, "not found", "no"),
     });
     let path = file.to_str().unwrap();

@@ -49,7 +49,11 @@ fn logs_in_every_format() {
 #[test]
 fn logs_follow_continues_with_another_node() {
     let line = |second: u32, text: &str| {
-        log_line(&format!("2026-11-25T10:00:{second:02}.000000000Z"), Some("i-1"), "stdout", text)
+        let id = format!("i-1.stdout.{second:016x}.00000000");
+        let time = format!("2026-11-25T10:00:{second:02}.000000000Z");
+        json!({"time": time, "node": 2, "instance": "i-1", "stream": "stdout", "text": text, "id": id})
+            .to_string()
+            + "\n"
     };
     // The response is shorter than its `Content-Length`.
     let first = line(20, "one");
@@ -70,39 +74,8 @@ fn logs_follow_continues_with_another_node() {
     let texts: Vec<_> = ran.stdout.lines().map(|line| line.rsplit(' ').next().expect("words")).collect();
     assert_eq!(texts, ["one", "two"], "{}", ran.stdout);
     assert!(ran.stderr.contains("continuing with another node"), "{}", ran.stderr);
-    assert_eq!(node.lines(), ["GET /v1/functions/alpha/logs?follow=true&since=2026-11-25T10%3A00%3A10Z"]);
-}
-
-/// A node of an earlier release gives no ids and knows no filters. The first response ends between two equal pieces.
-#[test]
-fn logs_have_each_line_once_whatever_its_time() {
-    let line = |second: u32, stream: &str, text: &str| {
-        log_line(&format!("2026-11-25T10:00:{second:02}.000000000Z"), Some("i-1"), stream, text)
-    };
-    let lines = [
-        line(20, "stdout", "piece"),
-        line(19, "stderr", "earlier"),
-        line(20, "stdout", "piece"),
-        line(20, "stdout", "piece"),
-        line(18, "stdout", "set-back"),
-        line(21, "stdout", "hidden!"),
-    ];
-    let node = FakeNode::new(move |seen, _| match &seen.target {
-        target if target.contains("tail=") || target.contains("search=") => {
-            Reply::problem(400, "Bad request", "the query is invalid: unknown field `tail`")
-        }
-        target if target.contains("follow=true") => Reply::raw(200, lines.concat()),
-        _ => Reply::raw(200, lines[..3].concat()),
-    });
-    for (arguments, want) in [
-        ("-f", &["piece", "earlier", "piece", "piece", "set-back", "hidden!"][..]),
-        ("-f -n 2", &["earlier", "piece", "piece", "set-back", "hidden!"]),
-        ("-f --search IE", &["piece", "earlier", "piece", "piece"]),
-    ] {
-        let ran = run(&node, &format!("logs alpha {arguments}"));
-        let texts: Vec<_> = ran.stdout.lines().filter_map(|line| line.rsplit(' ').next()).collect();
-        assert_eq!((ran.status, &texts[..]), (0, want), "{arguments}: {}", ran.stderr);
-    }
+    let [resumed] = &node.lines()[..] else { panic!("{:?}", node.lines()) };
+    assert!(resumed.starts_with("GET /v1/functions/alpha/logs?follow=true&after=i-1."), "{resumed}");
 }
 
 #[test]
@@ -118,36 +91,11 @@ fn logs_pass_colours_but_no_other_escape_sequence() {
     }
 }
 
-/// The node gives ids and knows `invocation`, but neither `until` nor `level`.
 #[test]
-fn logs_are_filtered_by_time_and_level_for_a_node_that_cannot() {
-    let texts = ["INFO fine", "ERROR failed", "  frame", "WARN slow", "ERROR late"];
-    let lines = (0_u64..).zip(texts).map(|(second, text)| {
-        let id = format!("i-1.stderr.{:016x}.00000000", second * 1_000_000_000);
-        let time = format!("1970-01-01T00:00:0{second}Z");
-        json!({"time": time, "node": 2, "instance": "i-1", "stream": "stderr", "text": text, "id": id})
-            .to_string()
-            + "\n"
-    });
-    let lines: Vec<String> = lines.collect();
-    let node = FakeNode::new(move |seen, _| match &seen.target {
-        target if target.contains("until=") || target.contains("level=") => {
-            Reply::problem(400, "Bad request", "the query is invalid: unknown field `level`")
-        }
-        target if target.contains("invocation=") => Reply::raw(200, lines[3..].concat()),
-        _ => Reply::raw(200, lines.concat()),
-    });
-    for (arguments, want) in [
-        ("--level warning", &["failed", "frame", "slow", "late"][..]),
-        ("--level error --until 1970-01-01T00:00:04Z -n 2", &["failed", "frame"]),
-        ("--level error --search frame", &["frame"]),
-        ("--level error --invocation 5f3a", &["late"]),
-    ] {
-        let ran = run(&node, &format!("logs alpha {arguments}"));
-        let texts: Vec<_> = ran.stdout.lines().filter_map(|line| line.rsplit(' ').next()).collect();
-        assert_eq!((ran.status, &texts[..]), (0, want), "{arguments}: {}", ran.stderr);
-    }
+fn wrong_filters_are_refused_without_a_request() {
+    let node = FakeNode::new(|_, _| Reply::raw(200, ""));
     for wrong in ["--level loud", "--until soon", "--until 5m --follow"] {
         assert_eq!(run(&node, &format!("logs alpha {wrong}")).status, 2, "{wrong}");
     }
+    assert!(node.lines().is_empty());
 }

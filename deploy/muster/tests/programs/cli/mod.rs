@@ -26,6 +26,7 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use fake::{ClosedPort, FakeNode, Reply};
+use muster_client::api::ErrorCode;
 use serde_json::json;
 use tables::node;
 
@@ -109,14 +110,14 @@ fn failures_have_a_status_and_a_hint() {
     let refusing = FakeNode::new(|seen, _| match seen.target.as_str() {
         "/v1/nodes" => Reply::problem(401, "not authenticated", "`Authorization: Bearer mk_…` is missing"),
         "/v1/accounts/bob" => Reply::problem(403, "not allowed", "`alice` is not an admin"),
-        "/v1/cluster" => Reply::problem(
-            403,
-            "not allowed",
-            "`alice` has the role `user`, and this needs the role `operator` or `admin`",
-        ),
-        "/v1/functions/hello/logs" => {
-            Reply::problem(403, "not allowed", "`alice` has no grant for this on the function `hello`")
+        "/v1/cluster" => {
+            Reply::coded(ErrorCode::RoleRequired, &json!({"account": "alice", "role": "operator"}), "no role")
         }
+        "/v1/functions/hello/logs" => Reply::coded(
+            ErrorCode::NoGrant,
+            &json!({"account": "alice", "function": "hello", "action": "manage"}),
+            "no grant",
+        ),
         _ => Reply::problem(409, "conflict", "it has live instances"),
     });
     let closed = ClosedPort::new();

@@ -8,27 +8,6 @@ use crate::cli::run;
 use crate::cli::tables::reply;
 
 #[test]
-fn the_quorum_of_an_earlier_release_is_taken_from_its_readiness() {
-    for (readyz, leader, has_quorum) in [(200, Some(1), true), (503, Some(1), false), (503, None, false)] {
-        let node = FakeNode::new(move |seen, _| match seen.target.as_str() {
-            "/readyz" => Reply::raw(readyz, "\n"),
-            _ => {
-                let member = json!({"id": 1, "address": "n1:8081", "role": "leader", "condition": "ready"});
-                Reply::json(
-                    200,
-                    &json!({"cluster_id": "c-1", "leader": leader, "term": 4, "nodes": [member]}),
-                )
-            }
-        });
-        let ran = run(&node, "cluster status");
-        let shown = (ran.status == 0, !ran.stdout.starts_with("no quorum"), ran.stdout.contains("leader"));
-        assert_eq!(shown, (has_quorum, has_quorum, has_quorum), "{readyz}: {}", ran.stdout);
-        assert_eq!(ran.stdout.contains("ready"), has_quorum, "{readyz}: {}", ran.stdout);
-        assert_eq!(run(&node, "cluster status -o json").status, i32::from(!has_quorum));
-    }
-}
-
-#[test]
 fn only_a_failing_problem_changes_the_exit_code_unless_strict() {
     for (failing, verdict) in [(false, "degraded"), (true, "unhealthy")] {
         let node = FakeNode::new(move |seen, _| {
