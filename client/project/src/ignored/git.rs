@@ -14,6 +14,8 @@ const ANY_NAME: &str = "@any@.@name@";
 /// All paths are absolute.
 #[derive(Debug, Default)]
 pub(crate) struct Git {
+    /// A repository within this directory is also subject to the patterns of those around it.
+    project: Option<PathBuf>,
     /// The top of the work tree that each directory is in.
     tops: BTreeMap<PathBuf, PathBuf>,
     repositories: BTreeMap<PathBuf, Repository>,
@@ -32,10 +34,32 @@ struct Repository {
 }
 
 impl Git {
+    pub(super) fn for_project(dir: &Path) -> Self {
+        Git { project: Some(dir.to_owned()), ..Git::default() }
+    }
+
     /// Whether a pattern ignores the path itself. Those for its parents do not count, and neither do those that match everything in
     /// `opened`, such as `dist/*`.
     pub(crate) fn matches(&mut self, path: &Path, is_dir: bool, opened: Option<&Path>) -> bool {
-        self.repository_of(path).matches(path, is_dir, opened)
+        let mut part = path.to_owned();
+        loop {
+            let repository = self.repository_of(&part);
+            if let Some(is_ignored) = repository.matches(path, is_dir, opened) {
+                return is_ignored;
+            }
+            part.clone_from(&repository.top);
+            if !self.project.as_ref().is_some_and(|project| part != *project && part.starts_with(project)) {
+                return false;
+            }
+        }
+    }
+
+    /// Whether a pattern ignores the path, or one of its parents in the same repository.
+    pub(super) fn ignores(&mut self, path: &Path, is_dir: bool) -> bool {
+        let top = self.repository_of(path).top.clone();
+        let mut parents = path.ancestors().skip(1).take_while(|parent| *parent != top);
+        (self.matches(path, is_dir, None) || parents.any(|parent| self.matches(parent, true, None)))
+            && !self.tracks(path, path)
     }
 
     /// Whether the repository that has `part` tracks a file at or below it. Git ignores no such file.
@@ -75,7 +99,8 @@ impl Repository {
         }
     }
 
-    fn matches(&mut self, path: &Path, is_dir: bool, opened: Option<&Path>) -> bool {
+    /// `None` if no pattern is about the path.
+    fn matches(&mut self, path: &Path, is_dir: bool, opened: Option<&Path>) -> Option<bool> {
         let Repository { top, excludes, ignores_case, rules, .. } = self;
         let top = top.as_path();
         let folders = path.ancestors().skip(1).take_while(|folder| folder.starts_with(top));
@@ -88,10 +113,10 @@ impl Repository {
                 .or_insert_with_key(|(file, _)| load(base, file, *ignores_case, opened));
             let found = rules.matched(path, is_dir);
             if !found.is_none() {
-                return found.is_ignore();
+                return Some(found.is_ignore());
             }
         }
-        false
+        None
     }
 }
 

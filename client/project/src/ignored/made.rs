@@ -12,7 +12,8 @@ use crate::tools::{cannot_write, prepare};
 use crate::walk::{self, BUILD_DIR};
 
 const FOLDER: &str = "build";
-const RECORD: &str = "made.json";
+const MADE: &str = "made.json";
+const COPIES: &str = "copies.json";
 
 /// Differs after a file was written, but not after a change of its mode or its links.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,32 +40,53 @@ pub(crate) async fn observe<T>(
 ) -> Result<T, Failure> {
     let before = stamps(dir)?;
     let result = build.await;
-    let earlier = recorded(dir);
+    let earlier = recorded(dir, MADE);
     let mut made = stamps(dir)?;
     made.retain(|path, stamp| before.get(path) != Some(stamp) || earlier.get(path) == Some(stamp));
-    // JSON has no other keys.
-    made.retain(|path, _| path.to_str().is_some());
-    if made != earlier {
-        let folder = dir.join(BUILD_DIR).join(FOLDER);
-        let write = || fs::write(folder.join(RECORD), serde_json::to_vec(&made)?);
-        prepare(&folder).and_then(|()| write()).map_err(|why| cannot_write(&folder, &why))?;
-    }
+    record(dir, MADE, made)?;
     result
 }
 
 /// The files that are still as a build has left them.
 pub(super) fn files(dir: &Path) -> BTreeSet<PathBuf> {
-    let mut made = recorded(dir);
-    made.retain(|path, stamp| Stamp::of(&dir.join(path)).as_ref() == Some(stamp));
-    made.into_keys().collect()
+    unchanged(dir, MADE).into_keys().collect()
 }
 
-fn recorded(dir: &Path) -> Stamps {
-    let text = fs::read(dir.join(BUILD_DIR).join(FOLDER).join(RECORD)).unwrap_or_default();
+/// Adds the copies that earlier deployments have found, whose originals may be gone by now.
+pub(super) fn with_earlier_copies(dir: &Path, found: BTreeSet<PathBuf>) -> BTreeSet<PathBuf> {
+    let mut copies = unchanged(dir, COPIES);
+    copies.extend(stamped(dir, found));
+    let paths = copies.keys().cloned().collect();
+    let _may_be_read_only = record(dir, COPIES, copies);
+    paths
+}
+
+fn record(dir: &Path, name: &str, mut stamps: Stamps) -> Result<(), Failure> {
+    // JSON has no other keys.
+    stamps.retain(|path, _| path.to_str().is_some());
+    if stamps == recorded(dir, name) {
+        return Ok(());
+    }
+    let folder = dir.join(BUILD_DIR).join(FOLDER);
+    let write = || fs::write(folder.join(name), serde_json::to_vec(&stamps)?);
+    prepare(&folder).and_then(|()| write()).map_err(|why| cannot_write(&folder, &why))
+}
+
+fn unchanged(dir: &Path, name: &str) -> Stamps {
+    let mut stamps = recorded(dir, name);
+    stamps.retain(|path, stamp| Stamp::of(&dir.join(path)).as_ref() == Some(stamp));
+    stamps
+}
+
+fn recorded(dir: &Path, name: &str) -> Stamps {
+    let text = fs::read(dir.join(BUILD_DIR).join(FOLDER).join(name)).unwrap_or_default();
     serde_json::from_slice(&text).unwrap_or_default()
 }
 
 fn stamps(dir: &Path) -> Result<Stamps, Failure> {
-    let files = walk::sources(dir, &["node_modules"])?;
-    Ok(files.into_iter().filter_map(|path| Stamp::of(&dir.join(&path)).map(|stamp| (path, stamp))).collect())
+    Ok(stamped(dir, walk::sources(dir, &["node_modules"])?))
+}
+
+fn stamped(dir: &Path, files: impl IntoIterator<Item = PathBuf>) -> Stamps {
+    files.into_iter().filter_map(|path| Stamp::of(&dir.join(&path)).map(|stamp| (path, stamp))).collect()
 }

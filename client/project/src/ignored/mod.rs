@@ -2,6 +2,7 @@
 //!
 //! [`git`] has the rules. [`needs`] finds the files without which a command would fail.
 
+mod copies;
 mod git;
 pub(crate) mod made;
 mod needs;
@@ -9,12 +10,12 @@ mod needs;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::{Path, PathBuf};
 
 pub(crate) use git::Git;
 pub(crate) use needs::{Needs, pattern_for};
 
+use self::copies::Originals;
 use crate::FUNCTION_FILE;
 use crate::walk::{IGNORE_FILE, Rules};
 
@@ -28,6 +29,7 @@ const USUAL_DEPENDENCIES: [&str; 2] = ["node_modules", "vendor"];
 pub(crate) struct Kept {
     /// Whether directories with the usual names count as `outputs` and `dependencies`.
     pub(crate) has_build: bool,
+    pub(crate) is_site: bool,
     /// The directories of a build's output. One counts if Git ignores all of it. Patterns such as `*.pem` still apply in it.
     pub(crate) outputs: BTreeSet<PathBuf>,
     /// The directories of installed libraries, in which no pattern applies.
@@ -63,18 +65,29 @@ struct Verdict {
 impl Ignored {
     /// Takes the ignored ones out of the sorted `files` of a directory.
     pub(crate) fn take_from(dir: &Path, files: &mut Vec<PathBuf>, kept: &Kept) -> Ignored {
-        let mut git = Git::default();
+        let mut git = Git::for_project(dir);
+        let made = made::files(dir);
         let by_git = Judge::ignored_among(dir, &mut git, &mut |_, _| false, files.iter());
         let of_git: Vec<_> = files.iter().filter(|file| !by_git.contains_key(*file)).cloned().collect();
-        let kept = kept.with_usual(by_git.keys(), &of_git);
+        let kept = kept.with_usual(by_git.keys(), &of_git, &made);
         let mut own_rules = Rules::new(dir, IGNORE_FILE);
         let mut opens = |path: &Path, is_dir: bool| {
             let is_whole_output = is_dir && kept.is_output(path) && !has_below(&of_git, path);
             is_whole_output || own_rules.matched(&dir.join(path), is_dir).is_whitelist()
         };
         let mut matches = Judge::ignored_among(dir, &mut git, &mut opens, by_git.keys());
-        matches.retain(|file, _| !kept.has(file));
-        spare_made(dir, &mut git, &of_git, &mut matches);
+        matches.retain(|file, _| !kept.has(file) && !made.contains(file));
+        let mut is_brought_back = |file: &Path| own_rules.matched(&dir.join(file), false).is_whitelist();
+        let is_output = git.ignores(dir, true);
+        let spared: BTreeSet<_> = files
+            .iter()
+            .filter(|file| (is_output || by_git.contains_key(*file)) && !matches.contains_key(*file))
+            .filter(|file| !kept.has(file) && !is_brought_back(file))
+            .collect();
+        let originals = Originals { dir, left_out: &matches, of_git: &of_git };
+        let copies = made::with_earlier_copies(dir, originals.copies_among(&mut git, spared.iter().copied()));
+        matches
+            .extend(copies.into_iter().filter(|copy| spared.contains(copy)).map(|copy| (copy.clone(), copy)));
         spare_guards(files, &mut matches);
         files.retain(|file| !matches.contains_key(file));
         let parts = matches.iter().map(|(file, matched)| largest_part(file, matched, files)).collect();
@@ -109,7 +122,12 @@ impl Ignored {
 
 impl Kept {
     /// Adds the directories with the usual names. One that lies in an ignored directory is none of a build's.
-    fn with_usual<'f>(&self, ignored: impl Iterator<Item = &'f PathBuf>, of_git: &[PathBuf]) -> Kept {
+    fn with_usual<'f>(
+        &self,
+        ignored: impl Iterator<Item = &'f PathBuf>,
+        of_git: &[PathBuf],
+        made: &BTreeSet<PathBuf>,
+    ) -> Kept {
         let mut kept = self.clone();
         if !self.has_build {
             return kept;
@@ -122,7 +140,9 @@ impl Kept {
             if !is_among_sources(parent, of_git) && !parent.ancestors().any(is_whole_output) {
                 continue;
             }
-            if USUAL_OUTPUTS.iter().any(|name| folder.ends_with(name)) {
+            // Visitors can read all of a static site, so there a name alone is no evidence.
+            let is_plausible = || !self.is_site || made.iter().any(|file| file.starts_with(folder));
+            if USUAL_OUTPUTS.iter().any(|name| folder.ends_with(name)) && is_plausible() {
                 kept.outputs.insert(folder.to_owned());
             } else if USUAL_DEPENDENCIES.iter().any(|name| folder.ends_with(name)) {
                 kept.dependencies.insert(folder.to_owned());
@@ -178,30 +198,6 @@ impl<'a> Judge<'a> {
         }
         verdict
     }
-}
-
-/// Keeps what a build has written. An ignored file that it has only copied along with its directory is still that file.
-fn spare_made(dir: &Path, git: &mut Git, of_git: &[PathBuf], matches: &mut BTreeMap<PathBuf, PathBuf>) {
-    let made = made::files(dir);
-    let mut originals: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for (file, matched) in matches.iter().filter(|(file, _)| !made.contains(*file)) {
-        let name = file.file_name().unwrap_or_default().to_owned();
-        originals.entry(name).or_default().push((file.clone(), matched.clone()));
-    }
-    matches.retain(|file, _| {
-        if !made.contains(file) {
-            return true;
-        }
-        let Some(namesakes) = file.file_name().and_then(|name| originals.get(name)) else { return false };
-        let copy = dir.join(file);
-        let has_pattern = git.matches(&copy, false, copy.parent());
-        namesakes.iter().any(|(original, matched)| {
-            let source = matched.parent().filter(|source| is_among_sources(source, of_git));
-            let below_source = source.and_then(|source| original.strip_prefix(source).ok());
-            let came_along = has_pattern || below_source.is_some_and(|rest| file.ends_with(rest));
-            came_along && fs::read(dir.join(original)).ok() == fs::read(&copy).ok()
-        })
-    });
 }
 
 /// Leaving out an `.htaccess` would open the files that it guards.

@@ -15,14 +15,18 @@ const CODE: [&str; 10] = ["cjs", "jar", "js", "mjs", "php", "py", "rb", "sh", "t
 /// A command creates such a file. The one on this machine is left from a local run.
 const WRITTEN: [&str; 7] = ["db", "log", "out", "pid", "sock", "sqlite", "sqlite3"];
 
+/// Without these, Flask falls back to the key in its code, and WordPress lets any visitor install it.
+const SETTINGS: [&str; 2] = ["instance/config.py", "wp-config.php"];
+
 /// All paths are relative to the project.
 #[derive(Debug, Default)]
 pub(crate) struct Needs {
     /// The executables, scripts and handlers that run.
     programs: BTreeSet<PathBuf>,
-    /// Other files that the commands name.
+    /// Other files that the commands name, or that a framework reads.
     arguments: BTreeSet<PathBuf>,
-    /// The directory of a static site.
+    is_site: bool,
+    /// The directory of a static site, unless it is the project's own.
     site: Option<PathBuf>,
 }
 
@@ -35,14 +39,19 @@ impl Needs {
         let is_in_volume = |word: &str| file.spec.volumes.iter().any(|volume| volumes::covers(volume, word));
         let given = Words::given(file);
         let given = given.iter().map(|word| word.trim_start_matches("./")).filter(|word| !is_in_volume(word));
-        let arguments = given.filter_map(relative).filter(|path| !has_extension(path, &WRITTEN)).collect();
+        let mut arguments: BTreeSet<_> =
+            given.filter_map(relative).filter(|path| !has_extension(path, &WRITTEN)).collect();
         let site = file.spec.command.as_deref().and_then(|command| site::served_directory(dir, command));
-        Needs { programs, arguments, site: site.as_deref().and_then(relative) }
+        if site.is_none() {
+            arguments.extend(SETTINGS.map(PathBuf::from));
+        }
+        Needs { programs, arguments, is_site: site.is_some(), site: site.as_deref().and_then(relative) }
     }
 
     /// With a `build`, they are its output, even if it has found them up to date.
     pub(crate) fn count_as_built(&self, kept: &mut Kept) {
         kept.has_build = true;
+        kept.is_site = self.is_site;
         kept.programs.clone_from(&self.programs);
         let parents = self.programs.iter().flat_map(|program| program.ancestors().skip(1));
         kept.outputs.extend(parents.chain(self.site.as_deref()).map(Path::to_owned));

@@ -1,3 +1,4 @@
+use std::fs;
 use std::process::Command;
 
 use super::*;
@@ -65,6 +66,17 @@ async fn a_package_omits_what_git_ignores() {
         ("git init -q; put dist/a dist/s/b dist/k.pem; printf 'dist/**\n*.pem' >.gitignore", "dist", "a s/b"),
         ("put dist/a; echo '*' >dist/.gitignore", "dist", "a"),
         ("put a dist/b; echo dist >.gitignore", "", "a"),
+        ("git init -q; put s/a s/b; cp -r s dist; printf 'dist\n/s/b' >.gitignore", "dist", "a"),
+        (
+            "git init -q; put a; mkdir dist; echo 1 | tee b >dist/b; printf 'dist\n/b' >.gitignore; cp a dist",
+            "dist",
+            "a",
+        ),
+        (
+            "git init -q; put t/a t/k.pem t/ca.pem; echo '*.pem' >.gitignore; cd t; git init -q; git add ca.pem",
+            "",
+            "t/a t/ca.pem",
+        ),
         (r"put a b '{a,b}' '{{c}}' '{d}'; printf '{a,b}\n{{c}}\n\\{d\\}' >.gitignore", "", "a b"),
         ("git init -q; put a b; git add a; echo '?' >.gitignore; chown -R 1 . || true", "", "a"),
     ] {
@@ -95,6 +107,11 @@ async fn what_a_build_makes_is_packed_each_time() {
             "dist/s/node_modules/a",
         ),
         ("put s/a s/d/b s/c; printf 'gen\n/s/d\n/s/c' >.gitignore", "cp -r s/. gen", "gen/a s/a"),
+        (
+            "put s/a s/d/b s/c; printf '/dist\n/s/d\n/s/c' >.gitignore",
+            "rm -rf dist; cp -r s dist",
+            "dist/a s/a",
+        ),
         ("put obj/app; printf 'obj\nbin' >.gitignore", "mkdir -p bin; cp obj/app bin", "bin/app"),
         ("put static/a.css static/key; printf '*\n!*/\n!*.css' >.gitignore", "true", "static/a.css"),
     ] {
@@ -103,6 +120,27 @@ async fn what_a_build_makes_is_packed_each_time() {
             assert_eq!(pack(dir.path(), &with_build(build)).await.unwrap(), expected, "{script}: {round}");
         }
     }
+}
+
+#[tokio::test]
+async fn a_copy_stays_out_when_its_original_is_gone_until_it_is_brought_back() {
+    let dir = scene("put s/a s/k.pem s/b; printf 'dist\n*.pem\n/s/b' >.gitignore");
+    let settings = with_build("mkdir -p dist; cp s/* dist");
+    for (step, expected) in [
+        ("true", "dist/a s/a"),
+        ("rm s/k.pem s/b", "dist/a s/a"),
+        ("echo '!dist/b' >.musterignore", "dist/a dist/b s/a"),
+    ] {
+        run(dir.path(), step);
+        assert_eq!(pack(dir.path(), &settings).await.unwrap(), expected, "{step}");
+    }
+}
+
+#[tokio::test]
+async fn a_static_site_gets_a_usual_directory_only_if_its_build_writes_there() {
+    let dir = scene("put index.html build/key dist/old.js; printf 'build\ndist' >.gitignore");
+    let settings = "command = ['muster_static', '.']\nbuild = 'date >dist/new.js'";
+    assert_eq!(pack(dir.path(), settings).await.unwrap(), "dist/new.js dist/old.js index.html");
 }
 
 #[tokio::test]
@@ -120,6 +158,7 @@ async fn a_command_that_names_an_ignored_file_is_refused_until_it_is_brought_bac
         ("out/run.sh", "out", "['sh', './out/run.sh']", "!out/run.sh"),
         ("out/index.js", "out", "['true', 'out/index.handler']", "!out/index.js"),
         ("shop/wsgi.py", "wsgi.py", "['true', 'shop.wsgi:app']", "!shop/wsgi.py"),
+        ("instance/config.py", "instance/", "['true']", "!instance/config.py"),
         ("m.gguf", "*.gguf", "['sh', '-c', 'serve --model=m.gguf']", "!m.gguf"),
         ("out/index.html", "out", "['muster_static', 'out']", "!out"),
     ] {
