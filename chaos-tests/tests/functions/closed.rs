@@ -5,7 +5,7 @@ use muster_chaos::Engine;
 use muster_chaos::cluster::send;
 use serde_json::json;
 
-use super::projects::Desk;
+use super::projects::{Desk, PYTHON};
 
 const OPEN: &str = "public = true";
 
@@ -114,8 +114,36 @@ async fn no_way_back_reopens_a_closed_app() {
         let expected = matches!(closing, Closing::Nothing).then_some("flawed");
         assert_eq!(desk.for_anyone(app).await.as_deref(), expected, "{app}: restored after its deletion");
 
+        desk.shell(&format!("muster delete {app} --force --yes; muster promote {app} --from staging"));
+        assert_eq!(desk.for_anyone(app).await.as_deref(), expected, "{app}: promoted after its deletion");
+
         desk.shell(&format!("muster promote {app} --from staging --allow open"));
         assert_eq!(desk.for_anyone(app).await.as_deref(), Some("flawed"), "{app}: asked for");
         desk.shell(&format!("muster delete {app} --force --yes; muster delete {app}-staging --force --yes"));
+    }
+}
+
+#[test(needs(PYTHON))]
+async fn a_closed_lambda_route_stays_closed() {
+    let desk = Desk::shared().await;
+    let [app] = desk.cluster.names(["routed"]);
+    let handler = "def handle(event, context):\n    return {'statusCode': 200, 'body': 'served'}\n";
+    for admin in ["2.0", "closed"] {
+        let file = format!(
+            "name = '{app}'\npublic = true\nprotocol = 'lambda'\n\
+             command = ['python3', '-m', 'muster_lambda', 'muster_routes.handle']\n\
+             env.LAMBDA_ROUTES = \"main . app.handle\\n  ANY /shop 2.0\\n  ANY /admin {admin}\"\n"
+        );
+        desk.write(app, &[("function.toml", &file), ("app.py", handler)]);
+        desk.shell(&format!("muster up {app}"));
+    }
+    for (way, called) in [("alias APP old 1", "APP:old"), ("rollback APP --to 1", "APP")] {
+        let called = called.replace("APP", app);
+        desk.shell(&format!("muster {}", way.replace("APP", app)));
+        desk.cluster.await_applied().await.unwrap();
+        for (path, status) in [("shop", 200), ("admin", 403)] {
+            let request = desk.cluster.request(1, Method::GET, &format!("/function/{called}/{path}"), None);
+            assert_eq!(send(request).await.unwrap().status, status, "{way}: {path}");
+        }
     }
 }

@@ -58,6 +58,23 @@ async fn a_variable_that_has_become_a_secret_stays_one() {
 
     assert_eq!(desk.up(app, &[("function.toml", &with_secret)]).0, "new");
     assert_eq!(desk.shell(&after_rollback).0, "new\n");
+
+    desk.shell(&format!("printf newer | muster secret set {app}.2"));
+    let with_successor = format!("{SAYS_TOKEN}secret_env.TOKEN = '{app}.2'");
+    assert_eq!(desk.up(app, &[("function.toml", &with_successor)]).0, "newer");
+    assert_eq!(desk.shell(&format!("muster rollback {app} >&2; muster invoke {app} -X GET")).0, "newer\n");
+}
+
+#[test]
+async fn the_stored_value_of_a_backup_does_not_follow_its_original() {
+    let desk = Desk::new(muster_chaos::Engine::Process).await;
+    desk.shell("printf old | muster secret set token");
+    desk.up("app", &[("function.toml", &format!("{SAYS_TOKEN}secret_env.TOKEN = 'token'"))]);
+    desk.shell("muster cluster backup backup; printf new | muster secret set token; muster restore backup --app app --yes");
+    let copy = desk.shell("muster secret list | grep -o 'token[.]old-[0-9a-f]*'").0;
+    desk.shell("printf newer | muster secret set token");
+    let reader = format!("{SAYS_TOKEN}secret_env.TOKEN = '{}'", copy.trim());
+    assert_eq!(desk.up("reader", &[("function.toml", &reader)]).0, "old");
 }
 
 #[test]

@@ -106,7 +106,7 @@ async fn an_app_returns_as_a_copy_over_itself_and_after_its_deletion() {
 
     desk.shell("muster delete shop --force --yes; printf newer | muster secret set token --as ann");
     let said = desk.shell("muster restore all.backup --app shop").0;
-    assert_says(&said, &["route shop.localhost\n", "its old value is stored as `token.backup-"]);
+    assert_says(&said, &["route shop.localhost\n", "its old value is stored as `token.old-"]);
     assert_eq!(desk.shopping_list_of("shop"), SAVED.replace("sesame", "newer"));
     assert_says(&desk.shell("muster audit -o json").0, &["function.restore"]);
 }

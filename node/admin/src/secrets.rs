@@ -204,7 +204,13 @@ fn check_unused(state: &ClusterState, owner: &AccountName, name: &SecretName) ->
             "the function `{function}` uses the secret `{name}` and `force` is not set: {why}"
         ))));
     }
-    Ok(())
+    let is_used = state.functions_with_secret(owner, name).next().is_some();
+    match state.database_with_password(owner, name) {
+        Some(database) if !is_used => Err(ApiError::Rejected(Rejection::Conflict(format!(
+            "`{name}` is the generated password of `{database}` and `force` is not set: delete its volume first"
+        )))),
+        _ => Ok(()),
+    }
 }
 
 /// The earlier version that a function depends on because its latest deployment has failed.

@@ -178,8 +178,11 @@ pub(super) async fn keep_access(
 ) -> Result<Option<String>, ApiError> {
     app.consensus.linearize().await?;
     let state = app.consensus.cluster_state();
-    let Some(function) = state.functions.get(name.as_str()) else { return Ok(None) };
-    Ok(withheld(&function.restrict(spec)))
+    let keys = match state.functions.get(name.as_str()) {
+        Some(function) => function.restrict(spec),
+        None => state.restrict_as_deleted(name, spec),
+    };
+    Ok(withheld(&keys))
 }
 
 fn withheld(keys: &[&str]) -> Option<String> {

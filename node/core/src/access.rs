@@ -95,6 +95,13 @@ impl ClusterState {
         if function.admitting_specs().chain(named.map(|version| &*version.spec)).any(excludes_path) {
             return Err(Denial::Path);
         }
+        if let Some(version) = named
+            && self.version >= SAFE_DEFAULTS_SINCE
+            && function.current().spec.has_closed_since(&version.spec, opened_path)
+            && !may(Action::Manage)
+        {
+            return Err(Denial::Path);
+        }
         let refuses =
             |spec: &Spec| excludes_path(spec) || !has_grant && !invoker.is_admitted_by(spec, opened_path);
         if named.is_none() && self.serves_other_code(name, function, refuses) {

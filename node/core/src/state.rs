@@ -318,7 +318,7 @@ pub struct ClusterState {
     pub tenants: crate::tenants::Tenants,
     #[serde(with = "Since::<20>")]
     pub(crate) former_hosts: crate::functions::FormerHosts,
-    /// Whom each deleted function admitted. The specs have no other settings.
+    /// Whom each deleted function admitted, and the `secrets` of a database. The specs have no other settings.
     #[serde(with = "Since::<20>")]
     pub(crate) former_access: Remembered<Arc<crate::functions::Spec>>,
     /// When each deleted secret was last replaced, by `OWNER/NAME`.

@@ -122,7 +122,11 @@ async fn an_accessory_returns_from_a_backup_with_its_package_data_and_password()
     desk.shell("muster restore all.backup --app shop");
     assert_eq!(append(&desk, "shop", "e"), "Rae Rae");
 
-    desk.shell("muster delete shop --force --yes; printf newer | muster secret set random.shop.db");
+    desk.shell("muster delete shop --force --yes");
+    for change in ["printf newer | muster secret set random.shop.db", "muster secret delete random.shop.db"] {
+        refuses(&desk, change, "generated password of `shop-db`");
+    }
+    desk.shell("printf newer | muster secret set random.shop.db --force");
     desk.shell("muster restore all.backup --app shop");
     assert_eq!(append(&desk, "shop", "f"), "Raf Raf");
     assert_eq!(variable(&desk, "shop-db", "DB_PASSWORD"), variable(&desk, "shop", "PASSWORD"));

@@ -18,6 +18,8 @@ use crate::app::App;
 
 /// A shorter password could occur in another secret by chance.
 const DISTINCT_BYTES_MIN: usize = 8;
+/// A copy with this mark is an ordinary secret. Unlike one with [`BACKUP_MARK`], it keeps its value when the original is set.
+const UNUSED_MARK: &str = ".old-";
 
 impl Plan {
     /// `former`: the app's owner in the backup.
@@ -74,6 +76,7 @@ impl Plan {
             }
             let copy = name_of_copy(
                 name,
+                if expected.contains(saved_as) { BACKUP_MARK } else { UNUSED_MARK },
                 saved.secrets.get(former, saved_as),
                 state.secrets.get(&self.restore.owner, name),
             )?;
@@ -167,11 +170,12 @@ impl Plan {
 /// because it is that of encrypted values.
 fn name_of_copy(
     name: &SecretName,
+    mark: &str,
     saved: Option<&Arc<Secret>>,
     present: Option<&Arc<Secret>>,
 ) -> Result<SecretName, ApiError> {
     let sealed: Vec<u8> =
         saved.into_iter().chain(present).flat_map(|secret| secret.value.0.iter().copied()).collect();
     let digest = muster_pieces::digest_of(&sealed).hex();
-    Ok(format!("{:.48}{BACKUP_MARK}{digest:.8}", name.as_str()).parse()?)
+    Ok(format!("{:.48}{mark}{digest:.8}", name.as_str()).parse()?)
 }

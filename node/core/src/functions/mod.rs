@@ -14,6 +14,7 @@ mod environments;
 mod event_filter;
 mod former_hosts;
 mod health;
+mod helper_guards;
 mod hosting;
 mod image;
 mod path_prefixes;

@@ -3,9 +3,11 @@
 
 use std::sync::Arc;
 
+use super::helper_guards::{DJANGO, ROUTES};
 use super::{Cors, Function, Functions, PathPrefixes, Program, Qualifier, Settings, Spec, Version, Webhook};
 use crate::ClusterState;
 use crate::ids::FunctionName;
+use crate::secrets::SecretName;
 
 impl Function {
     /// The version that keeps serving because the current one has failed.
@@ -27,11 +29,14 @@ impl Function {
         spec.restrict_to_all(versions.map(|version| &*version.spec))
     }
 
-    /// A variable that has moved from `env` to a secret stays there, because its plain value was probably replaced.
+    /// A variable that has moved to a secret, from `env` or from another secret, stays there: its former value was probably replaced.
     pub fn keep_secret_variables(&self, spec: &mut Spec) {
         let Some(working) = self.versions.iter().rev().find(|version| version.has_worked) else { return };
+        let original = |secret: &SecretName| secret.original().unwrap_or_else(|| secret.clone());
         for (variable, secret) in &working.spec.app.secret_env {
-            if spec.env.remove(variable).is_some() {
+            let had_other_secret =
+                spec.app.secret_env.get(variable).is_some_and(|own| original(own) != original(secret));
+            if spec.env.remove(variable).is_some() || had_other_secret {
                 spec.app.secret_env.insert(variable.clone(), secret.clone());
             }
         }
@@ -64,13 +69,16 @@ impl ClusterState {
         spec.restrict_to_all(self.former_access.get(name.as_str()).map(|(_, last)| &**last))
     }
 
-    /// Before a function is deleted.
+    /// Before a function is deleted. The volume of a database outlives it, so the names of its secrets are kept too.
     pub(crate) fn keep_access(&mut self, name: &FunctionName) {
         let Some(function) = self.functions.get(name.as_str()) else { return };
         let mut last = Spec::clone(&function.current().spec);
         function.restrict(&mut last);
         let owner = self.as_owner(&function.owner);
-        self.former_access.insert(name.as_str(), &owner, Arc::new(last.into_access()), self.clock);
+        let passwords =
+            if last.is_database() { last.revealed_secrets().cloned().collect() } else { Default::default() };
+        let kept = Spec { secrets: passwords, ..last.into_access() };
+        self.former_access.insert(name.as_str(), &owner, Arc::new(kept), self.clock);
     }
 }
 
@@ -102,6 +110,8 @@ impl Spec {
         access.close_old_versions = self.close_old_versions;
         access.serve_without_quorum = self.serve_without_quorum;
         access.rate = self.rate;
+        access.env = self.env;
+        access.env.retain(|variable, _| [ROUTES, DJANGO].contains(&variable.as_str()));
         access
     }
 
@@ -124,6 +134,8 @@ impl Spec {
             ("close_old_versions", given.close_old_versions != self.close_old_versions),
             ("serve_without_quorum", given.serve_without_quorum != self.serve_without_quorum),
             ("rate.in_flight", given.rate != self.rate),
+            ("env.LAMBDA_ROUTES", given.env.get(ROUTES) != self.env.get(ROUTES)),
+            ("env.MUSTER_DJANGO", given.env.get(DJANGO) != self.env.get(DJANGO)),
         ];
         settings.into_iter().filter(|(_, is_changed)| *is_changed).map(|(key, _)| key).collect()
     }
@@ -147,6 +159,7 @@ impl Spec {
         *self.cors = self.cors.within(&present.cors);
         self.close_old_versions |= present.close_old_versions;
         self.serve_without_quorum &= present.serve_without_quorum;
+        self.keep_helper_guards(present);
         // This is how Lambda's users turn a function off.
         if present.rate.in_flight == Some(0) {
             self.rate.in_flight = Some(0);

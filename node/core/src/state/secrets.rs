@@ -108,18 +108,23 @@ impl ClusterState {
         secrets.any(|(_, secret)| secret.changed_at > instance.placed_at)
     }
 
-    /// A server with a volume, such as a database, that was given this generated secret. Its files may hold the value as a password.
+    /// A server with a volume, such as a database, that was given this generated secret. Its files may hold the value as a
+    /// password, also after its deletion.
     pub fn database_with_password(&self, owner: &AccountName, secret: &SecretName) -> Option<&FunctionName> {
         if !secret.is_generated() || self.secrets.get(owner, secret).is_none() {
             return None;
         }
         let is_given = |name: &SecretName| name == secret || name.original().as_ref() == Some(secret);
         let mut owned = self.functions.iter().filter(|(_, function)| function.owner == *owner);
-        let (name, _) = owned.find(|(_, function)| {
+        let running = owned.find(|(_, function)| {
             let spec = &function.current().spec;
-            spec.is_tcp() && !spec.hosting.volumes.is_empty() && spec.revealed_secrets().any(is_given)
-        })?;
-        Some(name)
+            spec.is_database() && spec.revealed_secrets().any(is_given)
+        });
+        let had_password = |app: &&FunctionName| {
+            self.former_access.get(app.as_str()).is_some_and(|(_, last)| last.secrets.iter().any(is_given))
+        };
+        let left = self.volumes.iter().filter(|(_, volume)| volume.is_detached && volume.owner == *owner);
+        running.map(|(name, _)| name).or_else(|| left.map(|(_, volume)| &volume.app).find(had_password))
     }
 
     /// Takes over a copy in which some secrets of an account are new, and replaces the instances that have their old values.
@@ -284,6 +289,12 @@ impl ClusterState {
     pub fn may_invoke(&self, account: &AccountName, function: &FunctionName) -> bool {
         let is_public = self.functions.get(function.as_str()).is_some_and(|f| f.current().spec.public);
         is_public || self.allows(account, Action::Invoke, function)
+    }
+}
+
+impl Spec {
+    pub(crate) fn is_database(&self) -> bool {
+        self.is_tcp() && !self.hosting.volumes.is_empty()
     }
 }
 

@@ -248,7 +248,7 @@ async fn a_restore_leaves_the_present_value_of_a_secret_protected() {
     company.ok(MANAGER, "PUT /v1/functions/f", spec(json!({"secrets": ["later"]}))).await;
     let restore = company.request("root", "POST /v1/functions/f/restore?app=f");
     let report = restore.body(backup).send().await.unwrap().text().await.unwrap();
-    assert!(report.contains("db.backup-"), "{report}");
+    assert!(report.contains("db.old-"), "{report}");
 
     company.refused(DEVELOPER, "PUT /v1/functions/other", user).await;
     company.refused(DEVELOPER, "PUT /v1/secrets/db", json!("known")).await;
