@@ -53,7 +53,8 @@ async fn a_session_survives_scaling_and_moves_when_its_instance_drains() {
     let alpha = Function::start().await;
     cluster.deploy("alpha", |spec| spec.traffic.affinity = by_header());
     let cold = spawn(in_session(&cluster.url(1, "alpha"), "0"));
-    holds(|| cluster.waiting(1) == 1).await;
+    // The host learns how long the request has waited, so it knows its arrival only with the accuracy of a message's delay.
+    holds(|| cluster.nodes[1].gateway.queues().iter().any(|queue| queue.oldest_ms >= 1_000)).await;
     let first = cluster.run(0, "alpha", alpha.addr);
     assert_eq!(read(cold.await.unwrap()).await.0.get("muster-cold-start"), "true");
     let sessions: Vec<String> = (0..12).map(|number| number.to_string()).collect();
