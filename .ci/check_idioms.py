@@ -10,6 +10,8 @@ LIMIT = 50
 # Each idiom, and what to write in its place.
 IDIOMS = {
     r"\blet \([^=;\n]*,[^=;\n]*\)(:[^=;\n]*)? =\s+\(": "instead of `let (a, b) = (x, y)`, give each binding its own `let`",
+    r"(?m)^ *\([^=;\n]*,[^=;\n]*\) =\s+\(": "instead of `(a, b) = (x, y)`, give each assignment its own line",
+    r"(?m)^ *true =>": "instead of a `match` on a `bool`, write an `if`",
     r"\.filter\((move )?\|_\|": "instead of `.filter(|_| condition)`, write an `if`",
     r"\b[A-Z]\w*::from_iter\(": "instead of `Vec::from_iter(…)`, end the chain with `.collect()`",
 }

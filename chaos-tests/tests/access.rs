@@ -153,8 +153,10 @@ async fn a_public_path_opens_nothing_else() {
 
 fn spec(public: bool) -> FunctionSpec {
     let mut spec = functions::faulty("hello");
-    (spec.public, spec.concurrency, spec.scaling.max, spec.cpu_millis) = (public, 32, 1, 100);
-    let mut spec = spec;
+    spec.public = public;
+    spec.concurrency = 32;
+    spec.scaling.max = 1;
+    spec.cpu_millis = 100;
     spec.set_setting("close_old_versions", false).unwrap();
     spec
 }

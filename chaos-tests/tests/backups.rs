@@ -52,9 +52,10 @@ async fn everything_that_was_acknowledged_is_restored() {
     };
     until("node 2 has all files", has_all).await.unwrap();
     for (number, file) in stored(&cluster, 2).iter().enumerate() {
-        match number % 2 == 0 || file.ends_with(&unused) {
-            true => fs::write(file, "damaged").unwrap(),
-            false => fs::remove_file(file).unwrap(),
+        if number % 2 == 0 || file.ends_with(&unused) {
+            fs::write(file, "damaged").unwrap()
+        } else {
+            fs::remove_file(file).unwrap()
         }
     }
     let mut metered = functions::faulty("echo");
@@ -310,9 +311,12 @@ async fn the_installed_service_writes_backups_and_keeps_the_newest() {
 
     // The values of a setting, with their paths below `root`.
     let values = |setting: &'static str| {
-        let below_root = |word: &str| match word.starts_with('/') {
-            true => format!("{}{word}", root.display()),
-            false => word.replace("=/", &format!("={}/", root.display())),
+        let below_root = |word: &str| {
+            if word.starts_with('/') {
+                format!("{}{word}", root.display())
+            } else {
+                word.replace("=/", &format!("={}/", root.display()))
+            }
         };
         unit.lines()
             .filter_map(move |line| line.strip_prefix(setting))
@@ -367,7 +371,9 @@ fn systemd_accepts_the_backup_units() {
 /// A function that runs one async invocation at a time.
 async fn deploy_echo(cluster: &Cluster) {
     let mut spec = functions::faulty("echo");
-    (spec.concurrency, spec.timeout_ms, spec.background.concurrency) = (8, 600_000, Some(1));
+    spec.concurrency = 8;
+    spec.timeout_ms = 600_000;
+    spec.background.concurrency = Some(1);
     cluster.client().put_function("echo", &spec).await.unwrap();
     cluster.await_applied().await.unwrap();
 }

@@ -17,7 +17,6 @@ async fn batches_are_admitted_and_read_like_single_jobs() {
     let cluster = Cluster::start(Settings::default().patient()).await.unwrap();
     let mut echo = functions::faulty("echo");
     echo.concurrency = 8;
-    let mut echo = echo;
     echo.set_setting("allowed_paths", json!(["/open"])).unwrap();
     echo.set_setting("body_max_bytes", json!(2_000)).unwrap();
     cluster.client().put_function("echo", &echo).await.unwrap();

@@ -34,7 +34,8 @@ async fn prepare(cluster: &Access, functions: &[(&str, UsageDurability)]) -> Str
             concurrency: 16,
             ..functions::faulty("echo")
         };
-        (spec.scaling.min, spec.scaling.max) = (3, 3);
+        spec.scaling.min = 3;
+        spec.scaling.max = 3;
         admin.put_function(name, &spec).await.unwrap();
         admin.wait_ready(name, DEADLINE).await.unwrap();
     }

@@ -102,7 +102,8 @@ async fn a_call_is_repeated_until_it_is_dead_and_can_be_sent_again_or_cancelled(
 async fn no_accepted_call_is_lost_when_nodes_are_killed() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let mut spec = echo();
-    (spec.scaling.max, spec.concurrency) = (3, 8);
+    spec.scaling.max = 3;
+    spec.concurrency = 8;
     // Attempts on killed nodes count too.
     spec.retry.attempts = 20;
     cluster.client().put_function("echo", &spec).await.unwrap();

@@ -49,9 +49,12 @@ async fn store_a_body(cluster: &Cluster) {
 /// The files below a directory whose names end like this.
 fn find(dir: &Path, suffix: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    let below = |entry: fs::DirEntry| match entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-        true => find(&entry.path(), suffix),
-        false => vec![entry.path()],
+    let below = |entry: fs::DirEntry| {
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            find(&entry.path(), suffix)
+        } else {
+            vec![entry.path()]
+        }
     };
     entries.flat_map(below).filter(|path| path.to_string_lossy().ends_with(suffix)).collect()
 }

@@ -30,7 +30,8 @@ const FILLED_WITHIN: Duration = Duration::from_secs(900);
 
 /// Deploys a function with one instance, and returns the instance.
 async fn deploy(cluster: &Cluster, name: &str, mut spec: FunctionSpec) -> Instance {
-    (spec.scaling.min, spec.scaling.max) = (1, 1);
+    spec.scaling.min = 1;
+    spec.scaling.max = 1;
     cluster.client().put_function(name, &spec).await.unwrap();
     cluster.client().wait_ready(name, DEADLINE).await.unwrap();
     cluster.client().instances(Some(name)).await.unwrap().remove(0)

@@ -71,7 +71,8 @@ async fn killing_the_leader_loses_no_write_and_no_request_to_a_surviving_instanc
     let mut spec = functions::faulty("echo");
     // The surviving instances have fewer slots than there are callers, so some requests go to the killed node.
     spec.concurrency = 2;
-    (spec.scaling.min, spec.scaling.max) = (3, 3);
+    spec.scaling.min = 3;
+    spec.scaling.max = 3;
     cluster.client().put_function("steady", &spec).await.unwrap();
     cluster.client().wait_ready("steady", DEADLINE).await.unwrap();
     let hosts: BTreeSet<u64> =
@@ -235,7 +236,8 @@ async fn containers_that_outlive_all_nodes_are_adopted() {
     let settings = Settings::default().engine(Engine::Docker).set("controller.returning_after_ms", 12_000);
     let cluster = Cluster::start(settings).await.unwrap();
     let mut spec = functions::faulty_image(image, "echo");
-    (spec.scaling.min, spec.scaling.max) = (2, 3);
+    spec.scaling.min = 2;
+    spec.scaling.max = 3;
     spec.concurrency = 4;
     let admin = cluster.client();
     admin.put_function("adopted", &spec).await.unwrap();
@@ -287,7 +289,8 @@ async fn a_stopped_node_keeps_serving_containers_and_removes_prepared_ones() {
     let image = programs::image();
     let cluster = Cluster::start(Settings::default().engine(Engine::Docker)).await.unwrap();
     let mut spec = functions::faulty_image(image, "echo");
-    (spec.scaling.min, spec.scaling.max) = (3, 3);
+    spec.scaling.min = 3;
+    spec.scaling.max = 3;
     let admin = cluster.client();
     admin.put_function("stays", &spec).await.unwrap();
     let prepared = || async {

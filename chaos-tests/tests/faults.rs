@@ -185,7 +185,10 @@ async fn hanging_instances_are_replaced() {
     let admin = cluster.client();
     let mut spec = functions::faulty("echo");
     spec.readiness_path = Some("/ready".into());
-    (spec.scaling.min, spec.scaling.max, spec.concurrency, spec.timeout_ms) = (1, 1, 1, 1_000);
+    spec.scaling.min = 1;
+    spec.scaling.max = 1;
+    spec.concurrency = 1;
+    spec.timeout_ms = 1_000;
     for name in ["idle", "asked", "well"] {
         admin.put_function(name, &spec).await.unwrap();
         admin.wait_ready(name, DEADLINE).await.unwrap();

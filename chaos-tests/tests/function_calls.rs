@@ -39,7 +39,8 @@ async fn check_call_permissions(cluster: &Access, image: Option<&str>) {
         "{refused}"
     );
     spec.calls.pop();
-    (spec.concurrency, spec.scaling.min) = (8, 1);
+    spec.concurrency = 8;
+    spec.scaling.min = 1;
     alice.put_function(caller, &spec).await.unwrap();
     alice.wait_ready(caller, DEADLINE).await.unwrap();
 

@@ -54,7 +54,9 @@ async fn serves_everyone(cluster: &Cluster) {
 async fn an_idle_process_is_paused_and_resumed() {
     let cluster = Cluster::start(Settings::default().set(PAUSE_AFTER, 20)).await.unwrap();
     let mut spec = functions::faulty("echo");
-    (spec.scaling.min, spec.scaling.max, spec.concurrency) = (1, 1, 4);
+    spec.scaling.min = 1;
+    spec.scaling.max = 1;
+    spec.concurrency = 4;
     cluster.client().put_function("restful", &spec).await.unwrap();
     cluster.client().wait_ready("restful", DEADLINE).await.unwrap();
     cluster.await_applied().await.unwrap();
@@ -100,7 +102,8 @@ async fn a_paused_container_survives_a_restart_of_its_node() {
     let settings = Settings::default().engine(Engine::Docker).set(PAUSE_AFTER, 200);
     let cluster = Cluster::start(settings.set("controller.returning_after_ms", 15_000)).await.unwrap();
     let mut spec = functions::faulty_image(image, "echo");
-    (spec.scaling.min, spec.scaling.max) = (1, 1);
+    spec.scaling.min = 1;
+    spec.scaling.max = 1;
     cluster.client().put_function("restful", &spec).await.unwrap();
     cluster.client().wait_ready("restful", DEADLINE).await.unwrap();
     let first = paused(&cluster).await;

@@ -41,7 +41,9 @@ async fn a_rebuilt_image_is_used_after_the_next_deployment() {
     let cluster = Cluster::start(Settings::default().engine(Engine::Docker)).await.unwrap();
     let tag = TemporaryTag(format!("muster-chaos-rebuilt:{}", cluster.id()));
     let mut spec = muster_chaos::functions::command("unused");
-    (spec.command, spec.image, spec.scaling.min) = (None, Some(tag.0.clone()), 1);
+    spec.command = None;
+    spec.image = Some(tag.0.clone());
+    spec.scaling.min = 1;
     spec.env.insert("MODE".to_owned(), "echo".to_owned());
     let client = cluster.client();
     let instances = || {

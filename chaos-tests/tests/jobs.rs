@@ -37,7 +37,8 @@ impl<C: Deref<Target = Access>> Site<C> {
 
     async fn deploy(&self, name: &str, change: impl FnOnce(&mut FunctionSpec)) -> FunctionSpec {
         let mut spec = self.log.reporting(functions::faulty("job"));
-        (spec.concurrency, spec.retry) = (8, Retry { attempts: 2, min_wait_ms: 50, max_wait_ms: 100 });
+        spec.concurrency = 8;
+        spec.retry = Retry { attempts: 2, min_wait_ms: 50, max_wait_ms: 100 };
         change(&mut spec);
         self.cluster.client().put_function(self.cluster.name(name), &spec).await.unwrap();
         self.cluster.await_applied().await.unwrap();

@@ -120,7 +120,8 @@ async fn followed_logs_include_new_instances_and_report_missing_nodes() {
     let admin = cluster.client();
     let mut spec = functions::faulty("echo");
     spec.scaling.max = 1;
-    (spec.scaling.window_ms, spec.scaling.keep_alive_ms) = (500, 0.into());
+    spec.scaling.window_ms = 500;
+    spec.scaling.keep_alive_ms = 0.into();
     admin.put_function("brief", &spec).await.unwrap();
     cluster.await_applied().await.unwrap();
 

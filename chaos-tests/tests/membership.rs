@@ -23,7 +23,9 @@ struct BackgroundLoad {
 impl BackgroundLoad {
     async fn start(cluster: &Cluster, nodes: &[u64]) -> Self {
         let mut spec = functions::faulty("echo");
-        (spec.scaling.min, spec.scaling.max, spec.concurrency) = (2, 6, 4);
+        spec.scaling.min = 2;
+        spec.scaling.max = 6;
+        spec.concurrency = 4;
         let client = cluster.client_of(nodes, cluster.root_key());
         client.put_function(FUNCTION, &spec).await.unwrap();
         client.wait_ready(FUNCTION, DEADLINE).await.unwrap();
@@ -142,7 +144,8 @@ async fn a_node_that_was_given_up_leaves_no_containers() {
     let settings = Settings::default().nodes(5).engine(Engine::Docker);
     let mut cluster = Cluster::start(settings.set("engine.prepared_namespaces", 1)).await.unwrap();
     let mut spec = functions::faulty_image(image, "echo");
-    (spec.scaling.min, spec.scaling.max) = (5, 5);
+    spec.scaling.min = 5;
+    spec.scaling.max = 5;
     cluster.client().put_function(FUNCTION, &spec).await.unwrap();
     let leader = cluster.leader().await.unwrap();
     for (n, dies) in cluster.others(leader).into_iter().take(2).zip([false, true]) {

@@ -43,7 +43,8 @@ async fn a_reused_name_gets_nothing_until_the_sender_chooses_its_owner() {
          $MUSTER_URL/$path; done"
     ));
     sender.calls = vec![orders.to_owned()];
-    (sender.sends_events_to, sender.on_success) = (Some(orders.to_owned()), Some(orders.to_owned()));
+    sender.sends_events_to = Some(orders.to_owned());
+    sender.on_success = Some(orders.to_owned());
     shop.put_function(orders, &script("cat")).await.unwrap();
     shop.put_function(feed, &sender).await.unwrap();
     shop.delete_function(orders, true).await.unwrap();

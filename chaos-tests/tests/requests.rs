@@ -175,11 +175,12 @@ async fn bodies(cluster: &Access) {
             let body = move || {
                 let pieces =
                     (0..size).step_by(64 * 1024).map(move |at| vec![b'x'; (size - at).min(64 * 1024)]);
-                match chunked {
-                    true => reqwest::Body::wrap_stream(futures_util::stream::iter(
+                if chunked {
+                    reqwest::Body::wrap_stream(futures_util::stream::iter(
                         pieces.map(Ok::<_, std::convert::Infallible>),
-                    )),
-                    false => reqwest::Body::from(vec![b'x'; size]),
+                    ))
+                } else {
+                    reqwest::Body::from(vec![b'x'; size])
                 }
             };
             let what = format!("{size} bytes through node {entry}, chunked: {chunked}");

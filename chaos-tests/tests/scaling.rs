@@ -84,7 +84,8 @@ async fn instances_follow_the_utilization_without_losing_a_request() {
     spec.concurrency = 10;
     spec.scaling.max = 4;
     spec.scaling.target_utilization = 0.13;
-    (spec.scaling.window_ms, spec.scaling.keep_alive_ms) = (1_000, 4_000_u64.into());
+    spec.scaling.window_ms = 1_000;
+    spec.scaling.keep_alive_ms = 4_000_u64.into();
     cluster.client().put_function("elastic", &spec).await.unwrap();
     cluster.await_applied().await.unwrap();
 
@@ -141,7 +142,8 @@ async fn repeated_scale_downs_under_load_lose_no_request() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let mut spec = functions::faulty("echo");
     spec.scaling.max = 3;
-    (spec.scaling.window_ms, spec.scaling.keep_alive_ms) = (500, 500_u64.into());
+    spec.scaling.window_ms = 500;
+    spec.scaling.keep_alive_ms = 500_u64.into();
     cluster.client().put_function("swing", &spec).await.unwrap();
     cluster.await_applied().await.unwrap();
     // A third of one instance's capacity, so one instance is enough.
@@ -172,7 +174,8 @@ async fn a_rollout_loses_no_request() {
     let admin = cluster.client();
     let mut spec = functions::faulty("echo");
     spec.concurrency = 2;
-    (spec.scaling.min, spec.scaling.max) = (2, 3);
+    spec.scaling.min = 2;
+    spec.scaling.max = 3;
     admin.put_function(rolled, &spec).await.unwrap();
     admin.wait_ready(rolled, DEADLINE).await.unwrap();
     cluster.await_applied().await.unwrap();
@@ -284,7 +287,8 @@ async fn instances_of_a_killed_node_are_replaced() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let admin = cluster.client();
     let mut spec = functions::faulty("echo");
-    (spec.scaling.min, spec.scaling.max) = (3, 3);
+    spec.scaling.min = 3;
+    spec.scaling.max = 3;
     admin.put_function("kept", &spec).await.unwrap();
     for leads in [false, true] {
         let everywhere = || async {
@@ -324,7 +328,9 @@ async fn functions_that_cannot_be_placed_show_the_reason() {
     spec.scaling.min = 1;
     cluster.client().put_function(vast, &spec).await.unwrap();
     let mut image = spec.clone();
-    (image.command, image.image, image.memory_mb) = (None, Some("nowhere".to_owned()), 4);
+    image.command = None;
+    image.image = Some("nowhere".to_owned());
+    image.memory_mb = 4;
     cluster.client().put_function(boxed, &image).await.unwrap();
     for (function, reason) in [
         (vast, "3 nodes are too small: need 1048576 MB and 20 thousandths of a core"),

@@ -20,7 +20,9 @@ const SLOW_DISK: Command = Command::Slow { sync_ms: 500, jitter_ms: 0 };
 async fn serving(settings: Settings) -> Cluster {
     let cluster = Cluster::start(settings).await.unwrap();
     let mut spec = functions::faulty("echo");
-    (spec.concurrency, spec.scaling.min, spec.scaling.max) = (8, 1, 1);
+    spec.concurrency = 8;
+    spec.scaling.min = 1;
+    spec.scaling.max = 1;
     cluster.client().put_function("echo", &spec).await.unwrap();
     cluster.client().wait_ready("echo", DEADLINE).await.unwrap();
     cluster.await_applied().await.unwrap();

@@ -239,7 +239,8 @@ async fn the_frozen_disk_of_an_idle_node_shows_everywhere_until_it_thaws() {
 async fn with_instances(engine: Engine, count: u32) -> Cluster {
     let cluster = Cluster::start(Settings::shipped().patient().nodes(1).engine(engine)).await.unwrap();
     let mut spec = functions::faulty("echo");
-    (spec.scaling.min, spec.scaling.max) = (count, count);
+    spec.scaling.min = count;
+    spec.scaling.max = count;
     cluster.client().put_function("f", &spec).await.unwrap();
     until("the instances are ready", || is(&cluster, "ok", count)).await.unwrap();
     cluster

@@ -59,7 +59,9 @@ async fn hosts_that_return_to_backups_of_different_times_continue_from_the_newes
 async fn warm_requests_are_served_while_all_disks_stall() {
     let cluster = Cluster::start(Settings::shipped().faulty_disks()).await.unwrap();
     let mut spec = functions::faulty("echo");
-    (spec.concurrency, spec.scaling.min, spec.scaling.max) = (8, 1, 1);
+    spec.concurrency = 8;
+    spec.scaling.min = 1;
+    spec.scaling.max = 1;
     cluster.client().put_function("echo", &spec).await.unwrap();
     cluster.client().wait_ready("echo", DEADLINE).await.unwrap();
     cluster.await_applied().await.unwrap();

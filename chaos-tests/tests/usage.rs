@@ -110,7 +110,8 @@ async fn a_killed_node_loses_and_duplicates_no_usage() {
         let mut spec = functions::faulty("echo");
         spec.usage_durability = durability;
         spec.concurrency = 8;
-        (spec.scaling.min, spec.scaling.max) = (1, 1);
+        spec.scaling.min = 1;
+        spec.scaling.max = 1;
         admin.put_function(name, &spec).await.unwrap();
         admin.wait_ready(name, DEADLINE).await.unwrap();
     }
@@ -160,7 +161,8 @@ async fn charged_instance_time_matches_the_real_time() {
         let mut spec = functions::faulty("echo");
         spec.payer = payer;
         spec.concurrency = 2;
-        (spec.scaling.keep_alive_ms, spec.scaling.window_ms) = (800_u64.into(), 500);
+        spec.scaling.keep_alive_ms = 800_u64.into();
+        spec.scaling.window_ms = 500;
         admin.put_function(name, &spec).await.unwrap();
     }
     cluster.await_applied().await.unwrap();

@@ -14,7 +14,8 @@ use crate::needs::NETWORK;
 /// Deploys a function for `alice`. Returns the nodes of its instances.
 async fn deploy(cluster: &Cluster, name: &str, instances: u32, spec: FunctionSpec) -> Vec<u64> {
     let mut spec = spec;
-    (spec.scaling.min, spec.scaling.max) = (instances, instances);
+    spec.scaling.min = instances;
+    spec.scaling.max = instances;
     let client = cluster.client();
     client.put_function(name, &spec).await.unwrap();
     client.put_grant("alice", name, &[Action::Invoke]).await.unwrap();

@@ -74,12 +74,12 @@ impl UnreachableNode {
     /// Explains a failure to connect.
     pub(crate) fn after(node: &str, error: &reqwest::Error) -> Self {
         let unknown_issuer = crate::tls::is_unknown_issuer(error);
-        let why = match unknown_issuer {
-            true => "its certificate is not signed by a trusted authority".to_owned(),
-            false if crate::tls::is_plain_text(error) => {
-                "it does not speak TLS: use http:// in place of https://".to_owned()
-            }
-            false => match root_cause(error) {
+        let why = if unknown_issuer {
+            "its certificate is not signed by a trusted authority".to_owned()
+        } else if crate::tls::is_plain_text(error) {
+            "it does not speak TLS: use http:// in place of https://".to_owned()
+        } else {
+            match root_cause(error) {
                 // What `openssl req -x509` makes without further options.
                 cause if cause.contains("CaUsedAsEndEntity") => {
                     "its certificate is for an authority, not for \
@@ -87,7 +87,7 @@ impl UnreachableNode {
                         .to_owned()
                 }
                 cause => cause,
-            },
+            }
         };
         UnreachableNode { unknown_issuer, ..UnreachableNode::new(node, why) }
     }
@@ -137,9 +137,10 @@ impl Error {
     pub(crate) fn after_sending(node: &str, source: reqwest::Error) -> Self {
         let node = node.to_owned();
         let source = source.without_url();
-        match source.is_timeout() {
-            true => Error::Timeout { node, source: Some(source) },
-            false => Error::Broken { node, source },
+        if source.is_timeout() {
+            Error::Timeout { node, source: Some(source) }
+        } else {
+            Error::Broken { node, source }
         }
     }
 }

@@ -56,7 +56,8 @@ impl Client {
             function.split_once(':').map_or((function, None), |(name, of)| (name, Some(of)));
         let mut request = ExecRequest::default();
         request.command = command.iter().map(|word| word.as_ref().to_owned()).collect();
-        (request.version, request.terminal) = (version.map(str::to_owned), terminal);
+        request.version = version.map(str::to_owned);
+        request.terminal = terminal;
         self.exec_with(name, &request).await
     }
 
@@ -138,8 +139,9 @@ impl Execution {
             let offset = sent;
             while sent == offset {
                 let fill = |input: &mut ExecInput| {
-                    (input.stdin, input.stdin_offset, input.close_stdin) =
-                        (buffer[..count].to_vec(), offset, count == 0);
+                    input.stdin = buffer[..count].to_vec();
+                    input.stdin_offset = offset;
+                    input.close_stdin = count == 0;
                 };
                 let output = self.exchange(fill).await?;
                 if output.stdin_closed {

@@ -20,6 +20,12 @@
 //! `transport.rs` does the failover, and `nodes.rs` finds a node that responds; the endpoints are in one file per resource. The
 //! `muster` command line (`client/cli`) is built on this library.
 
+#![allow(
+    clippy::field_reassign_with_default,
+    clippy::allow_attributes,
+    reason = "the types of the API are sealed here, except in a build of the whole workspace"
+)]
+
 mod accounts;
 mod audit;
 mod body;

@@ -140,15 +140,16 @@ impl Transport {
                     return Err(round.into_error());
                 }
                 // A read does no harm on a node that hangs, so its first attempt saves the probe.
-                let node = match call.is_read() && number == 1 && round.is_empty() {
-                    true => untried[0],
-                    false => match self.choose(&mut untried, &round, left()).await {
+                let node = if call.is_read() && number == 1 && round.is_empty() {
+                    untried[0]
+                } else {
+                    match self.choose(&mut untried, &round, left()).await {
                         Ok(node) => node,
                         Err(unreachable) => {
                             round.tried.extend(unreachable);
                             break;
                         }
-                    },
+                    }
                 };
                 untried.retain(|other| *other != node);
                 match self.watched_attempt(node, &untried, call, left()).await {
@@ -199,11 +200,13 @@ impl Transport {
     ) -> Result<Response, Failure> {
         let watch = |patience| Watch { nodes: Arc::clone(&self.nodes), node, patience };
         let last_resort = watch(FINAL_PATIENCE.max(self.options.attempt_timeout));
-        let failover = watch(match call.is_read() {
-            true => READ_PATIENCE,
+        let failover = watch(if call.is_read() {
+            READ_PATIENCE
+        } else if call.body.is_stream() {
             // An upload may fill the link, and so delay the probes of its own node.
-            false if call.body.is_stream() => FINAL_PATIENCE,
-            false => REPEAT_PATIENCE,
+            FINAL_PATIENCE
+        } else {
+            REPEAT_PATIENCE
         });
         let may_fail_over =
             call.repeat == RetryRule::Harmless && call.body.is_repeatable() && !untried.is_empty();
@@ -312,10 +315,11 @@ impl Response {
         let whole = filled.map_err(Failure::Broken)?;
         match answer.problem(invocation) {
             Some(problem) if is_problem && whole => {
-                let not_started = match invocation {
-                    true => problem.invocation_state == Some(InvocationState::NotStarted),
+                let not_started = if invocation {
+                    problem.invocation_state == Some(InvocationState::NotStarted)
+                } else {
                     // A change that may have been made has the code `outcome_unknown`.
-                    false => matches!(problem.code, ErrorCode::NoQuorum | ErrorCode::DiskFull),
+                    matches!(problem.code, ErrorCode::NoQuorum | ErrorCode::DiskFull)
                 };
                 let error = Error::Problem {
                     problem: Box::new(problem),

@@ -190,9 +190,10 @@ async fn connection<H, F>(
             let is_probe = request.method() == Method::OPTIONS
                 && request.uri().path() == PROBE_PATH
                 && !request.headers().contains_key(INVOCATION_ID_HEADER);
-            let mut answer = match is_probe {
-                true => StatusCode::NO_CONTENT.into_response(),
-                false => guarded(handler, request).await,
+            let mut answer = if is_probe {
+                StatusCode::NO_CONTENT.into_response()
+            } else {
+                guarded(handler, request).await
             };
             // Correct because hyper reads or closes what a handler leaves unread, and sends complete responses.
             if let Some(token) = token {

@@ -144,18 +144,17 @@ fn ahead_ns(shared: &ClockFile, time: timespec, wall: bool) -> i64 {
     if begun == 0 {
         return 0;
     }
-    let now_ns = match wall {
-        false => nanoseconds(time),
-        true => {
-            let mut now = timespec { tv_sec: 0, tv_nsec: 0 };
-            let monotonic = c_long::from(libc::CLOCK_MONOTONIC);
-            // SAFETY: the pointer is to a local variable.
-            let answer = unsafe { libc::syscall(libc::SYS_clock_gettime, monotonic, &raw mut now) };
-            if answer != 0 {
-                return 0;
-            }
-            nanoseconds(now)
+    let now_ns = if wall {
+        let mut now = timespec { tv_sec: 0, tv_nsec: 0 };
+        let monotonic = c_long::from(libc::CLOCK_MONOTONIC);
+        // SAFETY: the pointer is to a local variable.
+        let answer = unsafe { libc::syscall(libc::SYS_clock_gettime, monotonic, &raw mut now) };
+        if answer != 0 {
+            return 0;
         }
+        nanoseconds(now)
+    } else {
+        nanoseconds(time)
     };
     // Each period is written shortly before its start, so that no clock ever goes back. Until then, the previous one applies.
     let period = |number: u64| {
@@ -199,9 +198,10 @@ fn map() -> Option<*mut ClockFile> {
         let bytes = size_of::<ClockFile>();
         let long_enough = usize::try_from(libc::lseek(file, 0, libc::SEEK_END)).is_ok_and(|end| end >= bytes);
         let rights = libc::PROT_READ | libc::PROT_WRITE;
-        let mapped = match long_enough {
-            true => libc::mmap(ptr::null_mut(), bytes, rights, libc::MAP_SHARED, file, 0),
-            false => libc::MAP_FAILED,
+        let mapped = if long_enough {
+            libc::mmap(ptr::null_mut(), bytes, rights, libc::MAP_SHARED, file, 0)
+        } else {
+            libc::MAP_FAILED
         };
         libc::close(file);
         (mapped != libc::MAP_FAILED).then_some(mapped.cast())

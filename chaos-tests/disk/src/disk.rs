@@ -61,7 +61,10 @@ impl Disk {
             Command::Thaw => self.is_frozen = false,
             Command::Heal => {
                 self.is_frozen = false;
-                (self.full, self.cut_at_write, self.failing_syncs, self.slow) = (None, None, 0, None);
+                self.full = None;
+                self.cut_at_write = None;
+                self.failing_syncs = 0;
+                self.slow = None;
             }
             Command::Counters => {}
         }

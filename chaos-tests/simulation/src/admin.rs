@@ -126,10 +126,8 @@ async fn create_admin(services: Services, history: History, account: String) {
 async fn revoke_admin(services: Services, history: History, admin: Admin, whole: bool) {
     let (_, root, _) = root_key();
     let Admin { account, id, .. } = &admin;
-    let path = match whole {
-        true => format!("/v1/accounts/{account}"),
-        false => format!("/v1/accounts/{account}/keys/{id}"),
-    };
+    let path =
+        if whole { format!("/v1/accounts/{account}") } else { format!("/v1/accounts/{account}/keys/{id}") };
     if ask(&services, &root, Method::DELETE, &path, Value::Null).await.0 == StatusCode::NO_CONTENT {
         history.withdrew();
         history.rights(|rights| {
@@ -157,13 +155,12 @@ async fn use_revoked_key(services: Services, history: History, admin: Admin, cha
 }
 
 async fn use_admin_key(services: &Services, key: &str, changes: bool, number: u64) -> StatusCode {
-    let (method, path, body) = match changes {
-        true => {
-            let env = json!({ "CHANGE": number.to_string() });
-            let spec = json!({ "image": "simulated", "env": env, "scaling": { "min": 0, "max": 1 } });
-            (Method::PUT, format!("/v1/functions/{RULED}"), spec)
-        }
-        false => (Method::GET, "/v1/nodes".to_owned(), Value::Null),
+    let (method, path, body) = if changes {
+        let env = json!({ "CHANGE": number.to_string() });
+        let spec = json!({ "image": "simulated", "env": env, "scaling": { "min": 0, "max": 1 } });
+        (Method::PUT, format!("/v1/functions/{RULED}"), spec)
+    } else {
+        (Method::GET, "/v1/nodes".to_owned(), Value::Null)
     };
     ask(services, key, method, &path, body).await.0
 }

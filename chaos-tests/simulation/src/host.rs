@@ -136,7 +136,8 @@ impl Host {
         let runtime = runtime.expect("a runtime without IO needs nothing from the system");
         self.recovery = None;
         let starting = runtime.spawn(self.boot());
-        (self.held_until_ms, self.previous_run) = (0, None);
+        self.held_until_ms = 0;
+        self.previous_run = None;
         self.process = Some(Process {
             runtime,
             starting: Some(starting),

@@ -326,7 +326,8 @@ pub(crate) fn expensive(name: &str, cpu_ms: u64) -> Command {
     let mut command = put(name, 0, 0, 1, 0);
     if let Command::Functions(functions::Command::Put { spec, .. }) = &mut command {
         spec.env.insert(crate::containers::LOAD_CPU_MS.into(), cpu_ms.to_string());
-        (spec.cpu_millis, spec.startup_timeout) = (1_000, Millis(3 * cpu_ms));
+        spec.cpu_millis = 1_000;
+        spec.startup_timeout = Millis(3 * cpu_ms);
     }
     command
 }

@@ -26,10 +26,7 @@ struct Arguments {
 
 fn mutant(name: &str) -> Result<String, String> {
     let known: Vec<&str> = MUTANTS.iter().map(|mutant| mutant.name).collect();
-    match known.contains(&name) {
-        true => Ok(name.to_owned()),
-        false => Err(format!("expected {}", known.join(", "))),
-    }
+    if known.contains(&name) { Ok(name.to_owned()) } else { Err(format!("expected {}", known.join(", "))) }
 }
 
 fn main() -> ExitCode {

@@ -263,9 +263,10 @@ impl Evidence {
 impl Window {
     /// Whether the nodes for which `among` is true can work together during this fault.
     pub(super) fn spares(&self, among: &impl Fn(u64) -> bool) -> bool {
-        match self.severed.is_empty() {
-            true => !self.nodes.iter().any(|node| among(*node)),
-            false => !self.severed.iter().any(|(a, b)| among(*a) && among(*b)),
+        if self.severed.is_empty() {
+            !self.nodes.iter().any(|node| among(*node))
+        } else {
+            !self.severed.iter().any(|(a, b)| among(*a) && among(*b))
         }
     }
 }

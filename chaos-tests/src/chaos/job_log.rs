@@ -104,6 +104,7 @@ async fn follow(
         stream.write_all(b"+").await?;
         let is_finished = stream.read_u8().await? == b'!';
         let run = &mut runs.lock()[position];
-        (run.alive_us, run.is_finished) = (asked_us, is_finished);
+        run.alive_us = asked_us;
+        run.is_finished = is_finished;
     }
 }

@@ -134,9 +134,10 @@ impl Nemesis {
         let mut current = self.current();
         let all = self.context.cluster.numbers();
         let minority = (all.len() - 1) / 2;
-        let most = match fault.info().takes_majority {
-            true => all.len(),
-            false => minority.saturating_sub(current.values().filter(|name| **name == planned.fault).count()),
+        let most = if fault.info().takes_majority {
+            all.len()
+        } else {
+            minority.saturating_sub(current.values().filter(|name| **name == planned.fault).count())
         };
         let mut free: Vec<u64> =
             all.iter().copied().filter(|node| !current.contains_key(&(layer, *node))).collect();

@@ -324,9 +324,10 @@ impl Steps {
                 _ => Op::ReadFunction { name, local: self.local() },
             };
         }
-        let name = match self.rng.chance(33) {
-            true => format!("own-{}-{epoch}", self.worker),
-            false => format!("shared-{}-{epoch}", self.rng.below(3)),
+        let name = if self.rng.chance(33) {
+            format!("own-{}-{epoch}", self.worker)
+        } else {
+            format!("shared-{}-{epoch}", self.rng.below(3))
         };
         match self.rng.below(10) {
             0..5 => Op::PutFunction { name, rev: self.fresh() },
@@ -389,9 +390,10 @@ impl Steps {
         }
         let (number, _) = self.deputies.remove(0);
         let account = catalog::deputy(self.worker, number);
-        match self.rng.chance(50) {
-            true => Op::RevokeKey { account, label: catalog::deputy_key(self.worker, number) },
-            false => Op::DeleteAdmin { account },
+        if self.rng.chance(50) {
+            Op::RevokeKey { account, label: catalog::deputy_key(self.worker, number) }
+        } else {
+            Op::DeleteAdmin { account }
         }
     }
 

@@ -31,14 +31,15 @@ impl Access {
         let key = Key::new(key).expect("a key is printable");
         // Short if there is another node to try.
         let attempt_timeout = Duration::from_secs(if nodes.len() > 1 { 5 } else { 15 });
-        let options = match self.is_patient {
-            true => Options {
+        let options = if self.is_patient {
+            Options {
                 connect_timeout: DEADLINE,
                 attempt_timeout: DEADLINE,
                 deadline: DEADLINE,
                 ..Options::default()
-            },
-            false => Options { attempt_timeout, ..Options::default() },
+            }
+        } else {
+            Options { attempt_timeout, ..Options::default() }
         };
         let urls: Vec<String> = nodes.iter().map(|n| self.url(*n)).collect();
         Client::with_options(urls, Some(key), options).expect("the harness's own addresses are valid")

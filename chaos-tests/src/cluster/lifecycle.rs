@@ -203,10 +203,7 @@ impl Cluster {
     pub(super) fn check_running(&self, n: u64) -> Result<()> {
         let Some(status) = self.node(n).ended()? else { return Ok(()) };
         let ended = format!("its process ended with {status}");
-        match self.may_end.lock().contains(&n) {
-            true => bail!(ended),
-            false => Err(PermanentError(ended).into()),
-        }
+        if self.may_end.lock().contains(&n) { bail!(ended) } else { Err(PermanentError(ended).into()) }
     }
 
     /// A node's data directory.

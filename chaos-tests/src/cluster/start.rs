@@ -43,9 +43,10 @@ impl Cluster {
         let secret = fs::read_to_string("/proc/sys/kernel/random/uuid").context("no random secret")?;
         fs::write(path.join(SECRET_FILE), secret).context("cannot write the peer secret")?;
         ensure!(!(settings.networked && settings.proxied), "a proxy cannot reach into a namespace");
-        let network = match settings.networked {
-            true => Some(Network::start(settings.nodes).context("cannot make a network")?),
-            false => None,
+        let network = if settings.networked {
+            Some(Network::start(settings.nodes).context("cannot make a network")?)
+        } else {
+            None
         };
         let mut links = BTreeMap::new();
         let mut addresses = Vec::new();

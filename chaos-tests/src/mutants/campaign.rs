@@ -40,9 +40,10 @@ pub async fn run(mutants: &[Mutant], seconds: Option<u64>, jobs: usize) -> Resul
 
     let hunt = |mutant: Mutant| async move {
         let proof = with_seconds(mutant.proof, seconds);
-        match is_sound[&proof] {
-            true => try_one(mutant, proof, tests).await,
-            false => Ok(Verdict { mutant, caught_by: Vec::new(), runs: 0 }),
+        if is_sound[&proof] {
+            try_one(mutant, proof, tests).await
+        } else {
+            Ok(Verdict { mutant, caught_by: Vec::new(), runs: 0 })
         }
     };
     let hunts = stream::iter(mutants.iter().copied()).map(hunt);

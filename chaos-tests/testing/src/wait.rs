@@ -86,10 +86,7 @@ pub fn holds(mut condition: impl FnMut() -> bool) -> impl Future<Output = ()> {
             if began.elapsed() >= DEADLINE {
                 missed_deadline(caller);
             }
-            match crate::clock::is_stopped() {
-                true => tokio::task::yield_now().await,
-                false => sleep(PAUSE_MIN).await,
-            }
+            if crate::clock::is_stopped() { tokio::task::yield_now().await } else { sleep(PAUSE_MIN).await }
         }
     }
 }

@@ -116,9 +116,10 @@ async fn a_long_outage_or_a_suspension_needs_the_command_that_the_problem_names(
     for (is_restarted, days) in [(true, 45), (false, 3)] {
         let cluster = start(3).await;
         let job = job_after(&cluster, "2d").await;
-        match is_restarted {
-            true => restart_all(&cluster, days * DAY_MS).await,
-            false => shift_all(&cluster, days * DAY_MS),
+        if is_restarted {
+            restart_all(&cluster, days * DAY_MS).await
+        } else {
+            shift_all(&cluster, days * DAY_MS)
         }
         let problem = clock_problems(&cluster, &["clock_behind"]).await.remove(0);
         let words: Vec<&str> = problem.message.split('`').nth(1).unwrap().split(' ').collect();

@@ -230,7 +230,8 @@ async fn sleepers_share_a_node_that_has_room_for_one_instance() {
     let desk = Desk::with(Settings::default().set("capacity.memory_mb", 150)).await;
     let cluster = &desk.cluster;
     let mut spec = functions::faulty("echo");
-    (spec.memory_mb, spec.scaling.sleep_after_ms) = (100, Some(500.into()));
+    spec.memory_mb = 100;
+    spec.scaling.sleep_after_ms = Some(500.into());
     let mut sleepers = Vec::new();
     for name in ["a", "b", "c"] {
         cluster.client().put_function(name, &spec).await.unwrap();
@@ -254,7 +255,9 @@ async fn sleepers_share_a_node_that_has_room_for_one_instance() {
 async fn a_sleeper_wakes_through_any_node_and_without_a_leader() {
     let cluster = Cluster::start(Settings::default()).await.unwrap();
     let mut spec = functions::faulty("echo");
-    (spec.scaling.min, spec.scaling.sleep_after_ms, spec.serve_without_quorum) = (1, Some(200.into()), true);
+    spec.scaling.min = 1;
+    spec.scaling.sleep_after_ms = Some(200.into());
+    spec.serve_without_quorum = true;
     let deployed = || async { Ok(cluster.client().put_function("a", &spec).await?) };
     until("the cluster accepts the function", deployed).await.unwrap();
     for n in cluster.numbers() {

@@ -15,9 +15,10 @@ pub(super) struct Confirmation {
 impl Confirmation {
     /// Asks whether to do `what`, such as "remove node 1". Without a terminal it refuses, unless `--yes` was given.
     pub(super) fn require(&self, what: &str) -> Result<(), Failure> {
-        match self.yes || is_interactive() {
-            true => self.ask(what),
-            false => Err(Failure::Usage(format!("this cannot be undone: to {what}, add --yes"))),
+        if self.yes || is_interactive() {
+            self.ask(what)
+        } else {
+            Err(Failure::Usage(format!("this cannot be undone: to {what}, add --yes")))
         }
     }
 
@@ -31,9 +32,10 @@ impl Confirmation {
         stderr.flush()?;
         let mut answer = String::new();
         io::stdin().read_line(&mut answer)?;
-        match matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
-            true => Ok(()),
-            false => Err(Failure::failed("nothing was changed")),
+        if matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
+            Ok(())
+        } else {
+            Err(Failure::failed("nothing was changed"))
         }
     }
 }

@@ -101,13 +101,15 @@ pub(super) fn context(global: &GlobalOptions) -> Result<Context, Failure> {
         Some(_) => key,
         None => key.map_or_else(key_from_environment, |key| Ok(Some(key)))?,
     };
-    let logins = match global.cluster.is_some() || given.is_empty() || key.is_none() {
-        true => Logins::load()?,
-        false => Logins::default(),
+    let logins = if global.cluster.is_some() || given.is_empty() || key.is_none() {
+        Logins::load()?
+    } else {
+        Logins::default()
     };
-    let login = match global.cluster.is_some() || given.is_empty() {
-        true => logins.chosen(global.cluster.as_deref())?,
-        false => logins.of_urls(&given),
+    let login = if global.cluster.is_some() || given.is_empty() {
+        logins.chosen(global.cluster.as_deref())?
+    } else {
+        logins.of_urls(&given)
     };
     let urls = match login {
         Some(login) if global.cluster.is_some() || given.is_empty() => login.urls.clone(),

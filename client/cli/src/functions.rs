@@ -56,9 +56,10 @@ impl Verb {
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     if let Some(name) = arguments.name {
         let function = context.client.function(&name).await.doing(format_args!("show function `{name}`"))?;
-        let grants = match context.output.is_for_people() {
-            true => super::grants::section(&context.client, &name).await?,
-            false => String::new(),
+        let grants = if context.output.is_for_people() {
+            super::grants::section(&context.client, &name).await?
+        } else {
+            String::new()
         };
         return context.output.show(&function, || details(&function) + &grants);
     }

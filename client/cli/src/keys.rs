@@ -113,11 +113,12 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
                 "key {} of account `{account}` created, {until}; it cannot be shown again",
                 created.id
             ));
-            output.show(&created, || match signing {
-                true => {
+            output.show(&created, || {
+                if signing {
                     format!("aws_access_key_id = {}\naws_secret_access_key = {}", created.id, created.key)
+                } else {
+                    created.key.clone()
                 }
-                false => created.key.clone(),
             })
         }
         Command::Rotate { account, id, overlap } => {

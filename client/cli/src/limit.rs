@@ -146,12 +146,11 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let present =
         client.limits(account).await.doing(format_args!("read the limits of account `{account}`"))?;
     let wanted = arguments.applied_to(present.set.clone())?;
-    let limits = match wanted == present.set {
-        true => present,
-        false => {
-            let set = client.update_limits(account, |limits| *limits = wanted).await;
-            set.changing(format_args!("set the limits of account `{account}`"))?
-        }
+    let limits = if wanted == present.set {
+        present
+    } else {
+        let set = client.update_limits(account, |limits| *limits = wanted).await;
+        set.changing(format_args!("set the limits of account `{account}`"))?
     };
     if let Some(warning) = &limits.warning {
         note(&format!("warning: {warning}"));

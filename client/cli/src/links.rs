@@ -25,10 +25,7 @@ pub(super) struct LinkArguments {
 
 pub(super) async fn link(context: &Context, arguments: LinkArguments) -> Result<(), Failure> {
     let LinkArguments { name, subject, email, issuer } = arguments;
-    let mut wanted = LinkAccount::default();
-    wanted.subject = subject;
-    wanted.email = email;
-    wanted.issuer = issuer;
+    let wanted = LinkAccount { subject, email, issuer };
     let before = present(context, &name).await?;
     let linked = context.client.link_account(&name, &wanted).await;
     let link = linked.changing(format_args!("link account `{name}`"))?;

@@ -221,13 +221,12 @@ fn list(output: &Output, logins: &Logins) -> Result<(), Failure> {
 
 fn ask_for_key() -> Result<String, Failure> {
     let cannot = |error: io::Error| Failure::failed(format!("cannot read the key: {error}"));
-    let text = match io::stdin().is_terminal() {
-        true => read_secret("API key: ").map_err(cannot)?,
-        false => {
-            let mut text = String::new();
-            io::stdin().lock().take(KEY_FILE_MAX).read_line(&mut text).map_err(cannot)?;
-            text
-        }
+    let text = if io::stdin().is_terminal() {
+        read_secret("API key: ").map_err(cannot)?
+    } else {
+        let mut text = String::new();
+        io::stdin().lock().take(KEY_FILE_MAX).read_line(&mut text).map_err(cannot)?;
+        text
     };
     match text.trim() {
         "" => {

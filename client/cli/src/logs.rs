@@ -93,8 +93,11 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let escapes = escapes(color);
     let query = LogQuery { follow: follow && tail.is_none(), since, instance };
     let mut filter = LogFilter::default();
-    (filter.search, filter.invocation, filter.stream) = (search, invocation, stream);
-    (filter.until, filter.level) = (until, level);
+    filter.search = search;
+    filter.invocation = invocation;
+    filter.stream = stream;
+    filter.until = until;
+    filter.level = level;
     filter.tenant = tenant;
     filter.tail = tail.filter(|count| *count <= NODE_TAIL_MAX);
     let reader = context.client.read_logs(&name, &query, &filter).await.doing(&doing)?;

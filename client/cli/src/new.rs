@@ -103,9 +103,10 @@ pub(super) fn run(output: &Output, Arguments { name, lang }: Arguments) -> Resul
 /// The rule of the API for names of functions.
 fn function_name(text: &str) -> Result<String, String> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-    match (1..=64).contains(&text.len()) && text.bytes().all(is_plain) {
-        true => Ok(text.to_owned()),
-        false => Err("expected 1 to 64 of the characters A-Z a-z 0-9 - _".to_owned()),
+    if (1..=64).contains(&text.len()) && text.bytes().all(is_plain) {
+        Ok(text.to_owned())
+    } else {
+        Err("expected 1 to 64 of the characters A-Z a-z 0-9 - _".to_owned())
     }
 }
 

@@ -132,9 +132,10 @@ impl Ambiguous {
     /// The word is a name if something has this name.
     pub(super) async fn decide(self, context: &Context) -> Result<Command, Failure> {
         let Ambiguous { noun, word, is_account, as_name, as_verb } = self;
-        let (kind, found) = match is_account {
-            true => ("account", context.client.account(&word).await.map(drop)),
-            false => ("function", context.client.function(&word).await.map(drop)),
+        let (kind, found) = if is_account {
+            ("account", context.client.account(&word).await.map(drop))
+        } else {
+            ("function", context.client.function(&word).await.map(drop))
         };
         match found {
             Err(error) if matches!(error.status(), Some(403 | 404)) => {

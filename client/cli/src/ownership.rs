@@ -32,12 +32,13 @@ impl Owners {
         }
         let is_member =
             client.caller().await.is_ok_and(|caller| caller.teams.iter().any(|own| own.team == *owner));
-        let hint = match is_member {
-            true => format!("to deploy it as your team, add `--as {owner}`"),
-            false => format!(
+        let hint = if is_member {
+            format!("to deploy it as your team, add `--as {owner}`")
+        } else {
+            format!(
                 "choose another name. If you mean to replace that account's function, and to let it read your code and \
                  environment, add `--owner {owner}`"
-            ),
+            )
         };
         Err(Failure::failed(format!(
             "nothing was changed: function `{name}` belongs to the account `{owner}`\n  {hint}"

@@ -245,9 +245,10 @@ pub(super) fn parse(text: &str) -> Result<(String, Plan), String> {
 
 /// Checks a file's `from` or `plan_from`.
 pub(super) fn check_start(key: &str, start: Option<&str>) -> Result<(), String> {
-    match start.is_none_or(|start| start == "now" || start_millis(start).is_some()) {
-        true => Ok(()),
-        false => Err(format!(": `{key}` must be a date, an RFC 3339 time or \"now\"")),
+    if start.is_none_or(|start| start == "now" || start_millis(start).is_some()) {
+        Ok(())
+    } else {
+        Err(format!(": `{key}` must be a date, an RFC 3339 time or \"now\""))
     }
 }
 

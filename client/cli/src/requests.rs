@@ -32,7 +32,9 @@ pub(super) struct Arguments {
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let Arguments { name, failed, slow, limit } = arguments;
     let mut filter = RequestFilter::default();
-    (filter.failed, filter.slow, filter.limit) = (failed, slow, Some(limit));
+    filter.failed = failed;
+    filter.slow = slow;
+    filter.limit = Some(limit);
     let kind = match (failed, slow) {
         (false, false) => "",
         (true, false) => "failed ",

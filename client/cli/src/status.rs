@@ -58,9 +58,10 @@ struct Functions {
 
 pub(super) async fn run(context: &Context, _: Arguments) -> Result<(), Failure> {
     let cluster = &fetch(context).await?;
-    let client = match cluster.has_quorum() {
-        true => context.client.clone(),
-        false => context.client.clone().with_consistency(Consistency::Local),
+    let client = if cluster.has_quorum() {
+        context.client.clone()
+    } else {
+        context.client.clone().with_consistency(Consistency::Local)
     };
     let (hosts, functions, recent) = tokio::join!(
         client.nodes(),

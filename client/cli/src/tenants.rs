@@ -55,9 +55,10 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         note(&format!("{label} deleted"));
         return Ok(());
     }
-    let tenant = match create {
-        true => client.create_tenant(&name, &id).await.changing(format_args!("create {label}"))?,
-        false => client.tenant(&name, &id).await.doing(format_args!("show {label}"))?,
+    let tenant = if create {
+        client.create_tenant(&name, &id).await.changing(format_args!("create {label}"))?
+    } else {
+        client.tenant(&name, &id).await.doing(format_args!("show {label}"))?
     };
     output.show(&tenant, || table(std::slice::from_ref(&tenant)).only_row())
 }

@@ -250,9 +250,10 @@ async fn deploy_with(
 
 impl Options {
     fn files(&self, dir: &Path) -> Result<Files, Failure> {
-        let path = match self.environment.is_some() || self.promoted_from.is_some() {
-            true => function_file::locate(Some(dir))?,
-            false => project::ensure_function_file(dir)?,
+        let path = if self.environment.is_some() || self.promoted_from.is_some() {
+            function_file::locate(Some(dir))?
+        } else {
+            project::ensure_function_file(dir)?
         };
         let production = function_file::read(&path, false)?;
         let source = self.promoted_from.as_ref().map(|name| production.in_environment(name)).transpose()?;
@@ -304,9 +305,10 @@ async fn wait(
         ready => ready.map_err(|error| super::deploy::unobserved(name, version.number, error))?,
     };
     let function = super::deploy::unless_overtaken(function, &version.deployed)?;
-    note(&match version.unchanged {
-        true => format!("`{name}` is unchanged: version {} is ready", function.version),
-        false => format!("`{name}` is ready, version {}", function.version),
+    note(&if version.unchanged {
+        format!("`{name}` is unchanged: version {} is ready", function.version)
+    } else {
+        format!("`{name}` is ready, version {}", function.version)
     });
     Ok(function)
 }

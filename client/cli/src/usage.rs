@@ -108,9 +108,10 @@ async fn list(context: &Context, arguments: ListArguments) -> Result<(), Failure
         (Some(account), Some(function)) => format!(" of function `{function}` by account `{account}`"),
     };
     let query = UsageQuery { account, function, from, to, by: Some(grain) };
-    let list = match tenants || tenant.is_some() {
-        true => List::tenant_usage(&query, tenant.as_deref()),
-        false => List::usage(&query),
+    let list = if tenants || tenant.is_some() {
+        List::tenant_usage(&query, tenant.as_deref())
+    } else {
+        List::usage(&query)
     };
     let usage = paging.read(&context.client, list).await.doing(format_args!("show usage{of}"))?;
     context.output.list(&usage, &format!("usage{of}"), || table(&usage))

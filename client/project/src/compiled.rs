@@ -45,12 +45,13 @@ async fn cargo(dir: &Path, build: &Path, target: &Target) -> Result<PathBuf, Fai
     let version = String::from_utf8_lossy(&version.stdout).into_owned();
     let host = version.lines().find_map(|line| line.strip_prefix("host: ")).unwrap_or_default();
     // Rust brings its own linker and C library for the musl target.
-    let (target, flags) = match target.is_native() {
-        true => (host.to_owned(), "-C target-feature=+crt-static"),
-        false => (
+    let (target, flags) = if target.is_native() {
+        (host.to_owned(), "-C target-feature=+crt-static")
+    } else {
+        (
             format!("{}-unknown-linux-musl", target.architecture),
             "-C target-feature=+crt-static -C linker=rust-lld",
-        ),
+        )
     };
     let mut cargo = Command::new("cargo");
     cargo.args([

@@ -56,9 +56,10 @@ impl Entry {
             header.set_mode(if mode & 0o077 == 0 { usual & 0o700 } else { usual });
             header.set_size(found.len());
             tar.append_data(&mut header, path, &file)?;
-            match file.metadata()?.len() == found.len() {
-                true => Ok(()),
-                false => Err(io::Error::other("it changed while it was read")),
+            if file.metadata()?.len() == found.len() {
+                Ok(())
+            } else {
+                Err(io::Error::other("it changed while it was read"))
             }
         };
         add().map_err(|why| Failure::failed(format!("cannot pack {}: {why}", from.display())))

@@ -94,9 +94,10 @@ impl FunctionFile {
     /// # Errors
     /// If the function has neither an image nor a command.
     pub fn check_source(&self) -> Result<(), Failure> {
-        match self.spec.image.is_none() && self.spec.command.is_none() {
-            true => Err(Failure::Usage(format!("in {}: `image` or `command` is missing", self.shown))),
-            false => Ok(()),
+        if self.spec.image.is_none() && self.spec.command.is_none() {
+            Err(Failure::Usage(format!("in {}: `image` or `command` is missing", self.shown)))
+        } else {
+            Ok(())
         }
     }
 
@@ -135,9 +136,10 @@ fn checked(mut file: FunctionFile) -> Result<FunctionFile, String> {
     if !file.spec.scaling.target_utilization.is_finite() {
         return Err(": field `scaling.target_utilization`: must be between 0.001 and 1".to_owned());
     }
-    match file.spec.image.is_some() && file.spec.command.is_some() {
-        true => Err(": give `image` or `command`, not both".to_owned()),
-        false => Ok(file),
+    if file.spec.image.is_some() && file.spec.command.is_some() {
+        Err(": give `image` or `command`, not both".to_owned())
+    } else {
+        Ok(file)
     }
 }
 

@@ -46,10 +46,8 @@ impl Pieced {
 /// The packages in the order of their upload. A spec names the last one.
 pub fn pack(mut files: Files, nodes: &Platform) -> Result<Vec<Upload>, Failure> {
     let has_pieces = nodes.cluster_version.is_some_and(|version| version >= PIECES_SINCE.0);
-    let (layer, mut own) = match nodes.shares_dependencies {
-        true => split(&files, has_pieces)?,
-        false => (Vec::new(), files.entries()?),
-    };
+    let (layer, mut own) =
+        if nodes.shares_dependencies { split(&files, has_pieces)? } else { (Vec::new(), files.entries()?) };
     sizes::check([&layer, &own], nodes)?;
     let build = files.dir.join(BUILD_DIR);
     let bytes_max = nodes.package_bytes_max.unwrap_or(u64::MAX);

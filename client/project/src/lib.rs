@@ -171,9 +171,10 @@ async fn run_tools(
     detect::helpers::add(&file.spec, &mut built)?;
     observe_build(dir, file, &built).await?;
     compiled::build(dir, target, &mut built).await?;
-    match target.creates_environments {
-        true => built.describe_environment()?,
-        false => built.put_environment_in(dir, file),
+    if target.creates_environments {
+        built.describe_environment()?
+    } else {
+        built.put_environment_in(dir, file)
     }
     Ok((built, interpreter))
 }

@@ -89,9 +89,10 @@ impl Manager {
             Some(lock) => (Manager::Pnpm, lock),
         };
         // Only npm is told where local dependencies are, seen from the copy of the project.
-        match platform::is_installed(&manager.program()) && !npm.has_local {
-            true => (manager, None),
-            false => (fallback, Some(lock)),
+        if platform::is_installed(&manager.program()) && !npm.has_local {
+            (manager, None)
+        } else {
+            (fallback, Some(lock))
         }
     }
 
@@ -160,11 +161,10 @@ pub(super) async fn install(
             built.environment.host_programs.extend(used.map(str::to_owned));
         }
     }
-    match has_package {
-        true => {
-            install_modules(dir, target, chosen.version.first().copied(), file.build.is_some(), built).await
-        }
-        false => Ok(()),
+    if has_package {
+        install_modules(dir, target, chosen.version.first().copied(), file.build.is_some(), built).await
+    } else {
+        Ok(())
     }
 }
 

@@ -53,13 +53,14 @@ impl PackageFile {
     pub fn open(path: &Path) -> Result<Self, Failure> {
         let is_stdin = path == Path::new("-");
         let shown = if is_stdin { "standard input".to_owned() } else { path.display().to_string() };
-        let opened = match is_stdin {
-            true => tempfile::tempfile().and_then(|mut file| {
+        let opened = if is_stdin {
+            tempfile::tempfile().and_then(|mut file| {
                 io::copy(&mut io::stdin().lock(), &mut file)?;
                 file.rewind()?;
                 Ok(file)
-            }),
-            false => File::open(path),
+            })
+        } else {
+            File::open(path)
         };
         let file = opened.map_err(|error| unreadable(&shown, &error))?;
         Ok(PackageFile { file, shown, digest: None })

@@ -34,9 +34,10 @@ pub fn is_of_compose(secret: &str) -> bool {
 
 pub(crate) fn name_with(prefix: &str, function: &str, variable: &str) -> String {
     let name = format!("{prefix}{function}.{variable}");
-    match name.len() <= NAME_MAX {
-        true => name,
-        false => format!("{name:.47}.{}", HEXLOWER.encode(&Sha256::digest(&name)[..8])),
+    if name.len() <= NAME_MAX {
+        name
+    } else {
+        format!("{name:.47}.{}", HEXLOWER.encode(&Sha256::digest(&name)[..8]))
     }
 }
 

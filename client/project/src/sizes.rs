@@ -54,9 +54,12 @@ pub(super) fn advice<'a>(entries: impl Iterator<Item = &'a Entry>) -> String {
     sums.truncate(SHOWN);
     let list: Vec<_> =
         sums.iter().map(|(path, size)| format!("{} ({})", path.display(), bytes(*size))).collect();
-    let remedy = match sums.iter().any(|(path, _)| path.ends_with("nvidia")) {
-        true => "`nvidia` has GPU libraries, which nodes do not use: require the CPU build of torch, from PyTorch's own index".into(),
-        false => format!("list what the function does not need in {IGNORE_FILE}, or have it download its data when it starts"),
+    let remedy = if sums.iter().any(|(path, _)| path.ends_with("nvidia")) {
+        "`nvidia` has GPU libraries, which nodes do not use: require the CPU build of torch, from PyTorch's own index".into()
+    } else {
+        format!(
+            "list what the function does not need in {IGNORE_FILE}, or have it download its data when it starts"
+        )
     };
     format!("its largest parts are {}\n  {remedy}", list.join(", "))
 }
@@ -79,8 +82,7 @@ mod tests {
         };
         let torch = entries(&[("packages/torch/a", 1), ("packages/nvidia/a", 2), ("packages/nvidia/b", 2)]);
         let refusal = |own: u64, limit: Option<u64>, shared: &[Entry]| {
-            let mut nodes = Platform::default();
-            nodes.account_package_bytes = limit.map(|gib| gib << 30);
+            let nodes = Platform { account_package_bytes: limit.map(|gib| gib << 30), ..Platform::default() };
             check([shared, &entries(&[("data/a", own)])], &nodes)
                 .err()
                 .map(|it| it.to_string())

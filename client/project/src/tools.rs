@@ -226,9 +226,10 @@ pub(super) async fn check(mut command: Command, what: &str) -> Result<(), Failur
     let program = command.as_std().get_program().to_string_lossy().into_owned();
     command.stdin(Stdio::null()).stdout(io::stderr()).kill_on_drop(true);
     let status = with_progress(&program, command.status()).await.map_err(|why| cannot_run(&program, &why))?;
-    match status.success() {
-        true => Ok(()),
-        false => Err(Failure::failed(format!("`{program}` failed for {what}: {status}"))),
+    if status.success() {
+        Ok(())
+    } else {
+        Err(Failure::failed(format!("`{program}` failed for {what}: {status}")))
     }
 }
 

@@ -40,14 +40,15 @@ impl Workspace {
                 if pattern.contains("**") { usize::MAX } else { pattern.split('/').count() }
             };
             let depth_max = patterns.iter().map(depth).max().unwrap_or(0);
-            let manifests = walk::files(root, |path, kind| match kind.is_dir() {
-                true => {
+            let manifests = walk::files(root, |path, kind| {
+                if kind.is_dir() {
                     let is_tools = [".git", ".venv", walk::BUILD_DIR, "node_modules"]
                         .iter()
                         .any(|name| path.ends_with(name));
                     !is_tools && path.iter().count() <= depth_max && root.join(path).read_dir().is_ok()
+                } else {
+                    path.ends_with(manifest) && path.parent().is_some_and(is_member)
                 }
-                false => path.ends_with(manifest) && path.parent().is_some_and(is_member),
             })?;
             let members = manifests.iter().filter_map(|path| Some(root.join(path.parent()?)));
             return Ok(Workspace {

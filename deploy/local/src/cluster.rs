@@ -512,9 +512,10 @@ async fn kill_nodes_with(configs: &[PathBuf]) -> Result<usize, Error> {
 
 async fn kill(nodes: &[Process]) -> Result<(), Error> {
     nodes.iter().try_for_each(|node| node.signal(Signal::SIGKILL)).during("kill a node")?;
-    match have_ended(nodes).await {
-        true => Ok(()),
-        false => Err(Error::refused("a node has not exited after SIGKILL: check its disk")),
+    if have_ended(nodes).await {
+        Ok(())
+    } else {
+        Err(Error::refused("a node has not exited after SIGKILL: check its disk"))
     }
 }
 

@@ -145,9 +145,10 @@ fn run(words: &[&str]) -> Result<String, Error> {
     };
     let ran = Command::new("docker").args(words).stdin(Stdio::null()).output();
     let ran = ran.map_err(|error| failed(error.to_string()))?;
-    match ran.status.success() {
-        true => Ok(String::from_utf8_lossy(&ran.stdout).into_owned()),
-        false => Err(failed(String::from_utf8_lossy(&ran.stderr).into_owned())),
+    if ran.status.success() {
+        Ok(String::from_utf8_lossy(&ran.stdout).into_owned())
+    } else {
+        Err(failed(String::from_utf8_lossy(&ran.stderr).into_owned()))
     }
 }
 

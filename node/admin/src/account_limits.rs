@@ -86,19 +86,22 @@ fn present(app: &App, name: &AccountName) -> Result<Json<api::AccountLimits>, Ap
              that charges for invocations: `muster plans assign {name} PLAN`"
         )
     });
-    let mut shown = api::AccountLimits::default();
-    (shown.warning, shown.set, shown.in_effect) = (warning, to_api(set), to_api(state.limits_of(name)));
-    shown.used = to_api(Limits {
-        functions: Some(owned.functions),
-        spec_bytes: Some(owned.spec_bytes),
-        instances: Some(taken.instances),
-        memory_mb: Some(taken.resources.memory_mb),
-        cpu_millis: Some(taken.resources.cpu_millis),
-        package_bytes: Some(state.packages.owned_bytes(name) + state.volumes.owned_bytes(name)),
-        changes_per_minute: Some(state.accounts.changes(name, now)),
-        secrets: Some(state.secrets.owned_by(name).count() as u64),
-        ..Limits::default()
-    });
+    let mut shown = api::AccountLimits {
+        warning,
+        set: to_api(set),
+        in_effect: to_api(state.limits_of(name)),
+        used: to_api(Limits {
+            functions: Some(owned.functions),
+            spec_bytes: Some(owned.spec_bytes),
+            instances: Some(taken.instances),
+            memory_mb: Some(taken.resources.memory_mb),
+            cpu_millis: Some(taken.resources.cpu_millis),
+            package_bytes: Some(state.packages.owned_bytes(name) + state.volumes.owned_bytes(name)),
+            changes_per_minute: Some(state.accounts.changes(name, now)),
+            secrets: Some(state.secrets.owned_by(name).count() as u64),
+            ..Limits::default()
+        }),
+    };
     let balance = set.budget.zip(state.balance(&Subject::Caller(name.clone()), now));
     shown.used.budget = balance
         .map(|(budget, balance)| api::Budget { amount: balance.spent.to_string(), ..budget_to_api(budget) });

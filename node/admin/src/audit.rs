@@ -89,12 +89,11 @@ async fn read_audit(
         } else {
             paging.by_key(entries, Position::of)?
         };
-        let text = match as_lines {
-            true => lines(&page.items),
-            false => {
-                let records: Vec<api::AuditRecord> = page.items.iter().map(record).collect();
-                serde_json::to_vec(&records).expect("records of texts and integers are valid JSON")
-            }
+        let text = if as_lines {
+            lines(&page.items)
+        } else {
+            let records: Vec<api::AuditRecord> = page.items.iter().map(record).collect();
+            serde_json::to_vec(&records).expect("records of texts and integers are valid JSON")
         };
         Ok::<_, ApiError>((page.headers(), text))
     });

@@ -166,12 +166,13 @@ impl Caller {
     }
 
     pub(crate) fn must_be_admin(&self) -> Result<(), ApiError> {
-        match self.admin {
-            true => Ok(()),
-            false => Err(ApiError::caused_by(
+        if self.admin {
+            Ok(())
+        } else {
+            Err(ApiError::caused_by(
                 Refusal::of_role(&self.account, |role| role == Role::Admin),
                 format!("`{}` is not an admin", self.account),
-            )),
+            ))
         }
     }
 
@@ -192,9 +193,10 @@ impl Caller {
     /// Refuses a caller whose role does not have a right. An endpoint that is about more than the caller's own account and
     /// functions begins with this.
     pub(crate) fn must_have(&self, right: Right) -> Result<(), ApiError> {
-        match self.has(right) {
-            true => Ok(()),
-            false => Err(self.lacks(right, right.denied_to(&self.account, self.role))),
+        if self.has(right) {
+            Ok(())
+        } else {
+            Err(self.lacks(right, right.denied_to(&self.account, self.role)))
         }
     }
 

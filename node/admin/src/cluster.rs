@@ -342,8 +342,9 @@ fn must_be_known(app: &App, node: NodeId) -> Result<(), ApiError> {
         }
         Ok(state.nodes.get(node).is_some() || state.members.enrolled().any(|(id, _)| id == node))
     })?;
-    match is_known || app.consensus.status().members.contains_key(&node) {
-        true => Ok(()),
-        false => Err(ApiError::new(ErrorCode::NoNode, format!("there is no node `{node}`"))),
+    if is_known || app.consensus.status().members.contains_key(&node) {
+        Ok(())
+    } else {
+        Err(ApiError::new(ErrorCode::NoNode, format!("there is no node `{node}`")))
     }
 }

@@ -117,15 +117,17 @@ fn describe(app: &App, caller: &Caller, account: &AccountName) -> Result<api::Cr
     let none = Credit::default();
     let stored = state.credit(account).unwrap_or(&none);
     let balance = state.credit_balance(account, app.consensus.now()).unwrap_or_default();
-    let mut credit = api::Credit::default();
-    credit.account = account.to_string();
-    credit.prepaid = stored.is_prepaid();
-    credit.currency = state.plans.of(account, crate::plans::present(app, state)).1.currency.to_string();
-    credit.balance = balance.amount.to_string();
-    credit.added = stored.added.to_string();
-    credit.low = balance.is_low;
-    credit.used_up = balance.is_used_up;
-    credit.top_ups = stored.top_ups.iter().rev().take(LISTED_MAX).map(top_up).collect();
+    let mut credit = api::Credit {
+        account: account.to_string(),
+        prepaid: stored.is_prepaid(),
+        currency: state.plans.of(account, crate::plans::present(app, state)).1.currency.to_string(),
+        balance: balance.amount.to_string(),
+        added: stored.added.to_string(),
+        low: balance.is_low,
+        used_up: balance.is_used_up,
+        top_ups: stored.top_ups.iter().rev().take(LISTED_MAX).map(top_up).collect(),
+        ..api::Credit::default()
+    };
     let end = Any::Ledger(Command::EndCredit { account: account.clone() });
     credit.may_top_up = state.version >= CREDIT_SINCE && state.check_rights(&caller.actor(), &end).is_ok();
     Ok(credit)

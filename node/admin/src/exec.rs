@@ -54,8 +54,7 @@ async fn start_command(
     app.consensus.linearize().await?;
     let (exec, limit) = placement(&app, &caller, &name, &request)?;
     let id = exec.instance;
-    let mut started = api::ExecStarted::default();
-    (started.instance, started.version) = (id.to_string(), exec.version);
+    let started = api::ExecStarted { instance: id.to_string(), version: exec.version };
     caller.change(&app, Any::Instances(Command::Exec(exec))).await?;
     let mut message = ExecMessage::new(request.command, api::ExecInput::default());
     message.input.terminal = request.terminal;

@@ -20,11 +20,15 @@ pub(super) struct Setter<'a> {
 
 pub(super) fn to_api(all: &BTreeMap<FunctionName, FunctionPrices>) -> BTreeMap<String, api::FunctionPrices> {
     let one = |(name, prices): (&FunctionName, &FunctionPrices)| {
-        let mut shown = api::FunctionPrices::default();
-        shown.owner = Some(prices.owner.account.to_string());
-        shown.million_invocations = prices.million_invocations.map(|price| price.to_string());
-        shown.million_units =
-            prices.million_units.iter().map(|(unit, price)| (unit.to_string(), price.to_string())).collect();
+        let shown = api::FunctionPrices {
+            owner: Some(prices.owner.account.to_string()),
+            million_invocations: prices.million_invocations.map(|price| price.to_string()),
+            million_units: prices
+                .million_units
+                .iter()
+                .map(|(unit, price)| (unit.to_string(), price.to_string()))
+                .collect(),
+        };
         (name.to_string(), shown)
     };
     all.iter().map(one).collect()

@@ -134,9 +134,12 @@ async fn put_grant(
     let actions: BTreeSet<Action> = body.actions.into_iter().map(action).collect();
     let granted = grant(&pattern, actions.clone().into());
     let manages = actions.contains(&Action::Manage);
-    let refusal = || match manages {
-        true => "only admins may grant `manage`: an owner adds a member to its team instead".to_owned(),
-        false => refusal(&pattern),
+    let refusal = || {
+        if manages {
+            "only admins may grant `manage`: an owner adds a member to its team instead".to_owned()
+        } else {
+            refusal(&pattern)
+        }
     };
     let command = Command::Grant { account, pattern: pattern.clone(), actions };
     caller.change_if_allowed(&app, Any::Accounts(command), refusal).await?;
@@ -165,11 +168,12 @@ async fn delete_grant(
 }
 
 fn refusal(pattern: &Pattern) -> String {
-    match pattern.as_str().contains('*') {
-        true => "only admins may change a grant with `*`".to_owned(),
-        false => format!(
+    if pattern.as_str().contains('*') {
+        "only admins may change a grant with `*`".to_owned()
+    } else {
+        format!(
             "only admins and the owner of `{pattern}` may change its grants, and `billing` for its customers if it may invoke `{pattern}`"
-        ),
+        )
     }
 }
 

@@ -117,11 +117,13 @@ async fn unpin_role(
 
 pub(super) fn to_api(state: &ClusterState, name: &AccountName, link: Link) -> api::AccountLink {
     let standing = state.accounts.get(name.as_str()).map(|account| account.standing).unwrap_or_default();
-    let mut shown = api::AccountLink::default();
-    shown.role_pinned = standing.role_source == RoleSource::Admin;
-    shown.suspended = standing.is_suspended;
-    shown.account = name.to_string();
-    shown.issuer = link.issuer().to_owned();
+    let mut shown = api::AccountLink {
+        role_pinned: standing.role_source == RoleSource::Admin,
+        suspended: standing.is_suspended,
+        account: name.to_string(),
+        issuer: link.issuer().to_owned(),
+        ..api::AccountLink::default()
+    };
     match link {
         Link::Subject { subject, .. } => shown.subject = Some(subject.into()),
         Link::Email { address, .. } => shown.email = Some(address.into()),

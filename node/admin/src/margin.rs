@@ -84,8 +84,5 @@ fn to_api(period: Month, margin: Margin) -> api::Margin {
 }
 
 fn difference(charged: Decimal, cost: Decimal) -> String {
-    match charged >= cost {
-        true => charged.minus(cost).to_string(),
-        false => format!("-{}", cost.minus(charged)),
-    }
+    if charged >= cost { charged.minus(cost).to_string() } else { format!("-{}", cost.minus(charged)) }
 }

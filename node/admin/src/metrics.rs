@@ -73,12 +73,13 @@ async fn metrics(State(app): State<App>, headers: HeaderMap) -> Result<Response,
     registry.register_collector(Box::new(Arc::clone(&app.gateway)));
     registry.register_collector(Box::new(NodeMetrics { app, problems }));
     let accepted = headers.get(header::ACCEPT).and_then(|kinds| kinds.to_str().ok()).unwrap_or_default();
-    let (kind, written) = match accepted.contains("application/openmetrics-text") {
-        true => (
+    let (kind, written) = if accepted.contains("application/openmetrics-text") {
+        (
             "application/openmetrics-text; version=1.0.0; charset=utf-8",
             encoding::text::encode(&mut text, &registry),
-        ),
-        false => ("text/plain; version=0.0.4", encoding::prometheus_text::encode(&mut text, &registry)),
+        )
+    } else {
+        ("text/plain; version=0.0.4", encoding::prometheus_text::encode(&mut text, &registry))
     };
     written.expect("writing to a String cannot fail");
     Ok(([(header::CONTENT_TYPE, kind)], text).into_response())

@@ -98,15 +98,20 @@ fn show(app: &App, Caller { account, .. }: &Caller) -> Result<Json<api::Notifica
         ApiError::NotFound(format!("`{account}` has no notification URL: `muster notify set URL` sets one"))
     };
     let channel = state.notifications.get(account).ok_or_else(missing)?;
-    let mut shown = api::Notifications::default();
-    (shown.account, shown.url) = (account.to_string(), redact::tokens(&channel.url));
-    shown.delivered_at = channel.delivered_at.map(time);
+    let mut shown = api::Notifications {
+        account: account.to_string(),
+        url: redact::tokens(&channel.url),
+        delivered_at: channel.delivered_at.map(time),
+        ..api::Notifications::default()
+    };
     (shown.problem, shown.retry_at) =
         channel.failure.as_ref().map(|it| (it.problem.clone(), time(it.retry_at()))).unzip();
     for (topic, tally) in &channel.unsent {
-        let mut unsent = api::UnsentNotification::default();
-        (unsent.kind, unsent.count, unsent.text) =
-            (topic.kind.name().to_owned(), tally.count, tally.text.clone());
+        let unsent = api::UnsentNotification {
+            kind: topic.kind.name().to_owned(),
+            count: tally.count,
+            text: tally.text.clone(),
+        };
         shown.unsent.push(unsent);
     }
     Ok(Json(shown))

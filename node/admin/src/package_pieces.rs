@@ -56,10 +56,12 @@ async fn put_manifest(
     // The account's latest package may have been stored through another node.
     app.consensus.linearize().await?;
     let is_owned = app.consensus.with_state(|state| state.packages.is_owned_by(package, owner));
-    let store = match is_owned {
-        true => None,
-        false if manifest.packed_bytes() > packages.bytes_max => return Err(too_large(packages.bytes_max)),
-        false => Some(checked_store(&app, &caller, package, &manifest, bytes).await?),
+    let store = if is_owned {
+        None
+    } else if manifest.packed_bytes() > packages.bytes_max {
+        return Err(too_large(packages.bytes_max));
+    } else {
+        Some(checked_store(&app, &caller, package, &manifest, bytes).await?)
     };
     let search = packages.search_for(owner, &manifest).await.map_err(ApiError::unavailable)?;
     if !search.missing.is_empty() {

@@ -102,9 +102,10 @@ async fn put_package(
         return Err(too_large(packages.bytes_max));
     }
     let check_room = |bytes| {
-        app.consensus.with_state(|state| match owned {
-            true => Ok(()),
-            false => {
+        app.consensus.with_state(|state| {
+            if owned {
+                Ok(())
+            } else {
                 state.packages.check_share(&owner, bytes, &state.limits_for_packages(&owner), state.version)
             }
         })
@@ -310,7 +311,8 @@ pub(super) async fn receive(
     let mut due_bytes = PROGRESS_BYTES;
     loop {
         if partial.bytes() >= due_bytes {
-            (due, due_bytes) = (Instant::now() + STALL_LIMIT, partial.bytes() + PROGRESS_BYTES);
+            due = Instant::now() + STALL_LIMIT;
+            due_bytes = partial.bytes() + PROGRESS_BYTES;
         }
         let chunk = timeout_at(due, chunks.next()).await;
         caller.must_still_have_key(app).await?;
@@ -347,8 +349,9 @@ pub(super) async fn must_deploy(app: &App, caller: &Caller) -> Result<(), ApiErr
     }
     // The grant may have been made through another node a moment ago.
     app.consensus.linearize().await?;
-    match allowed() {
-        true => Ok(()),
-        false => Err(caller.may_not_deploy(format!("`{}` may not deploy any function", caller.account))),
+    if allowed() {
+        Ok(())
+    } else {
+        Err(caller.may_not_deploy(format!("`{}` may not deploy any function", caller.account)))
     }
 }

@@ -137,10 +137,12 @@ async fn restore_tenant(
     rehearsal::rehearse(app, tenants.commands().collect())?;
     let _held = upload.store(app, &files).await?;
 
-    let mut report = api::RestoredApp::default();
-    report.function = name.to_string();
-    report.owner = owner.to_string();
-    report.version = present.current().number;
+    let mut report = api::RestoredApp {
+        function: name.to_string(),
+        owner: owner.to_string(),
+        version: present.current().number,
+        ..api::RestoredApp::default()
+    };
     tenants.commit(app, caller, &mut report).await?;
     tracing::info!(function = %name, account = %caller.account, "a tenant was restored from a backup");
     Ok(report)

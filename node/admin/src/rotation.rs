@@ -54,14 +54,15 @@ async fn get_key_rotation(
     caller.must_have(Right::ReadNodes)?;
     read.consistency.wait_for_state(&app).await?;
     let state = app.consensus.cluster_state();
-    let mut shown = api::KeyRotation::default();
-    shown.rotating = rotating(state.rotation.step).map(str::to_owned);
-    shown.nodes_behind = state.behind_in_rotation().into_iter().map(|node| node.0).collect();
-    shown.authority = app.peers.authority().map(|authority| authority.to_string());
-    shown.secrets_key = state.rotation.key.or(state.secrets.key()).map(|key| key.to_string());
-    shown.values_with_old_keys = state.values_with_old_keys().len() as u64;
-    shown.node = app.consensus.node().0;
-    shown.key_file = app.secrets.key_file().map(|file| file.display().to_string());
+    let shown = api::KeyRotation {
+        rotating: rotating(state.rotation.step).map(str::to_owned),
+        nodes_behind: state.behind_in_rotation().into_iter().map(|node| node.0).collect(),
+        authority: app.peers.authority().map(|authority| authority.to_string()),
+        secrets_key: state.rotation.key.or(state.secrets.key()).map(|key| key.to_string()),
+        values_with_old_keys: state.values_with_old_keys().len() as u64,
+        node: app.consensus.node().0,
+        key_file: app.secrets.key_file().map(|file| file.display().to_string()),
+    };
     Ok(Json(shown))
 }
 

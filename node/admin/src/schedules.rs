@@ -192,9 +192,10 @@ async fn find(app: &App, caller: &Caller, name: &str, schedule: String) -> Resul
 }
 
 fn check_grant(state: &ClusterState, caller: &Caller, name: &FunctionName) -> Result<(), ApiError> {
-    match state.allows(&caller.account, Action::Manage, name) {
-        true => Ok(()),
-        false => Err(forbidden(caller, Action::Manage, name)),
+    if state.allows(&caller.account, Action::Manage, name) {
+        Ok(())
+    } else {
+        Err(forbidden(caller, Action::Manage, name))
     }
 }
 

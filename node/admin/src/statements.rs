@@ -89,9 +89,10 @@ async fn get_statement(
     Params(params): Params<StatementParams>,
 ) -> Result<Response, ApiError> {
     let account = AccountName::new(&name)?;
-    match params.deleted {
-        true => caller.must_have(Right::ReadBilling)?,
-        false => caller.must_be_or_have(&account, Right::ReadBilling)?,
+    if params.deleted {
+        caller.must_have(Right::ReadBilling)?
+    } else {
+        caller.must_be_or_have(&account, Right::ReadBilling)?
     }
     let plan = params.plan.as_deref().map(PlanName::new).transpose()?;
     let now = app.consensus.now();
@@ -137,7 +138,8 @@ fn use_currency_of_lines(shared: &mut Statement, holders: &[HolderStatement]) ->
         )));
     }
     if shared.currency != last.currency {
-        (shared.plan, shared.currency) = (last.plan.clone(), last.currency);
+        shared.plan = last.plan.clone();
+        shared.currency = last.currency;
     }
     Ok(())
 }

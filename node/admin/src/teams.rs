@@ -39,11 +39,14 @@ async fn get_caller(
     read.consistency.wait_for_state(&app).await?;
     let state = app.consensus.cluster_state();
     let own = caller.actor().caller().account;
-    let mut shown = api::Caller::default();
-    (shown.account, shown.role) = (caller.account.to_string(), accounts::role_to_api(caller.role));
-    shown.may_deploy = state.may_deploy(&caller.account);
-    shown.person = caller.person.as_ref().map(ToString::to_string);
-    shown.member_role = caller.person.as_ref().map(|_| role_to_api(caller.member_role));
+    let mut shown = api::Caller {
+        account: caller.account.to_string(),
+        role: accounts::role_to_api(caller.role),
+        may_deploy: state.may_deploy(&caller.account),
+        person: caller.person.as_ref().map(ToString::to_string),
+        member_role: caller.person.as_ref().map(|_| role_to_api(caller.member_role)),
+        ..api::Caller::default()
+    };
     shown.teams.extend(state.teams.of(&own).map(|(team, known)| member(&state, team, &own, *known)));
     Ok(Json(shown))
 }
@@ -132,10 +135,14 @@ async fn remove_member(
 }
 
 fn member(state: &ClusterState, team: &AccountName, name: &AccountName, known: Membership) -> api::Member {
-    let mut shown = api::Member::default();
-    (shown.team, shown.account) = (team.to_string(), name.to_string());
-    (shown.role, shown.since, shown.from_provider) =
-        (role_to_api(known.role), time(known.since), known.is_from_provider);
+    let mut shown = api::Member {
+        team: team.to_string(),
+        account: name.to_string(),
+        role: role_to_api(known.role),
+        since: time(known.since),
+        from_provider: known.is_from_provider,
+        ..api::Member::default()
+    };
     let keys = state.accounts.get(team.as_str()).into_iter().flat_map(|account| account.keys.iter());
     shown.keys.extend(keys.filter(|(_, key)| key.maker.as_ref() == Some(name)).map(|(id, _)| id.to_string()));
     shown

@@ -255,21 +255,23 @@ fn to_api(
     let version = state.functions.get(name.as_str()).map_or(0, |function| function.of_tenants().number);
     let health = tenant.health_with(version);
     let is_stranded = state.volumes.of_tenant(name, id).any(|(volume, _)| state.stranding(volume).is_some());
-    let mut shown = api::Tenant::default();
-    shown.tenant = id.to_string();
-    shown.state = match instance {
-        _ if tenant.is_deleting => "deleting",
-        _ if is_stranded => "stranded",
-        Some(it) if it.sleep.is_asleep() => "asleep",
-        Some(it) if it.phase == Phase::Ready && !it.is_one_off() => "awake",
-        _ if health.consecutive_failures > 0 => "failing",
-        Some(_) => "starting",
-        None => "stopped",
-    }
-    .to_owned();
-    shown.node = instance.map(|instance| instance.node.0);
-    shown.created_at = time(tenant.created_at);
-    shown.used_at = time(tenant.used_at);
+    let mut shown = api::Tenant {
+        tenant: id.to_string(),
+        state: match instance {
+            _ if tenant.is_deleting => "deleting",
+            _ if is_stranded => "stranded",
+            Some(it) if it.sleep.is_asleep() => "asleep",
+            Some(it) if it.phase == Phase::Ready && !it.is_one_off() => "awake",
+            _ if health.consecutive_failures > 0 => "failing",
+            Some(_) => "starting",
+            None => "stopped",
+        }
+        .to_owned(),
+        node: instance.map(|instance| instance.node.0),
+        created_at: time(tenant.created_at),
+        used_at: time(tenant.used_at),
+        ..api::Tenant::default()
+    };
     let volumes = state.volumes.of_tenant(name, id);
     shown.used_bytes = volumes.map(|(_, volume)| volume.used_bytes()).sum();
     shown.orphaned = tenant.is_orphaned;

@@ -42,8 +42,7 @@ async fn take_ticket(
     _: Params<NoParams>,
 ) -> Result<Json<api::Ticket>, ApiError> {
     admit(&app, &caller).await?;
-    let mut issued = api::Ticket::default();
-    issued.account = caller.account.to_string();
+    let mut issued = api::Ticket { account: caller.account.to_string(), ..api::Ticket::default() };
     if app.consensus.version() >= TICKETS_SINCE {
         let Reply::Issued { ticket } = caller.change(&app, Any::Tickets(Command::Issue)).await? else {
             unreachable!("the reply is the ticket")

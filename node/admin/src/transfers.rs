@@ -55,15 +55,16 @@ async fn set_owner(
     let name = FunctionName::new(&name)?;
     let owner = AccountName::new(&body.account)?;
     app.consensus.linearize().await?;
-    let command = match app.consensus.version() >= TEAMS_SINCE {
-        true => Command::Transfer(Transfer {
+    let command = if app.consensus.version() >= TEAMS_SINCE {
+        Command::Transfer(Transfer {
             equal: equal_secrets(&app, &name, &owner).await,
             name: name.clone(),
             owner,
             uses_existing: params.use_existing_secrets,
             change: ChangeId(random::id()),
-        }),
-        false => Command::SetOwner { name: name.clone(), owner },
+        })
+    } else {
+        Command::SetOwner { name: name.clone(), owner }
     };
     caller.change(&app, Any::Functions(command)).await?;
     Ok(Json(find(&app.consensus.state().state, &caller, &name, app.consensus.now())?))

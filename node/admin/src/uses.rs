@@ -49,8 +49,7 @@ async fn function_uses(
 
 /// Reads all functions and accounts.
 fn uses_of(state: &ClusterState, caller: &Caller, name: &FunctionName) -> api::Uses {
-    let mut uses = api::Uses::default();
-    uses.unfinished = state.calls.unfinished_of_function(name);
+    let mut uses = api::Uses { unfinished: state.calls.unfinished_of_function(name), ..api::Uses::default() };
     for (function, is_pinned) in state.calling_functions(name) {
         if state.allows(&caller.account, Action::Manage, function) {
             uses.functions.push(function.to_string());
@@ -95,8 +94,10 @@ async fn account_uses(
     caller.must_be(&name)?;
     read.consistency.wait_for_state(&app).await?;
     accounts::read(&app, &name, |_, _| ())?;
-    let mut uses = api::Uses::default();
-    uses.unfinished = app.consensus.with_state(|state| state.calls.unfinished_of_account(&name));
+    let uses = api::Uses {
+        unfinished: app.consensus.with_state(|state| state.calls.unfinished_of_account(&name)),
+        ..api::Uses::default()
+    };
     Ok(Json(uses))
 }
 

@@ -64,14 +64,15 @@ async fn begin_visit(
         .consensus
         .with_state(|state| state.sign_visit(visit, Scope::Code { host: &host, challenge: &challenge }));
     let code = code.ok_or_else(|| ApiError::Unavailable("the cluster is still starting".into()))?;
-    let mut begun = api::BegunVisit::default();
-    begun.location = format!("{RETURN_PATH}?code={code}&path={}", encode(&path));
-    begun.unknown_owner = app.gateway.function_at(&host, &path).and_then(|name| {
-        let state = app.consensus.cluster_state();
-        if state.trusts_app(&caller.account, &name) {
-            return None;
-        }
-        Some(state.owner_of(&name)?.account.to_string())
-    });
+    let begun = api::BegunVisit {
+        location: format!("{RETURN_PATH}?code={code}&path={}", encode(&path)),
+        unknown_owner: app.gateway.function_at(&host, &path).and_then(|name| {
+            let state = app.consensus.cluster_state();
+            if state.trusts_app(&caller.account, &name) {
+                return None;
+            }
+            Some(state.owner_of(&name)?.account.to_string())
+        }),
+    };
     Ok(Json(begun))
 }

@@ -284,9 +284,10 @@ async fn import_volume(
     let sender = caller.clone();
     let archive = ChunkReader::new(request.into_body(), async move || {
         sender.must_still_have_key(&own).await?;
-        match still_manages(&own, &sender, id) {
-            true => Ok(()),
-            false => Err(ApiError::Forbidden(format!("`{}` no longer manages volume {id}", sender.account))),
+        if still_manages(&own, &sender, id) {
+            Ok(())
+        } else {
+            Err(ApiError::Forbidden(format!("`{}` no longer manages volume {id}", sender.account)))
         }
     });
     let (upload, notes) =
@@ -421,10 +422,13 @@ fn to_api(
     let now = app.consensus.now();
     let mut shown = api::Volume::default();
     let stranding = state.stranding(id);
-    (shown.id, shown.function, shown.name) =
-        (id.to_string(), volume.app.to_string(), volume.name.to_string());
-    (shown.owner, shown.detached) = (volume.owner.to_string(), volume.is_detached);
-    (shown.size_mb, shown.created_at) = (volume.size_mb, time(volume.created_at));
+    shown.id = id.to_string();
+    shown.function = volume.app.to_string();
+    shown.name = volume.name.to_string();
+    shown.owner = volume.owner.to_string();
+    shown.detached = volume.is_detached;
+    shown.size_mb = volume.size_mb;
+    shown.created_at = time(volume.created_at);
     shown.protected = state.protections.has(&volume.owner, &volume.app);
     shown.replicated = volume.is_replicated();
     shown.may_change = may_change(state, caller, id);
@@ -446,12 +450,13 @@ fn to_api(
     if volume.is_shared {
         return shown;
     }
-    (shown.node, shown.used_bytes) = (volume.home.map(|home| home.node.0), volume.used_bytes());
-    (shown.unsaved_ms, shown.snapshot_due) = (volume.unsaved_for(now).0, volume.wanted.is_some());
+    shown.node = volume.home.map(|home| home.node.0);
+    shown.used_bytes = volume.used_bytes();
+    shown.unsaved_ms = volume.unsaved_for(now).0;
+    shown.snapshot_due = volume.wanted.is_some();
     // The reason may name a file.
-    let explained = |what: &str, why: &str| match may_know {
-        true => format!("volume {id} {what}: {why}"),
-        false => format!("volume {id} {what}"),
+    let explained = |what: &str, why: &str| {
+        if may_know { format!("volume {id} {what}: {why}") } else { format!("volume {id} {what}") }
     };
     let is_late = is_overdue(app, state, volume);
     if let Some(stranding) = stranding {
@@ -481,10 +486,13 @@ fn snapshot_to_api(
     &Snapshot { number, at, cause, content }: &Snapshot,
     lost: &BTreeSet<PackageDigest>,
 ) -> api::VolumeSnapshot {
-    let mut shown = api::VolumeSnapshot::default();
-    shown.damaged = lost.contains(&content.manifest);
-    (shown.number, shown.taken_at, shown.cause) = (number, time(at), cause.name().to_owned());
-    (shown.files, shown.used_bytes, shown.added_bytes) =
-        (content.files, content.used_bytes, content.added_bytes);
-    shown
+    api::VolumeSnapshot {
+        damaged: lost.contains(&content.manifest),
+        number,
+        taken_at: time(at),
+        cause: cause.name().to_owned(),
+        files: content.files,
+        used_bytes: content.used_bytes,
+        added_bytes: content.added_bytes,
+    }
 }

@@ -65,7 +65,9 @@ impl Cluster {
 
     /// Records that there is no quorum, and removes the last known leader.
     pub fn set_no_quorum(&mut self) {
-        (self.quorum, self.failures_tolerated, self.leader) = (Some(false), Some(0), None);
+        self.quorum = Some(false);
+        self.failures_tolerated = Some(0);
+        self.leader = None;
         for node in self.nodes.iter_mut().filter(|node| node.role == "leader") {
             node.role = "voter".to_owned();
         }
@@ -86,7 +88,8 @@ impl Cluster {
     pub fn mark_silent(&self, hosts: &mut [Node]) {
         for host in hosts {
             if self.nodes.iter().any(|member| member.id == host.id && member.condition == SILENT) {
-                (host.condition, host.reason) = (SILENT.to_owned(), "it does not respond".to_owned());
+                host.condition = SILENT.to_owned();
+                host.reason = "it does not respond".to_owned();
             }
         }
     }

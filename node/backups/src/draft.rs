@@ -184,9 +184,10 @@ impl Written<'_> {
 
 fn path_for(destination: &Destination, metadata: &Metadata, extension: &str) -> PathBuf {
     let Metadata { cluster, index, .. } = metadata;
-    match destination.is_dir {
-        true => destination.path.join(format!("{PREFIX}{cluster}-{index}.{extension}")),
-        false => destination.path.clone(),
+    if destination.is_dir {
+        destination.path.join(format!("{PREFIX}{cluster}-{index}.{extension}"))
+    } else {
+        destination.path.clone()
     }
 }
 

@@ -119,9 +119,10 @@ impl Blobs {
         while let Some(chunk) = next_chunk(&mut opened).await? {
             add_to_result(&mut result, &chunk);
         }
-        match result == DONE {
-            true => Ok(()),
-            false => Err(Error::Remote(String::from_utf8_lossy(&result).trim().to_owned())),
+        if result == DONE {
+            Ok(())
+        } else {
+            Err(Error::Remote(String::from_utf8_lossy(&result).trim().to_owned()))
         }
     }
 

@@ -95,7 +95,8 @@ impl Links {
     /// Returns the voters to probe. A learner probes none.
     pub(crate) fn set_voters(&self, membership: u64, voter_sets: Vec<BTreeSet<NodeId>>) -> BTreeSet<NodeId> {
         let Known { survey, reports, disks_tested, largest } = &mut *self.known.lock();
-        (survey.membership, survey.voter_sets) = (membership, voter_sets);
+        survey.membership = membership;
+        survey.voter_sets = voter_sets;
         let mut probed = survey.voters();
         if !probed.remove(&survey.own) {
             probed.clear();

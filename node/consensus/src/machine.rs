@@ -202,9 +202,10 @@ impl Machine {
     }
 
     fn publish(&self) {
-        let (state, clock_seen) = match self.has_joined {
-            true => (Arc::new(self.state.clone()), self.clock_seen()),
-            false => (Arc::default(), None),
+        let (state, clock_seen) = if self.has_joined {
+            (Arc::new(self.state.clone()), self.clock_seen())
+        } else {
+            (Arc::default(), None)
         };
         self.published.store(Arc::new(AppliedState {
             state,

@@ -180,21 +180,22 @@ impl ScalingReason {
                 )
             }
             ScalingReason::Utilization => {
-                let used = match milli_cpu * u64::from(slots) > milli_slots {
-                    true => format!("the CPU or the workers of {} instances are busy", decimal(milli_cpu)),
-                    false => format!("{} slots are busy, an instance has {slots}", decimal(milli_slots)),
+                let used = if milli_cpu * u64::from(slots) > milli_slots {
+                    format!("the CPU or the workers of {} instances are busy", decimal(milli_cpu))
+                } else {
+                    format!("{} slots are busy, an instance has {slots}", decimal(milli_slots))
                 };
                 format!("{self}: {used}, and the target is {}", decimal(policy.target_permille.into()))
             }
             ScalingReason::AtMaximum => format!("{self}: `scaling.max` is {}", policy.max),
             _ => self.to_string(),
         };
-        match demand.has_inner_queue && matches!(self, ScalingReason::Utilization | ScalingReason::AtMaximum)
-        {
-            true => format!(
+        if demand.has_inner_queue && matches!(self, ScalingReason::Utilization | ScalingReason::AtMaximum) {
+            format!(
                 "{reason}; requests queue inside the server: give it more workers or CPU, or lower `concurrency` from {slots}"
-            ),
-            false => reason,
+            )
+        } else {
+            reason
         }
     }
 }

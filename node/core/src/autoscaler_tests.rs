@@ -50,7 +50,8 @@ fn desired_by_demand() {
         (0, 0, 1, 0, 60, 1, Steady),
     ] {
         let (mut demand, mut supply) = steady(utilization_pct, ready, 2);
-        (demand.waiting, supply.launching) = (waiting, launching);
+        demand.waiting = waiting;
+        supply.launching = launching;
         let case = format!("{utilization_pct} %, {waiting} waiting, {ready} + {launching}, calm {calm_s} s");
         let got = desired(&policy(), &demand, supply, Millis::from_secs(calm_s));
         assert_eq!(got, Decision { desired: want, reason }, "{case}");
@@ -251,7 +252,8 @@ fn down_to_the_minimum_only_when_idle() {
         // There was no calm period, and the window contains a little work.
         let (mut demand, supply) = steady(10, 3, 1);
         demand.idle_for = (in_flight == 0).then_some(Millis::from_secs(idle_s));
-        (demand.in_flight, demand.informed) = (in_flight, informed);
+        demand.in_flight = in_flight;
+        demand.informed = informed;
         let policy =
             ScalingPolicy { min, keep_alive: KeepAlive::Fixed(Millis::from_secs(keep_alive_s)), ..policy() };
         let got = desired(&policy, &demand, supply, Millis::ZERO);
@@ -283,7 +285,9 @@ fn the_last_instance_by_prediction() {
     ] {
         let (mut demand, mut supply) = steady(0, ready, 1);
         demand.idle_for = (in_flight == 0).then_some(Millis::from_secs(idle_s));
-        (demand.prediction, demand.in_flight, demand.informed) = (prediction, in_flight, informed);
+        demand.prediction = prediction;
+        demand.in_flight = in_flight;
+        demand.informed = informed;
         supply.launching = launching;
         let policy = ScalingPolicy { min, keep_alive: KeepAlive::Adaptive, ..policy() };
         let got = desired(&policy, &demand, supply, Millis::ZERO);

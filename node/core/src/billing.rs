@@ -34,13 +34,10 @@ pub fn charges(instance: &Instance, until: Timestamp) -> Vec<Charge> {
         let startups = split(startup.0, &weights);
         for ((account, millis), startup_millis) in payers.into_iter().zip(millis).zip(startups) {
             let memory_mb_ms = millis * instance.resources.memory_mb;
-            let time = match instance.sleep.is_asleep() {
-                true => InstanceTime {
-                    sleep_millis: millis,
-                    sleep_mb_ms: memory_mb_ms,
-                    ..InstanceTime::default()
-                },
-                false => InstanceTime { millis, memory_mb_ms, startup_millis, ..InstanceTime::default() },
+            let time = if instance.sleep.is_asleep() {
+                InstanceTime { sleep_millis: millis, sleep_mb_ms: memory_mb_ms, ..InstanceTime::default() }
+            } else {
+                InstanceTime { millis, memory_mb_ms, startup_millis, ..InstanceTime::default() }
             };
             charges.push(Charge { account: account.clone(), hour, time });
         }
@@ -108,9 +105,10 @@ fn payers(instance: &Instance, at: Timestamp) -> (Vec<&AccountName>, Vec<u64>) {
 
 /// Callers pay for the time before this that is not in the ledger yet.
 fn owner_pays_from(instance: &Instance) -> Timestamp {
-    match instance.payer == Payer::Callers && instance.busy_by.values().any(|busy| busy.time.0 > 0) {
-        true => instance.shared_until().max(instance.charged_from()),
-        false => instance.charged_from(),
+    if instance.payer == Payer::Callers && instance.busy_by.values().any(|busy| busy.time.0 > 0) {
+        instance.shared_until().max(instance.charged_from())
+    } else {
+        instance.charged_from()
     }
 }
 

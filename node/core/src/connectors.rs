@@ -135,7 +135,9 @@ impl Feed {
 
     fn succeed(&mut self, at: Timestamp) {
         let (present, previous) = self.successes_at(at);
-        (self.successes, self.succeeded_at, self.failures) = ((present.saturating_add(1), previous), at, 0);
+        self.successes = (present.saturating_add(1), previous);
+        self.succeeded_at = at;
+        self.failures = 0;
     }
 
     fn fail(&mut self, at: Timestamp) {

@@ -231,16 +231,18 @@ impl Members {
     }
 
     pub(crate) fn check_not_removed(&self, node: NodeId) -> Result<(), Rejection> {
-        match self.is_removed(node) {
-            true => Err(Rejection::Conflict(format!("node {node} was removed from the cluster"))),
-            false => Ok(()),
+        if self.is_removed(node) {
+            Err(Rejection::Conflict(format!("node {node} was removed from the cluster")))
+        } else {
+            Ok(())
         }
     }
 
     pub(crate) fn check_stays(&self, node: NodeId) -> Result<(), Rejection> {
-        match self.removing.contains_key(&node) {
-            true => Err(Rejection::Conflict(format!("node {node} is being removed"))),
-            false => Ok(()),
+        if self.removing.contains_key(&node) {
+            Err(Rejection::Conflict(format!("node {node} is being removed")))
+        } else {
+            Ok(())
         }
     }
 
@@ -253,9 +255,10 @@ impl Members {
         now: Timestamp,
     ) -> Result<(NodeId, Timestamp), Rejection> {
         if let Some(known) = self.tokens.get(&id) {
-            return match known.hash == token.hash {
-                true => Ok((known.node, known.expires_at)),
-                false => Err(Rejection::Conflict(format!("the token {id} exists already"))),
+            return if known.hash == token.hash {
+                Ok((known.node, known.expires_at))
+            } else {
+                Err(Rejection::Conflict(format!("the token {id} exists already")))
             };
         }
         if let Some(old) = token.replaces {

@@ -284,8 +284,9 @@ impl Nodes {
         if std::mem::replace(&mut node.drain_wanted, is_drained) != is_drained
             && node.condition != Condition::Down
         {
-            (node.condition, node.reason, node.changed_at) =
-                (node.condition_when_up(), reason.to_owned(), now);
+            node.condition = node.condition_when_up();
+            node.reason = reason.to_owned();
+            node.changed_at = now;
         }
         Ok(())
     }

@@ -235,7 +235,8 @@ impl Channel {
                 self.unsent.insert(topic.clone(), Tally { count: tally.count - told, ..tally });
             }
         }
-        (self.delivered_at, self.failure) = (Some(now), None);
+        self.delivered_at = Some(now);
+        self.failure = None;
     }
 }
 

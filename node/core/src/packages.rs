@@ -129,9 +129,10 @@ struct Room {
 
 impl Room {
     fn of_cluster(version: Version) -> Room {
-        match version >= Version::THIRD {
-            true => Room { count: PACKAGES_MAX as u64, bytes: 1 << 40 },
-            false => Room { count: 1_024, bytes: 64 << 30 },
+        if version >= Version::THIRD {
+            Room { count: PACKAGES_MAX as u64, bytes: 1 << 40 }
+        } else {
+            Room { count: 1_024, bytes: 64 << 30 }
         }
     }
 
@@ -419,14 +420,15 @@ impl Packages {
         account: &AccountName,
         is_admin: bool,
     ) -> Result<(), Rejection> {
-        match self.is_owned_by(package, account)
+        if self.is_owned_by(package, account)
             || (is_admin && self.get(package).is_some_and(|known| !known.is_snapshot))
         {
-            true => Ok(()),
-            false => Err(Rejection::Conflict(format!(
+            Ok(())
+        } else {
+            Err(Rejection::Conflict(format!(
                 "the account `{account}` has not uploaded the package `{package}`: upload it first with \
                  `PUT /v1/packages/{package}`"
-            ))),
+            )))
         }
     }
 

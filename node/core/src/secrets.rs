@@ -373,9 +373,10 @@ fn interrupted() -> Rejection {
 }
 
 fn check_size(bytes: usize) -> Result<(), Rejection> {
-    match bytes <= VALUE_MAX + SEALING_OVERHEAD_MAX {
-        true => Ok(()),
-        false => Err(Rejection::Limit { what: "bytes in a secret".into(), max: VALUE_MAX as u64 }),
+    if bytes <= VALUE_MAX + SEALING_OVERHEAD_MAX {
+        Ok(())
+    } else {
+        Err(Rejection::Limit { what: "bytes in a secret".into(), max: VALUE_MAX as u64 })
     }
 }
 

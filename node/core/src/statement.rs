@@ -262,9 +262,10 @@ impl Terms<'_> {
         let mut before = Decimal::ZERO;
         for (position, Minimum { span, monthly, plan }) in minimums.iter().enumerate() {
             let until_end = || rows.iter().take_while(|((period, ..), _)| *period < span.end);
-            let until = match position + 1 == minimums.len() {
-                true => total,
-                false => self.charge(&until_end().map(|(key, used)| (key.clone(), used.clone())).collect()).1,
+            let until = if position + 1 == minimums.len() {
+                total
+            } else {
+                self.charge(&until_end().map(|(key, used)| (key.clone(), used.clone())).collect()).1
             };
             let length = span.end.since(span.start);
             let whole = month.length();

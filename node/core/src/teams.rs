@@ -114,9 +114,10 @@ impl Teams {
     }
 
     pub(crate) fn set_self_made(&mut self, team: &AccountName, is_self_made: bool) {
-        match is_self_made {
-            true => self.self_made.insert(team.clone()),
-            false => self.self_made.remove(team),
+        if is_self_made {
+            self.self_made.insert(team.clone())
+        } else {
+            self.self_made.remove(team)
         };
     }
 

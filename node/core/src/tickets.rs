@@ -91,18 +91,18 @@ impl Tickets {
     /// # Errors
     /// [`Rejection::Rate`], if the account may send no more [`Command`]s in this minute.
     pub fn check_rate(&self, account: &AccountName, now: Timestamp) -> Result<(), Rejection> {
-        match self.minute == now.0 / 60_000 && self.commands.get(account) >= Some(&PER_MINUTE_MAX) {
-            true => {
-                Err(Rejection::Rate { max: PER_MINUTE_MAX, retry_after: Millis(60_000 - now.0 % 60_000) })
-            }
-            false => Ok(()),
+        if self.minute == now.0 / 60_000 && self.commands.get(account) >= Some(&PER_MINUTE_MAX) {
+            Err(Rejection::Rate { max: PER_MINUTE_MAX, retry_after: Millis(60_000 - now.0 % 60_000) })
+        } else {
+            Ok(())
         }
     }
 
     pub(crate) fn count(&mut self, account: &AccountName, now: Timestamp) -> Result<(), Rejection> {
         self.check_rate(account, now)?;
         if self.minute != now.0 / 60_000 {
-            (self.minute, self.commands) = (now.0 / 60_000, OrdMap::new());
+            self.minute = now.0 / 60_000;
+            self.commands = OrdMap::new();
         }
         *self.commands.entry(account.clone()).or_default() += 1;
         Ok(())

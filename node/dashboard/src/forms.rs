@@ -52,9 +52,10 @@ impl Fields {
 
     /// Checks the field of [`delete_form`].
     pub(crate) fn must_confirm(&self, name: &str) -> Result<(), Failure> {
-        match self.text("confirm") == name {
-            true => Ok(()),
-            false => Err(Failure::bad_request(format!("nothing was deleted: type `{name}` to confirm"))),
+        if self.text("confirm") == name {
+            Ok(())
+        } else {
+            Err(Failure::bad_request(format!("nothing was deleted: type `{name}` to confirm")))
         }
     }
 }

@@ -111,11 +111,12 @@ impl Visitor {
     fn must_have_token(&self, token: Option<&str>) -> Result<(), Failure> {
         let sent = token.and_then(|token| blake3::Hash::from_hex(token).ok());
         // The comparison of hashes takes constant time.
-        match self.is_program || sent == blake3::Hash::from_hex(self.token()).ok() {
-            true => Ok(()),
-            false => Err(Failure::forbidden(
+        if self.is_program || sent == blake3::Hash::from_hex(self.token()).ok() {
+            Ok(())
+        } else {
+            Err(Failure::forbidden(
                 "this request does not come from a page of the dashboard, or you act as another account now. Go back and reload",
-            )),
+            ))
         }
     }
 
@@ -304,8 +305,9 @@ impl<T: DeserializeOwned> FromRequest<Dashboard> for VerifiedForm<T> {
 /// Checks that a text is a name, so that it is safe in a path of the API.
 pub(crate) fn name(text: &str) -> Result<&str, Failure> {
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b':');
-    match !text.is_empty() && text.bytes().all(is_valid) && !text.starts_with('.') {
-        true => Ok(text),
-        false => Err(Failure::bad_request(format!("`{text}` is not a name"))),
+    if !text.is_empty() && text.bytes().all(is_valid) && !text.starts_with('.') {
+        Ok(text)
+    } else {
+        Err(Failure::bad_request(format!("`{text}` is not a name")))
     }
 }

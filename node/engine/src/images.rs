@@ -70,9 +70,10 @@ impl TryFrom<String> for ImagePattern {
                 )),
             };
         };
-        Ok(match is_registry(first) {
-            true => ImagePattern { registry: Some(first.to_owned()), path: path.to_owned() },
-            false => ImagePattern { registry: None, path: text },
+        Ok(if is_registry(first) {
+            ImagePattern { registry: Some(first.to_owned()), path: path.to_owned() }
+        } else {
+            ImagePattern { registry: None, path: text }
         })
     }
 }

@@ -144,9 +144,10 @@ impl Launch {
 
     /// The words of a command for an instance that listens at `address`.
     pub(crate) fn expand(&self, command: &[String], address: SocketAddr) -> Vec<String> {
-        match self.spec.source.command().is_some() && self.spec.adapted().is_none() {
-            true => muster_image::start::expand(command, address),
-            false => command.to_vec(),
+        if self.spec.source.command().is_some() && self.spec.adapted().is_none() {
+            muster_image::start::expand(command, address)
+        } else {
+            command.to_vec()
         }
     }
 

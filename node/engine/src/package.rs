@@ -134,9 +134,10 @@ pub(crate) async fn date(folder: &Path, time: u64) -> io::Result<()> {
     let dating = tokio::task::spawn_blocking(move || {
         let _alone = ONE_AT_A_TIME.lock();
         let before = time_of(&folder.metadata()?);
-        match before < time {
-            true => change_times(&folder, before, time).and_then(|()| set_time(&folder, time)),
-            false => Ok(()),
+        if before < time {
+            change_times(&folder, before, time).and_then(|()| set_time(&folder, time))
+        } else {
+            Ok(())
         }
     });
     dating.await?

@@ -83,10 +83,8 @@ impl Rechecks {
             self.tick += 1;
             self.next_tick = tick_within(TICK);
             clean_up(gateway, &state, self.tick);
-            self.no_quorum_since = match gateway.control.has_quorum() {
-                true => None,
-                false => self.no_quorum_since.or(Some(now)),
-            };
+            self.no_quorum_since =
+                if gateway.control.has_quorum() { None } else { self.no_quorum_since.or(Some(now)) };
             // Rounded to the nearest tick.
             let is_cut_off =
                 self.no_quorum_since.is_some_and(|since| since.elapsed() + TICK / 2 >= CUT_OFF_AFTER);

@@ -48,7 +48,8 @@ impl Refusals {
         self.0.lock().retain(|_, Unrecorded { refused, due_at }| {
             if *due_at <= now && refused.requests > 0 {
                 due.push(refused.clone());
-                (refused.requests, *due_at) = (0, now + RECORD_EVERY);
+                refused.requests = 0;
+                *due_at = now + RECORD_EVERY;
             }
             *due_at > now
         });

@@ -51,9 +51,10 @@ pub async fn run(program: &str, arguments: &[&str], input: &str) -> Result<Strin
     };
     let ran = timeout(RUN_DEADLINE, running).await.map_err(|_| format!("{program} took too long"))?;
     let ran = ran.map_err(|error| format!("{program}: {error}"))?;
-    match ran.status.success() {
-        true => Ok(String::from_utf8_lossy(&ran.stdout).into_owned()),
-        false => Err(format!("{program}: {}", String::from_utf8_lossy(&ran.stderr).trim())),
+    if ran.status.success() {
+        Ok(String::from_utf8_lossy(&ran.stdout).into_owned())
+    } else {
+        Err(format!("{program}: {}", String::from_utf8_lossy(&ran.stderr).trim()))
     }
 }
 

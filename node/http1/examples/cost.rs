@@ -174,9 +174,10 @@ fn main() {
                 let allocations = ALLOCATIONS.get();
                 let ns = processor_ns();
                 let began = Instant::now();
-                match is_hyper {
-                    true => runtime.block_on(by_hyper(address, &body, times)),
-                    false => runtime.block_on(by_this(address, &body, times)),
+                if is_hyper {
+                    runtime.block_on(by_hyper(address, &body, times))
+                } else {
+                    runtime.block_on(by_this(address, &body, times))
                 }
                 let per = |total: f64| total / f64::from(times);
                 println!(

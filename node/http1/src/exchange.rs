@@ -169,9 +169,10 @@ where
                     link.transmission.may_read_body = true;
                 }
                 StatusCode::SWITCHING_PROTOCOLS => {
-                    return Poll::Ready(match self.options.upgrade && link.transmission.is_complete() {
-                        true => Ok(head),
-                        false => Err(Error::Answer("101 to a request that did not ask for it")),
+                    return Poll::Ready(if self.options.upgrade && link.transmission.is_complete() {
+                        Ok(head)
+                    } else {
+                        Err(Error::Answer("101 to a request that did not ask for it"))
                     });
                 }
                 StatusCode::EARLY_HINTS => {

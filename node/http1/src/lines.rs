@@ -25,9 +25,10 @@ impl HeaderLines {
         self.0.extend_from_slice(b": ");
         let value = self.0.len();
         fill(&mut self.0);
-        match is_value(&self.0[value..]) && !is_framing(name) {
-            true => self.0.extend_from_slice(b"\r\n"),
-            false => self.0.truncate(line),
+        if is_value(&self.0[value..]) && !is_framing(name) {
+            self.0.extend_from_slice(b"\r\n")
+        } else {
+            self.0.truncate(line)
         }
     }
 

@@ -164,7 +164,8 @@ impl ImageArchive {
         // In a package that is not an image archive, the file may be something else.
         archive.images =
             manifest.and_then(|manifest| serde_json::from_slice(&manifest).ok()).unwrap_or_default();
-        (archive.links, archive.folder) = (links, folder);
+        archive.links = links;
+        archive.folder = folder;
         if is_oci && archive.images.is_empty() {
             archive.images = oci_layout::images(&archive)?;
         }

@@ -39,8 +39,7 @@ impl Calls {
         let reserved = self.outgoing.reserve(reader, wanted).await?;
         let results = stream::iter(settled).map(|settled| self.result_of(settled)).buffered(READS_MAX);
         let results: Vec<InvocationResult> = results.collect().await;
-        let mut document = InvocationResults::default();
-        document.results = results;
+        let document = InvocationResults { results };
         let json = Bytes::from(serde_json::to_vec(&document).expect("results are plain data"));
         Ok(match reserved {
             Some(reserved) => reserved.hold(json),
@@ -54,9 +53,11 @@ impl Calls {
             Some(call) => self.response_of(id, call).await,
             None => Err(no_invocation(id)),
         };
-        let mut result = InvocationResult::default();
-        result.id = id.to_string();
-        result.state = call.as_deref().map(state_of);
+        let mut result = InvocationResult {
+            id: id.to_string(),
+            state: call.as_deref().map(state_of),
+            ..InvocationResult::default()
+        };
         match response {
             Ok(response) => result.response = Some(response),
             Err(error) => result.error = Some(error.into()),

@@ -42,8 +42,7 @@ impl Drop for Stopper {
     fn drop(&mut self) {
         let commands = self.0.clone();
         let instance = self.1;
-        let mut input = ExecInput::default();
-        input.stop = true;
+        let input = ExecInput { stop: true, ..ExecInput::default() };
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
                 commands.exchange(instance, ExecMessage::new(Vec::new(), input)).await.is_ok()
@@ -72,7 +71,9 @@ impl Calls {
         let _stopper = Stopper(self.commands.clone(), instance);
         let words = ["/bin/sh", "-c", &command.line].map(str::to_owned);
         let mut message = ExecMessage::new(words.into(), ExecInput::default());
-        (message.is_logged, message.input.close_stdin, message.input.output_from) = (true, true, Some(0));
+        message.is_logged = true;
+        message.input.close_stdin = true;
+        message.input.output_from = Some(0);
         let mut began = None;
         let code = loop {
             let found = self.consensus.with_state(|state| state.instances.get(instance).cloned());

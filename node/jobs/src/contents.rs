@@ -95,9 +95,8 @@ impl Contents {
         let part = part.filter(|(from, to)| from <= to && *to <= file.len());
         // A copy, if many contents share the file: otherwise each would keep all of it in memory.
         let whole = |part: Range<usize>| part.len() + bundles::CONTENT_MAX > file.len();
-        let part = part.map(|(from, to)| match whole(from..to) {
-            true => file.slice(from..to),
-            false => Bytes::copy_from_slice(&file[from..to]),
+        let part = part.map(|(from, to)| {
+            if whole(from..to) { file.slice(from..to) } else { Bytes::copy_from_slice(&file[from..to]) }
         });
         part.ok_or(ContentError::NotInFile)
     }

@@ -25,9 +25,10 @@ pub(crate) fn not_before(headers: &HeaderMap, now: Timestamp) -> Result<Option<T
         ([], [time]) => ("Muster-Not-Before", parse_time("Muster-Not-Before", time)?),
         _ => return Err("send only one `Muster-Delay` or one `Muster-Not-Before`".to_owned()),
     };
-    match start.since(now) <= DELAY_MAX {
-        true => Ok(Some(start).filter(|start| *start > now)),
-        false => Err(format!("`{field}`: an invocation must begin within 366 days")),
+    if start.since(now) <= DELAY_MAX {
+        Ok(Some(start).filter(|start| *start > now))
+    } else {
+        Err(format!("`{field}`: an invocation must begin within 366 days"))
     }
 }
 

@@ -221,7 +221,8 @@ fn delivered(id: CallId, attempt: &Attempt) -> CallResponse {
         None => attempt.problem.clone().unwrap_or_default(),
     };
     let mut problem = Problem::new(ErrorCode::NoResponse, "No answer", why);
-    (problem.status, problem.invocation_id) = (NO_ANSWER, Some(id.to_string()));
+    problem.status = NO_ANSWER;
+    problem.invocation_id = Some(id.to_string());
     let (head, body) = problem.to_response().into_parts();
     let head = AnswerHead { status: NO_ANSWER, headers: Headers::from(&head.headers), is_cut: false };
     CallResponse { head, body: body.into() }

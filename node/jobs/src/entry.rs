@@ -113,10 +113,7 @@ async fn call(
     let (mut head, body) = request.into_parts();
     let is_async = head.uri.path().starts_with(PREFIX);
     let key = single_key(&head.headers, &IDEMPOTENCY_KEY, "Idempotency-Key")?;
-    let order = match is_async {
-        true => single_key(&head.headers, &ORDERING_KEY, "Ordering-Key")?,
-        false => None,
-    };
+    let order = if is_async { single_key(&head.headers, &ORDERING_KEY, "Ordering-Key")? } else { None };
     let callback = if is_async { head.headers.remove(CALLBACK_URL) } else { None };
     let callback = callback.map(|url| web_url("X-Callback-Url", url.to_str().unwrap_or_default()));
     let callback = callback.transpose()?;
@@ -167,9 +164,10 @@ async fn call(
     let key =
         key.map(|key| digest(&of_tenant(other_function.and_then(|starter| starter.tenant.as_ref()), &key)));
     let order = order.map(|key| digest(&key));
-    let kind = match is_async {
-        true => calls.consensus.with_state(|state| state.request_kind(&request.callee.function, qualifier)),
-        false => CallKind::Awaited,
+    let kind = if is_async {
+        calls.consensus.with_state(|state| state.request_kind(&request.callee.function, qualifier))
+    } else {
+        CallKind::Awaited
     };
     let account = request.account.clone();
     let function = request.callee.function.clone();

@@ -64,11 +64,12 @@ impl Intake<'_> {
         }
         events.truncate(end);
         let target = self.target;
-        let problem = match room.is_broken {
-            true => format!(
+        let problem = if room.is_broken {
+            format!(
                 "`{target}` keeps failing, and gets single messages until one succeeds: see `muster calls {target}`"
-            ),
-            false => format!("`{target}` has all the messages that it can soon run"),
+            )
+        } else {
+            format!("`{target}` has all the messages that it can soon run")
         };
         let is_refused = self.batches == Batches::Whole || room.is_broken && events.is_empty();
         Ok(is_refused.then(|| ApiError::new(ErrorCode::QueueFull, problem)))

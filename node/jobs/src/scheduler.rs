@@ -115,17 +115,18 @@ impl Calls {
             let with_runs: Vec<_> =
                 due.into_iter().map(|(command, schedule)| self.with_run(&state, command, schedule)).collect();
             let (commands, _held): (Vec<_>, Vec<_>) = join_all(with_runs).await.into_iter().flatten().unzip();
-            let next = match commands.is_empty() {
-                true => Next::Debounced {
+            let next = if commands.is_empty() {
+                Next::Debounced {
                     within: until_due(state.calls.schedules.next_due(), now),
                     delay: SCAN_PAUSE,
-                },
-                false => match self.consensus.propose_all(commands).await {
+                }
+            } else {
+                match self.consensus.propose_all(commands).await {
                     Ok(results) if results.iter().all(Result::is_ok) => Next::Now,
                     // The state has changed, or a limit is reached.
                     Ok(_) => Next::After(SCAN_PAUSE),
                     Err(_) => return Next::After(SCAN_PAUSE),
-                },
+                }
             };
             scheduler.has_worked(now, self.consensus.now());
             next
@@ -148,7 +149,8 @@ impl Calls {
             let warn = |error: &_| tracing::warn!(function = %key.function, schedule = key.name, %error, "a scheduled run is postponed");
             let (run, kept) = prepared.inspect_err(warn).ok()?;
             // The dispatcher spreads the runs over the nodes.
-            (*call, held) = (Some(Box::new(NewCall { worker: None, ..run })), kept);
+            *call = Some(Box::new(NewCall { worker: None, ..run }));
+            held = kept;
         }
         Some((Any::Calls(Command::Schedule(command)), held))
     }

@@ -284,9 +284,10 @@ impl Calls {
         };
         let (start, waiter) = self.start(id, call);
         let attempt = pin!(async {
-            let attempted = match call.is_ahead() {
-                true => self.gateway.attempt_ahead(&invocation, request, body, waiter).await?,
-                false => Box::pin(self.gateway.attempt(&invocation, request, body, waiter)).await,
+            let attempted = if call.is_ahead() {
+                self.gateway.attempt_ahead(&invocation, request, body, waiter).await?
+            } else {
+                Box::pin(self.gateway.attempt(&invocation, request, body, waiter)).await
             };
             Some(self.read_attempt(call, attempted).await)
         });

@@ -25,9 +25,10 @@ pub enum SendError {
 impl SendError {
     pub(crate) fn new(error: muster_http1::Error, is_sent: bool) -> Self {
         // TLS may have sent some records of a write that fails.
-        match is_sent || matches!(error, muster_http1::Error::Write(_)) {
-            true => SendError::Broken(error),
-            false => SendError::Unsent(error),
+        if is_sent || matches!(error, muster_http1::Error::Write(_)) {
+            SendError::Broken(error)
+        } else {
+            SendError::Unsent(error)
         }
     }
 
@@ -65,9 +66,6 @@ pub enum CallError {
 
 impl From<SendError> for CallError {
     fn from(error: SendError) -> Self {
-        match error.is_unsent() {
-            true => CallError::Unreachable(error.into()),
-            false => CallError::Broken(error.into()),
-        }
+        if error.is_unsent() { CallError::Unreachable(error.into()) } else { CallError::Broken(error.into()) }
     }
 }

@@ -130,7 +130,8 @@ impl Downloads {
                 break;
             }
             fs::remove_file(path)?;
-            (files, bytes) = (files - 1, bytes - size);
+            files -= 1;
+            bytes -= size;
         }
         Ok(())
     }
@@ -164,7 +165,8 @@ impl Download {
 
     pub(crate) async fn clear(&mut self) -> io::Result<()> {
         self.file.set_len(0).await?;
-        (self.bytes, self.hash) = (0, Sha256::new());
+        self.bytes = 0;
+        self.hash = Sha256::new();
         Ok(())
     }
 

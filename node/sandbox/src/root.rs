@@ -108,9 +108,10 @@ pub(crate) fn enter(plan: &Plan, users: Option<&Users>, owner: Option<&Users>) -
         None if plan.layers.is_empty() && plan.stacked.is_empty() => {}
         None => volume(Path::new(SCRATCH), size, PLAIN).context("cannot mount the writable layer")?,
     }
-    match plan.layers.is_empty() {
-        true => bind(Path::new(TOP), Path::new(ROOT))?,
-        false => mount_image(plan, users).context("cannot mount the image's layers")?,
+    if plan.layers.is_empty() {
+        bind(Path::new(TOP), Path::new(ROOT))?
+    } else {
+        mount_image(plan, users).context("cannot mount the image's layers")?
     }
     volume(Path::new("dev/shm"), size, PLAIN | MsFlags::MS_NOEXEC).context("cannot mount /dev/shm")?;
     for folder in ["proc", "dev"].map(Path::new) {
@@ -250,9 +251,10 @@ fn overlay(target: &Path, options: &str) -> io::Result<()> {
 fn give(path: &Path, users: Option<&Users>) -> io::Result<()> {
     let Some(Users { root, .. }) = users else { return Ok(()) };
     lchown(path, Some(*root), Some(*root))?;
-    match path.symlink_metadata()?.is_dir() {
-        true => fs::read_dir(path)?.try_for_each(|entry| give(&entry?.path(), users)),
-        false => Ok(()),
+    if path.symlink_metadata()?.is_dir() {
+        fs::read_dir(path)?.try_for_each(|entry| give(&entry?.path(), users))
+    } else {
+        Ok(())
     }
 }
 

@@ -135,7 +135,8 @@ pub(crate) fn attach_loop_device(device: &File, file: &File) -> Result<()> {
     const DIRECT_IO: u32 = 16;
     // `struct loop_config`, with the file and `info.lo_flags`.
     let mut config = [0_u32; 76];
-    (config[0], config[15]) = (file.as_raw_fd().cast_unsigned(), AUTOCLEAR | DIRECT_IO);
+    config[0] = file.as_raw_fd().cast_unsigned();
+    config[15] = AUTOCLEAR | DIRECT_IO;
     // SAFETY: the kernel only reads the array, which has the size of the struct.
     Errno::result(unsafe { libc::ioctl(device.as_raw_fd(), LOOP_CONFIGURE, config.as_ptr()) }).map(drop)
 }

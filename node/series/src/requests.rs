@@ -105,23 +105,23 @@ fn view(node: u64, record: RequestRecord) -> RecentRequest {
         (false, true) => "slow",
         (false, false) => "sampled",
     };
-    let mut request = RecentRequest::default();
-    request.time = time(record.arrived);
-    request.kind = kind.to_owned();
-    request.invocation_id = record.invocation;
-    request.method = record.method;
-    request.path = record.path;
-    request.account = record.account;
-    request.status = record.status;
-    request.error = record.error;
-    request.wait_ms = record.wait.map(ms);
-    request.duration_ms = ms(record.duration);
-    request.cold_start = record.is_cold_start;
-    request.is_async = record.is_async;
-    request.version = record.version;
-    request.instance = record.instance.map(|id| id.to_string());
-    request.node = node;
-    request
+    RecentRequest {
+        time: time(record.arrived),
+        kind: kind.to_owned(),
+        invocation_id: record.invocation,
+        method: record.method,
+        path: record.path,
+        account: record.account,
+        status: record.status,
+        error: record.error,
+        wait_ms: record.wait.map(ms),
+        duration_ms: ms(record.duration),
+        cold_start: record.is_cold_start,
+        is_async: record.is_async,
+        version: record.version,
+        instance: record.instance.map(|id| id.to_string()),
+        node,
+    }
 }
 
 #[cfg(test)]

@@ -119,7 +119,8 @@ impl Known {
         let busy_ms = load.busy_ms.saturating_sub(self.busy_ms);
         self.busy_millis = busy_ms * 1000 / round_ms.min(load.ready_ms).max(1);
         self.may_have_worked = load.in_flight > 0 || load.completed != self.completed;
-        (self.busy_ms, self.completed) = (load.busy_ms, load.completed);
+        self.busy_ms = load.busy_ms;
+        self.completed = load.completed;
     }
 
     fn is_due(&self, now: Timestamp) -> bool {
@@ -139,7 +140,8 @@ impl Known {
         let cpu_us = u64::try_from(usage.cpu.saturating_sub(self.usage.cpu).as_micros()).unwrap_or_default();
         // Over a shorter time, the CPU time of its start would look like that of a whole step.
         self.cpu_millis = cpu_us / span_ms.max(STEP_S * 1000);
-        (self.usage, self.measured_at) = (usage, Some(now));
+        self.usage = usage;
+        self.measured_at = Some(now);
     }
 
     fn load(&self, slots: u64) -> Load {

@@ -74,12 +74,13 @@ fn create_spare(data_dir: &Path, bytes: u64) -> io::Result<()> {
 /// Adds the remedy to an error at start that was caused by a full disk.
 pub(crate) fn explain(error: anyhow::Error, data_dir: &Path) -> anyhow::Error {
     let text = format!("{error:#}");
-    match muster_storage::is_disk_full(&text) {
-        true => error.context(format!(
+    if muster_storage::is_disk_full(&text) {
+        error.context(format!(
             "the disk is full: make room where {} is, and start the node again. No data is lost",
             data_dir.display()
-        )),
-        false => error,
+        ))
+    } else {
+        error
     }
 }
 

@@ -115,9 +115,10 @@ impl Doctor {
         let failed = |error: anyhow::Error| {
             let is_denied = |cause: &std::io::Error| cause.kind() == ErrorKind::PermissionDenied;
             let is_denied = error.chain().filter_map(|cause| cause.downcast_ref()).any(is_denied);
-            let remedy = match is_denied {
-                true => "Run `doctor` as root or as the node's user, who must be able to read the file",
-                false => "Correct it, and try it with `muster-node check-config`",
+            let remedy = if is_denied {
+                "Run `doctor` as root or as the node's user, who must be able to read the file"
+            } else {
+                "Correct it, and try it with `muster-node check-config`"
             };
             Outcome::failure(format!("{error:#}"), remedy)
         };

@@ -76,7 +76,8 @@ impl Services {
             let patience = PLACED_WITHIN + self.consensus.sync_time() * PLACEMENT_SYNCS;
             let progress = self.view(|handover| handover.progress());
             if progress != last {
-                (last, since) = (progress, Instant::now());
+                last = progress;
+                since = Instant::now();
             }
             match progress {
                 Progress::Over => return,

@@ -264,9 +264,10 @@ impl Install {
         let apps = domain.map(|domain| format!("apps_domain = {domain}\n")).unwrap_or_default();
         let tls = if self.plain_http { "" } else { "cluster_tls = true\n" };
         let trusted = if engine == "process" { "trusted = true\n" } else { "" };
-        let (metrics, backup) = match is_new {
-            true => ("metrics_need_key = true\n", format!("[backup]\ndir = \"{STATE}/backups\"\n\n")),
-            false => Default::default(),
+        let (metrics, backup) = if is_new {
+            ("metrics_need_key = true\n", format!("[backup]\ndir = \"{STATE}/backups\"\n\n"))
+        } else {
+            Default::default()
         };
         let common = format!(
             "data_dir = {data_dir}\n{labels}\n[secrets]\nkey_file = \"{STATE}/secrets.key\"\n\n[engine]\nkind = {engine:?}\n{trusted}\n\

@@ -180,9 +180,10 @@ impl Node {
         let Services { consensus, reminders, .. } = &self.services;
         let claimed = async { Some(reminders.claimed(self.new_founder?, consensus).await) };
         tokio::select! {
-            reason = self.failed() => match consensus.wrong_data().is_some_and(WrongData::allows_rebuild) {
-                true => UnusableData(reason).into(),
-                false => anyhow::Error::msg(reason),
+            reason = self.failed() => if consensus.wrong_data().is_some_and(WrongData::allows_rebuild) {
+                UnusableData(reason).into()
+            } else {
+                anyhow::Error::msg(reason)
             },
             Some(member) = claimed => examine::accept_reminder(config, member).map_or_else(|error| error, Into::into),
         }

@@ -325,9 +325,10 @@ impl Services {
 
     /// Serves an invocation or an async invocation of the client at `remote`.
     pub async fn invoke(&self, request: Request<Bytes>, remote: SocketAddr) -> Response<muster_net::Body> {
-        match is_call(&request) {
-            true => answer_call(&self.calls, request.map(Body::from), remote).await,
-            false => self.gateway.handle_whole(request, remote).await,
+        if is_call(&request) {
+            answer_call(&self.calls, request.map(Body::from), remote).await
+        } else {
+            self.gateway.handle_whole(request, remote).await
         }
     }
 
@@ -486,9 +487,10 @@ async fn host_instances(
     };
     Agent::new(context).run(tasks).await;
     let graces = decommission::Graces::new(&consensus, config.agent.stop_grace_ms);
-    match consensus.is_removed() {
-        true => decommission::clear(&engines, &graces).await,
-        false => decommission::retire(&engines, &graces).await,
+    if consensus.is_removed() {
+        decommission::clear(&engines, &graces).await
+    } else {
+        decommission::retire(&engines, &graces).await
     }
     sleep_storage::release(&config.data_dir, consensus.is_removed()).await;
 }

@@ -31,11 +31,12 @@ pub(crate) fn listen() -> io::Result<CancellationToken> {
         let stop = stop.clone();
         tokio::spawn(async move {
             while signals.recv().await.is_some() {
-                match stop.is_cancelled() {
-                    false => tracing::info!("{which}: stopping"),
-                    true => tracing::info!(
+                if stop.is_cancelled() {
+                    tracing::info!(
                         "{which}: already stopping. SIGKILL ends the node at once and loses no data"
-                    ),
+                    )
+                } else {
+                    tracing::info!("{which}: stopping")
                 }
                 stop.cancel();
             }

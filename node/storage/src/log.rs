@@ -227,7 +227,8 @@ where
         {
             let mut state = self.state.lock();
             if state.ahead && state.vote.as_ref().is_some_and(|known| known.leader_id() == vote.leader_id()) {
-                (state.vote, state.unwritten_vote) = (Some(vote.clone()), changes);
+                state.vote = Some(vote.clone());
+                state.unwritten_vote = changes;
                 return Ok(());
             }
             state.unwritten_vote.clear();

@@ -252,7 +252,8 @@ impl Receiver {
         if self.tuning.is_gzip {
             let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
             encoder.write_all(&body)?;
-            (body, request) = (encoder.finish()?, request.header(CONTENT_ENCODING, "gzip"));
+            body = encoder.finish()?;
+            request = request.header(CONTENT_ENCODING, "gzip");
         }
         let mut answer = request.body(body).send().await.map_err(reqwest::Error::without_url)?;
         let status = answer.status();

@@ -86,7 +86,8 @@ impl Authority {
         params.distinguished_name.push(DnType::CommonName, format!("Muster {}", fingerprint.prefix()));
         params.serial_number = Some(SerialNumber::from(1_u64));
         // RFC 5280: this date means that the certificate does not expire.
-        (params.not_before, params.not_after) = (date_time_ymd(2000, 1, 1), date_time_ymd(9999, 12, 31));
+        params.not_before = date_time_ymd(2000, 1, 1);
+        params.not_after = date_time_ymd(9999, 12, 31);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let certificate = params.self_signed(&key).map_err(Error::Issue)?.into();

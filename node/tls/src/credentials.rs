@@ -64,9 +64,10 @@ impl Credentials {
     /// If the chain is invalid or for another key.
     pub fn new(chain: Chain, key: NodeKey) -> Result<Self, Error> {
         let (leaf, authority) = chain.read()?;
-        match chain.is_for(&key.0.subject_public_key_info())? {
-            true => Ok(Credentials { chain, key, leaf, authority }),
-            false => Err(Error::Mismatch),
+        if chain.is_for(&key.0.subject_public_key_info())? {
+            Ok(Credentials { chain, key, leaf, authority })
+        } else {
+            Err(Error::Mismatch)
         }
     }
 

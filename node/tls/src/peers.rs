@@ -166,11 +166,11 @@ impl PeerTls {
         let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let node = shown.map(|shown| configs.certificates.identify(shown)).transpose();
         // A caller can stretch its handshake over a rotation.
-        let node =
-            match shown.is_none_or(|shown| self.0.current.load().certificates.named_in(shown).is_some()) {
-                true => node,
-                false => Err(Error::Authority(self.authority().to_string())),
-            };
+        let node = if shown.is_none_or(|shown| self.0.current.load().certificates.named_in(shown).is_some()) {
+            node
+        } else {
+            Err(Error::Authority(self.authority().to_string()))
+        };
         Ok((stream, node.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?))
     }
 }

@@ -154,7 +154,8 @@ impl std::fmt::Debug for Names {
 
 impl Known {
     fn update(&mut self, name: &str, found: io::Result<Vec<SocketAddr>>) {
-        (self.is_pending, self.ended) = (false, Some(Instant::now()));
+        self.is_pending = false;
+        self.ended = Some(Instant::now());
         match found {
             Ok(addresses) => (self.addresses, self.error) = (addresses, None),
             Err(error) => {

@@ -81,9 +81,10 @@ impl Lines {
     pub(crate) async fn start(settings: Settings) -> Result<Lines, StartupFailure> {
         let program = Program::start(&settings).map_err(|error| settings.cannot_start(&error))?;
         let is_builtin = handlers::has_builtin_handler(&settings.command);
-        let has_ended = match is_builtin {
-            true => !program.loads().await,
-            false => timeout(STARTUP_WAIT, program.loads()).await == Ok(false),
+        let has_ended = if is_builtin {
+            !program.loads().await
+        } else {
+            timeout(STARTUP_WAIT, program.loads()).await == Ok(false)
         };
         if has_ended {
             let end = program.end.lock().take();

@@ -224,12 +224,13 @@ pub(crate) fn check(program: &str) -> io::Result<()> {
     let is_program = |path: &PathBuf| {
         path.metadata().is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0)
     };
-    let path = match program.contains('/') {
-        true => PathBuf::from(program),
-        false => std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default())
+    let path = if program.contains('/') {
+        PathBuf::from(program)
+    } else {
+        std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default())
             .map(|folder| folder.join(program))
             .find(is_program)
-            .ok_or_else(|| io::Error::other("it is not in PATH"))?,
+            .ok_or_else(|| io::Error::other("it is not in PATH"))?
     };
     path.metadata()?;
     muster_files::program::problem(&path).map_or(Ok(()), |problem| Err(io::Error::other(problem)))

@@ -64,9 +64,10 @@ impl<P: Reload> Reloader<P> {
             }
             Arc::clone(&self.program).respond(request).await?
         };
-        match self.reload() {
-            true => response.headers_mut().insert(LOADING, HeaderValue::from_static("1")),
-            false => response.headers_mut().remove(LOADING),
+        if self.reload() {
+            response.headers_mut().insert(LOADING, HeaderValue::from_static("1"))
+        } else {
+            response.headers_mut().remove(LOADING)
         };
         Ok(response)
     }

@@ -82,9 +82,10 @@ pub(crate) async fn answer(settings: &Settings, request: Request) -> Result<Resp
     };
     let lines = headers.read();
     let buffered = buffered.freeze();
-    let mut response = match is_complete {
-        true => Response::new(buffered.clone().into()),
-        false => Response::new(stream(buffered.clone(), call, headers, settings.stream_idle)),
+    let mut response = if is_complete {
+        Response::new(buffered.clone().into())
+    } else {
+        Response::new(stream(buffered.clone(), call, headers, settings.stream_idle))
     };
     set_head(&mut response, &lines)?;
     if !response.headers().contains_key(header::CONTENT_TYPE) && !buffered.is_empty() {

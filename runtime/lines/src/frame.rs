@@ -84,9 +84,7 @@ impl AnswerPrefix {
 
 /// The status and the headers of an answer, without `Content-Length`. `None` if they are invalid.
 pub fn response_head(kind: Kind, head: &[u8]) -> Option<Response<()>> {
-    let message: ProgramMessage = match head.is_empty() {
-        true => ProgramMessage::default(),
-        false => serde_json::from_slice(head).ok()?,
-    };
+    let message: ProgramMessage =
+        if head.is_empty() { ProgramMessage::default() } else { serde_json::from_slice(head).ok()? };
     message.into_head(kind).ok()
 }

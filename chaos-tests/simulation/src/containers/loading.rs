@@ -39,8 +39,8 @@ impl Loading {
         while self.at_ms < now_ms && !self.programs.is_empty() {
             let share_us = 1_000 / self.programs.len() as u64;
             self.programs.retain(|_, (needed_us, times)| {
-                (times.ran_us, times.waited_us) =
-                    (times.ran_us + share_us, times.waited_us + 1_000 - share_us);
+                times.ran_us += share_us;
+                times.waited_us = times.waited_us + 1_000 - share_us;
                 times.ran_us < *needed_us
             });
             self.at_ms += 1;

@@ -29,7 +29,9 @@ impl Host {
     /// Gives a host that is down another disk, and supervises it from now on.
     pub fn replace_disk(&mut self, disk: Memory) {
         assert!(!self.is_up(), "host {} still runs", self.id);
-        (self.disk, self.is_tampered, self.is_supervised) = (disk, true, true);
+        self.disk = disk;
+        self.is_tampered = true;
+        self.is_supervised = true;
         self.fresh_store.0 += STORE_ID_STEP;
     }
 

@@ -48,7 +48,8 @@ impl World {
         });
         self.until(ALIVE_LIMIT_MS, "the functions are deployed", |_| !deployed.lock().is_empty())?;
         for host in &mut self.hosts {
-            (host.config.capacity.cpu_millis, host.config.capacity.cpu_overcommit) = (Some(1_000), 64);
+            host.config.capacity.cpu_millis = Some(1_000);
+            host.config.capacity.cpu_overcommit = 64;
             host.power_off(self.now_ms);
             self.checks.forget(host.id);
             host.start(self.now_ms);

@@ -92,9 +92,10 @@ impl World {
         for victim in victims {
             self.inflict(*victim, rng.weighted(&faults), rng, old_disks);
         }
-        let endured = match keeps_majority {
-            true => self.prove_majority_serves(healthy, workload, rng),
-            false => self.work(NOTICED_WITHIN_MS, healthy, workload, rng, |_| Ok(())),
+        let endured = if keeps_majority {
+            self.prove_majority_serves(healthy, workload, rng)
+        } else {
+            self.work(NOTICED_WITHIN_MS, healthy, workload, rng, |_| Ok(()))
         };
         let endured = endured.and_then(|()| self.prove_status_is_true());
         endured.map_err(|what| format!("while a fault lasts, {what}\n  {}", self.network.describe()))?;

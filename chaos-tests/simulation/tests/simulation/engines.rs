@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 /// Deploys a function with this many small instances, and waits only until they are placed.
 fn place(cluster: &mut Cluster, function: &str, count: usize, mut spec: Value) {
     spec["image"] = json!("simulated");
-    (spec["memory_mb"], spec["cpu_millis"]) = (json!(32), json!(100));
+    spec["memory_mb"] = json!(32);
+    spec["cpu_millis"] = json!(100);
     spec["scaling"] = json!({ "min": count, "max": count });
     cluster.put(&format!("/v1/functions/{function}"), spec);
     cluster.until("all are placed", |cluster| cluster.live(function) == count);

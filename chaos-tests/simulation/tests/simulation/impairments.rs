@@ -69,7 +69,8 @@ fn check_replaced(code: &'static str, readiness: u16, fault: fn(&mut Cluster, [u
 #[test]
 fn only_voters_probe_a_silent_node() {
     let setup = Setup::founders(3).joiners(2).configure(|_, config| {
-        (config.raft.voters_max, config.controller.down_after_ms) = (3, 10_000);
+        config.raft.voters_max = 3;
+        config.controller.down_after_ms = 10_000;
     });
     scenario_with(setup, |cluster| {
         let leader = cluster.leader();

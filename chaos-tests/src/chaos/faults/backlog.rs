@@ -82,7 +82,8 @@ async fn catch_up(cluster: &Cluster, node: u64, last: u64) -> Result<()> {
         let applied = cluster.applied(node).await.unwrap_or(0);
         let majority_runs = cluster.running().len() * 2 > cluster.numbers().len();
         if applied > furthest || !majority_runs {
-            (furthest, since) = (applied.max(furthest), Instant::now());
+            furthest = applied.max(furthest);
+            since = Instant::now();
         }
         ensure!(since.elapsed() < STUCK_AFTER, "node {node} does not get past entry {furthest} of {last}");
         tokio::time::sleep(POLL).await;

@@ -69,9 +69,12 @@ pub(super) fn around(target: &Target, all: &[u64]) -> Vec<Link> {
 /// Each targeted node with each other node. If all are targeted, all pairs.
 pub(super) fn pairs(target: &Target, all: &[u64]) -> Vec<(u64, u64)> {
     let others: Vec<u64> = all.iter().copied().filter(|node| !target.nodes.contains(node)).collect();
-    let with = |node: u64| match others.is_empty() {
-        true => all.iter().copied().filter(|other| *other > node).collect(),
-        false => others.clone(),
+    let with = |node: u64| {
+        if others.is_empty() {
+            all.iter().copied().filter(|other| *other > node).collect()
+        } else {
+            others.clone()
+        }
     };
     target.nodes.iter().flat_map(|node| with(*node).into_iter().map(|other| (*node, other))).collect()
 }

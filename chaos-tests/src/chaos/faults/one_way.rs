@@ -10,9 +10,8 @@ pub(super) const ONE_WAY: LinkFaultSpec =
 
 fn links(target: &Target, all: &[u64]) -> Vec<Link> {
     let outwards = (target.choice >> 8).is_multiple_of(2);
-    let link = |(node, other)| match outwards {
-        true => Link { from: node, to: other },
-        false => Link { from: other, to: node },
+    let link = |(node, other)| {
+        if outwards { Link { from: node, to: other } } else { Link { from: other, to: node } }
     };
     pairs(target, all).into_iter().map(link).collect()
 }

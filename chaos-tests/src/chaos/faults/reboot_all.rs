@@ -30,7 +30,9 @@ impl Fault for RebootAll {
     async fn inject(&self, cluster: &Cluster, target: &Target) -> Result<Vec<u64>> {
         let mut spec = functions::faulty("echo");
         spec.env.insert("LOAD_CPU_MS".into(), START_CPU_MS.to_string());
-        (spec.cpu_millis, spec.startup_timeout_ms, spec.scaling.min) = (1_000, STARTUP_TIMEOUT_MS, 1);
+        spec.cpu_millis = 1_000;
+        spec.startup_timeout_ms = STARTUP_TIMEOUT_MS;
+        spec.scaling.min = 1;
         for name in names() {
             cluster.client().put_function(&name, &spec).await?;
         }

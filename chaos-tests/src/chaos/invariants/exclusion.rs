@@ -65,9 +65,12 @@ fn given_up(run: &Evidence) -> Spans {
         Spans::new(own.map(|window| (window.begin_us, window.end_us + GRACE_US))).into_vec()
     });
     let wait_us = (run.bounds.timeout_ms + OVERRUN_MS) * 1_000;
-    let overdue = |(begin, end): (u64, u64)| match run.faulty(begin, end, 0, |layer| layer == Layer::Clock) {
-        true => Some((begin, end)),
-        false => (begin + wait_us < end).then_some((begin + wait_us, end)),
+    let overdue = |(begin, end): (u64, u64)| {
+        if run.faulty(begin, end, 0, |layer| layer == Layer::Clock) {
+            Some((begin, end))
+        } else {
+            (begin + wait_us < end).then_some((begin + wait_us, end))
+        }
     };
     Spans::new(outages.filter_map(overdue))
 }

@@ -86,9 +86,10 @@ impl Finding {
     }
 
     pub(super) fn violate(&mut self, text: impl Into<String>) {
-        match self.violations.len() < SHOWN_MAX {
-            true => self.violations.push(text.into()),
-            false => self.more += 1,
+        if self.violations.len() < SHOWN_MAX {
+            self.violations.push(text.into())
+        } else {
+            self.more += 1;
         }
     }
 

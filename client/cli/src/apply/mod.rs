@@ -81,13 +81,12 @@ struct Run<'a> {
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let directory = Directory::read(&arguments.dir)?;
     let caller = check::dry_run(context, &[]).await?.account;
-    let ticket = match arguments.dry_run {
-        true => None,
-        false => Some(Ticket::take(&context.client, arguments.force).await?),
-    };
-    let at_start = match ticket.as_ref().is_some_and(|ticket| !ticket.is_checked) {
-        true => Some(Present::read(context, caller.clone()).await?),
-        false => None,
+    let ticket =
+        if arguments.dry_run { None } else { Some(Ticket::take(&context.client, arguments.force).await?) };
+    let at_start = if ticket.as_ref().is_some_and(|ticket| !ticket.is_checked) {
+        Some(Present::read(context, caller.clone()).await?)
+    } else {
+        None
     };
     let mut builds = Builds::of(context, &directory).await?;
     let run = Run { context, arguments, directory, caller, ticket };

@@ -46,14 +46,15 @@ pub(super) fn show(context: &Context, steps: &[Step], dry_run: bool) -> Result<(
 impl Report<'_> {
     fn text(&self) -> String {
         let count = |action| self.changes.iter().filter(|change| change.action == action).count();
-        let summary = match self.changes.is_empty() && self.unmanaged.is_empty() {
-            true => "no changes".to_owned(),
-            false => format!(
+        let summary = if self.changes.is_empty() && self.unmanaged.is_empty() {
+            "no changes".to_owned()
+        } else {
+            format!(
                 "{} to create, {} to update, {} to delete",
                 count(Action::Create),
                 count(Action::Update),
                 count(Action::Delete)
-            ),
+            )
         };
         let unmanaged = self.unmanaged.iter().map(|line| printable(&format!("! {line}\n")));
         let lines: String = self.changes.iter().map(Difference::text).chain(unmanaged).collect();

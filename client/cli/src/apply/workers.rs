@@ -22,7 +22,8 @@ pub(super) fn of(
                 "nothing was changed: {step} exists, and is not a worker of {app}: rename `workers.{key}`, or delete that function"
             )));
         }
-        (step.file, step.worker_of) = (app.file.clone(), Some(app.name.clone()));
+        step.file = app.file.clone();
+        step.worker_of = Some(app.name.clone());
         step.put_function(fields.fit(spec_of(&app.name, spec, command)), &mut [], present)?;
         Ok(step)
     });

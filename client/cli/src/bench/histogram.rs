@@ -83,10 +83,7 @@ fn bar(count: u64, most: u64, width: usize, unicode: bool) -> String {
     let parts = if unicode { 8 } else { 1 };
     let length = (u128::from(count) * (width * parts) as u128).div_ceil(u128::from(most));
     let length = usize::try_from(length).unwrap_or(width * parts);
-    match unicode {
-        true => "█".repeat(length / 8) + EIGHTHS[length % 8],
-        false => "#".repeat(length),
-    }
+    if unicode { "█".repeat(length / 8) + EIGHTHS[length % 8] } else { "#".repeat(length) }
 }
 
 #[cfg(test)]

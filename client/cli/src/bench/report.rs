@@ -88,9 +88,6 @@ impl Report {
             ("p99.9", latency(self.p999_us)),
             ("max", latency(self.max_us)),
         ]);
-        match has_latencies {
-            true => format!("{fields}\n\n{}", draw(&self.histogram, terminal)),
-            false => fields,
-        }
+        if has_latencies { format!("{fields}\n\n{}", draw(&self.histogram, terminal)) } else { fields }
     }
 }

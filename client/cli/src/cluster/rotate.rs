@@ -79,11 +79,12 @@ async fn wait_until_complete(context: &Context) -> Result<KeyRotation, Failure> 
 
 fn obstacle(progress: &KeyRotation) -> String {
     let nodes: Vec<String> = progress.nodes_behind.iter().map(|node| format!("node {node}")).collect();
-    match nodes.is_empty() {
-        true => format!("{} values are still to be converted", progress.values_with_old_keys),
-        false => format!(
+    if nodes.is_empty() {
+        format!("{} values are still to be converted", progress.values_with_old_keys)
+    } else {
+        format!(
             "waiting for {}. A node must run and be able to write its `secrets.key_file`, or be removed",
             nodes.join(", ")
-        ),
+        )
     }
 }

@@ -46,12 +46,13 @@ fn must_be_healthy(status: &Cluster) -> Result<(), Failure> {
 }
 
 pub(crate) fn must_have_quorum(cluster: &Cluster) -> Result<(), Failure> {
-    match cluster.has_quorum() {
-        true => Ok(()),
-        false => Err(Failure::failed(
+    if cluster.has_quorum() {
+        Ok(())
+    } else {
+        Err(Failure::failed(
             "no quorum: start the missing nodes or repair the network between them\n  \
              if a majority is lost for good, see `muster-node recover --help`",
-        )),
+        ))
     }
 }
 

@@ -71,7 +71,8 @@ impl Connector {
         let mut alias = None;
         if let Some((function, named)) = settings.to.clone().split_once(':') {
             AliasName::new(named).map_err(invalid)?;
-            (settings.to, alias) = (function.to_owned(), Some(named.to_owned()));
+            settings.to = function.to_owned();
+            alias = Some(named.to_owned());
         }
         FunctionName::new(&name).and(FunctionName::new(&settings.to)).map_err(invalid)?;
         if name == settings.to {

@@ -247,9 +247,10 @@ fn options(broker: &Broker, query: &str) -> Result<BTreeMap<String, String>, Str
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let value = decode(value)?;
         if let Some((_, [default, other])) = CHOICES.iter().find(|(known, _)| *known == name) {
-            return match value == *default || value == *other {
-                true => Ok((name.to_owned(), value)),
-                false => Err(format!("the option `{name}` must be `{default}` or `{other}`")),
+            return if value == *default || value == *other {
+                Ok((name.to_owned(), value))
+            } else {
+                Err(format!("the option `{name}` must be `{default}` or `{other}`"))
             };
         }
         match name {

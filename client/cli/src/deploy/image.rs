@@ -195,10 +195,11 @@ mod tests {
     }
 
     fn nodes(version: u16) -> Platform {
-        let mut nodes = Platform::default();
-        nodes.cluster_version = Some(version);
-        nodes.body_max_bytes = (version >= 19).then_some(7);
-        nodes
+        Platform {
+            cluster_version: Some(version),
+            body_max_bytes: (version >= 19).then_some(7),
+            ..Platform::default()
+        }
     }
 
     #[test]

@@ -64,9 +64,10 @@ impl Description {
         }
         // A node that is live runs, but has no quorum.
         let any = |condition: &str| self.nodes.iter().any(|node| node.condition == condition);
-        match any("live") && !any("ready") && !any("failed") {
-            true => format!("no quorum\n\n{table}"),
-            false => table.to_string(),
+        if any("live") && !any("ready") && !any("failed") {
+            format!("no quorum\n\n{table}")
+        } else {
+            table.to_string()
         }
     }
 
@@ -88,9 +89,10 @@ impl Description {
             }
             _ => "",
         };
-        let (place, end) = match in_foreground {
-            true => ("", "Ctrl-C stops the cluster.".to_owned()),
-            false => (" in the background", format!("`{dev} down` stops the cluster.")),
+        let (place, end) = if in_foreground {
+            ("", "Ctrl-C stops the cluster.".to_owned())
+        } else {
+            (" in the background", format!("`{dev} down` stops the cluster."))
         };
         let last = self.nodes.last().map(|node| node.url.as_str()).unwrap_or_default();
         let port = last.rsplit(':').next().unwrap_or_default();
@@ -131,8 +133,5 @@ pub(super) fn command(dir: &Path) -> String {
     let muster = program();
     let is_default = super::default_dir()
         .is_ok_and(|default| std::fs::canonicalize(default).is_ok_and(|default| default == dir));
-    match is_default {
-        true => format!("{muster} dev"),
-        false => format!("{muster} dev --dir {}", quoted(dir)),
-    }
+    if is_default { format!("{muster} dev") } else { format!("{muster} dev --dir {}", quoted(dir)) }
 }

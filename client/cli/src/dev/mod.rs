@@ -209,12 +209,11 @@ async fn lock(folder: &Folder) -> Result<Lock, Failure> {
 }
 
 fn known(cluster: &Cluster, node: &Node) -> Result<u64, Failure> {
-    match cluster.numbers().contains(&node.node) {
-        true => Ok(node.node),
-        false => {
-            let nodes = cluster.settings().nodes;
-            Err(Failure::failed(format!("there is no node {}: this cluster has {nodes}", node.node)))
-        }
+    if cluster.numbers().contains(&node.node) {
+        Ok(node.node)
+    } else {
+        let nodes = cluster.settings().nodes;
+        Err(Failure::failed(format!("there is no node {}: this cluster has {nodes}", node.node)))
     }
 }
 
@@ -261,10 +260,7 @@ fn warn_of_private_binaries(cluster: &Cluster) {
 async fn status(output: &Output, cluster: &Cluster) -> Result<(), Failure> {
     let description = Description::of(cluster, false).await;
     output.show(&description, || description.table())?;
-    match description.is_ready() {
-        true => Ok(()),
-        false => Err(Failure::failed("not all nodes are ready")),
-    }
+    if description.is_ready() { Ok(()) } else { Err(Failure::failed("not all nodes are ready")) }
 }
 
 impl Start {

@@ -35,7 +35,8 @@ pub(super) async fn upload(client: &Client, package: Pieced) -> Result<(), Failu
             Ok(upload) if upload.missing.is_empty() => break,
             Ok(upload) => {
                 if upload.missing.len() < fewest {
-                    (attempts, fewest) = (0, upload.missing.len());
+                    attempts = 0;
+                    fewest = upload.missing.len();
                 }
                 let missing =
                     upload.missing.iter().filter_map(|digest| all.get(&digest.parse().ok()?).copied());

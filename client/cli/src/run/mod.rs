@@ -160,9 +160,10 @@ async fn reload(dir: &Path, mut state: project::State, current: &CurrentInstance
                 note(&format!("`{name}` runs with the new code"));
             }
             Err(Failure::Usage(why) | Failure::Failed(why)) => {
-                let what = match has_ended {
-                    true => "the function does not run until the next change",
-                    false => "the old code continues to run",
+                let what = if has_ended {
+                    "the function does not run until the next change"
+                } else {
+                    "the old code continues to run"
                 };
                 note(&format!("{what}: {why}"));
                 if has_ended {

@@ -46,14 +46,11 @@ async fn connection(stream: TcpStream, current: CurrentInstance) {
     let mut beginning = [0; HTTP2_PREFACE_START.len()];
     let is_http2 = stream.peek(&mut beginning).await.is_ok() && beginning == HTTP2_PREFACE_START;
     let stream = TokioIo::new(stream);
-    let _ended = match is_http2 {
-        true => {
-            server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(stream, service).await
-        }
-        false => {
-            let mut http = server::conn::http1::Builder::new();
-            http.preserve_header_case(true).serve_connection(stream, service).await
-        }
+    let _ended = if is_http2 {
+        server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(stream, service).await
+    } else {
+        let mut http = server::conn::http1::Builder::new();
+        http.preserve_header_case(true).serve_connection(stream, service).await
     };
 }
 
@@ -116,11 +113,10 @@ fn address(request: &mut http::Request<Incoming>, instance: &Instance) -> Result
         (None, None) => HeaderValue::from_str(&instance.address.to_string())?,
     };
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
-    *request.uri_mut() = match instance.is_h2c {
-        true => {
-            Uri::builder().scheme(Scheme::HTTP).authority(host.as_bytes()).path_and_query(path).build()?
-        }
-        false => path.parse()?,
+    *request.uri_mut() = if instance.is_h2c {
+        Uri::builder().scheme(Scheme::HTTP).authority(host.as_bytes()).path_and_query(path).build()?
+    } else {
+        path.parse()?
     };
     if !instance.is_h2c {
         request.headers_mut().insert(HOST, host);
@@ -183,10 +179,7 @@ mod tests {
             for speaks_http2 in [false, true] {
                 let stream = TokioIo::new(TcpStream::connect(address).await.unwrap());
                 let request = http::Request::post(if speaks_http2 { "http://a.example/p" } else { "/p" });
-                let request = match speaks_http2 {
-                    true => request,
-                    false => request.header(HOST, "a.example"),
-                };
+                let request = if speaks_http2 { request } else { request.header(HOST, "a.example") };
                 let request = request.body(Full::<Bytes>::from("hello")).unwrap();
                 let answer = if speaks_http2 {
                     let (mut sender, connection) =

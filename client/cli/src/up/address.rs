@@ -68,9 +68,10 @@ pub(super) async fn announce(client: &Client, deployed: &DeployedFunction) {
 }
 
 fn announce_tenants(spec: &FunctionSpec) {
-    note(match needs_tenant_header(spec) {
-        true => "  each request needs an API key, and names its tenant in the header `Muster-Tenant`",
-        false => "  each account is a tenant with an instance of its own: `muster grant` admits one",
+    note(if needs_tenant_header(spec) {
+        "  each request needs an API key, and names its tenant in the header `Muster-Tenant`"
+    } else {
+        "  each account is a tenant with an instance of its own: `muster grant` admits one"
     });
     if spec.scaling.max == 1 {
         note("warning: with `scaling.max = 1`, only one tenant runs at a time");

@@ -12,12 +12,13 @@ use crate::failure::Failure;
 use crate::output::note;
 
 pub(super) fn check_support(spec: &FunctionSpec, nodes: &Platform) -> Result<(), Failure> {
-    match spec.volumes.is_empty() || nodes.cluster_version >= Some(VOLUMES_SINCE.0) {
-        true => Ok(()),
-        false => Err(Failure::failed(
+    if spec.volumes.is_empty() || nodes.cluster_version >= Some(VOLUMES_SINCE.0) {
+        Ok(())
+    } else {
+        Err(Failure::failed(
             "this cluster has no volumes yet: upgrade it, or remove `[[volumes]]` from function.toml and lose those files \
              with each instance",
-        )),
+        ))
     }
 }
 

@@ -115,8 +115,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         }
         Command::Restore { named, snapshot, accept_loss, confirmation } => {
             let volume = named.find(client).await?;
-            let mut request = RestoreVolume::default();
-            (request.snapshot, request.accept_loss) = (snapshot, accept_loss);
+            let request = RestoreVolume { snapshot, accept_loss };
             restore(client, &volume, &request, &confirmation).await?
         }
         Command::Export { named, file, snapshot } => {
@@ -125,9 +124,10 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         Command::Import { named, source, confirmation } => {
             // A new tenant is created only for an archive that can be read.
             let is_of_tenant = named.tenant.is_some() && !is_id(&named.volume);
-            let mut volume = match is_of_tenant {
-                true => find(client, &named.volume, None).await?,
-                false => named.find(client).await?,
+            let mut volume = if is_of_tenant {
+                find(client, &named.volume, None).await?
+            } else {
+                named.find(client).await?
             };
             volume.tenant = volume.tenant.or(named.tenant.clone());
             let (length, content) = archive::read(&source, &volume)?;
@@ -229,8 +229,7 @@ fn latest(volume: &Volume) -> Option<u64> {
 }
 
 async fn snapshot(client: &Client, volume: &Volume, is_routine: bool) -> Result<Volume, Failure> {
-    let mut request = SnapshotVolume::default();
-    request.routine = is_routine;
+    let request = SnapshotVolume { routine: is_routine };
     let asked = client.snapshot_volume(&volume.id, &request).await;
     let asked = asked.changing(format_args!("take a snapshot of {}", label(volume)))?;
     wait(client, asked, |volume| volume.snapshot_due).await

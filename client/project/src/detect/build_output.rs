@@ -44,9 +44,10 @@ fn candidates(dir: &Path) -> Result<BTreeMap<String, Option<SystemTime>>, Failur
     let endings = regex(r"\.(html|[cm]?js)$");
     let paths = walk::files(dir, |path, kind| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        match kind.is_dir() {
-            true => name != "node_modules" && (name == ".output" || !name.starts_with('.')),
-            false => endings.is_match(&name),
+        if kind.is_dir() {
+            name != "node_modules" && (name == ".output" || !name.starts_with('.'))
+        } else {
+            endings.is_match(&name)
         }
     })?;
     let changed_at = |path: &Path| dir.join(path).metadata().and_then(|found| found.modified()).ok();

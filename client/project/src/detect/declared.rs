@@ -89,9 +89,12 @@ pub(crate) fn unused(dir: &Path, spec: &FunctionSpec) -> Vec<String> {
     let private = message(".env", &unset(&tree::read(&dir.join(".env")), &set));
     let is_ignored =
         || Ignored::take_from(dir, &mut vec![".env".into()], &Kept::default()).contains(Path::new(".env"));
-    all.extend(private.map(|text| match tree.has(".env") && !is_ignored() {
-        true => text + ", unless the app reads the file itself",
-        false => text + "; see `muster secret import`",
+    all.extend(private.map(|text| {
+        if tree.has(".env") && !is_ignored() {
+            text + ", unless the app reads the file itself"
+        } else {
+            text + "; see `muster secret import`"
+        }
     }));
     all
 }

@@ -103,9 +103,10 @@ fn complete(settings: &str, is_migrated: bool, found: &mut Detected) {
     if settings.contains("sqlite") {
         found.uses_sqlite = true;
     }
-    let (parts, more) = match is_migrated {
-        true => ("hosts,static", ""),
-        false => ("hosts,static,sqlite", "; it also migrates an SQLite database at each start"),
+    let (parts, more) = if is_migrated {
+        ("hosts,static", "")
+    } else {
+        ("hosts,static,sqlite", "; it also migrates an SQLite database at each start")
     };
     let variable = helpers::DJANGO_VARIABLE;
     found.set(&format!("env.{variable}"), parts);

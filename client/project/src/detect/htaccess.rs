@@ -15,9 +15,10 @@ pub(super) fn not_followed(text: &str) -> Vec<String> {
     for line in text.replace("\\\n", "").lines().map(str::trim) {
         let Some(name) = line.split_whitespace().next() else { continue };
         if !followed.is_match(line) {
-            all.insert(match matches(r"(?i)^(Allow|Require)\s", line) && !line.contains(" not ") {
-                true => format!("`{name}` for certain visitors (it admits nobody)"),
-                false => format!("`{name}`"),
+            all.insert(if matches(r"(?i)^(Allow|Require)\s", line) && !line.contains(" not ") {
+                format!("`{name}` for certain visitors (it admits nobody)")
+            } else {
+                format!("`{name}`")
             });
         } else if name.to_lowercase().starts_with("rewrite") {
             let flags =

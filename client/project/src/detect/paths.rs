@@ -19,9 +19,10 @@ impl Scope<'_> {
     /// For a string `name`, and the code of its statement that precedes it.
     pub(super) fn path(self, before: &str, name: &str) -> Option<String> {
         let before = before.split_once('=').map_or(before, |(_, value)| value);
-        match matches(ANCHOR, before) {
-            true => joined(&self.evaluate(before, STEPS_MAX)?, name.trim_start_matches('/')),
-            false => joined(self.directory, name).filter(|_| !matches(r"(join\(.*,|[/+.]) *f?$|\{", before)),
+        if matches(ANCHOR, before) {
+            joined(&self.evaluate(before, STEPS_MAX)?, name.trim_start_matches('/'))
+        } else {
+            joined(self.directory, name).filter(|_| !matches(r"(join\(.*,|[/+.]) *f?$|\{", before))
         }
     }
 

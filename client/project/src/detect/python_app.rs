@@ -57,9 +57,10 @@ fn find(tree: &Tree) -> Option<Application<'_>> {
     let all: Vec<_> = files.iter().filter_map(|file| created_in(file, tree.text(file), &created)).collect();
     let Some(first) = all.first() else { return files.iter().find_map(|file| bare(tree, file)) };
     // The file that calls a factory knows its arguments, and the one that imports an application may add its routes.
-    let used = match first.is_factory {
-        true => format!(r"^(\w+)(?::[^=\n]*| *= *\w+)? *= *(?:\w+\.)*{}\(", first.name),
-        false => format!(r"^from [\w.]+ import (?:\w+, *)*(?:{0} as (\w+)|({0})\b)", first.name),
+    let used = if first.is_factory {
+        format!(r"^(\w+)(?::[^=\n]*| *= *\w+)? *= *(?:\w+\.)*{}\(", first.name)
+    } else {
+        format!(r"^from [\w.]+ import (?:\w+, *)*(?:{0} as (\w+)|({0})\b)", first.name)
     };
     let is_entry = |file: &str| {
         first.is_factory || matches("^(wsgi|asgi|main|run|index|app|application|startup|webapp)$", stem(file))

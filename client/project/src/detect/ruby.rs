@@ -32,7 +32,8 @@ pub(super) fn detect(tree: &Tree) -> Found {
 }
 
 fn add_rails(tree: &Tree, found: &mut Detected) {
-    (found.what, found.memory_mb) = ("a Rails app".to_owned(), 512);
+    found.what = "a Rails app".to_owned();
+    found.memory_mb = 512;
     found.set("env.RAILS_ENV", "production");
     found.set("env.RAILS_LOG_TO_STDOUT", "1");
     found.set("env.RAILS_SERVE_STATIC_FILES", "1");

@@ -92,9 +92,10 @@ impl Detected {
 
     /// `mark`: one more line.
     pub(super) fn to_toml(&self, name: &str, mark: &str) -> String {
-        let program = match self.line.is_empty() {
-            true => format!("image = \"{}\"", crate::image::default_name(name)),
-            false => format!("command = {}", Value::from(shell::words_of(&self.line))),
+        let program = if self.line.is_empty() {
+            format!("image = \"{}\"", crate::image::default_name(name))
+        } else {
+            format!("command = {}", Value::from(shell::words_of(&self.line)))
         };
         let program =
             self.image.as_deref().map_or(program, |image| format!("image = {}", Value::from(image)));

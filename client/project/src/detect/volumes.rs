@@ -208,9 +208,10 @@ pub(super) fn database(tree: &Tree, directory: &str) -> Option<String> {
                 || line.ends_with(&format!("sqlite:///{name}{}", &line[line.len() - 1..]))
                     && !name.starts_with('/')
                     && has_instance_folder(tree);
-            paths.insert(match is_in_instance {
-                true => joined(directory, &format!("instance/{name}")),
-                false => Scope { tree, file, directory }.path(before, name),
+            paths.insert(if is_in_instance {
+                joined(directory, &format!("instance/{name}"))
+            } else {
+                Scope { tree, file, directory }.path(before, name)
             });
         }
     }

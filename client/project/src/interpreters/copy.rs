@@ -76,9 +76,10 @@ impl Installation {
             |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().contains(".so"));
         let modules = files.iter().filter(|path| path.extension().is_some_and(|end| end == "so"));
         let binaries = modules.cloned().chain([self.program()]).collect();
-        files.extend(match target.is_native() {
-            true => self.libraries(binaries).await,
-            false => walk::entries(&self.dir.join("lib")).filter(is_binary).collect(),
+        files.extend(if target.is_native() {
+            self.libraries(binaries).await
+        } else {
+            walk::entries(&self.dir.join("lib")).filter(is_binary).collect()
         });
         files.push(self.program());
         let cannot = |why| cannot_write(to, &why);

@@ -36,9 +36,10 @@ impl Installation {
         if !head.starts_with(b"\x7fELF") || head.get(18) != Some(&machine) {
             return None;
         }
-        let version = match target.is_native() {
-            true => ask_version(&real).await?,
-            false => version_in_header(language, &dir, &real)?,
+        let version = if target.is_native() {
+            ask_version(&real).await?
+        } else {
+            version_in_header(language, &dir, &real)?
         };
         let found = Installation { language, dir, version };
         (language == Language::Node || found.dir.join(found.library()).join("os.py").is_file())

@@ -128,17 +128,19 @@ pub(super) async fn choose(
     if target.is_this_machine {
         default.version = ask_version(Path::new(language.program())).await.unwrap_or_default();
     }
-    let chosen = match first.accepts(&default.version) || !target.creates_environments {
-        true => default,
-        false => search(language, &declared, default, target).await,
+    let chosen = if first.accepts(&default.version) || !target.creates_environments {
+        default
+    } else {
+        search(language, &declared, default, target).await
     };
     let asks = format!("{} asks for {language:?} {}", first.file, first.text);
     let used = chosen.describe(language);
     if !first.accepts(&chosen.version) {
         let uv = if language == Language::Python { "let uv download it, or " } else { "" };
-        let remedy = match target.creates_environments {
-            true => format!("{uv}name its directory as `interpreters.{}` in function.toml", language.key()),
-            false => "upgrade the nodes".to_owned(),
+        let remedy = if target.creates_environments {
+            format!("{uv}name its directory as `interpreters.{}` in function.toml", language.key())
+        } else {
+            "upgrade the nodes".to_owned()
         };
         note(&format!(
             "warning: {asks}, which was not found: using {used} instead\n  to get that version, {remedy}"

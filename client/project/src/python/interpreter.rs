@@ -90,9 +90,10 @@ impl Interpreter {
 
     /// If the nodes name none, that of this machine.
     pub(super) async fn version(&self) -> &[u64] {
-        match self.chosen.version.is_empty() {
-            true => self.local().await.map_or(&[3], |local| &local.version),
-            false => &self.chosen.version,
+        if self.chosen.version.is_empty() {
+            self.local().await.map_or(&[3], |local| &local.version)
+        } else {
+            &self.chosen.version
         }
     }
 

@@ -54,7 +54,8 @@ pub(super) fn read(dir: &Path) -> Result<Dependencies, Failure> {
         needs.constraints.push(pin);
     }
     if outdated.is_empty() {
-        (needs.file, needs.locked) = (lock_name, Some(locked));
+        needs.file = lock_name;
+        needs.locked = Some(locked);
         needs.locked_for = text(&lock, "_meta.requires.python_version").and_then(Range::of_python);
     }
     Ok(needs)

@@ -67,7 +67,8 @@ fn plan(state: &ClusterState, name: &PlanName, other: Option<&ClusterState>) -> 
     let plan = state.plans.get(name.as_str())?;
     let now = present(state);
     let mut present = plans::to_api(plan.currency, now, plan.prices.at(now));
-    (present.from, present.private) = (None, plan.is_private.then_some(true));
+    present.from = None;
+    present.private = plan.is_private.then_some(true);
     let mut view = json!(present);
     let other = other.and_then(|other| other.plans.get(name.as_str()));
     let mut others = other.into_iter().flat_map(|other| other.prices.iter()).peekable();

@@ -598,9 +598,10 @@ fn schedule_to_api(schedule: Schedule) -> api::Schedule {
         cron,
         time_zone,
         command,
-        body: match is_json {
-            true => Some(serde_json::from_str(&body).unwrap_or_else(|_| text())),
-            false => (!body.is_empty()).then(text),
+        body: if is_json {
+            Some(serde_json::from_str(&body).unwrap_or_else(|_| text()))
+        } else {
+            (!body.is_empty()).then(text)
         },
         overlap: match overlap {
             Overlap::Skip => api::Overlap::Skip,

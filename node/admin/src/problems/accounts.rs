@@ -52,18 +52,20 @@ fn undelivered(account: &AccountName, channel: &Channel) -> Option<ClusterProble
 
 fn credit(state: &ClusterState, account: &AccountName, now: Timestamp) -> Option<ClusterProblem> {
     let balance = state.credit_balance(account, now).filter(|balance| balance.is_low)?;
-    let (code, what) = match balance.is_used_up {
-        true => ("credit_used_up", "used up its credit"),
-        false => ("credit_low", "less than a fifth of its credit left"),
+    let (code, what) = if balance.is_used_up {
+        ("credit_used_up", "used up its credit")
+    } else {
+        ("credit_low", "less than a fifth of its credit left")
     };
     let message = format!("`{account}` has {what}. See `muster credit {account}`");
     Some(ClusterProblem::warning(code, None, message).of_account(account))
 }
 
 fn budget(account: &AccountName, LowBudget { amount, is_used_up }: LowBudget) -> ClusterProblem {
-    let (code, what) = match is_used_up {
-        true => ("budget_used_up", "used up".to_owned()),
-        false => ("budget_low", format!("used {BUDGET_WARNING_PERCENT}% of")),
+    let (code, what) = if is_used_up {
+        ("budget_used_up", "used up".to_owned())
+    } else {
+        ("budget_low", format!("used {BUDGET_WARNING_PERCENT}% of"))
     };
     let message =
         format!("`{account}` has {what} its monthly budget of {amount}. See `muster statement {account}`");

@@ -18,9 +18,10 @@ pub(super) fn problems(app: &App) -> Vec<ClusterProblem> {
             Some(node) => ("interpreter_last_host", format!("only node {node} still has")),
             None => ("interpreter_missing", "no available host has".to_owned()),
         };
-        let remedy = match version == function.current().number {
-            true => "deploy it again with `muster up`",
-            false => "replace it with a version that `muster up` has built since",
+        let remedy = if version == function.current().number {
+            "deploy it again with `muster up`"
+        } else {
+            "replace it with a version that `muster up` has built since"
         };
         let message = format!(
             "version {version} of `{name}` was built for {need}, which {hosts}: {remedy}, or install {need} on the hosts"

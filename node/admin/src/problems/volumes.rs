@@ -22,9 +22,10 @@ pub(super) fn problems(app: &App) -> Vec<ClusterProblem> {
     for (id, volume) in state.volumes.iter() {
         let Some(problem) = worst(app, &state, id, volume, now) else { continue };
         // A later function with the name of a deleted app has nothing to do with its volumes.
-        let problem = match volume.is_detached {
-            true => problem.of_account(&volume.owner),
-            false => problem.of_function(&volume.app, &volume.owner),
+        let problem = if volume.is_detached {
+            problem.of_account(&volume.owner)
+        } else {
+            problem.of_function(&volume.app, &volume.owner)
         };
         let Some(original) = volume.original else {
             problems.push(problem.about(id));

@@ -71,9 +71,11 @@ impl Plan {
         };
         // The backup's app may have been closed by a deployment that failed.
         function.restrict(&mut restore.spec);
-        let mut report = api::RestoredApp::default();
-        report.function = name.to_string();
-        report.owner = restore.owner.to_string();
+        let mut report = api::RestoredApp {
+            function: name.to_string(),
+            owner: restore.owner.to_string(),
+            ..api::RestoredApp::default()
+        };
         report.restored.push(format!("version {} of {}", version.number, restore.origin));
         report.restored.extend(restore.is_protected.then(|| "its protection".to_owned()));
         let mut plan = Plan { restore, secrets: Vec::new(), report };

@@ -61,9 +61,10 @@ pub(super) async fn correct_statement(
     let month = parse_past_month("period", body.period.as_deref(), now).map_err(ApiError::BadRequest)?;
     let change = ChangeId(random::id());
     let is_upgraded = app.consensus.with_state(|state| state.version >= RESCHEDULING_SINCE);
-    let command = match !is_upgraded && scope == AccountScope::Present && month == now.month() {
-        true => Command::Correct { account: account.clone(), change, amount, reason },
-        false => Command::CorrectMonth { account: account.clone(), scope, month, change, amount, reason },
+    let command = if !is_upgraded && scope == AccountScope::Present && month == now.month() {
+        Command::Correct { account: account.clone(), change, amount, reason }
+    } else {
+        Command::CorrectMonth { account: account.clone(), scope, month, change, amount, reason }
     };
     caller.change(&app, Any::Ledger(command)).await?;
     let state = &app.consensus.state().state;

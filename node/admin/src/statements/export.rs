@@ -80,9 +80,10 @@ pub(super) fn write_row(text: &mut String, values: &[impl AsRef<str>]) {
         if at > 0 {
             text.push(',');
         }
-        match value.contains([',', ';', '"', '\n', '\r']) {
-            true => text.push_str(&format!("\"{}\"", value.replace('"', "\"\""))),
-            false => text.push_str(value),
+        if value.contains([',', ';', '"', '\n', '\r']) {
+            text.push_str(&format!("\"{}\"", value.replace('"', "\"\"")))
+        } else {
+            text.push_str(value)
         }
     }
     text.push('\n');
@@ -163,7 +164,8 @@ alice,2026-12,team,EUR,correction,,1,correction,-2.5,-2.5
     fn units_have_their_names_and_stay_text() {
         let mut statement = statement();
         for (name, cell) in [("completion_tokens", "completion_tokens"), ("true", "'true")] {
-            (statement.lines[0].item, statement.lines[0].unit) = (Item::Units, name.parse().ok());
+            statement.lines[0].item = Item::Units;
+            statement.lines[0].unit = name.parse().ok();
             assert!(csv(&statement).contains(&format!("EUR,units,resize,3,{cell},0.00002,0.00006\n")));
             let focus = focus([&statement], Version::V1_0);
             assert!(

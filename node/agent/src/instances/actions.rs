@@ -549,9 +549,10 @@ pub(super) async fn fail(
         // is lost when the node is down or has restarted.
         return std::future::pending().await;
     }
-    let report = match has_crashed {
-        true => instances::Command::MarkCrashed { instance: id, generation, reason, observed },
-        false => instances::Command::MarkFailed { instance: id, generation, reason, observed },
+    let report = if has_crashed {
+        instances::Command::MarkCrashed { instance: id, generation, reason, observed }
+    } else {
+        instances::Command::MarkFailed { instance: id, generation, reason, observed }
     };
     propose(context, report).await;
     remove(context, id, Some(engine), Millis::ZERO).await;

@@ -54,7 +54,8 @@ impl CpuSampler {
             sampled.take_result();
             if now >= sampled.due_at {
                 let busy_ms = load.busy_ms.saturating_sub(sampled.busy_ms);
-                (sampled.busy_ms, sampled.due_at) = (load.busy_ms, now + READ_AFTER);
+                sampled.busy_ms = load.busy_ms;
+                sampled.due_at = now + READ_AFTER;
                 if load.in_flight == 0 && busy_ms < BUSY_MIN_MS {
                     sampled.record(None);
                 } else if sampled.task.is_none() {
@@ -85,7 +86,8 @@ impl Sampled {
     fn take_result(&mut self) {
         let Some(result) = self.task.as_mut().and_then(FutureExt::now_or_never) else { return };
         let (source, reading) = result.unwrap_or_default();
-        (self.source, self.task) = (source, None);
+        self.source = source;
+        self.task = None;
         self.record(reading);
     }
 

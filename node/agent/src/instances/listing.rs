@@ -135,10 +135,7 @@ mod tests {
         }
 
         async fn list(&self) -> Result<Vec<LocalInstance>, EngineError> {
-            match self.hangs {
-                true => std::future::pending().await,
-                false => Ok(Vec::new()),
-            }
+            if self.hangs { std::future::pending().await } else { Ok(Vec::new()) }
         }
 
         async fn stop(&self, _instance: InstanceId, _grace: Millis) -> Result<(), EngineError> {

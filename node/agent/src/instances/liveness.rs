@@ -158,7 +158,8 @@ impl Watch {
             status.map(drop).map_err(|error| error.source)
         });
         self.pending = Some((AbortOnDropHandle::new(task), vitals.signs_of_life));
-        (self.probed_at, self.was_silent) = (Instant::now(), is_silent);
+        self.probed_at = Instant::now();
+        self.was_silent = is_silent;
     }
 }
 

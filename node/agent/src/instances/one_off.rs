@@ -36,7 +36,8 @@ pub(super) fn adapted(mut spec: Arc<Spec>, instance: &Instance) -> Arc<Spec> {
         _ => return spec,
     };
     let changed = Arc::make_mut(&mut spec);
-    (changed.protocol, changed.readiness_path) = (Protocol::Stdio, None);
+    changed.protocol = Protocol::Stdio;
+    changed.readiness_path = None;
     changed.env.insert(ExecMessage::LEASE_VARIABLE.to_owned(), lease.0.to_string());
     spec
 }
@@ -113,7 +114,8 @@ async fn release(context: &Context, id: InstanceId, spec: &Spec) -> Result<(), F
     let line = spec.app.release.as_deref().ok_or("its version has no release command")?;
     let mut message =
         ExecMessage::new(["/bin/sh", "-c", line].map(str::to_owned).into(), ExecInput::default());
-    (message.is_logged, message.input.close_stdin) = (true, true);
+    message.is_logged = true;
+    message.input.close_stdin = true;
     let limit = spec.app.release_limit();
     let mut received = 0;
     let mut tail = Vec::new();

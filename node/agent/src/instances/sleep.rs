@@ -156,16 +156,15 @@ async fn fall_asleep(
     if !is_quiet && is_wanted() {
         host.wake(id).await;
     }
-    let stage = match is_quiet && host.put_to_sleep(id, if_completed).await {
-        true => {
-            let resident_mb = page_out(&context, id, &instance, falling).await;
-            // The report fixes the callers' shares, so their usage must be in the ledger first.
-            if instance.payer == Payer::Callers {
-                context.meter.settle(SETTLE_LIMIT).await;
-            }
-            Stage::Asleep { resident_mb: resident_mb.unwrap_or(instance.resources.memory_mb) }
+    let stage = if is_quiet && host.put_to_sleep(id, if_completed).await {
+        let resident_mb = page_out(&context, id, &instance, falling).await;
+        // The report fixes the callers' shares, so their usage must be in the ledger first.
+        if instance.payer == Payer::Callers {
+            context.meter.settle(SETTLE_LIMIT).await;
         }
-        false => Stage::Awake,
+        Stage::Asleep { resident_mb: resident_mb.unwrap_or(instance.resources.memory_mb) }
+    } else {
+        Stage::Awake
     };
     if advance(&context, id, falling, stage)
         && let Some(instance) = context.consensus.with_state(|state| state.instances.get(id).cloned())
@@ -184,9 +183,10 @@ async fn page_out(context: &Context, id: InstanceId, instance: &Instance, fallin
     };
     let spec = context.consensus.with_state(|state| spec_of(state, instance));
     let is_public = spec.is_some_and(|spec| spec.revealed_secrets().next().is_none());
-    let rule = match is_public || context.sleepers.settings.secrets_in_plain_swap {
-        true => SwapRule::Any,
-        false => SwapRule::Protected,
+    let rule = if is_public || context.sleepers.settings.secrets_in_plain_swap {
+        SwapRule::Any
+    } else {
+        SwapRule::Protected
     };
     engine(context, instance.engine)?.page_out(id, &pages, rule).await
 }

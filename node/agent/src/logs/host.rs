@@ -192,10 +192,11 @@ impl LogFollower {
         for (instance, kind, ended) in placed {
             let Some(engine) = engines.get(&kind) else { continue };
             if !self.open(engine, instance, open).await {
-                match ended {
+                if ended {
                     // It has ended without output.
-                    true => self.known.insert(instance),
-                    false => std::mem::replace(&mut waiting, true),
+                    self.known.insert(instance)
+                } else {
+                    std::mem::replace(&mut waiting, true)
                 };
             }
         }

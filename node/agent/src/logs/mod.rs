@@ -111,9 +111,10 @@ impl Logs {
     /// The output of this host's instances: what exists now, or with `follow` also new output.
     async fn read_host(&self, request: Request) -> Result<BoxStream<'static, Record>, String> {
         let engines = self.engines.get().ok_or("its container engine has not responded yet")?;
-        Ok(match request.follow {
-            false => host::past(engines, &self.consensus, &request).await,
-            true => host::follow(Arc::clone(engines), self.consensus.clone(), self.node, request),
+        Ok(if request.follow {
+            host::follow(Arc::clone(engines), self.consensus.clone(), self.node, request)
+        } else {
+            host::past(engines, &self.consensus, &request).await
         })
     }
 }

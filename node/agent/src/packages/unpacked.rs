@@ -88,9 +88,10 @@ impl Packages {
             state.packages.get(package).is_some_and(|known| known.sizes.counted() <= SMALL_MAX_BYTES)
         };
         for needed in state.packages.with_dependencies(package) {
-            let is_due = match is_small(needed) {
-                true => self.unpacked.lock().begin(needed, SMALL_CHECKED_EVERY) || has_failed,
-                false => has_failed && self.unpacked.lock().begin(needed, SUSPECT_CHECKED_EVERY),
+            let is_due = if is_small(needed) {
+                self.unpacked.lock().begin(needed, SMALL_CHECKED_EVERY) || has_failed
+            } else {
+                has_failed && self.unpacked.lock().begin(needed, SUSPECT_CHECKED_EVERY)
             };
             if is_due {
                 let packages = self.clone();

@@ -58,7 +58,8 @@ impl Instance {
 
     fn change(&mut self, now: u64, in_flight: u32) {
         self.busy_ms = self.busy_ms(now);
-        (self.changed_ms, self.in_flight) = (now, in_flight);
+        self.changed_ms = now;
+        self.in_flight = in_flight;
     }
 }
 
@@ -178,7 +179,8 @@ impl<'t> Fleet<'t> {
         let Some(instance) = self.instances.get_mut(&id).filter(|i| i.asleep_since_ms.is_some()) else {
             return false;
         };
-        (instance.slept_ms, instance.asleep_since_ms) = (instance.slept_ms(self.now), None);
+        instance.slept_ms = instance.slept_ms(self.now);
+        instance.asleep_since_ms = None;
         self.changes.push((self.now, Change::Awake(id)));
         true
     }

@@ -57,9 +57,12 @@ pub(super) async fn get(call: &Call, target: &Target, name: &str) -> Result<Valu
 pub(super) async fn create(call: &Call, target: &Target) -> Result<Value, Refusal> {
     let fields: AliasFields = parse(&call.body)?;
     let name = fields.name.as_deref().ok_or_else(|| Refusal::invalid("`Name` is missing"))?;
-    let edit = |view: &mut View| match view.aliases.contains_key(name) {
-        true => Err(Refusal::new(ErrorCode::AlreadyExists, format!("the alias `{name}` already exists"))),
-        false => fields.apply(call, view, name),
+    let edit = |view: &mut View| {
+        if view.aliases.contains_key(name) {
+            Err(Refusal::new(ErrorCode::AlreadyExists, format!("the alias `{name}` already exists")))
+        } else {
+            fields.apply(call, view, name)
+        }
     };
     describe(call, &View::change(call, target, Change::InPlace, edit).await?, name)
 }
@@ -108,7 +111,8 @@ impl AliasFields {
         let new = || PutAlias { weights: BTreeMap::new(), sticky: false, rollback_above: None };
         view.aliases.entry(name.to_owned()).or_insert_with(new).weights = weights;
         let settings = view.settings_mut(Some(name));
-        (settings.primary, settings.follows_current) = (version.parse().ok(), follows_current);
+        settings.primary = version.parse().ok();
+        settings.follows_current = follows_current;
         annotations::set_json(
             &mut settings.annotations,
             SHARES,

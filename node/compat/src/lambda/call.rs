@@ -93,9 +93,10 @@ impl Target {
         let is_name = |text: &str| {
             !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
         };
-        match is_name(name) && qualifier.as_deref().is_none_or(is_name) {
-            true => Ok(Target { name: name.to_owned(), qualifier, names_latest }),
-            false => Err(invalid()),
+        if is_name(name) && qualifier.as_deref().is_none_or(is_name) {
+            Ok(Target { name: name.to_owned(), qualifier, names_latest })
+        } else {
+            Err(invalid())
         }
     }
 
@@ -122,16 +123,18 @@ pub(super) fn one_of<'v>(
     value: Option<&'v str>,
     allowed: &[&str],
 ) -> Result<Option<&'v str>, Refusal> {
-    match value.is_none_or(|value| allowed.contains(&value)) {
-        true => Ok(value),
-        false => Err(Refusal::invalid(format!("`{field}` must be one of {}", allowed.join(", ")))),
+    if value.is_none_or(|value| allowed.contains(&value)) {
+        Ok(value)
+    } else {
+        Err(Refusal::invalid(format!("`{field}` must be one of {}", allowed.join(", "))))
     }
 }
 
 pub(super) fn check_length(field: &str, value: &str, max: usize) -> Result<(), Refusal> {
-    match value.chars().count() <= max {
-        true => Ok(()),
-        false => Err(Refusal::invalid(format!("`{field}` may have at most {max} characters"))),
+    if value.chars().count() <= max {
+        Ok(())
+    } else {
+        Err(Refusal::invalid(format!("`{field}` may have at most {max} characters")))
     }
 }
 

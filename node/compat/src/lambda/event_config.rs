@@ -71,9 +71,12 @@ pub(super) async fn put(call: &Call, target: &Target) -> Result<Value, Refusal> 
 
 pub(super) async fn delete(call: &Call, target: &Target) -> Result<View, Refusal> {
     let qualifier = target.qualifier.as_deref();
-    let edit = |view: &mut View| match qualifier.is_none() || current(call, view, qualifier).is_some() {
-        true => store(view, qualifier, None),
-        false => Err(missing(target)),
+    let edit = |view: &mut View| {
+        if qualifier.is_none() || current(call, view, qualifier).is_some() {
+            store(view, qualifier, None)
+        } else {
+            Err(missing(target))
+        }
     };
     View::change(call, target, Change::InPlace, edit).await
 }
@@ -129,8 +132,10 @@ fn store(view: &mut View, qualifier: Option<&str>, config: Option<&Config>) -> R
         view.settings_mut(qualifier).background = config.map(|_| settings);
     } else {
         let spec = &mut view.function.spec;
-        (spec.retry.attempts, spec.background.max_age_ms) = (settings.retry.attempts, settings.max_age_ms);
-        (spec.on_success, spec.on_failure) = (settings.on_success, settings.on_failure);
+        spec.retry.attempts = settings.retry.attempts;
+        spec.background.max_age_ms = settings.max_age_ms;
+        spec.on_success = settings.on_success;
+        spec.on_failure = settings.on_failure;
     }
     Ok(())
 }
@@ -158,9 +163,10 @@ fn current(call: &Call, view: &View, qualifier: Option<&str>) -> Option<Config> 
         config.maximum_event_age_in_seconds = settings.max_age_ms.map(|ms| ms / 1000);
     }
     for (field, to) in [("OnSuccess", settings.on_success), ("OnFailure", settings.on_failure)] {
-        let destination = match config.destination(field).is_ok_and(|written| written == to) {
-            true => config.arn(field).map(str::to_owned),
-            false => to.map(|to| if to.contains("://") { to } else { call.arn(&to) }),
+        let destination = if config.destination(field).is_ok_and(|written| written == to) {
+            config.arn(field).map(str::to_owned)
+        } else {
+            to.map(|to| if to.contains("://") { to } else { call.arn(&to) })
         };
         config.destination_config.insert(field.to_owned(), Destination { destination });
     }

@@ -62,7 +62,8 @@ pub(super) async fn create(call: &Call) -> Result<Value, Refusal> {
     let target = Target::parse(&fields.function_name, None)?;
     tags::check(&fields.tags)?;
     let mut spec = defaults();
-    (spec.image, spec.labels) = (fields.code.image_uri.clone(), fields.tags.clone());
+    spec.image = fields.code.image_uri.clone();
+    spec.labels = fields.tags.clone();
     fields.apply(&mut spec)?;
     spec.tenants = fields.tenants();
     parse::<Recorded>(&call.body)?.apply(&mut spec.annotations)?;

@@ -205,12 +205,10 @@ async fn outcome(answer: Response) -> Result<Outcome, Refusal> {
         Ok(answer.into_body())
     } else if is_from_function {
         let body = to_bytes(answer.into_body(), EVENT_MAX_BYTES).await.unwrap_or_else(|_| broken());
-        Err(match headers.contains_key(FUNCTION_ERROR) {
-            true => body,
-            false => error(
-                &format!("Http{}", status.as_u16()),
-                &format!("{:.4096}", String::from_utf8_lossy(&body)),
-            ),
+        Err(if headers.contains_key(FUNCTION_ERROR) {
+            body
+        } else {
+            error(&format!("Http{}", status.as_u16()), &format!("{:.4096}", String::from_utf8_lossy(&body)))
         })
     } else {
         Err(failure(Refusal::of(answer).await)?)

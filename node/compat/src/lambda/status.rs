@@ -73,8 +73,10 @@ impl UpdateStatus {
             }
         };
         let mut described = describe(call, function, qualifier);
-        (described["State"], described["StateReason"]) = (json!(state), json!(reason));
-        (described["LastUpdateStatus"], described["LastUpdateStatusReason"]) = (json!(update), json!(reason));
+        described["State"] = json!(state);
+        described["StateReason"] = json!(reason);
+        described["LastUpdateStatus"] = json!(update);
+        described["LastUpdateStatusReason"] = json!(reason);
         described
     }
 }

@@ -61,7 +61,9 @@ async fn kept(call: &Call, view: &View) -> Result<Vec<Function>, Refusal> {
     versions.sort_by_key(|version| version.version);
     let at = |Version { version, spec, created_at, .. }| {
         let mut function = current.clone();
-        (function.version, function.spec, function.changed_at) = (version, spec, created_at);
+        function.version = version;
+        function.spec = spec;
+        function.changed_at = created_at;
         as_published(view, function)
     };
     Ok(versions.into_iter().map(at).collect())

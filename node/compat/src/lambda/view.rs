@@ -121,19 +121,22 @@ impl View {
         // Replacing an alias clears its primary version.
         settings
             .extend(aliases.keys().filter_map(|name| Some((name.clone(), self.settings.get(name)?.clone()))));
-        let mut edit = EditFunction::default();
-        (edit.if_revision, edit.in_place) = (before.revision, change == Change::InPlace);
-        edit.spec = has_spec.then(|| self.function.spec.clone());
-        (edit.aliases, edit.settings) = (aliases, settings);
-        edit
+        EditFunction {
+            if_revision: before.revision,
+            in_place: change == Change::InPlace,
+            spec: has_spec.then(|| self.function.spec.clone()),
+            aliases,
+            settings,
+        }
     }
 }
 
 /// For operations that have no meaning without settings.
 pub(super) fn must_keep_settings(call: &Call) -> Result<(), Refusal> {
-    match call.client.backend.keeps_settings() {
-        true => Ok(()),
-        false => Err(Refusal::invalid("this needs cluster version 7: upgrade all nodes first")),
+    if call.client.backend.keeps_settings() {
+        Ok(())
+    } else {
+        Err(Refusal::invalid("this needs cluster version 7: upgrade all nodes first"))
     }
 }
 

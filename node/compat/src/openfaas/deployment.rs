@@ -76,7 +76,9 @@ impl Deployment {
         let verbatim =
             VerbatimFields { variables: variables.map(String::from).collect(), ..self.verbatim.clone() };
         if spec.image.as_ref() != Some(&self.image) {
-            (spec.image, spec.command, spec.package) = (Some(self.image.clone()), None, None);
+            spec.image = Some(self.image.clone());
+            spec.command = None;
+            spec.package = None;
         }
         env.extend(
             self.env_process
@@ -109,7 +111,9 @@ impl Deployment {
         let public = setting(&labels, PUBLIC, switch)?.or(setting(&annotations, PUBLIC, switch)?);
         spec.public = public.unwrap_or(spec.public && !was_labelled);
         annotations.insert(VERBATIM.into(), json!(verbatim).to_string());
-        (spec.env, spec.labels, spec.annotations) = (env, labels, annotations);
+        spec.env = env;
+        spec.labels = labels;
+        spec.annotations = annotations;
         Ok(())
     }
 }
@@ -280,7 +284,8 @@ mod tests {
     use super::*;
 
     fn deployment(mut fields: Value) -> Deployment {
-        (fields["service"], fields["image"]) = (json!("f"), json!("r/f:1"));
+        fields["service"] = json!("f");
+        fields["image"] = json!("r/f:1");
         serde_json::from_value(fields).unwrap()
     }
 

@@ -115,7 +115,8 @@ async fn dispatch(backend: Arc<dyn Backend>, request: Request) -> Result<Respons
             let replicas = required(fields.replicas, "replicas")?;
             let edit = |function: &mut Function| {
                 let scaling = &mut function.spec.scaling;
-                (scaling.min, scaling.max) = (replicas, scaling.max.max(replicas));
+                scaling.min = replicas;
+                scaling.max = scaling.max.max(replicas);
                 Ok(())
             };
             client.change(strip_namespace(name)?, edit).await?;

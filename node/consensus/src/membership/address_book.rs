@@ -77,9 +77,10 @@ impl AddressBook {
         tracing::info!(%node, address, committed, "found a member at another address than the committed one");
         self.found.rcu(|found| {
             let mut found = BTreeMap::clone(found);
-            match address == committed {
-                true => found.remove(&node),
-                false => found.insert(node, (committed.to_owned(), address.to_owned())),
+            if address == committed {
+                found.remove(&node)
+            } else {
+                found.insert(node, (committed.to_owned(), address.to_owned()))
             };
             found
         });

@@ -117,9 +117,10 @@ impl RaftNetwork<TypeConfig> for MemberNetwork {
         let previous = rpc.prev_log_id;
         let last = rpc.entries.last().map(|entry| entry.log_id);
         // Not for voters: the additional round trip would delay the first commit.
-        let known = match self.pacing.is_learner(node) {
-            true => self.appender.find_known(&self.peer, &rpc).await?,
-            false => None,
+        let known = if self.pacing.is_learner(node) {
+            self.appender.find_known(&self.peer, &rpc).await?
+        } else {
+            None
         };
         let response = match known {
             Some(_) => AppendEntriesResponse::PartialSuccess(known),

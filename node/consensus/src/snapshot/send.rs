@@ -143,9 +143,8 @@ impl Sender<'_> {
         let (response, next): (Result<InstallSnapshotResponse<NodeId>, PartError>, _) =
             tokio::join!(call, async { if done { Ok(Vec::new()) } else { self.read(end).await } });
         *prefetched = Some((end, next?));
-        Ok(response.map(|InstallSnapshotResponse { vote }| match done || vote > self.vote {
-            true => Progress::Finished(vote),
-            false => Progress::Received(end),
+        Ok(response.map(|InstallSnapshotResponse { vote }| {
+            if done || vote > self.vote { Progress::Finished(vote) } else { Progress::Received(end) }
         }))
     }
 }

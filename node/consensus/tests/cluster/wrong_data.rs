@@ -286,9 +286,10 @@ async fn copied_files_vote_once_the_others_or_the_operator_confirm_them() {
             holds(|| cluster.suspicion(2, 2) == Some(Suspicion::Unconfirmed)).await;
             assert!(cluster.node(3).linearize().await.is_err());
         }
-        match by_operator {
-            true => std::fs::write(cluster.dirs[&2].path().join(COPY_IS_CURRENT), "").unwrap(),
-            false => cluster.bring_up(1).await,
+        if by_operator {
+            std::fs::write(cluster.dirs[&2].path().join(COPY_IS_CURRENT), "").unwrap()
+        } else {
+            cluster.bring_up(1).await
         }
         cluster.created(cluster.node(2), &format!("after-{by_operator}")).await;
         cluster.assert_no_alarm();

@@ -124,9 +124,10 @@ impl Controller {
     /// Asks the leader for calls that are limited.
     pub(crate) async fn request_calls(&self, requests: Vec<Request>) -> Result<Vec<Grant>, ReportError> {
         let Some((leader, member)) = self.0.consensus.leader() else { return Err(ReportError::NoLeader) };
-        match leader == self.0.consensus.node() {
-            true => self.grant_calls(leader, &requests),
-            false => self.call_leader(&GRANT, leader, &member.peer, &requests).await,
+        if leader == self.0.consensus.node() {
+            self.grant_calls(leader, &requests)
+        } else {
+            self.call_leader(&GRANT, leader, &member.peer, &requests).await
         }
     }
 

@@ -67,9 +67,10 @@ impl Controller {
         if consensus.version() < SIGNALS_SINCE {
             return None;
         }
-        match leader == consensus.node() {
-            true => Some(self.reported_as_awaited()),
-            false => self.call_leader(&AWAITED, leader, &member.peer, &()).await.ok(),
+        if leader == consensus.node() {
+            Some(self.reported_as_awaited())
+        } else {
+            self.call_leader(&AWAITED, leader, &member.peer, &()).await.ok()
         }
     }
 

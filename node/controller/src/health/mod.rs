@@ -156,9 +156,10 @@ impl Health {
             let has_news = is_impaired || report != Report::default();
             // One more report withdraws the last one.
             if std::mem::replace(&mut is_outdated, has_news) || has_news {
-                match consensus.is_leader() {
-                    true => self.receive(consensus.node(), report),
-                    false => self.call_leader(&REPORT, &report).await.unwrap_or_default(),
+                if consensus.is_leader() {
+                    self.receive(consensus.node(), report)
+                } else {
+                    self.call_leader(&REPORT, &report).await.unwrap_or_default()
                 }
             }
             sleep_until(self.next_round(has_news)).await;

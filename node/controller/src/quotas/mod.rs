@@ -209,9 +209,10 @@ impl CallPermit {
             return;
         }
         self.is_sent = is_sent;
-        match is_sent {
-            true => drop(Reservation::of_counted(&self.quotas, self.subject.clone(), self.cost)),
-            false => self.quotas.add_reserved(&self.subject, self.cost),
+        if is_sent {
+            drop(Reservation::of_counted(&self.quotas, self.subject.clone(), self.cost))
+        } else {
+            self.quotas.add_reserved(&self.subject, self.cost)
         }
     }
 }

@@ -25,10 +25,7 @@ impl CallId {
     #[must_use]
     pub fn followed_by(self, now: Timestamp, random: u128) -> Self {
         let new = CallId::new(now, random >> 1);
-        match new.0 >> RANDOM_BITS == self.0 >> RANDOM_BITS {
-            true => CallId(self.0 + 1 + (random >> 64)),
-            false => new,
-        }
+        if new.0 >> RANDOM_BITS == self.0 >> RANDOM_BITS { CallId(self.0 + 1 + (random >> 64)) } else { new }
     }
 }
 

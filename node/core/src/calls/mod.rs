@@ -552,7 +552,8 @@ impl Calls {
         if let Phase::Waiting { due } = call.phase
             && self.abandoned.holds_back(id, call)
         {
-            (call.phase, call.not_before) = (Phase::Waiting { due: NOT_YET }, due);
+            call.phase = Phase::Waiting { due: NOT_YET };
+            call.not_before = due;
         }
     }
 

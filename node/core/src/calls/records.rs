@@ -61,14 +61,15 @@ impl JobRecords {
         } else {
             Record { version, has_succeeded: false, dead_in_a_row: 0, ..before }
         };
-        let after = match has_succeeded {
-            true => Record { has_succeeded, dead_in_a_row: 0, ..own },
-            false => Record {
+        let after = if has_succeeded {
+            Record { has_succeeded, dead_in_a_row: 0, ..own }
+        } else {
+            Record {
                 dead_in_a_row: own.dead_in_a_row.saturating_add(1),
                 dead: own.dead + 1,
                 died_at: at,
                 ..own
-            },
+            }
         };
         if after != before {
             self.0.insert(function.clone(), after);

@@ -87,7 +87,8 @@ impl ScheduleState {
 
     /// Makes the leader compute the next due time again, so that times until now are not caught up.
     fn unplan(&mut self) {
-        (self.rule, self.due) = (UNPLANNED, None);
+        self.rule = UNPLANNED;
+        self.due = None;
     }
 
     fn add(&mut self, run: Run) {

@@ -90,7 +90,8 @@ impl ResolvedCallee<'_> {
             // A worker has no requests to scale by, and an alias must not run a second set of them.
             policy.min = if self.by_version { 0 } else { policy.min.max(1) };
             policy.max = policy.min.max(1);
-            (policy.keep_alive, policy.sleep_after) = (KeepAlive::Fixed(KEEP_ALIVE_UNKNOWN), None);
+            policy.keep_alive = KeepAlive::Fixed(KEEP_ALIVE_UNKNOWN);
+            policy.sleep_after = None;
         }
         policy
     }

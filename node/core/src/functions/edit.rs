@@ -145,7 +145,8 @@ impl Functions {
             return Err(Rejection::Limit { what, max: PUBLISHED_MAX as u64 });
         }
         let qualified = function.qualified_mut();
-        (qualified.edits, qualified.last_edit) = (qualified.edits + 1, Some(change));
+        qualified.edits += 1;
+        qualified.last_edit = Some(change);
         let grows = function.settings_weight() > weight_before;
         let owner = function.owner.clone();
         self.fit_and_replace(name, function, limits)?;

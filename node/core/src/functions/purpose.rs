@@ -58,7 +58,8 @@ impl Spec {
     pub(crate) fn is_equivalent(&self, other: &Spec) -> bool {
         let stored = |spec: &Spec| {
             let mut stored = spec.clone();
-            (stored.app.purpose, stored.app.commit) = (spec.purpose(), None);
+            stored.app.purpose = spec.purpose();
+            stored.app.commit = None;
             stored
         };
         stored(self) == stored(other)
@@ -80,7 +81,8 @@ mod tests {
         for (own, other) in [(&worker, &connector), (&connector, &worker)] {
             let mut functions = Functions::default();
             let mut spec = Spec { labels: own.labels(), ..spec() };
-            (spec.protocol, spec.background.events_to) = (Protocol::None, "a".parse().ok());
+            spec.protocol = Protocol::None;
+            spec.background.events_to = "a".parse().ok();
             assert_eq!(spec.purpose().as_ref(), Some(own));
             put(&mut functions, &spec, "root", 1, None, false);
             spec.app.purpose = Some(own.clone());

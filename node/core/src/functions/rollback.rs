@@ -43,13 +43,14 @@ impl Function {
             None => self.last_other(rules).ok_or_else(|| {
                 let others = self.versions.iter().filter(|version| version.number != current);
                 let others: Vec<String> = others.map(|version| version.number.to_string()).collect();
-                Rejection::Conflict(match others.is_empty() {
-                    true => format!("`{name}` has no version before the current one, which is {current}"),
-                    false => format!(
+                Rejection::Conflict(if others.is_empty() {
+                    format!("`{name}` has no version before the current one, which is {current}")
+                } else {
+                    format!(
                         "`{name}` has no earlier version, except those from which it was rolled back: choose one of {} with \
                           `muster rollback {name} --to VERSION`",
                         others.join(", ")
-                    ),
+                    )
                 })
             }),
         }

@@ -191,7 +191,8 @@ impl Functions {
         if let Some(new) = worker.versions.last_mut()
             && outcome != PutOutcome::Unchanged
         {
-            (new.by, new.source_by) = (of.by.clone(), of.source_by.clone());
+            new.by = of.by.clone();
+            new.source_by = of.source_by.clone();
             new.author.clone_from(&of.author);
         }
         Ok(())

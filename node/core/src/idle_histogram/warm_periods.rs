@@ -67,9 +67,12 @@ impl WarmPeriods {
     /// `None` if there are not enough idle times.
     pub fn of(history: &IdleHistory) -> Option<WarmPeriods> {
         let known = history.idle.samples() >= SAMPLES_MIN;
-        known.then(|| match history.costs.is_plain_better() {
-            true => WarmPeriods::plain(&history.idle),
-            false => WarmPeriods::pattern(&history.idle),
+        known.then(|| {
+            if history.costs.is_plain_better() {
+                WarmPeriods::plain(&history.idle)
+            } else {
+                WarmPeriods::pattern(&history.idle)
+            }
         })
     }
 
@@ -223,8 +226,8 @@ fn cheapest(ranges: &[IdleRange]) -> Vec<bool> {
         let keeping = length * (2 * range.lasting - range.ending) / 2;
         let launching = without + LAUNCH_COST.0 * range.lasting;
         from.push((with < without, with <= launching));
-        (without, with) =
-            (with.min(without) + COLD_START_COST.0 * range.ending, with.min(launching) + keeping);
+        without = with.min(without) + COLD_START_COST.0 * range.ending;
+        with = with.min(launching) + keeping;
     }
     let mut there = with < without;
     let mut keep: Vec<bool> = Vec::new();

@@ -140,7 +140,8 @@ fn no_other_sequence_is_cheaper() {
             .map(|_| {
                 let ending = draw(3) * draw(lasting.min(20) + 1) / 2;
                 let range = IdleRange { start: at, end: Millis(at.0 + 1 + draw(300_000)), ending, lasting };
-                (at, lasting) = (range.end, lasting - ending);
+                at = range.end;
+                lasting -= ending;
                 range
             })
             .collect();

@@ -59,7 +59,8 @@ impl<K: Ord + Clone> FairEviction<K> {
                     *all += records.len();
                     let older = || records.get_min() < self.by_function[*longest].get_min();
                     if records.len() > *most || (records.len() == *most && older()) {
-                        (*most, *longest) = (records.len(), key);
+                        *most = records.len();
+                        *longest = key;
                     }
                 }
                 _ => accounts.push((records.len(), records.len(), key)),

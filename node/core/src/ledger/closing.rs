@@ -30,8 +30,9 @@ pub fn closing_step(state: &ClusterState, open: Month) -> Option<Command> {
     let until = open.start();
     let running = state.instances.live().filter(|(_, instance)| instance.charged_from() < until);
     let instances: Vec<InstanceId> = running.map(|(id, _)| id).take(CHARGED_MAX).collect();
-    Some(match instances.is_empty() {
-        true => Command::CloseMonths { open },
-        false => Command::ChargeInstances { instances, until },
+    Some(if instances.is_empty() {
+        Command::CloseMonths { open }
+    } else {
+        Command::ChargeInstances { instances, until }
     })
 }

@@ -45,7 +45,8 @@ impl Backlog {
     pub fn enter(&mut self, now: Millis) {
         self.waiting += 1;
         if self.waiting > self.peak {
-            (self.peak, self.grew_at) = (self.waiting, now);
+            self.peak = self.waiting;
+            self.grew_at = now;
         }
     }
 
@@ -123,13 +124,13 @@ mod tests {
             }
             while let Some(wait) = queue.front() {
                 longest = longest.max((now.0 - wait.since.0) / 1000);
-                match backlog.refuses(wait, now) {
-                    true => refused += 1,
-                    false if free_slots > 0 => {
-                        started += 1;
-                        free_slots -= 1;
-                    }
-                    false => break,
+                if backlog.refuses(wait, now) {
+                    refused += 1;
+                } else if free_slots > 0 {
+                    started += 1;
+                    free_slots -= 1;
+                } else {
+                    break;
                 }
                 queue.pop_front();
                 if backlog.leave() {

@@ -137,7 +137,8 @@ impl LaunchQueue {
         if let Some(since) = self.running.remove(&id)
             && has_succeeded
         {
-            (self.last_time, self.worked_at) = (Millis(now.0 - since.0), now);
+            self.last_time = Millis(now.0 - since.0);
+            self.worked_at = now;
         }
         if self.waiting.is_empty() {
             self.account_turns.clear();

@@ -54,7 +54,8 @@ impl Starts {
         let (used_us, waited_us) = to.since(from);
         let [used, runnable] = [used_us, used_us + waited_us].map(|us| us / span.0.max(1));
         // What it waits for beyond its own limit is not the host's doing.
-        (start.claim, start.is_measured) = (runnable.min(start.limit).max(used), true);
+        start.claim = runnable.min(start.limit).max(used);
+        start.is_measured = true;
         let pace = start.claim.max(start.limit.min(CORE));
         if ignores_cpu() { Millis::ZERO } else { Millis(span.0 * (start.claim - used) / pace) }
     }

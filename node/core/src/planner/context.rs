@@ -74,9 +74,12 @@ impl<'a> Context<'a> {
         let now = self.now;
         let is_task = function.current().spec.is_worker();
         let mut is_out = |account: &AccountName| {
-            *self.out_of_budget.entry((account.clone(), is_task)).or_insert_with(|| match is_task {
-                true => state.is_out_of_budget_for_tasks(account, now),
-                false => state.is_out_of_budget(account, now),
+            *self.out_of_budget.entry((account.clone(), is_task)).or_insert_with(|| {
+                if is_task {
+                    state.is_out_of_budget_for_tasks(account, now)
+                } else {
+                    state.is_out_of_budget(account, now)
+                }
             })
         };
         match function.current().spec.payer {

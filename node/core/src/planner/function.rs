@@ -147,9 +147,10 @@ pub(super) fn to_serve<'a>(context: &Context<'a>, callee: &Callee) -> Option<Res
     let spec = &called.version.spec;
     let gives_way = spec.has_local_volumes()
         && (called.function.has_given_way() || context.state.never_fits(spec).is_some());
-    match called.version.release.has_passed() && !gives_way {
-        true => Some(called),
-        false => context.state.fallback(callee, context.now).or(Some(called)),
+    if called.version.release.has_passed() && !gives_way {
+        Some(called)
+    } else {
+        context.state.fallback(callee, context.now).or(Some(called))
     }
 }
 

@@ -195,9 +195,12 @@ impl<'a> Inventory<'a> {
         let leaving = self.leaving_ready.iter().chain(&self.leaving_launching);
         let since = leaving
             .filter(|m| !m.is_moving())
-            .map(|m| match m.instance.version == called.version.number {
-                true => context.hosts.by_id[&m.instance.node].node.changed_at,
-                false => called.version.created_at,
+            .map(|m| {
+                if m.instance.version == called.version.number {
+                    context.hosts.by_id[&m.instance.node].node.changed_at
+                } else {
+                    called.version.created_at
+                }
             })
             .min();
         let replaces = |m: &&WantedInstance<'_>| {

@@ -311,10 +311,11 @@ impl Plans {
             let what = format!("changes of the plan of `{account}`");
             return Err(Rejection::Limit { what, max: CHANGES_MAX as u64 });
         }
-        match Timestamp(0) < earliest && begins <= earliest {
+        if Timestamp(0) < earliest && begins <= earliest {
             // The usage of a deleted account with this name keeps a price period of its own.
-            true => Arc::make_mut(assigned).restart(earliest, name.clone()),
-            false => Arc::make_mut(assigned).set(begins, name.clone()),
+            Arc::make_mut(assigned).restart(earliest, name.clone())
+        } else {
+            Arc::make_mut(assigned).set(begins, name.clone())
         }
         if let Some(plan) = self.by_name.get_mut(name).filter(|plan| !plan.used) {
             Arc::make_mut(plan).used = true;

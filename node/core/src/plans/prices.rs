@@ -190,8 +190,5 @@ impl Prices {
 }
 
 fn check(valid: bool, field: &str, problem: &str) -> Result<(), InvalidSpec> {
-    match valid {
-        true => Ok(()),
-        false => Err(InvalidSpec { field: field.to_owned(), problem: problem.to_owned() }),
-    }
+    if valid { Ok(()) } else { Err(InvalidSpec { field: field.to_owned(), problem: problem.to_owned() }) }
 }

@@ -78,9 +78,10 @@ impl<T: PartialEq> Timeline<T> {
     pub(super) fn replace_scheduled(&mut self, changes: Vec<(Timestamp, T)>, now: Timestamp) {
         self.0.truncate(self.position(after(now)) + 1);
         for (from, value) in changes {
-            match self.last_change(from) == Some(from) {
-                true => self.restart(from, value),
-                false => self.set(from, value),
+            if self.last_change(from) == Some(from) {
+                self.restart(from, value)
+            } else {
+                self.set(from, value)
             }
         }
     }

@@ -55,9 +55,10 @@ pub fn next(policy: &ScalingPolicy, sleep_after: Millis, demand: &Demand, awake:
     let min = policy.min.min(u32::try_from(demand.load.milli_slots / 1000).unwrap_or(u32::MAX)).max(needed);
     let policy = ScalingPolicy { min, keep_alive: KeepAlive::Fixed(KEEP_ALIVE_MAX), ..policy.clone() };
     let decision = autoscaler::desired(&policy, demand, supply, calm_for);
-    match decision.reason == ScalingReason::Utilization && decision.desired < supply.running() {
-        true => Step::SleepSurplus(supply.running() - decision.desired),
-        false => Step::Stay,
+    if decision.reason == ScalingReason::Utilization && decision.desired < supply.running() {
+        Step::SleepSurplus(supply.running() - decision.desired)
+    } else {
+        Step::Stay
     }
 }
 

@@ -167,7 +167,8 @@ mod tests {
             let state = ClusterState::default();
             let mut now = Timestamp(0);
             while let NextStep::Retry { due } = state.after_attempt(&callback, failed, now, random) {
-                (callback.attempts, now) = (callback.attempts + 1, due);
+                callback.attempts += 1;
+                now = due;
             }
             assert!(
                 (20 * HOUR_MS..24 * HOUR_MS).contains(&now.0),

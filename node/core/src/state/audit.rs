@@ -84,9 +84,10 @@ impl ClusterState {
             let change = with_remark(change, remark.as_deref());
             let record =
                 Record { at: self.clock, by: by.cloned(), from, change, hash: Hash::default(), concerns };
-            match is_disclosure {
-                true => self.audit.append(chain, record),
-                false => self.audit.append_once(chain, record),
+            if is_disclosure {
+                self.audit.append(chain, record)
+            } else {
+                self.audit.append_once(chain, record)
             }
         }
         Ok(reply)

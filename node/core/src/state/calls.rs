@@ -137,9 +137,10 @@ impl ClusterState {
 
     /// The slots within which a new call begins at once on the node that it names. A tenant's job waits for its turn.
     pub(super) fn slots_at_once(&self, new: &NewCall) -> u32 {
-        match new.tenant.is_none() && new.worker.is_some_and(|worker| self.takes_calls(worker.node)) {
-            true => self.lane_slots(&new.function.clone().into()),
-            false => 0,
+        if new.tenant.is_none() && new.worker.is_some_and(|worker| self.takes_calls(worker.node)) {
+            self.lane_slots(&new.function.clone().into())
+        } else {
+            0
         }
     }
 

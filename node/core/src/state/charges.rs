@@ -135,9 +135,10 @@ impl ClusterState {
         self.plans.split(account, from, to, millis).map(move |(period, millis)| {
             let mb_ms = millis * memory_mb;
             let task_mb_ms = if is_task { mb_ms } else { 0 };
-            match is_asleep {
-                true => (period, Quantities { sleep_mb_ms: mb_ms, ..Quantities::default() }),
-                false => (period, Quantities { instance_mb_ms: mb_ms, task_mb_ms, ..Quantities::default() }),
+            if is_asleep {
+                (period, Quantities { sleep_mb_ms: mb_ms, ..Quantities::default() })
+            } else {
+                (period, Quantities { instance_mb_ms: mb_ms, task_mb_ms, ..Quantities::default() })
             }
         })
     }
@@ -413,8 +414,9 @@ impl ClusterState {
 
 /// Refuses to close months that have not ended.
 fn check_ended(until: Timestamp, now: Timestamp) -> Result<(), Rejection> {
-    match until <= now && until == until.month().start() {
-        true => Ok(()),
-        false => Err(Rejection::Stale("no month ended at this time".into())),
+    if until <= now && until == until.month().start() {
+        Ok(())
+    } else {
+        Err(Rejection::Stale("no month ended at this time".into()))
     }
 }

@@ -89,9 +89,10 @@ impl ClusterState {
         let tenures = self.tenures(account, AccountScope::All);
         let tenure = tenures.iter().find(|tenure| tenure.has_period(period));
         let billed_at = tenure.map_or(open, |tenure| tenure.nearest(open));
-        match currency(&self.plans, account, period) == currency(&self.plans, account, billed_at) {
-            true => period,
-            false => self.plans.price_period(account, billed_at),
+        if currency(&self.plans, account, period) == currency(&self.plans, account, billed_at) {
+            period
+        } else {
+            self.plans.price_period(account, billed_at)
         }
     }
 

@@ -48,8 +48,11 @@ impl ClusterState {
                     let manages = held.is_some_and(|held| held.contains(Action::Manage))
                         && exact(pattern).is_some_and(|function| self.is_chosen_by_admin(account, &function));
                     let wants_to_manage = actions.contains(&Action::Manage);
-                    self.may_share(&actor.account, pattern) && (manages || !wants_to_manage)
-                        || serves(account) && !wants_to_manage && exact(pattern).is_some_and(may_pass_on)
+                    let shares_what_it_owns =
+                        self.may_share(&actor.account, pattern) && (manages || !wants_to_manage);
+                    let onboards_a_customer =
+                        serves(account) && !wants_to_manage && exact(pattern).is_some_and(may_pass_on);
+                    shares_what_it_owns || onboards_a_customer
                 }
                 Command::Revoke { account, pattern } => {
                     let declines =

@@ -216,12 +216,13 @@ impl ClusterState {
         }
         let created_at = self.accounts.get(owner.as_str()).map(|account| account.created_at);
         let is_own = |instance: &Instance| instance.owner == *owner && Some(instance.placed_at) >= created_at;
-        match self.instances.of_function(name.as_str()).all(|(_, instance)| is_own(instance)) {
-            true => Ok(()),
-            false => Err(Rejection::Conflict(format!(
+        if self.instances.of_function(name.as_str()).all(|(_, instance)| is_own(instance)) {
+            Ok(())
+        } else {
+            Err(Rejection::Conflict(format!(
                 "another account deleted a function with the name `{name}`, and its instances are still stopping: \
                  try again in a moment"
-            ))),
+            )))
         }
     }
 

@@ -116,9 +116,10 @@ impl ClusterState {
         let by_version = callee.version.is_some();
         if let Some(placed) = self.instances.get(id) {
             let same = placed.callee() == *callee && placed.node == node_id && placed.version == version;
-            return match same {
-                true => Ok(Reply::Placed { generation: placed.generation }),
-                false => Err(Rejection::exists(ResourceKind::Instance, id)),
+            return if same {
+                Ok(Reply::Placed { generation: placed.generation })
+            } else {
+                Err(Rejection::exists(ResourceKind::Instance, id))
             };
         }
         let function = self
@@ -361,9 +362,12 @@ impl ClusterState {
         at: Timestamp,
     ) -> CommandResult {
         // It cannot end within the time that is in the ledger already.
-        let earliest = self.instances.get(id).map_or(at, |i| match self.version >= TIMES_AWAKE_SINCE {
-            true => i.charged_from().max(i.sleep.since),
-            false => i.placed_at.max(i.sleep.since),
+        let earliest = self.instances.get(id).map_or(at, |i| {
+            if self.version >= TIMES_AWAKE_SINCE {
+                i.charged_from().max(i.sleep.since)
+            } else {
+                i.placed_at.max(i.sleep.since)
+            }
         });
         let now = at.max(earliest).min(self.clock);
         let had_recovered = self.has_recovered_with(id);

@@ -149,9 +149,10 @@ impl ClusterState {
             Permission::Manages(function) => self.allows(account, Action::Manage, function),
             Permission::If(rule) => rule(self, actor),
         };
-        match allowed || matches!(command, Command::Accounts(command) if self.is_delegated(actor, command)) {
-            true => self.check_protection(actor, command),
-            false => Err(Rejection::Forbidden(format!("the account `{account}` may not do this"))),
+        if allowed || matches!(command, Command::Accounts(command) if self.is_delegated(actor, command)) {
+            self.check_protection(actor, command)
+        } else {
+            Err(Rejection::Forbidden(format!("the account `{account}` may not do this")))
         }
     }
 

@@ -23,9 +23,10 @@ impl ClusterState {
     /// ends with that role.
     pub fn is_trusted_by(&self, actor: &Actor, owner: &AccountName) -> bool {
         let person = actor.person.as_ref().unwrap_or(&actor.account);
-        match person == owner {
-            true => self.may_manage_any(owner),
-            false => self.role_as(person, owner) == Ok(MemberRole::Manager),
+        if person == owner {
+            self.may_manage_any(owner)
+        } else {
+            self.role_as(person, owner) == Ok(MemberRole::Manager)
         }
     }
 

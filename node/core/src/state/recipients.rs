@@ -94,10 +94,11 @@ impl ClusterState {
             let source = self.tenancy(&call.function).map(|tenancy| tenancy.from);
             source == Some(TenantSource::Account) && tenant.as_str() != account.as_str()
         });
-        self.is_sender(account, call) && !is_for_other_account
-            || self.accounts.is_admin(account)
-            || self.allows(account, Action::Manage, &call.function)
-                && !(self.is_of_former_account(call) || self.is_for_other_owner(call) || is_left_by_other())
+        let has_sent_it = self.is_sender(account, call) && !is_for_other_account;
+        let is_foreign =
+            || self.is_of_former_account(call) || self.is_for_other_owner(call) || is_left_by_other();
+        let manages_its_function = || self.allows(account, Action::Manage, &call.function) && !is_foreign();
+        has_sent_it || self.accounts.is_admin(account) || manages_its_function()
     }
 
     /// Whether a call is from an instance's own function, and not from an earlier one with its name or its owner.

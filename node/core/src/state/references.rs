@@ -97,11 +97,11 @@ impl ClusterState {
         let is_trusted = self.version < TEAMS_SINCE
             || self.accounts.is_admin(&known.owner)
             || self.references.earlier_filters.get(function) == Some(&known.current().spec.background.events);
-        self.allows_itself(sender, Action::Invoke, function)
-            && self.allows_root(sender, function)
-            && (known.owner == *sender
-                || self.is_chosen_by_admin(sender, function)
-                || is_trusted && account.is_granted(Action::Invoke, function, || true))
+        let may_invoke =
+            self.allows_itself(sender, Action::Invoke, function) && self.allows_root(sender, function);
+        let has_chosen_it = known.owner == *sender || self.is_chosen_by_admin(sender, function);
+        let has_trusted_grant = || is_trusted && account.is_granted(Action::Invoke, function, || true);
+        may_invoke && (has_chosen_it || has_trusted_grant())
     }
 
     /// When the cluster reaches [`TEAMS_SINCE`], no subscriber loses its events.

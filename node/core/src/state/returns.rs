@@ -98,7 +98,9 @@ impl ClusterState {
 
     fn revived(&self, lost: &Instance, since: Timestamp) -> Instance {
         let mut instance = lost.clone();
-        (instance.phase, instance.reason, instance.ended_at) = (Phase::Ready, None, None);
+        instance.phase = Phase::Ready;
+        instance.reason = None;
+        instance.ended_at = None;
         instance.charged_until = Some(since);
         // Its callers may have been deleted meanwhile.
         let remains = |name: &AccountName| {

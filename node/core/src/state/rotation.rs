@@ -85,7 +85,8 @@ impl ClusterState {
                     && let Some((present_key, value)) = self.encrypted_mut(place)
                     && ValueDigest::of(&value.0) == *old
                 {
-                    (*present_key, *value) = (*key, whole);
+                    *present_key = *key;
+                    *value = whole;
                 }
             }
         }
@@ -109,7 +110,8 @@ impl ClusterState {
             self.rotation.retire(old, Generation(0));
             self.rotation.former.iter_mut().for_each(|former| former.last_instance = Generation(0));
             self.rotation.confirmations.clear();
-            (self.rotation.key_follows, self.rotation.queued) = (false, None);
+            self.rotation.key_follows = false;
+            self.rotation.queued = None;
             self.rotation.enter(Step::Idle);
             self.members.revoke_unused_tokens();
             self.replace_instances_with_keys(seed);

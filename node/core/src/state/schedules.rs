@@ -70,9 +70,10 @@ impl ClusterState {
             ScheduleCommand::Remove { key } => {
                 if self.schedule(key).is_none() {
                     self.calls.cancel_runs(key, self.clock);
-                    match self.may_return(key) {
-                        true => self.calls.schedules.unplan(key),
-                        false => self.calls.schedules.remove(key),
+                    if self.may_return(key) {
+                        self.calls.schedules.unplan(key)
+                    } else {
+                        self.calls.schedules.remove(key)
                     }
                 }
             }

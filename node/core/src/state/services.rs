@@ -116,24 +116,25 @@ impl ClusterState {
         let Some(name) = listed.into_iter().find(|name| !is_usable(name)) else { return Ok(()) };
         let set = format!("muster service set {name} HOST:PORT");
         // Replicas compare their replies, so the text changes only with the cluster version.
-        let allow = match self.version >= crate::teams::TEAMS_SINCE {
-            true => format!("muster service allow {name} {owner}"),
-            false => format!("{set} --account {owner}"),
+        let allow = if self.version >= crate::teams::TEAMS_SINCE {
+            format!("muster service allow {name} {owner}")
+        } else {
+            format!("{set} --account {owner}")
         };
-        let of_function = match self.version >= TCP_SINCE {
-            true => {
-                ". A function is a service if it has `protocol = \"tcp\"` and the owner may invoke it, as after `muster grant`"
-            }
-            false => "",
+        let of_function = if self.version >= TCP_SINCE {
+            ". A function is a service if it has `protocol = \"tcp\"` and the owner may invoke it, as after `muster grant`"
+        } else {
+            ""
         };
-        Err(match self.accounts.is_admin(owner) {
-            true => Rejection::Conflict(format!(
+        Err(if self.accounts.is_admin(owner) {
+            Rejection::Conflict(format!(
                 "`services`: there is no service `{name}`: create it with `{set}`{of_function}"
-            )),
-            false => Rejection::Forbidden(format!(
+            ))
+        } else {
+            Rejection::Forbidden(format!(
                 "`services`: the account `{owner}` may not use the service `{name}`, or there is none: an admin can \
                  allow it with `{allow}`{of_function}"
-            )),
+            ))
         })
     }
 }

@@ -118,10 +118,13 @@ impl ClusterState {
                 // Also if the role is as before: this may be a retry by a sender that missed the result.
                 Ok(if *role == MemberRole::Manager { Reply::Done } else { Reply::Revoked })
             }
-            Command::Remove { team, member } => match self.remove_member(team, member) {
-                true => Ok(Reply::Revoked),
-                false => Err(Rejection::missing(ResourceKind::Member, member)),
-            },
+            Command::Remove { team, member } => {
+                if self.remove_member(team, member) {
+                    Ok(Reply::Revoked)
+                } else {
+                    Err(Rejection::missing(ResourceKind::Member, member))
+                }
+            }
             Command::Follow { member, teams } => Ok(self.follow_provider(member, teams)),
             Command::NoteActing { .. } => Ok(Reply::Done),
         }

@@ -120,9 +120,10 @@ impl ClusterState {
         let function = self.functions.get(name.as_str()).ok_or_else(stale)?;
         let setting = function.aliases().get(alias).ok_or_else(stale)?;
         let callee = Callee { function: name.clone(), version: Some(calls.version), tenant: None };
-        let canary = match self.version >= RECOVERY_APPLIED_FROM {
-            true => self.called(&callee, self.clock),
-            false => self.functions.called(&callee),
+        let canary = if self.version >= RECOVERY_APPLIED_FROM {
+            self.called(&callee, self.clock)
+        } else {
+            self.functions.called(&callee)
         };
         let reason = setting.reason_to_take_back(alias, canary, calls).ok_or_else(stale)?;
         let owner = function.owner.clone();
@@ -208,12 +209,13 @@ impl ClusterState {
         let function = self.functions.get(name.as_str());
         let aliases = function.into_iter().flat_map(|function| function.aliases().keys());
         let named: Vec<String> = aliases.map(|alias| format!("`{alias}`")).collect();
-        match named.is_empty() {
-            true => Ok(()),
-            false => Err(Rejection::Conflict(format!(
+        if named.is_empty() {
+            Ok(())
+        } else {
+            Err(Rejection::Conflict(format!(
                 "the function `{name}` has the alias {} and `force` is not set: delete the alias first, or set `force`",
                 named.join(", ")
-            ))),
+            )))
         }
     }
 }

@@ -26,11 +26,10 @@ const ENLARGED_IMAGES_SINCE: Version = Version(19);
 impl ClusterState {
     /// Whether an account may read, restore and delete a volume. Whoever manages its app can read its files anyway.
     pub fn may_manage_volume(&self, account: &AccountName, volume: &Volume) -> bool {
-        match volume.is_detached {
-            true => {
-                self.accounts.is_admin(account) || volume.owner == *account && self.may_manage_any(account)
-            }
-            false => self.allows(account, Action::Manage, &volume.app),
+        if volume.is_detached {
+            self.accounts.is_admin(account) || volume.owner == *account && self.may_manage_any(account)
+        } else {
+            self.allows(account, Action::Manage, &volume.app)
         }
     }
 
@@ -82,7 +81,9 @@ impl ClusterState {
     pub fn close_volumes(&mut self) {
         for id in self.volumes.iter().filter(|(_, it)| !it.is_shared).map(|(id, _)| id).collect::<Vec<_>>() {
             let _stays_open_without_room = self.change_volume(id, |volume, _| {
-                (volume.home, volume.is_open, volume.trouble) = (None, false, None);
+                volume.home = None;
+                volume.is_open = false;
+                volume.trouble = None;
                 volume.previous = None;
                 volume.setback = None;
                 Ok(())
@@ -226,7 +227,8 @@ impl ClusterState {
             if !volume.is_open {
                 volume.saved_at = now;
             }
-            (volume.is_open, volume.revision) = (!volume.is_shared, revision + 1);
+            volume.is_open = !volume.is_shared;
+            volume.revision = revision + 1;
             Ok(())
         })
     }
@@ -388,7 +390,9 @@ fn save(
     if let Some(cause) = volume.wanted.take_if(|_| is_served).or(routine) {
         volume.add_snapshot(cause, content, at, version);
     }
-    (volume.is_open, volume.saved_at, volume.trouble) = (!closes, at, None);
+    volume.is_open = !closes;
+    volume.saved_at = at;
+    volume.trouble = None;
     volume.revision += 1;
     Ok(())
 }

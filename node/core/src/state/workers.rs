@@ -70,12 +70,13 @@ impl ClusterState {
             Part::Worker => is_worker_of(&known.current().spec, app),
             Part::Accessory => known.current().spec.app.accessory_of.as_ref() == Some(app),
         };
-        match may_replace && is_part {
-            true => Ok(()),
-            false => Err(Rejection::Conflict(format!(
+        if may_replace && is_part {
+            Ok(())
+        } else {
+            Err(Rejection::Conflict(format!(
                 "`{field}`: the function `{name}` exists, and is not your {kind} of `{app}`: rename the {kind}, or delete \
                  that function"
-            ))),
+            )))
         }
     }
 

@@ -156,9 +156,10 @@ impl History {
             let latest = self.latest().map_or(0, |latest| latest.number);
             let is_spare = |snapshot: &Snapshot| !snapshot.cause.is_marked() && snapshot.number < latest;
             let mut spare = (0..self.0.len()).filter(|place| is_spare(&self.0[*place]));
-            let least = match version >= SPREAD_SINCE {
-                true => spare.min_by_key(|place| self.worth(*place, at)),
-                false => spare.next(),
+            let least = if version >= SPREAD_SINCE {
+                spare.min_by_key(|place| self.worth(*place, at))
+            } else {
+                spare.next()
             };
             let Some(place) = least else { return };
             self.remove(place);

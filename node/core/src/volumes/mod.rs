@@ -326,9 +326,10 @@ impl Volume {
     }
 
     pub(crate) fn check_revision(&self, revision: u64) -> Result<(), Rejection> {
-        match self.revision == revision {
-            true => Ok(()),
-            false => Err(Rejection::Stale(format!("the volume has revision {}", self.revision))),
+        if self.revision == revision {
+            Ok(())
+        } else {
+            Err(Rejection::Stale(format!("the volume has revision {}", self.revision)))
         }
     }
 

@@ -193,7 +193,8 @@ mod tests {
             (Some("volumes[1].name"), |spec| spec.hosting.volumes.push(spec.hosting.volumes[0].clone())),
             (Some("volumes[0].failover"), |spec| {
                 let volume = &mut spec.hosting.volumes[0];
-                (volume.shared, volume.failover) = (true, Failover::Snapshot);
+                volume.shared = true;
+                volume.failover = Failover::Snapshot;
             }),
         ];
         for (field, edit) in rows {

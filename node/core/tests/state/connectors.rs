@@ -49,7 +49,8 @@ impl Fed {
 
     fn deploy(&mut self, function: &str, events_to: Option<FunctionName>) {
         let mut spec = Spec { concurrency: 4, ..Spec::new(Program::Command(vec!["f".into()]).into()) };
-        (spec.scaling.max, spec.background.events_to) = (1, events_to);
+        spec.scaling.max = 1;
+        spec.background.events_to = events_to;
         let name = name(function);
         let owner = account("owner");
         let change = ChangeId(self.now().0);

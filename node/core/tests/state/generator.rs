@@ -527,9 +527,10 @@ pub(crate) fn command(state: &ClusterState, step: &Step) -> Command {
         Step::Close(whole) => {
             let open = state.clock.month();
             let instances = state.instances.live().map(|(id, _)| id).take(CHARGED_MAX).collect();
-            Command::Ledger(match whole {
-                true => Ledger::CloseMonths { open },
-                false => Ledger::ChargeInstances { instances, until: open.start() },
+            Command::Ledger(if whole {
+                Ledger::CloseMonths { open }
+            } else {
+                Ledger::ChargeInstances { instances, until: open.start() }
             })
         }
         Step::Observe(f, at, idle) => {

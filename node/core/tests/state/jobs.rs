@@ -62,7 +62,8 @@ impl Jobs {
             profile,
         }));
         let mut spec = Spec { concurrency: 8, timeout: Millis(60_000), ..Spec::new(program.into()) };
-        (spec.background.concurrency, spec.background.retry.attempts) = (slots, 2);
+        spec.background.concurrency = slots;
+        spec.background.retry.attempts = 2;
         let name = function();
         let owner = account("owner");
         let change = ChangeId(9);

@@ -37,9 +37,10 @@ impl Archive {
         let too_large =
             || io::Error::other(format!("it unpacks to more than {} MiB", UNPACKED_BYTES_MAX >> 20));
         let mut tar = Vec::new();
-        match package.starts_with(&[0x1f, 0x8b]) {
-            true => GzDecoder::new(package).take(UNPACKED_BYTES_MAX + 1).read_to_end(&mut tar).map(drop)?,
-            false => tar.extend_from_slice(package),
+        if package.starts_with(&[0x1f, 0x8b]) {
+            GzDecoder::new(package).take(UNPACKED_BYTES_MAX + 1).read_to_end(&mut tar).map(drop)?
+        } else {
+            tar.extend_from_slice(package)
         }
         if tar.len() as u64 > UNPACKED_BYTES_MAX {
             return Err(too_large());

@@ -124,9 +124,13 @@ mod tests {
 
     #[test]
     fn a_row_escapes_the_path_and_links_to_the_lines_that_can_exist() {
-        let mut request = RecentRequest::default();
-        (request.time, request.duration_ms) = ("2026-11-25T10:00:10.250Z".into(), 1500.0);
-        (request.path, request.invocation_id) = ("/<td><script>".into(), Some("5f3a".into()));
+        let mut request = RecentRequest {
+            time: "2026-11-25T10:00:10.250Z".into(),
+            duration_ms: 1500.0,
+            path: "/<td><script>".into(),
+            invocation_id: Some("5f3a".into()),
+            ..RecentRequest::default()
+        };
         let unserved = row("shop", &request).0;
         let window = "logs?instance=&amp;since=2026-11-25T10:00:08.250Z&amp;until=2026-11-25T10:00:13.750Z";
         assert!(unserved.contains(window) && !unserved.contains("invocation="), "{unserved}");

@@ -26,9 +26,12 @@ pub(super) async fn show(
         visitor.get_all(&format!("/v1/usage?by=total&account={name}&from={}-01", statement.period)).await?;
     let unused =
         functions.iter().filter(|function| usage.iter().all(|row| row.function != function.name)).take(ROWS);
-    let link = |function: &str| match functions.iter().any(|known| known.name == function) {
-        true => html! { a href={ "/ui/functions/" (function) } { (function) } },
-        false => html! { (function) },
+    let link = |function: &str| {
+        if functions.iter().any(|known| known.name == function) {
+            html! { a href={ "/ui/functions/" (function) } { (function) } }
+        } else {
+            html! { (function) }
+        }
     };
     let used = usage.iter().map(|row| {
         html! {

@@ -63,9 +63,10 @@ pub(crate) async fn remember_link(request: Request, next: Next) -> Response {
     let page = if request.method() == Method::GET { request.uri().path_and_query() } else { None };
     let link = Link::from(page.map(ToString::to_string).unwrap_or_default());
     let response = next.run(request).await;
-    match response.headers().get(LOCATION).is_some_and(|to| to == PATH) {
-        true => Redirect::to(&link.through(PATH)).into_response(),
-        false => response,
+    if response.headers().get(LOCATION).is_some_and(|to| to == PATH) {
+        Redirect::to(&link.through(PATH)).into_response()
+    } else {
+        response
     }
 }
 

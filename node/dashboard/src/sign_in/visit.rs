@@ -74,8 +74,7 @@ pub(crate) async fn open(
         blake3::Hash::from_hex(&params.consent).is_ok_and(|sent| sent == consent(token, &params));
     let link = Link::from(params.link());
     let agreed = format!("{}&consent={}", link.next, consent(token, &params));
-    let mut visit = BeginVisit::default();
-    (visit.host, visit.path, visit.challenge) = (params.host, params.path, params.challenge);
+    let visit = BeginVisit { host: params.host, path: params.path, challenge: params.challenge };
     if !visit.host.ends_with(".localhost") && !visitor.is_https {
         return Err(Failure::NeedsHttps);
     }

@@ -92,9 +92,10 @@ impl Exits {
     /// Completes the exit with its cause. Waits until that is found.
     pub(super) async fn explain(&self, id: &str, exit: Exit) -> Exit {
         let has_grown = self.kills.has_grown();
-        match oom::is_unclear(&exit, has_grown) {
-            true => oom::explain(&self.docker, id, exit, has_grown).await,
-            false => exit,
+        if oom::is_unclear(&exit, has_grown) {
+            oom::explain(&self.docker, id, exit, has_grown).await
+        } else {
+            exit
         }
     }
 

@@ -67,13 +67,12 @@ impl DockerEngine {
         let output = self.docker.logs(name, Some(options.follow(read.follow).build())).boxed();
         let failed = |error| EngineError::docker(READ, error);
         let output = stream::try_unfold(output, move |mut output| async move {
-            let next = match read.follow {
+            let next = if read.follow {
                 // No deadline: the program may write nothing for a long time.
-                true => output.next().await,
-                false => {
-                    let next = timeout(READ_DEADLINE, output.next()).await;
-                    next.map_err(|_elapsed| EngineError::Deadline { operation: READ })?
-                }
+                output.next().await
+            } else {
+                let next = timeout(READ_DEADLINE, output.next()).await;
+                next.map_err(|_elapsed| EngineError::Deadline { operation: READ })?
             };
             Ok(next.transpose().map_err(failed)?.map(|frame| (frame, output)))
         });

@@ -242,12 +242,11 @@ impl Pool {
         let namespace = self.make().await?;
         let superfluous = {
             let mut state = self.state.lock();
-            match state.retired {
-                true => Some(namespace),
-                false => {
-                    state.ready.push_back(namespace);
-                    None
-                }
+            if state.retired {
+                Some(namespace)
+            } else {
+                state.ready.push_back(namespace);
+                None
             }
         };
         if let Some(namespace) = superfluous {

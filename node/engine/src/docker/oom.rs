@@ -71,9 +71,10 @@ impl History {
 
     fn has_grown(&self, now: Instant, kills: u64) -> Option<bool> {
         let (since, before) = *self.0.front()?;
-        match kills > before {
-            true => Some(true),
-            false => (now.saturating_duration_since(since) >= RECENT).then_some(false),
+        if kills > before {
+            Some(true)
+        } else {
+            (now.saturating_duration_since(since) >= RECENT).then_some(false)
         }
     }
 }

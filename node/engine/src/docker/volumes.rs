@@ -62,9 +62,10 @@ impl DockerEngine {
 
     pub(super) async fn user_of_volumes(&self, launch: &Launch) -> Result<VolumeUser, EngineError> {
         let (id, image) = self.inspected(launch).await?;
-        Ok(match InheritedSettings::read(&id, &image)?.has_user {
-            true => VolumeUser::OfImage(0),
-            false => VolumeUser::One(NOBODY, NOBODY),
+        Ok(if InheritedSettings::read(&id, &image)?.has_user {
+            VolumeUser::OfImage(0)
+        } else {
+            VolumeUser::One(NOBODY, NOBODY)
         })
     }
 

@@ -40,14 +40,15 @@ impl Cgroups {
             Some(home) => home.prepare().await.ok(),
             None => None,
         };
-        let folder = |controller: &str| match is_v2 {
-            false => create_parent(&cgroup::own(controller)?),
-            true => {
+        let folder = |controller: &str| {
+            if is_v2 {
                 let parent = create_parent(within.as_ref()?)?;
                 let enable = |folder: &Path| {
                     fs::write(folder.join("cgroup.subtree_control"), format!("+{controller}"))
                 };
                 enable(parent.parent()?).and_then(|()| enable(&parent)).ok().map(|()| parent)
+            } else {
+                create_parent(&cgroup::own(controller)?)
             }
         };
         let folders = CONTROLLERS.iter().filter_map(|name| Some(((*name).to_owned(), folder(name)?)));
@@ -78,14 +79,11 @@ impl Cgroups {
         let is_v2 = cgroup::is_v2();
         let home = if is_v2 { Home::find() } else { None };
         let offered = home.map(|home| home.controllers()).unwrap_or_default();
-        let folder = |controller: &str| match is_v2 {
-            false => cgroup::own(controller).filter(|own| is_writable(own)),
-            true => {
-                if offered.split_whitespace().any(|it| it == controller) {
-                    cgroup::own("")
-                } else {
-                    None
-                }
+        let folder = |controller: &str| {
+            if is_v2 {
+                if offered.split_whitespace().any(|it| it == controller) { cgroup::own("") } else { None }
+            } else {
+                cgroup::own(controller).filter(|own| is_writable(own))
             }
         };
         let folders = CONTROLLERS.iter().filter_map(|name| Some(((*name).to_owned(), folder(name)?)));
@@ -147,19 +145,15 @@ impl Cgroups {
         // Microseconds in each period of 100 ms.
         let quota = millis * 100;
         let swap = self.swap_setting();
-        let settings = match self.is_v2 {
-            true => [
-                ("memory.max", memory),
-                (swap, 0),
-                ("cpu.max", quota),
-                ("cpu.weight", (millis / 10).min(10_000)),
-            ],
-            false => [
+        let settings = if self.is_v2 {
+            [("memory.max", memory), (swap, 0), ("cpu.max", quota), ("cpu.weight", (millis / 10).min(10_000))]
+        } else {
+            [
                 ("memory.limit_in_bytes", memory),
                 (swap, memory),
                 ("cpu.cfs_quota_us", quota),
                 ("cpu.shares", millis),
-            ],
+            ]
         };
         // The limit of version 1 is one for memory and swap together, so it does not keep pages out of swap.
         if let Some(file) = self.file("memory.swappiness").filter(|file| file.exists()) {

@@ -21,9 +21,10 @@ pub(super) fn lower_disk_weight(parent: &Path) -> bool {
 pub(super) fn limit_memory(parent: &Path, max_mb: u64) -> io::Result<()> {
     let stat = fs::read_to_string(parent.join("memory.stat"))?;
     let max = max_mb.saturating_mul(1 << 20);
-    let (setting, counters) = match parent.join("memory.max").exists() {
-        true => ("memory.max", ["anon ", "shmem "]),
-        false => ("memory.limit_in_bytes", ["total_rss ", "total_shmem "]),
+    let (setting, counters) = if parent.join("memory.max").exists() {
+        ("memory.max", ["anon ", "shmem "])
+    } else {
+        ("memory.limit_in_bytes", ["total_rss ", "total_shmem "])
     };
     match counters.iter().filter_map(|name| number(&stat, name)).sum::<u64>() {
         used if used > max => Err(io::Error::other(format!("they already use {} MiB", used >> 20))),

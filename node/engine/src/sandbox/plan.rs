@@ -231,11 +231,10 @@ impl Planner {
 
     /// All accounts may run programs in the node's PATH or in a visible folder. Other files may be private.
     async fn host_program(&self, program: &str, by_admin: bool) -> io::Result<Arc<HostProgram>> {
-        let path = match program.contains('/') {
-            true => std::path::absolute(program)?,
-            false => {
-                host_runtime::find(program).ok_or_else(|| io::Error::other("it is not in the node's PATH"))?
-            }
+        let path = if program.contains('/') {
+            std::path::absolute(program)?
+        } else {
+            host_runtime::find(program).ok_or_else(|| io::Error::other("it is not in the node's PATH"))?
         };
         if program.contains('/')
             && !by_admin

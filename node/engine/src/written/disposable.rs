@@ -19,14 +19,11 @@ const GENERATED_DIGITS: usize = 9;
 pub(super) fn is_disposable(path: &Path, is_directory: bool) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let lowercase = name.to_lowercase();
-    let is_conventional = match is_directory {
-        true => {
-            DIRECTORIES.iter().any(|known| path.ends_with(known))
-                || words(&lowercase).any(|word| CACHE_WORDS.contains(&word))
-        }
-        false => {
-            is_log(&lowercase) || lowercase.rsplit_once('.').is_some_and(|(_, it)| ENDINGS.contains(&it))
-        }
+    let is_conventional = if is_directory {
+        DIRECTORIES.iter().any(|known| path.ends_with(known))
+            || words(&lowercase).any(|word| CACHE_WORDS.contains(&word))
+    } else {
+        is_log(&lowercase) || lowercase.rsplit_once('.').is_some_and(|(_, it)| ENDINGS.contains(&it))
     };
     let is_scratch = |word: &str| word == "temp" || word.starts_with("tmp") || word.starts_with("scratch");
     is_conventional

@@ -89,9 +89,8 @@ impl InstanceFiles {
         let relative = path.strip_prefix(&self.working_dir).unwrap_or(path);
         let is_relative = self.working_dir != Path::new("/") && path != self.working_dir;
         let text = if is_relative { relative } else { path }.to_string_lossy();
-        let escaped = |letter: char| match letter.is_control() {
-            true => letter.escape_default().to_string(),
-            false => letter.to_string(),
+        let escaped = |letter: char| {
+            if letter.is_control() { letter.escape_default().to_string() } else { letter.to_string() }
         };
         text.chars().take(SHOWN_CHARS_MAX).map(escaped).collect()
     }

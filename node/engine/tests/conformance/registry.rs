@@ -142,7 +142,8 @@ impl Registry {
     }
 
     fn push_manifest(&self, name: &str, tag: &str, kind: &'static str, mut manifest: Value) -> Value {
-        (manifest["schemaVersion"], manifest["mediaType"]) = (json!(2), json!(kind));
+        manifest["schemaVersion"] = json!(2);
+        manifest["mediaType"] = json!(kind);
         let text = Bytes::from(manifest.to_string());
         for reference in [tag, &digest(&text)] {
             self.state.lock().pages.insert(format!("/v2/{name}/manifests/{reference}"), (kind, text.clone()));

@@ -208,10 +208,12 @@ pub(super) fn target_of(head: &Parts) -> Result<Uri, InvocationError> {
         return Err(InvocationError::not_started(ErrorKind::Malformed, detail));
     }
     let malformed = |_| InvocationError::not_started(ErrorKind::Malformed, "the path is not valid");
-    Ok(Uri::from(match target.is_empty() {
-        true => PathAndQuery::from_static("/"),
-        false if target.starts_with('/') => PathAndQuery::try_from(target).map_err(malformed)?,
-        false => PathAndQuery::try_from(format!("/{target}")).map_err(malformed)?,
+    Ok(Uri::from(if target.is_empty() {
+        PathAndQuery::from_static("/")
+    } else if target.starts_with('/') {
+        PathAndQuery::try_from(target).map_err(malformed)?
+    } else {
+        PathAndQuery::try_from(format!("/{target}")).map_err(malformed)?
     }))
 }
 
@@ -462,11 +464,14 @@ fn denied(
         }
         (Denial::Private, Some(account)) => {
             let role = role_of(state, account);
-            let no_grant = || match state.is_grant_suspended(account, function) {
-                true => format!(
-                    "the grant of `{account}` on `{function}` was for a deleted function of another owner"
-                ),
-                false => format!("the account `{account}` has no grant to invoke `{function}`"),
+            let no_grant = || {
+                if state.is_grant_suspended(account, function) {
+                    format!(
+                        "the grant of `{account}` on `{function}` was for a deleted function of another owner"
+                    )
+                } else {
+                    format!("the account `{account}` has no grant to invoke `{function}`")
+                }
             };
             let detail = role.excludes(Action::Invoke, account).unwrap_or_else(no_grant);
             let cause = Refusal::of_action(account, role, Action::Invoke, Some(function));

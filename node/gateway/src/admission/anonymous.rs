@@ -232,9 +232,10 @@ mod tests {
                     (0..).map_while(|number| limits.admit(address(number), &name, spec, &count).ok());
                 permits.map(|permit| is_kept.then_some(permit)).collect::<Vec<_>>().len()
             };
-            (spec.traffic.anonymous_in_flight, config.anonymous_in_flight) = (own, operator);
-            (spec.traffic.anonymous_requests_per_second, config.anonymous_requests_per_second) =
-                (own, operator);
+            spec.traffic.anonymous_in_flight = own;
+            config.anonymous_in_flight = operator;
+            spec.traffic.anonymous_requests_per_second = own;
+            config.anonymous_requests_per_second = operator;
             let found = (admitted(&config, &spec, true), admitted(&config, &spec, false));
             assert_eq!(found, (in_flight, per_second), "{slots} slots, {own:?}, {operator}");
         }

@@ -92,13 +92,13 @@ impl Gateway {
         }
         // A caller that lies here misleads only itself.
         let is_https = self.config.is_https || header(&head.headers, "x-forwarded-proto") == Some("https");
-        let dashboard = match is_local(host) {
-            true => {
-                let port = authority(head)?.port().map(|port| format!(":{port}")).unwrap_or_default();
-                format!("{}://dashboard.localhost{port}", if is_https { "https" } else { "http" })
-            }
-            false if is_https => format!("https://{}", self.config.dashboard_host.as_ref()?),
-            false => return None,
+        let dashboard = if is_local(host) {
+            let port = authority(head)?.port().map(|port| format!(":{port}")).unwrap_or_default();
+            format!("{}://dashboard.localhost{port}", if is_https { "https" } else { "http" })
+        } else if is_https {
+            format!("https://{}", self.config.dashboard_host.as_ref()?)
+        } else {
+            return None;
         };
         let known = secrets(head, host).find(|secret| is_secret(secret));
         let secret = known.map(str::to_owned).or_else(new_secret)?;

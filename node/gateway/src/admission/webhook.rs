@@ -75,9 +75,10 @@ impl SignatureCheck {
         }
         // The secret may have been set through another node a moment ago.
         control.refresh().await;
-        match self.matches(control, &signed, body).await? {
-            true => Ok(()),
-            false => Err(refused(SignatureError::Mismatch)),
+        if self.matches(control, &signed, body).await? {
+            Ok(())
+        } else {
+            Err(refused(SignatureError::Mismatch))
         }
     }
 

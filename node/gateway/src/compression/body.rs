@@ -104,7 +104,8 @@ impl CompressedBody {
         loop {
             let part = self.unread.split_to(self.unread.len().min(left));
             encoder.input().write_all(&part)?;
-            (left, self.is_dirty) = (left - part.len(), self.is_dirty || !part.is_empty());
+            left -= part.len();
+            self.is_dirty = self.is_dirty || !part.is_empty();
             if left == 0 {
                 self.must_yield = true;
                 break;
@@ -120,7 +121,8 @@ impl CompressedBody {
                 },
                 // Without the encoding's end, so that no client takes the body for complete.
                 Poll::Ready(Some(Err(error))) => {
-                    (self.end, self.must_yield) = (Some(Err(error)), true);
+                    self.end = Some(Err(error));
+                    self.must_yield = true;
                     encoder.input().flush()?;
                     return Ok(encoder.take_output());
                 }

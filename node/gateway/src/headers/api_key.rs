@@ -82,12 +82,11 @@ pub fn bearer_token(value: &HeaderValue) -> Option<&str> {
 /// The error message for a request in which [`api_key`] finds no key. Tokens that the cluster accepts have already been
 /// replaced by keys.
 pub fn no_api_key(headers: &HeaderMap) -> &'static str {
-    match headers.get_all(AUTHORIZATION).iter().any(|value| bearer_token(value).is_some()) {
-        true => {
-            "this cluster does not accept the token in `Authorization`: `[[oidc]]` in the nodes' configuration lists the \
-             issuers and audiences that it accepts. Or send an API key: `Authorization: Bearer mk_…`"
-        }
-        false => "the request has no API key: send `Authorization: Bearer mk_…` or `X-Muster-Key: mk_…`",
+    if headers.get_all(AUTHORIZATION).iter().any(|value| bearer_token(value).is_some()) {
+        "this cluster does not accept the token in `Authorization`: `[[oidc]]` in the nodes' configuration lists the \
+         issuers and audiences that it accepts. Or send an API key: `Authorization: Bearer mk_…`"
+    } else {
+        "the request has no API key: send `Authorization: Bearer mk_…` or `X-Muster-Key: mk_…`"
     }
 }
 
@@ -148,10 +147,7 @@ fn credentials(value: &HeaderValue) -> Credentials<'_> {
     if !rest.starts_with(PREFIX) {
         return Credentials::Others;
     }
-    match scheme.eq_ignore_ascii_case("bearer") {
-        true => Credentials::Bearer(rest),
-        false => Credentials::UnknownScheme,
-    }
+    if scheme.eq_ignore_ascii_case("bearer") { Credentials::Bearer(rest) } else { Credentials::UnknownScheme }
 }
 
 /// The password, or else the user name, if it is an API key.

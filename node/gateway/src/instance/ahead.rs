@@ -75,9 +75,10 @@ impl Pipeline {
 
     /// How many requests may wait behind the running one.
     pub(crate) fn depth(&self) -> u32 {
-        match self.permits.available_permits() > 0 && self.is_short() && self.direct.is_open() {
-            true => depth_for(self.average_us.load(Relaxed)),
-            false => 0,
+        if self.permits.available_permits() > 0 && self.is_short() && self.direct.is_open() {
+            depth_for(self.average_us.load(Relaxed))
+        } else {
+            0
         }
     }
 

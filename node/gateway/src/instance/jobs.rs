@@ -110,9 +110,10 @@ impl RunningJob {
 impl Drop for RunningJob {
     fn drop(&mut self) {
         let company = &self.instance.company;
-        match self.runs_alone {
-            true => company.is_claimed.store(false, SeqCst),
-            false => company.sharing.send_modify(|sharing| *sharing -= 1),
+        if self.runs_alone {
+            company.is_claimed.store(false, SeqCst)
+        } else {
+            company.sharing.send_modify(|sharing| *sharing -= 1)
         }
         if self.may_go_on {
             self.instance.has_overrun.store(true, SeqCst);

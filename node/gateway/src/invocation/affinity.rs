@@ -93,9 +93,10 @@ impl Invocation<'_> {
             account: self.caller.account.clone(),
             max_waiting: self.spec.max_waiting,
         };
-        Ok(Some(match node == self.gateway.config.node {
-            true => Slot::Local(self.pool.claim(&claim, since, self.deadline).await?),
-            false => Slot::Remote(self.gateway.remote.claim(node, &self.pool, claim, since).await?),
+        Ok(Some(if node == self.gateway.config.node {
+            Slot::Local(self.pool.claim(&claim, since, self.deadline).await?)
+        } else {
+            Slot::Remote(self.gateway.remote.claim(node, &self.pool, claim, since).await?)
         }))
     }
 

@@ -313,7 +313,8 @@ async fn invoke_in_background(
         Some(called) => called.version,
         // The version was removed since the invocation was accepted.
         None => {
-            (callee.version, slot) = (None, None);
+            callee.version = None;
+            slot = None;
             function.current()
         }
     };

@@ -117,7 +117,8 @@ pub(super) fn prepare_headers(invocation: &mut Invocation<'_>, head: &mut Parts,
     let request = &mut invocation.request;
     request.accepts_trailers = headers::accept_trailers(&head.headers);
     let (headers, lines, stamp) = headers_for_function(invocation.gateway, head, peer, invocation.id);
-    (request.headers, request.lines) = (headers, lines);
+    request.headers = headers;
+    request.lines = lines;
     headers::add_tenant(&mut request.headers, &invocation.callee);
     stamp
 }

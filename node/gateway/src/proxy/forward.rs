@@ -143,7 +143,11 @@ pub(crate) async fn forward(
         &message.body,
     ));
     let may_return = may_wait || channel.is_some();
-    (meter.job, meter.run, meter.turn, meter.may_return, meter.tally) = (job, run, turn, may_return, tally);
+    meter.job = job;
+    meter.run = run;
+    meter.turn = turn;
+    meter.may_return = may_return;
+    meter.tally = tally;
     if meter.tally.is_some() {
         meter.sold = SoldRequest::new(&gateway.losses, message.method, message.target.path());
     }
@@ -402,16 +406,19 @@ impl InstanceRequest<'_> {
             error.is_sent |= first.is_some();
             // The server probably closed an idle connection at the moment when it was used.
             let was_stale = error.was_reused && !error.has_answered && error.error.is_lost_connection();
-            let again = match error.is_sent {
-                false => error.body.take(),
-                true => copy.take().map(|copy| Upload::new(RequestBody::Whole(copy))),
+            let again = if error.is_sent {
+                copy.take().map(|copy| Upload::new(RequestBody::Whole(copy)))
+            } else {
+                error.body.take()
             };
             let Some(again) = again else { return Err(Failure::Broken(error)) };
             if !was_stale {
                 return Err(Failure::Broken(error));
             }
             let Some(finish) = error.finish.take() else { return Err(Failure::Broken(error)) };
-            (body, call, first) = (again, finish, error.is_sent.then_some(error));
+            body = again;
+            call = finish;
+            first = error.is_sent.then_some(error);
         }
     }
 
@@ -436,8 +443,9 @@ impl InstanceRequest<'_> {
             headers.insert(TE, HeaderValue::from_static("trailers"));
         }
         let mut request = Request::new(body.into());
-        (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) =
-            (method.clone(), target.clone(), headers);
+        *request.method_mut() = method.clone();
+        *request.uri_mut() = target.clone();
+        *request.headers_mut() = headers;
         let error = match limits.apply(client.send(request, || meter.sent = true)).await {
             Ok(Ok(response)) => {
                 self.instance.health.responded();

@@ -57,10 +57,8 @@ impl InstanceCall {
     /// Waits until the function has finished, and then frees the slot. The connection stays open meanwhile: it is the
     /// only way to see when the function has finished.
     fn await_end(&self, mut unfinished: Unfinished<InstanceSocket>, mut meter: Box<AttemptMeter>) {
-        let outcome = match meter.has_response && !self.has_failed {
-            true => Outcome::Answered,
-            false => Outcome::Failed,
-        };
+        let outcome =
+            if meter.has_response && !self.has_failed { Outcome::Answered } else { Outcome::Failed };
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         if !meter.sent {
             return;

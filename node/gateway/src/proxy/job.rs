@@ -48,9 +48,10 @@ pub(crate) async fn begin_job(
     let turn = waiting.apply(running.turn()).await;
     turn.map_err(|_| refused("it must run alone, and other async invocations still run on the instance"))?;
     // After it is entered: once this node has reported an attempt as stopped, a late request must not begin it.
-    match has_ended(&gateway.control.state(), timed.job) {
-        true => Err(refused("the attempt has ended")),
-        false => Ok(Box::new(running)),
+    if has_ended(&gateway.control.state(), timed.job) {
+        Err(refused("the attempt has ended"))
+    } else {
+        Ok(Box::new(running))
     }
 }
 

@@ -197,7 +197,8 @@ impl AttemptMeter {
     pub(crate) fn count_tunnel(&mut self, sent: u64, received: u64) {
         self.request = RequestBytes::Whole(sent);
         self.response_bytes = received;
-        (self.sent, self.has_response) = (true, true);
+        self.sent = true;
+        self.has_response = true;
     }
 
     /// Frees the slot and records the usage. If a future is returned, the end of the response must wait for it.
@@ -239,9 +240,10 @@ impl AttemptMeter {
         }
         let units = self.tally.take().map(|tally| tally.lock().charged());
         let row = self.row(&slot, outcome, busy, units.unwrap_or_default());
-        let recording = match self.billing.is_result_kept && self.billing.is_forwarded {
-            true => self.meter.record_before_result(row, self.billing.durability),
-            false => self.meter.record(row, self.billing.durability),
+        let recording = if self.billing.is_result_kept && self.billing.is_forwarded {
+            self.meter.record_before_result(row, self.billing.durability)
+        } else {
+            self.meter.record(row, self.billing.durability)
         };
         // The slot is freed after the usage is recorded: when an instance is drained, the meter has all of its usage.
         if self.has_broken && !slot.instance.removal.token.is_cancelled() {

@@ -89,7 +89,9 @@ impl InvocationTimer {
 
     /// `failed`: by the fault of the function.
     fn count(&mut self, status: u16, cold_start: bool, failed: bool) {
-        (self.status, self.has_failed, self.is_cold_start) = (Some(status), failed, cold_start);
+        self.status = Some(status);
+        self.has_failed = failed;
+        self.is_cold_start = cold_start;
         if let Some(pool) = &self.pool {
             pool.count_call(failed);
             pool.function_metrics.used();

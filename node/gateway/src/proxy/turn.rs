@@ -28,21 +28,25 @@ pub(super) async fn take(
     may_share: bool,
     is_whole: bool,
 ) -> Result<Turn, InvocationError> {
-    match may_share && pipeline.is_short() {
-        true => pipeline.share(&attempt.billing.account).ok_or_else(busy),
-        false => Box::pin(alone(pipeline, attempt.deadline, attempt.billing.is_forwarded && !is_whole)).await,
+    if may_share && pipeline.is_short() {
+        pipeline.share(&attempt.billing.account).ok_or_else(busy)
+    } else {
+        Box::pin(alone(pipeline, attempt.deadline, attempt.billing.is_forwarded && !is_whole)).await
     }
 }
 
 /// `is_bound`: the request cannot go elsewhere, because another node has begun to stream its body.
 async fn alone(pipeline: &Pipeline, deadline: Instant, is_bound: bool) -> Result<Turn, InvocationError> {
     let until = if is_bound { deadline } else { deadline.min(Instant::now() + PATIENCE) };
-    pipeline.alone(until).await.ok_or_else(|| match until < deadline {
-        true => busy(),
-        false => InvocationError::not_started(
-            ErrorKind::Deadline,
-            "the function's instance was busy until the deadline",
-        ),
+    pipeline.alone(until).await.ok_or_else(|| {
+        if until < deadline {
+            busy()
+        } else {
+            InvocationError::not_started(
+                ErrorKind::Deadline,
+                "the function's instance was busy until the deadline",
+            )
+        }
     })
 }
 

@@ -206,9 +206,12 @@ impl RemoteGateways {
         metrics.forwarded.fetch_add(1, Relaxed);
         let mut limits = Limits::new(give_up_at(&attempt), Arc::clone(&link.removal));
         let is_sent = AtomicBool::new(false);
-        let failed = |kind, detail| match is_sent.load(Relaxed) {
-            true => InvocationError::unknown(kind, detail),
-            false => InvocationError::not_started(kind, detail),
+        let failed = |kind, detail| {
+            if is_sent.load(Relaxed) {
+                InvocationError::unknown(kind, detail)
+            } else {
+                InvocationError::not_started(kind, detail)
+            }
         };
         let mut sending =
             pin!(peer.forward(&request, body.into(), hints_to, || is_sent.store(true, Relaxed)));
@@ -312,10 +315,10 @@ impl RemoteGateways {
         // The causes are messages of libraries and of the system, which callers must not see.
         tracing::debug!(%node, error = with_causes(error), "cannot forward a request");
         let detail = format!("node {node}: {error}");
-        match error.is_unsent() {
-            true => not_started(detail),
-            false if mutant!("lost-counts-as-not-run") => not_started(detail),
-            false => InvocationError::unknown(ErrorKind::Broken, detail),
+        if error.is_unsent() || mutant!("lost-counts-as-not-run") {
+            not_started(detail)
+        } else {
+            InvocationError::unknown(ErrorKind::Broken, detail)
         }
     }
 

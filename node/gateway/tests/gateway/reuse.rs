@@ -79,7 +79,8 @@ async fn reuse_depends_on_the_evidence_and_the_exchange() {
         for (reuse, is_reused) in
             [Reuse::Never, Reuse::Unproven, Reuse::Probed, Reuse::Always].into_iter().zip(is_reused)
         {
-            (cluster.reuse, number) = (reuse, number + 1);
+            cluster.reuse = reuse;
+            number += 1;
             let name = format!("f{number}");
             let (addr, seen, _server) = server().await;
             cluster.deploy(&name, |spec| spec.public = true);

@@ -22,9 +22,10 @@ pub(super) async fn update(
     keep: bool,
 ) -> Result<BTreeSet<String>, String> {
     let table = iptables("-S").await?;
-    match is_complete(policy, &table, &installed) && has_masquerading(policy).await {
-        true => place_jumps(policy, &Rules(&table)).await.map(|()| installed),
-        false => set(policy, &table, keep).await,
+    if is_complete(policy, &table, &installed) && has_masquerading(policy).await {
+        place_jumps(policy, &Rules(&table)).await.map(|()| installed)
+    } else {
+        set(policy, &table, keep).await
     }
 }
 

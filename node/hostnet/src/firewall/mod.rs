@@ -237,7 +237,8 @@ impl Firewall {
             Some(Tool::Nftables) => (Tool::Nftables, nftables::update(&policy, installed, keep).await?),
             None => first_that_works(&policy).await?,
         };
-        (state.tool, state.installed) = (Some(tool), Some(installed));
+        state.tool = Some(tool);
+        state.installed = Some(installed);
         if policy.routed.is_some() {
             forwarding::enable(tool).await?;
         }

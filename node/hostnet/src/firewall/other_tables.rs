@@ -51,12 +51,13 @@ fn obstacle(policy: &Policy, Table { family, name }: &Table, why: &str) -> Findi
     let why = why.lines().next().unwrap_or_default();
     let problem =
         format!("the table `{family} {name}` of the host's firewall blocks the traffic of instances ({why})");
-    let remedy = match name == FIREWALLD {
-        true => format!(
+    let remedy = if name == FIREWALLD {
+        format!(
             "On the host, run `firewall-cmd --permanent --zone=trusted --add-interface={}` and `firewall-cmd --reload`",
             policy.devices('+')
-        ),
-        false => format!("Make it accept packets from and to the devices \"{}\"", policy.devices('*')),
+        )
+    } else {
+        format!("Make it accept packets from and to the devices \"{}\"", policy.devices('*'))
     };
     Finding::new(problem, remedy)
 }

@@ -215,9 +215,10 @@ async fn an_unsent_body_comes_back_whole() {
             let stream = StreamBody::new(futures_util::stream::iter(
                 pieces.map(|piece| Ok::<_, std::convert::Infallible>(Frame::data(piece))),
             ));
-            let body = match is_sized {
-                true => Full::new(Bytes::from(whole.clone())).boxed_unsync(),
-                false => stream.boxed_unsync(),
+            let body = if is_sized {
+                Full::new(Bytes::from(whole.clone())).boxed_unsync()
+            } else {
+                stream.boxed_unsync()
             };
             let sent = Connection::new(ResetSocket).send(
                 &request(&Method::PUT, &none),

@@ -78,7 +78,8 @@ impl PeerKeys {
         if self.authority().is_none_or(|own| own == authority) {
             return Ok(());
         }
-        (self.record.trust, self.record.passes) = (None, Vec::new());
+        self.record.trust = None;
+        self.record.passes = Vec::new();
         self.save()
     }
 

@@ -227,9 +227,10 @@ impl Write for ClientStream {
         if !self.begin_write(bytes) {
             return Poll::Ready(Ok(bytes.len()));
         }
-        let written = match self.has_trailers() {
-            true => self.poll_write_end(context, bytes),
-            false => Pin::new(&mut self.io).poll_write(context, bytes),
+        let written = if self.has_trailers() {
+            self.poll_write_end(context, bytes)
+        } else {
+            Pin::new(&mut self.io).poll_write(context, bytes)
         };
         self.wrote(&written);
         written

@@ -85,7 +85,8 @@ impl ClientWatch {
             } else if self.client.exchange.stage() == Stage::Responding && !self.has_written {
                 return Err(io::ErrorKind::ConnectionAborted.into());
             }
-            (self.was_probed, self.has_written) = (is_probe, false);
+            self.was_probed = is_probe;
+            self.has_written = false;
             timer.as_mut().reset(Instant::now() + if is_probe { CHECK_AFTER } else { PROBE_EVERY });
         }
         Ok(())

@@ -60,10 +60,7 @@ impl Service {
             Version::HTTP_11 => Stage::Waiting,
             _ => Stage::WaitingHttp10,
         });
-        let checked = match self.is_peer {
-            true => Ok(()),
-            false => request_rules::apply(&mut request),
-        };
+        let checked = if self.is_peer { Ok(()) } else { request_rules::apply(&mut request) };
         let caller = Caller { address: self.address, node: self.node, connection: Arc::clone(&client) };
         let handled = checked.map(|()| (self.handler)(request, caller));
         async move {

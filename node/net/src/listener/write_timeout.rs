@@ -69,7 +69,8 @@ impl<T> WriteTimeout<T> {
             self.has_written = true;
             self.written += bytes;
             if self.written >= PROGRESS_MIN_BYTES {
-                (self.written, self.waited) = (0, Duration::ZERO);
+                self.written = 0;
+                self.waited = Duration::ZERO;
             }
         }
         limited

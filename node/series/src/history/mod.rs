@@ -107,7 +107,8 @@ impl History {
         let mut tier = &self.steps;
         if window.step_s >= MINUTE_S {
             frames.extend(self.minutes.since(window.from));
-            (steps_from, tier) = (floor(self.running, MINUTE_S).max(window.from), &self.minutes);
+            steps_from = floor(self.running, MINUTE_S).max(window.from);
+            tier = &self.minutes;
         }
         frames.extend(self.steps.since(steps_from));
         frames.push(Arc::new(Frame::new(self.running, &self.with_loads(self.requests.clone()))));

@@ -88,9 +88,10 @@ fn taken(subject: &Subject, key: &str, port: u16) -> Outcome {
     let lock = data_dir.join("lock");
     let holders = holders(port, &lock.canonicalize().unwrap_or_else(|_| lock.clone()));
     // Only root sees the files of a node's process.
-    let is_this_node = match holders.is_empty() {
-        true => muster_storage::is_in_use(data_dir),
-        false => holders.iter().any(|holder| holder.is_this_node),
+    let is_this_node = if holders.is_empty() {
+        muster_storage::is_in_use(data_dir)
+    } else {
+        holders.iter().any(|holder| holder.is_this_node)
     };
     if is_this_node {
         return Outcome::Passed(format!("port {port} (`{key}`) belongs to the running node"));

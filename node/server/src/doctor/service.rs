@@ -72,18 +72,17 @@ pub(super) fn check_unit(subject: &Subject) -> Vec<Outcome> {
     let data_dir = &config.data_dir;
     let mut outcomes = Vec::new();
     let writable = units::writable_paths(&drop_ins());
-    outcomes.push(
-        match data_dir.starts_with(STATE) || writable.iter().any(|path| data_dir.starts_with(path)) {
-            true => Outcome::Passed(format!("the unit may write to {}", data_dir.display())),
-            false => Outcome::failure(
-                format!(
-                    "the unit may not write to {}: the node would fail with \"Read-only file system\"",
-                    data_dir.display()
-                ),
-                "Run `muster-node install --keep-config`",
+    outcomes.push(if data_dir.starts_with(STATE) || writable.iter().any(|path| data_dir.starts_with(path)) {
+        Outcome::Passed(format!("the unit may write to {}", data_dir.display()))
+    } else {
+        Outcome::failure(
+            format!(
+                "the unit may not write to {}: the node would fail with \"Read-only file system\"",
+                data_dir.display()
             ),
-        },
-    );
+            "Run `muster-node install --keep-config`",
+        )
+    });
     let is_writable =
         |dir: &Path| dir.starts_with(STATE) || writable.iter().any(|path| dir.starts_with(path));
     let backups =

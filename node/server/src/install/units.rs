@@ -92,9 +92,10 @@ pub(super) fn install(tree: &Tree, config: &Config) -> anyhow::Result<()> {
     if dirs != [Path::new(STATE).join("data")] {
         for_disks += for_data(&dirs, config.engine.kind)?.as_str();
     }
-    match for_disks.is_empty() {
-        true => tree.remove(DATA_DROP_IN),
-        false => tree.write(DATA_DROP_IN, for_disks.as_bytes(), 0o644),
+    if for_disks.is_empty() {
+        tree.remove(DATA_DROP_IN)
+    } else {
+        tree.write(DATA_DROP_IN, for_disks.as_bytes(), 0o644)
     }
 }
 

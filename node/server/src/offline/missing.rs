@@ -105,9 +105,10 @@ impl Missing {
             for (version, digest) in packages {
                 if self.packages.contains(&digest) && named.insert(digest) {
                     unused.remove(&digest);
-                    lines.push(match version.number == function.current().number {
-                        true => line(&format!("function {name}"), digest),
-                        false => line(&format!("version {} of {name}", version.number), digest),
+                    lines.push(if version.number == function.current().number {
+                        line(&format!("function {name}"), digest)
+                    } else {
+                        line(&format!("version {} of {name}", version.number), digest)
                     });
                 }
             }

@@ -153,9 +153,10 @@ async fn is_sought(config: &Config, span: Duration) -> anyhow::Result<bool> {
         loop {
             let (mut stream, _) = listener.accept().await?;
             let seeks = async {
-                match has_invited {
-                    true => muster_tls::asks_for_a_node(stream).await,
-                    false => matches!(stream.read_u8().await, Ok(TLS_HANDSHAKE)),
+                if has_invited {
+                    muster_tls::asks_for_a_node(stream).await
+                } else {
+                    matches!(stream.read_u8().await, Ok(TLS_HANDSHAKE))
                 }
             };
             if timeout(span / 2, seeks).await == Ok(true) {

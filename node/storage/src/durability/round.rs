@@ -125,10 +125,8 @@ fn has_lost_files(shared: &Shared, target: &mut Target) -> bool {
 }
 
 fn give_up(shared: &Shared, target: &Target, failure: &Failure) {
-    let remedy = match is_disk_full(&failure.cause) {
-        true => ". Make room on its disk before the next start",
-        false => "",
-    };
+    let remedy =
+        if is_disk_full(&failure.cause) { ". Make room on its disk before the next start" } else { "" };
     let message = format!(
         "cannot {} the store in {}: {}. The node stops now, since unacknowledged writes may be lost. Its next start \
          recovers from the log, or says why it cannot{remedy}",

@@ -47,7 +47,8 @@ impl Streams {
         let state = self.0.borrow();
         let mut output = state.output.clone();
         if !reads {
-            (output.chunks, output.exit_code) = (Vec::new(), None);
+            output.chunks = Vec::new();
+            output.exit_code = None;
         }
         output.next_output = state.confirmed + output.chunks.len() as u64;
         output
@@ -93,9 +94,12 @@ impl Streams {
             self.0.send_modify(|state| state.output.chunks.push(ExecChunk::new(is_stderr, data.clone())));
             if is_logged {
                 // The log blocks while the node is frozen, which must not keep the lease from expiring.
-                let _not_logged = tokio::task::spawn_blocking(move || match is_stderr {
-                    true => std::io::stderr().write_all(&data),
-                    false => std::io::stdout().write_all(&data).and_then(|()| std::io::stdout().flush()),
+                let _not_logged = tokio::task::spawn_blocking(move || {
+                    if is_stderr {
+                        std::io::stderr().write_all(&data)
+                    } else {
+                        std::io::stdout().write_all(&data).and_then(|()| std::io::stdout().flush())
+                    }
                 })
                 .await;
             }
@@ -151,8 +155,7 @@ mod tests {
         for (offset, text, is_read) in
             [(0, "ab", false), (2, "no", true), (0, "ab", true), (9, "no", true), (2, "c", true)]
         {
-            let mut input = ExecInput::default();
-            (input.stdin_offset, input.stdin) = (offset, text.into());
+            let input = ExecInput { stdin_offset: offset, stdin: text.into(), ..ExecInput::default() };
             state.accept(input);
             if is_read {
                 written.append(&mut state.stdin);
@@ -166,8 +169,7 @@ mod tests {
         let streams = Streams::default();
         assert_eq!(streams.collect(tokio::io::repeat(1), false, false).now_or_never(), None);
         for (from, left) in [(0, CHUNKS_MAX), (0, CHUNKS_MAX), (3, CHUNKS_MAX - 3), (3, CHUNKS_MAX - 3)] {
-            let mut input = ExecInput::default();
-            input.output_from = Some(from);
+            let input = ExecInput { output_from: Some(from), ..ExecInput::default() };
             assert_eq!(streams.exchange(input).await.chunks.len(), left);
         }
     }

@@ -60,9 +60,10 @@ impl Responder {
             let message = format!("the result has more than {PAYLOAD_MAX_BYTES} bytes");
             return Err(FunctionError::new("Function.ResponseSizeTooLarge", message));
         }
-        self.begin(match self.is_http {
-            true => http_response(result.freeze()).ok_or_else(malformed)?,
-            false => json(StatusCode::OK, result),
+        self.begin(if self.is_http {
+            http_response(result.freeze()).ok_or_else(malformed)?
+        } else {
+            json(StatusCode::OK, result)
         });
         Ok(())
     }

@@ -122,9 +122,12 @@ fn direct_event(request: &Parts, body: &Bytes) -> Option<Bytes> {
             return Some(content().to_string().into());
         }
         let time = get("ce-time").and_then(|time| time.parse().ok()).unwrap_or_else(jiff::Timestamp::now);
-        let resource = |subject: &str| match is_scheduled {
-            true => environment::arn("events", &format!("rule/{subject}")),
-            false => subject.to_owned(),
+        let resource = |subject: &str| {
+            if is_scheduled {
+                environment::arn("events", &format!("rule/{subject}"))
+            } else {
+                subject.to_owned()
+            }
         };
         // The form of Amazon EventBridge.
         json!({

@@ -125,9 +125,10 @@ impl Site {
         };
         parts.headers.insert(CACHE_CONTROL, HeaderValue::from_static(caching));
         self.add_charset(&mut parts.headers, file)?;
-        let body = match file.bytes <= WHOLE_BYTES as u64 {
-            true => content.collect().await?.to_bytes().into(),
-            false => streamed(content),
+        let body = if file.bytes <= WHOLE_BYTES as u64 {
+            content.collect().await?.to_bytes().into()
+        } else {
+            streamed(content)
         };
         Ok(Response::from_parts(parts, body))
     }

@@ -22,9 +22,10 @@ pub(crate) async fn answer(request: Request) -> Result<String, Failure> {
     let job = query_number(&request, "job", 0, u64::MAX)?;
     let span = Duration::from_millis(query_number(&request, "work_ms", 0, WORK_MS_MAX)?);
     let working = async move {
-        match collector.starts_with('/') {
-            true => work(UnixStream::connect(collector).await?, job, span).await,
-            false => work(TcpStream::connect(collector).await?, job, span).await,
+        if collector.starts_with('/') {
+            work(UnixStream::connect(collector).await?, job, span).await
+        } else {
+            work(TcpStream::connect(collector).await?, job, span).await
         }
     };
     tokio::spawn(working).await??;

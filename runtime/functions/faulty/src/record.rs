@@ -47,9 +47,10 @@ async fn answer(collector: String, request: Request) -> Result<String, Failure> 
 }
 
 async fn note(collector: &str, token: &str) -> std::io::Result<()> {
-    match collector.starts_with('/') {
-        true => send(UnixStream::connect(collector).await?, token).await,
-        false => send(TcpStream::connect(collector).await?, token).await,
+    if collector.starts_with('/') {
+        send(UnixStream::connect(collector).await?, token).await
+    } else {
+        send(TcpStream::connect(collector).await?, token).await
     }
 }
 

@@ -78,7 +78,8 @@ pub(super) fn follow(
         needs.constraints.push(pin);
     }
     if is_exact {
-        (needs.file, needs.locked) = (file, Some(locked));
+        needs.file = file;
+        needs.locked = Some(locked);
         needs.locked_for = text(&lock, "requires-python")
             .or(text(&lock, "metadata.python-versions"))
             .and_then(Range::of_python);

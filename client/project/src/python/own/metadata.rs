@@ -132,13 +132,14 @@ impl Metadata {
             let is_new = seen.insert(extra.clone());
             for (_, line) in self.requires.iter().filter(|(needed_by, _)| is_new && *needed_by == extra) {
                 let line = line::only_if(line, condition.as_deref());
-                match distribution(&line) == distribution(&self.name) {
-                    true => unread.extend(
+                if distribution(&line) == distribution(&self.name) {
+                    unread.extend(
                         line::extras(&line)
                             .into_iter()
                             .map(|extra| (Some(extra), line::marker(&line).map(str::to_owned))),
-                    ),
-                    false => found.push(line),
+                    )
+                } else {
+                    found.push(line)
                 }
             }
         }

@@ -53,10 +53,12 @@ impl Own {
         let mentions = |name, part| tools::read_lines(&dir.join(name)).is_ok_and(|text| text.contains(part));
         let has_setup = mentions("setup.py", "setuptools") || mentions("setup.py", "distutils");
         let is_poetry = at(file, "tool.poetry").is_some();
-        let name = match at(file, "project").is_some() || is_poetry {
-            true => pyproject::FILE,
-            false if has_setup => "setup.py",
-            false => mentions("setup.cfg", "install_requires").then_some("setup.cfg")?,
+        let name = if at(file, "project").is_some() || is_poetry {
+            pyproject::FILE
+        } else if has_setup {
+            "setup.py"
+        } else {
+            mentions("setup.cfg", "install_requires").then_some("setup.cfg")?
         };
         let dynamic: Vec<_> = if is_poetry { Vec::new() } else { texts(file, "project.dynamic").collect() };
         let compiles =

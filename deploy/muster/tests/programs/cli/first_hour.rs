@@ -14,9 +14,12 @@ use crate::cli::{finish, muster, run_with_input};
 
 /// Accepts one key.
 fn guarded(key: &'static str) -> FakeNode {
-    FakeNode::new(move |seen, _| match seen.header("authorization") == Some(&format!("Bearer {key}")) {
-        true => Reply::json(200, &json!([fake::function("alpha", 3)])),
-        false => Reply::problem(401, "not authenticated", "the key is unknown"),
+    FakeNode::new(move |seen, _| {
+        if seen.header("authorization") == Some(&format!("Bearer {key}")) {
+            Reply::json(200, &json!([fake::function("alpha", 3)]))
+        } else {
+            Reply::problem(401, "not authenticated", "the key is unknown")
+        }
     })
 }
 

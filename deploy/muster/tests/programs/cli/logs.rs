@@ -20,9 +20,12 @@ fn logs_in_every_format() {
     ];
     let body = lines.concat();
     let served_body = body.clone();
-    let node = FakeNode::new(move |seen, _| match seen.target.starts_with("/v1/functions/alpha/logs") {
-        true => Reply::raw(200, served_body.clone()).with("content-type", "application/x-ndjson"),
-        false => Reply::problem(404, "Not found", "the function `beta` does not exist"),
+    let node = FakeNode::new(move |seen, _| {
+        if seen.target.starts_with("/v1/functions/alpha/logs") {
+            Reply::raw(200, served_body.clone()).with("content-type", "application/x-ndjson")
+        } else {
+            Reply::problem(404, "Not found", "the function `beta` does not exist")
+        }
     });
     let ran = run(&node, "logs alpha --since 2026-11-25 --instance i-1 --follow");
     assert_eq!(ran.status, 0, "{}", ran.stderr);

@@ -71,7 +71,8 @@ fn newer_node() -> FakeNode {
     FakeNode::new(|seen, _| {
         let limits = json!({"functions": 3, "budget": {"amount": "5", "period": "", "at_end": ""}});
         let mut named_plan = plan();
-        (named_plan["name"], named_plan["others"]) = (json!("team"), json!([plan()]));
+        named_plan["name"] = json!("team");
+        named_plan["others"] = json!([plan()]);
         let mut body = match seen.target.split('?').next().unwrap_or_default() {
             "/v1/functions" => json!([function()]),
             "/v1/functions/alpha" => function(),

@@ -29,7 +29,8 @@ fn status_without_a_quorum_shows_the_local_state() {
     let node = FakeNode::new(|seen, _| match seen.target.split('?').next().unwrap_or_default() {
         "/v1/cluster" => {
             let mut cluster = reply(seen).into_json().ok().unwrap();
-            (cluster["quorum"], cluster["leader"]) = (false.into(), Value::Null);
+            cluster["quorum"] = false.into();
+            cluster["leader"] = Value::Null;
             Reply::json(200, &cluster)
         }
         _ if !seen.target.contains("consistency=local") => Reply::problem(503, "No quorum", "no quorum"),

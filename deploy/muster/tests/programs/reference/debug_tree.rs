@@ -22,9 +22,10 @@ impl Tree {
             return None;
         }
         let (label, head) = line.split_once(": ").unwrap_or(("", line));
-        let children = match head.ends_with(['{', '(', '[']) {
-            true => std::iter::from_fn(|| Tree::read(lines)).collect(),
-            false => Vec::new(),
+        let children = if head.ends_with(['{', '(', '[']) {
+            std::iter::from_fn(|| Tree::read(lines)).collect()
+        } else {
+            Vec::new()
         };
         Some(Tree { label: label.to_owned(), head: head.to_owned(), children })
     }

@@ -35,12 +35,10 @@ impl IdleTimeBins {
         let mean = total as f64 / BINS as f64;
         let variance = self.bins.iter().map(|n| (*n as f64 - mean).powi(2)).sum::<f64>() / BINS as f64;
         let representative = total > self.beyond && variance.sqrt() >= REPRESENTATIVE * mean;
-        self.warm_ms = match representative {
-            true => (
-                self.percentile(total, 5) * BIN_MS * 9 / 10,
-                (self.percentile(total, 99) + 1) * BIN_MS * 11 / 10,
-            ),
-            false => (0, RANGE_MS),
+        self.warm_ms = if representative {
+            (self.percentile(total, 5) * BIN_MS * 9 / 10, (self.percentile(total, 99) + 1) * BIN_MS * 11 / 10)
+        } else {
+            (0, RANGE_MS)
         };
     }
 

@@ -24,7 +24,8 @@ impl Failures {
     }
 
     pub fn succeed(&mut self) {
-        (self.recent, self.trial_at_us) = (self.recent << 1, None);
+        self.recent <<= 1;
+        self.trial_at_us = None;
     }
 
     pub fn fail(&mut self, now_us: u64) {

@@ -84,7 +84,8 @@ impl Gauge {
     pub fn succeed(&mut self, now: Moment, took_us: u64, ahead: u32) {
         self.sample(took_us, ahead);
         self.pending = self.pending.saturating_sub(1);
-        (self.used, self.silent_since_us) = (Some(now), now.us);
+        self.used = Some(now);
+        self.silent_since_us = now.us;
     }
 
     /// Ends a request that failed or was abandoned. That says nothing about the target's speed.
@@ -137,7 +138,8 @@ impl Gauge {
             self.latency_us = smooth(self.latency_us, took_us, SMOOTHING);
             self.sharing = smooth(self.sharing, sharing, SMOOTHING);
         } else {
-            (self.latency_us, self.sharing) = (took_us, sharing);
+            self.latency_us = took_us;
+            self.sharing = sharing;
         }
     }
 }

@@ -91,9 +91,10 @@ impl FunctionPlanner<'_, '_> {
     /// The number of instances that may be started now. After a failure there is one launch at a time until one
     /// succeeds.
     pub(super) fn room_in_step(&self) -> u32 {
-        let step = match self.fails_to_start() {
-            true => 1,
-            false => autoscaler::step(&self.called.version.spec.scaling, self.inventory.ready()),
+        let step = if self.fails_to_start() {
+            1
+        } else {
+            autoscaler::step(&self.called.version.spec.scaling, self.inventory.ready())
         };
         step.saturating_sub(count(&self.inventory.staying_launching))
     }

@@ -77,9 +77,10 @@ impl<'a> FunctionPlanner<'_, 'a> {
         }
         let grows = self.called.version.release.is_due()
             || self.decision.desired > self.supply.running() + self.placed.values().sum::<u32>();
-        match grows || !self.context.hosts.has_sound_host_for(self.context.state, &self.called.version.spec) {
-            true => Fitness::LastResort,
-            false => Fitness::Excluded,
+        if grows || !self.context.hosts.has_sound_host_for(self.context.state, &self.called.version.spec) {
+            Fitness::LastResort
+        } else {
+            Fitness::Excluded
         }
     }
 

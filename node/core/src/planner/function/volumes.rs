@@ -243,9 +243,10 @@ impl<'a> FunctionPlanner<'_, 'a> {
             && users.iter().all(|(_, user)| must_leave(user))
             && scheduler::choose(&self.all_candidates(), self.need()).is_ok();
         if leaves {
-            let why = match is_draining {
-                true => "its node is draining, and its volume moves once it has stopped",
-                false => "its node has lost its interpreter",
+            let why = if is_draining {
+                "its node is draining, and its volume moves once it has stopped"
+            } else {
+                "its node has lost its interpreter"
             };
             self.drain_all(&users, DrainReason::NodeDraining, why);
         }

@@ -178,7 +178,8 @@ impl HolderTotals {
     pub(crate) fn add(&mut self, holder: &Holder<'_>) {
         let callee = &mut self.callees[holder.callee];
         let account = &mut self.accounts[holder.account];
-        (callee.held, *account) = (callee.held.plus(holder.held()), account.plus(holder.held()));
+        callee.held = callee.held.plus(holder.held());
+        *account = account.plus(holder.held());
         callee.serving += u64::from(holder.serves());
         callee.instances += 1;
     }
@@ -186,7 +187,8 @@ impl HolderTotals {
     pub(crate) fn remove(&mut self, holder: &Holder<'_>) {
         let callee = &mut self.callees[holder.callee];
         let account = &mut self.accounts[holder.account];
-        (callee.held, *account) = (callee.held.minus(holder.held()), account.minus(holder.held()));
+        callee.held = callee.held.minus(holder.held());
+        *account = account.minus(holder.held());
         callee.serving -= u64::from(holder.serves());
         callee.instances -= 1;
     }

@@ -61,7 +61,8 @@ impl Needs {
         at: Millis,
     ) {
         let need = self.by_callee.entry(callee.clone()).or_default();
-        (need.duration, need.noted_at) = (duration, at);
+        need.duration = duration;
+        need.noted_at = at;
         need.utilization_permille = utilization_permille;
         if is_short {
             // A queue is empty now and then.

@@ -14,7 +14,9 @@ fn filled(nodes: &[u64], instances: u32, memory_mb: u32) -> World {
         world.images.insert(id, "image");
     }
     world.put("f", |spec| {
-        (spec.memory_mb, spec.scaling.min, spec.scaling.max) = (memory_mb, instances, instances);
+        spec.memory_mb = memory_mb;
+        spec.scaling.min = instances;
+        spec.scaling.max = instances;
     });
     world.ticks(Millis::from_secs(15));
     assert_eq!(world.ready("f"), instances as usize);
@@ -46,7 +48,9 @@ fn a_new_version_replaces_the_old_one_instance_by_instance() {
     ] {
         let mut world = filled(nodes, count, old_mb);
         world.put("f", |spec| {
-            (spec.memory_mb, spec.scaling.min, spec.scaling.max) = (new_mb, new_count, new_count.max(count));
+            spec.memory_mb = new_mb;
+            spec.scaling.min = new_count;
+            spec.scaling.max = new_count.max(count);
             spec.port = 1;
         });
         let case = format!("{nodes:?} {count} of {old_mb} MB, then {new_count} of {new_mb}");
@@ -81,7 +85,8 @@ fn the_old_version_continues_to_serve_if_the_new_one_cannot() {
             |world| {
                 world.put("f", |spec| {
                     spec.source = Program::Image("new".into()).into();
-                    (spec.scaling.min, spec.scaling.max) = (3, 3);
+                    spec.scaling.min = 3;
+                    spec.scaling.max = 3;
                 });
             },
             |world| world.images = [(1, "new")].into(),
@@ -119,7 +124,9 @@ fn the_only_old_instance_comes_back_if_the_new_version_fails() {
     world.put("g", |_| {});
     world.waiting("g", &[(1, 9, 60_000)]);
     let broken = |spec: &mut functions::Spec| {
-        (spec.scaling.min, spec.scaling.max, spec.port) = (1, 1, 1);
+        spec.scaling.min = 1;
+        spec.scaling.max = 1;
+        spec.port = 1;
     };
     world.broken.insert("f");
     world.put("f", broken);
@@ -177,8 +184,8 @@ fn a_function_without_an_instance_gets_one_above_the_minimum_of_another() {
         let mut world = World::new(0);
         world.register(1, 300, 1);
         world.put("f", |spec| {
-            (spec.scaling.min, spec.scaling.keep_alive) =
-                (minimum, KeepAlive::Fixed(Millis::from_secs(3600)));
+            spec.scaling.min = minimum;
+            spec.scaling.keep_alive = KeepAlive::Fixed(Millis::from_secs(3600));
         });
         world.waiting("f", &[(1, 3, 0)]);
         world.ticks(SECOND);

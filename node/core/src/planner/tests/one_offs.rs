@@ -36,9 +36,10 @@ fn serving(world: &World) -> Vec<u64> {
 
 fn report(world: &mut World, passes: bool) {
     for (instance, instances::Instance { generation, .. }) in releases(world) {
-        world.apply(vec![Command::Instances(match passes {
-            true => C::PassRelease { instance, generation },
-            false => C::MarkFailed { instance, generation, reason: "no such table".into(), observed: None },
+        world.apply(vec![Command::Instances(if passes {
+            C::PassRelease { instance, generation }
+        } else {
+            C::MarkFailed { instance, generation, reason: "no such table".into(), observed: None }
         })]);
     }
 }

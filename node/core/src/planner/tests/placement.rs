@@ -41,7 +41,9 @@ fn build(nodes: &[Node], functions: &[FunctionLoad]) -> World {
     }
     for (name, (memory, cpu, process, min, _, _)) in NAMES.iter().zip(functions) {
         world.put(name, |spec| {
-            (spec.memory_mb, spec.cpu_millis, spec.scaling.min) = (memory * 100, cpu * 100, *min);
+            spec.memory_mb = memory * 100;
+            spec.cpu_millis = cpu * 100;
+            spec.scaling.min = *min;
             if *process {
                 spec.source = Program::Command(vec!["f".into()]).into();
             }

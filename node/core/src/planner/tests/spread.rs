@@ -127,7 +127,8 @@ fn idle_sleepers_are_replaced_only_up_to_the_minimum() {
         let put = |world: &mut World, port| {
             world.put("f", |spec| {
                 sleepy(spec);
-                (spec.scaling.min, spec.port) = (min, port);
+                spec.scaling.min = min;
+                spec.port = port;
             });
         };
         let mut world = World::new(1);
@@ -138,9 +139,10 @@ fn idle_sleepers_are_replaced_only_up_to_the_minimum() {
         world.register(2, 1000, 1);
         world.ticks(secs(15));
         assert_eq!(world.asleep("f").len(), 6);
-        match is_drain {
-            true => world.condition(1, Condition::Draining),
-            false => put(&mut world, 2),
+        if is_drain {
+            world.condition(1, Condition::Draining)
+        } else {
+            put(&mut world, 2)
         }
         let mut launches = 0;
         for _ in 0..40 {

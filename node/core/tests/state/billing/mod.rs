@@ -303,7 +303,8 @@ fn happen(cluster: &mut Cluster, id: u64, life: &mut Life, event: Event) {
         }
         Event::Fail => {
             cluster.fail(id);
-            (life.end, life.has_failed) = (Some(now), true);
+            life.end = Some(now);
+            life.has_failed = true;
         }
     }
 }

@@ -46,10 +46,8 @@ impl DirectRequest {
     pub(crate) async fn reply(&mut self) -> Reply {
         let id = self.id;
         loop {
-            let limit = match self.is_behind {
-                true => PATIENCE,
-                false => Duration::from_millis(self.channel.opened.timeout_ms),
-            };
+            let limit =
+                if self.is_behind { PATIENCE } else { Duration::from_millis(self.channel.opened.timeout_ms) };
             match timeout_at(self.sent_at + limit, &mut self.answer).await {
                 Ok(answer) => return reply_of(id, answer.ok()),
                 Err(_elapsed) if self.is_behind => {}

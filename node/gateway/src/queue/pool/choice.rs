@@ -281,9 +281,10 @@ impl Member<'_> {
 
     /// Its tier while it is awake, and the microseconds until it is worth a trial.
     pub(super) fn health(&self, now_us: u64) -> (Tier, u64) {
-        match self.instance.health.fails_probe() && !self.instance.may_be_paused() {
-            true => (Tier::Ejected, TRIAL_PAUSE_MIN_US),
-            false => self.failures.tier(now_us),
+        if self.instance.health.fails_probe() && !self.instance.may_be_paused() {
+            (Tier::Ejected, TRIAL_PAUSE_MIN_US)
+        } else {
+            self.failures.tier(now_us)
         }
     }
 

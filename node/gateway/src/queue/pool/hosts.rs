@@ -86,7 +86,8 @@ impl Hosts {
         for (node, counts) in nodes {
             let host = self.others.entry(node).or_default();
             if counts.newest > host.instances.newest {
-                (host.health, host.refused) = (None, None);
+                host.health = None;
+                host.refused = None;
             }
             host.instances = counts;
         }
@@ -160,7 +161,9 @@ impl RemoteHost {
     }
 
     pub(super) fn hear(&mut self, now_us: u64, hint: Option<Hint>, refused: Option<Tier>) {
-        (self.heard_at_us, self.refused, self.unreachable_until_us) = (Some(now_us), refused, 0);
+        self.heard_at_us = Some(now_us);
+        self.refused = refused;
+        self.unreachable_until_us = 0;
         let unsound = hint.filter(|hint| hint.health != Tier::Awake);
         self.health = unsound.map(|hint| (hint.health, now_us + as_us(hint.avoided_for)));
     }

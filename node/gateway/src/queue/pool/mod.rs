@@ -179,9 +179,10 @@ impl Pool {
         max: Option<u32>,
     ) -> Option<Ticket<Grant>> {
         let mut state = self.state.lock();
-        let displaced = match max.is_some_and(|max| state.queue.requests() >= max) {
-            true => Some(state.queue.displace_for(account)?),
-            false => None,
+        let displaced = if max.is_some_and(|max| state.queue.requests() >= max) {
+            Some(state.queue.displace_for(account)?)
+        } else {
+            None
         };
         let (grant, receiver) = oneshot::channel();
         let position = state.queue.push(account, since, Waiter::Request(grant));

@@ -76,7 +76,9 @@ impl Pool {
         let taken = member.take(now)?;
         let flight = Flight::quick(pool, &mut member, view.clock, now);
         drop(member);
-        (view.favorite, view.uses, view.clock.requests) = (index, view.uses + 1, view.clock.requests + 1);
+        view.favorite = index;
+        view.uses += 1;
+        view.clock.requests += 1;
         Some((SlotGuard::new(pool.clone(), taken), flight))
     }
 

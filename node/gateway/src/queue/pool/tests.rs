@@ -166,9 +166,10 @@ async fn accounts_take_turns() {
         let mut polls = Vec::new();
         for name in waiting.chars() {
             let of = account(&name.to_lowercase().to_string());
-            match name.is_lowercase() {
-                true => requests.push((name, pool.queue(&of, now, None).unwrap())),
-                false => polls.push((name, pool.queue_poll(&of, 1, now).unwrap())),
+            if name.is_lowercase() {
+                requests.push((name, pool.queue(&of, now, None).unwrap()))
+            } else {
+                polls.push((name, pool.queue_poll(&of, 1, now).unwrap()))
             }
         }
         let mut served = String::new();

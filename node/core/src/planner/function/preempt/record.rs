@@ -64,9 +64,10 @@ impl FunctionPlanner<'_, '_> {
 
     /// Names one side of an exchange to the other. An owner does not learn the names of another's functions.
     fn name_across(&self, giver: &Instance, side: &Callee) -> Reason {
-        match giver.owner == self.called.function.owner {
-            true => ReasonPart::Function(side.clone()).into(),
-            false => "another account".into(),
+        if giver.owner == self.called.function.owner {
+            ReasonPart::Function(side.clone()).into()
+        } else {
+            "another account".into()
         }
     }
 

@@ -308,14 +308,10 @@ impl<'s, 't, 'a> Search<'s, 't, 'a> {
             return None;
         }
         let account = Share::of(self.tally.account(holder), self.cluster);
-        let excess = Reverse(match is_last {
-            true => (account, is_same_account, Share::default(), awake_for),
-            false => (
-                account,
-                is_same_account,
-                Share::of(self.tally.callee(holder).held, self.account),
-                Millis::ZERO,
-            ),
+        let excess = Reverse(if is_last {
+            (account, is_same_account, Share::default(), awake_for)
+        } else {
+            (account, is_same_account, Share::of(self.tally.callee(holder).held, self.account), Millis::ZERO)
         });
         let oldest = holder.oldest;
         let serves = holder.serves();
@@ -345,9 +341,10 @@ impl<'s, 't, 'a> Search<'s, 't, 'a> {
 
     /// The shares before and after the instance has given its room to the taker.
     fn shares(&self, holder: &Holder<'_>) -> (Shares, Shares) {
-        let (taker, giver, all) = match self.is_same_account(holder) {
-            true => (self.held, self.tally.callee(holder).held, self.account),
-            false => (self.account_held, self.tally.account(holder), self.cluster),
+        let (taker, giver, all) = if self.is_same_account(holder) {
+            (self.held, self.tally.callee(holder).held, self.account)
+        } else {
+            (self.account_held, self.tally.account(holder), self.cluster)
         };
         let of = |taker, giver| Shares { taker: Share::of(taker, all), giver: Share::of(giver, all) };
         let one = InstanceTotals::one(self.planner.called.version.spec.resources());
