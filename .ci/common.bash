@@ -13,8 +13,10 @@ provide() { # a name
         cargo-deny) install_cargo_tool "$1" ;;
         debian) chaos-tests/hosts/sources.sh trixie >/dev/null ;;
         docker) timeout 20 docker version >/dev/null 2>&1 ;;
+        eslint) install_eslint ;;
         fuse) provide root && [ -c /dev/fuse ] && (: <>/dev/fuse) ;;
         netns) unshare --net ip link >/dev/null ;;
+        phpcs) install_packages phpcs:php-codesniffer ;;
         python-checks) install_python "$1" .ci/requirements.txt ;;
         qemu) install_packages qemu-system-x86_64:qemu-system-x86 mmdebstrap:mmdebstrap mkfs.ext4:e2fsprogs ip:iproute2 ;;
         root) [ "$(id -u)" -eq 0 ] ;;

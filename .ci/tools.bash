@@ -3,7 +3,7 @@
 
 declare -rA pinned=(
     [actionlint]=1.7.12 [cargo-deny]=0.19.0 [cargo-nextest]=0.9.132 [cargo-sbom]=0.10.0 [mdbook]=0.5.2 [shellcheck]=0.11.0
-    [docker-compose]=5.5.1 [weed]=4.18
+    [docker-compose]=5.5.1 [eslint]=10.1.0 [weed]=4.18
 )
 readonly cache=$HOME/.cache/muster-ci
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
@@ -24,6 +24,17 @@ install_pinned() { # a program, and its package if that has another name
     else
         command -v "$1" >/dev/null && echo "using the installed $1, which may not be version ${pinned[$1]}" >&2
     fi
+}
+
+# conda-forge's script finds ESLint and its Node only in an activated environment.
+install_eslint() {
+    local root=$cache/eslint-${pinned[eslint]}
+    install_pinned eslint || return
+    [ -d "$root" ] || return 0
+    rm "$cache/bin/eslint"
+    printf '#!/bin/sh\nNODE_PATH="%s" exec "%s" "%s" "$@"\n' "$root/lib/node_modules" "$root/bin/node" \
+        "$root/lib/node_modules/eslint/bin/eslint.js" >"$cache/bin/eslint"
+    chmod +x "$cache/bin/eslint"
 }
 
 # Compiling a tool takes minutes, and is given up after ten.

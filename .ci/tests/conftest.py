@@ -10,7 +10,7 @@ ROOT = Path(__file__).resolve().parents[2]
 # The only real programs in the PATH.
 UTILITIES = """awk bash cat cut date dirname env find grep ln mkdir mktemp nice paste realpath rm sed sha256sum shuf sort tee timeout
 uniq xargs yes"""
-TOOLS = "actionlint cargo cargo-deny cargo-nextest chromium docker git mdbook shellcheck unshare valgrind"
+TOOLS = "actionlint cargo cargo-deny cargo-nextest chromium docker eslint git mdbook phpcs shellcheck unshare valgrind"
 SCRIPTS = """.ci/check-python .ci/check_idioms.py deploy/check-platforms.sh node/dashboard/tests/run.sh chaos-tests/interop/run.sh
 node/benches/counts.py target/debug/muster-chaos target/debug/muster-simulation"""
 

@@ -3,6 +3,7 @@
 import { html } from "./dom.js";
 
 // Control sequences, operating system commands, short escapes, and control characters but the tab.
+// eslint-disable-next-line no-control-regex
 const ESCAPE = /\x1b\[([0-?]*)[ -/]*([@-~])|\x1b\][^\x07\x1b]*(?:\x07|\x1b\\)?|\x1b[ -/]*[0-~]?|[\x00-\x08\x0a-\x1f\x7f]/g;
 const SWITCHES = { 1: "bold", 2: "dim", 3: "italic", 4: "underline" };
 const RESETS = { 22: ["bold", "dim"], 23: ["italic"], 24: ["underline"], 39: ["color"], 49: ["background"] };

@@ -32,6 +32,7 @@ function formatRecord(level, values) {
   return JSON.stringify({ ...record, message: format(...values), errorType, errorMessage, stackTrace });
 }
 
+// eslint-disable-next-line no-unused-vars -- `lambda.js` calls it
 function patchConsole() {
   // Otherwise Node queues output while the pipe is full, and it would appear after its invocation.
   for (const stream of [process.stdout, process.stderr]) stream._handle?.setBlocking?.(true);
@@ -46,6 +47,7 @@ function patchConsole() {
 }
 
 // Logs why an invocation or the import has failed, and returns that for the Runtime API.
+// eslint-disable-next-line no-unused-vars -- `lambda.js` calls it
 function logFailure(title, error) {
   const isError = typeof error?.stack === "string" && typeof error.message === "string";
   const text = (value) => (typeof value === "string" ? value : require("util").format("%s", value));

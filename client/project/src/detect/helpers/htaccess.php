@@ -1,4 +1,5 @@
 <?php
+
 // The access rules, redirects and rewrites of Apache's .htaccess files. `htaccess.rs` names what is not followed here.
 
 namespace Muster;

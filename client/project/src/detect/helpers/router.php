@@ -1,4 +1,5 @@
 <?php
+
 // The router for PHP's built-in server: it keeps private files private, follows .htaccess, and sends unknown paths to index.php.
 // Everything is in functions, because the app shares the global variables.
 
