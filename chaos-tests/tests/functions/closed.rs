@@ -130,7 +130,7 @@ async fn a_closed_lambda_route_stays_closed() {
     let handler = "def handle(event, context):\n    return {'statusCode': 200, 'body': 'served'}\n";
     for admin in ["2.0", "closed"] {
         let file = format!(
-            "name = '{app}'\npublic = true\nprotocol = 'lambda'\n\
+            "public = true\nprotocol = 'lambda'\n\
              command = ['python3', '-m', 'muster_lambda', 'muster_routes.handle']\n\
              env.LAMBDA_ROUTES = \"main . app.handle\\n  ANY /shop 2.0\\n  ANY /admin {admin}\"\n"
         );

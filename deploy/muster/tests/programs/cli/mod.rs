@@ -111,7 +111,8 @@ fn failures_have_a_status_and_a_hint() {
         "/v1/nodes" => Reply::problem(401, "not authenticated", "`Authorization: Bearer mk_…` is missing"),
         "/v1/accounts/bob" => Reply::problem(403, "not allowed", "`alice` is not an admin"),
         "/v1/cluster" => {
-            Reply::coded(ErrorCode::RoleRequired, &json!({"account": "alice", "role": "operator"}), "no role")
+            let subject = json!({"account": "alice", "role": "operator"});
+            Reply::coded(ErrorCode::RoleRequired, &subject, "`alice` has the role `user`")
         }
         "/v1/functions/hello/logs" => Reply::coded(
             ErrorCode::NoGrant,
