@@ -6,6 +6,9 @@ use std::path::{Path, PathBuf};
 
 use super::{Git, is_among_sources};
 
+/// The fewest hexadecimal digits that an asset pipeline adds to a name.
+const FINGERPRINT_MIN: usize = 8;
+
 /// All paths are relative to `dir`.
 pub(super) struct Originals<'a> {
     pub(super) dir: &'a Path,
@@ -26,21 +29,27 @@ impl Originals<'_> {
             by_name.entry(original.file_name()).or_default().push(original);
         }
         let sources = self.sources_beside(git);
-        let mut is_copy = |file: &Path| {
-            let copy = self.dir.join(file);
+        // Whether the content of `copy` came from an ignored file, if it was copied to `file`.
+        let mut is_copy = |copy: &Path, file: &Path| {
+            let copy = self.dir.join(copy);
             let is_same =
                 |original: &Path| fs::read(original).is_ok_and(|bytes| Some(bytes) == fs::read(&copy).ok());
             let mut namesakes = by_name.get(&file.file_name()).into_iter().flatten();
             let has_original_here = namesakes.any(|original| {
-                let came_along =
-                    self.has_place_of(file, original) || git.matches(&copy, false, copy.parent());
+                let came_along = self.has_place_of(file, original)
+                    || git.matches(&self.dir.join(file), false, copy.parent());
                 came_along && is_same(&self.dir.join(original))
             });
             let mut beside =
                 sources.iter().map(|source| source.join(file)).filter(|original| original.is_file());
             has_original_here || beside.any(|original| git.ignores(&original, false) && is_same(&original))
         };
-        files.filter(|file| is_copy(file)).cloned().collect()
+        let mut is_any_copy = |file: &Path| {
+            is_copy(file, file) || without_fingerprint(file).is_some_and(|plain| is_copy(file, &plain))
+        };
+        let copies = files
+            .filter(|file| is_any_copy(file) || uncompressed(file).is_some_and(|plain| is_any_copy(&plain)));
+        copies.cloned().collect()
     }
 
     /// Whether a file's path ends as that of the original does below its directory of sources.
@@ -58,4 +67,21 @@ impl Originals<'_> {
         let siblings = fs::read_dir(parent).into_iter().flatten().flatten().map(|entry| entry.path());
         siblings.chain([parent.to_owned()]).filter(|path| path.is_dir() && !git.ignores(path, true)).collect()
     }
+}
+
+/// `app.css` for Django's `app.3f9a1c2b7d10.css`, or Rails' `app-3f9a1c2b.css`.
+fn without_fingerprint(file: &Path) -> Option<PathBuf> {
+    let name = file.file_name()?.to_str()?;
+    name.rmatch_indices(['.', '-']).find_map(|(at, _)| {
+        let after = &name[at + 1..];
+        let rest = after.trim_start_matches(|digit: char| digit.is_ascii_hexdigit());
+        let is_fingerprint =
+            after.len() - rest.len() >= FINGERPRINT_MIN && (rest.is_empty() || rest.starts_with('.'));
+        is_fingerprint.then(|| file.with_file_name(format!("{}{rest}", &name[..at])))
+    })
+}
+
+/// `app.css` for `app.css.gz`.
+fn uncompressed(file: &Path) -> Option<PathBuf> {
+    matches!(file.extension()?.to_str()?, "gz" | "br" | "zst").then(|| file.with_extension(""))
 }

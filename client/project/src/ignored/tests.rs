@@ -112,6 +112,16 @@ async fn what_a_build_makes_is_packed_each_time() {
             "rm -rf dist; cp -r s dist",
             "dist/a s/a",
         ),
+        (
+            "put s/a.js s/k.js; printf 'dist\n/s/k.js' >.gitignore",
+            "mkdir -p dist; for f in a k; do cp s/$f.js dist/$f.3f9a1c2b7d10.js; cp s/$f.js dist/$f-3f9a1c2b.js; done; gzip -kf dist/*.*.js",
+            "dist/a-3f9a1c2b.js dist/a.3f9a1c2b7d10.js dist/a.3f9a1c2b7d10.js.gz s/a.js",
+        ),
+        (
+            "put s/a s/k.js; printf 'dist\n/s/k.js' >.gitignore",
+            "mkdir -p dist; date >dist/k.3f9a1c2b7d10.js; cp s/k.js dist/k.chosen.js",
+            "dist/k.3f9a1c2b7d10.js dist/k.chosen.js s/a",
+        ),
         ("put obj/app; printf 'obj\nbin' >.gitignore", "mkdir -p bin; cp obj/app bin", "bin/app"),
         ("put static/a.css static/key; printf '*\n!*/\n!*.css' >.gitignore", "true", "static/a.css"),
     ] {
