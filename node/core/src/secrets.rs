@@ -36,6 +36,8 @@ pub const IMPORT_BYTES_MAX: usize = 256 * 1024;
 const NAME_MAX: usize = 64;
 /// Follows the name of a secret in that of its value from a backup.
 pub const BACKUP_MARK: &str = ".backup-";
+/// The same for a value that the restored app does not use. It stays when the original is set.
+pub const UNUSED_MARK: &str = ".old-";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
@@ -98,6 +100,16 @@ impl SecretName {
     /// The secret in whose place a restored app uses this copy of its value from a backup.
     pub fn original(&self) -> Option<SecretName> {
         self.0.split_once(BACKUP_MARK)?.0.parse().ok()
+    }
+
+    /// How the names of this secret's copies with `mark` begin.
+    pub fn prefix_of_copies(&self, mark: &str) -> String {
+        format!("{:.48}{mark}", self.0)
+    }
+
+    /// Whether a restore has stored an earlier value of `original` under this name.
+    pub(crate) fn is_copy_of(&self, original: &SecretName) -> bool {
+        [BACKUP_MARK, UNUSED_MARK].iter().any(|mark| self.0.starts_with(&original.prefix_of_copies(mark)))
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use muster_core::ids::{AccountName, ChangeId};
-use muster_core::secrets::{BACKUP_MARK, Command, PART_MAX, Sealed, Secret, SecretName};
+use muster_core::secrets::{BACKUP_MARK, Command, PART_MAX, Sealed, Secret, SecretName, UNUSED_MARK};
 use muster_core::{ClusterState, Command as Any};
 use muster_engine::SecretValue;
 use muster_problem::ApiError;
@@ -18,8 +18,6 @@ use crate::app::App;
 
 /// A shorter password could occur in another secret by chance.
 const DISTINCT_BYTES_MIN: usize = 8;
-/// A copy with this mark is an ordinary secret. Unlike one with [`BACKUP_MARK`], it keeps its value when the original is set.
-const UNUSED_MARK: &str = ".old-";
 
 impl Plan {
     /// `former`: the app's owner in the backup.
@@ -177,5 +175,5 @@ fn name_of_copy(
     let sealed: Vec<u8> =
         saved.into_iter().chain(present).flat_map(|secret| secret.value.0.iter().copied()).collect();
     let digest = muster_pieces::digest_of(&sealed).hex();
-    Ok(format!("{:.48}{mark}{digest:.8}", name.as_str()).parse()?)
+    Ok(format!("{}{digest:.8}", name.prefix_of_copies(mark)).parse()?)
 }

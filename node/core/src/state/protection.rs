@@ -96,7 +96,8 @@ impl ClusterState {
     }
 
     /// # Errors
-    /// If a protected app of `owner`, or a worker of one, uses a secret that the actor would read or change.
+    /// If a protected app of `owner`, or a worker of one, uses a secret that the actor would read or change, or of which a
+    /// restore has kept an earlier value that the actor would.
     pub fn check_protection_of_secrets(
         &self,
         actor: &Actor,
@@ -111,7 +112,12 @@ impl ClusterState {
         let used =
             owned.flat_map(|(name, it)| self.protected_secrets(name, it).map(move |secret| (name, secret)));
         let left = self.protections.left_secrets(owner).map(|(app, secret)| (app, secret.clone()));
-        for (name, secret) in used.chain(left).filter(|(_, secret)| is_touched(secret)) {
+        let protects_copies = self.version >= crate::version::SAFE_DEFAULTS_SINCE;
+        let stored = self.secrets.owned_by(owner).map(|(name, _)| name);
+        let touched: Vec<_> = stored.filter(|name| protects_copies && is_touched(name)).collect();
+        let is_exposed =
+            |secret: &SecretName| is_touched(secret) || touched.iter().any(|it| it.is_copy_of(secret));
+        for (name, secret) in used.chain(left).filter(|(_, secret)| is_exposed(secret)) {
             self.check_app(actor, owner, name).map_err(|refusal| {
                 Rejection::Forbidden(format!(
                     "`{name}` uses the secret `{secret}`, and {refusal}. Use a secret with another name"

@@ -248,8 +248,12 @@ async fn a_restore_leaves_the_present_value_of_a_secret_protected() {
     company.ok(MANAGER, "PUT /v1/functions/f", spec(json!({"secrets": ["later"]}))).await;
     let restore = company.request("root", "POST /v1/functions/f/restore?app=f");
     let report = restore.body(backup).send().await.unwrap().text().await.unwrap();
-    assert!(report.contains("db.old-"), "{report}");
+    let copy = report.split('`').find(|word| word.starts_with("db.old-")).expect(&report);
 
+    let reader = spec(json!({"secret_env": {"DB": copy}}));
+    company.refused(DEVELOPER, "PUT /v1/functions/other", reader.clone()).await;
+    company.refused(DEVELOPER, &format!("DELETE /v1/secrets/{copy}"), Value::Null).await;
+    company.ok(MANAGER, "PUT /v1/functions/rescue", reader).await;
     company.refused(DEVELOPER, "PUT /v1/functions/other", user).await;
     company.refused(DEVELOPER, "PUT /v1/secrets/db", json!("known")).await;
     company.refused(DEVELOPER, "PUT /v1/secrets/later", json!("known")).await;
