@@ -66,6 +66,23 @@ async fn a_variable_that_has_become_a_secret_stays_one() {
 }
 
 #[test]
+async fn a_new_secret_takes_the_place_of_an_earlier_option() {
+    let desk = Desk::shared().await;
+    let [app] = desk.cluster.names(["option"]);
+    let value_after =
+        |options: &str| desk.shell(&format!("muster up {app} {options} >&2; muster invoke {app} -X GET")).0;
+    desk.write(app, &[("function.toml", SAYS_TOKEN)]);
+    assert_eq!(value_after("--env TOKEN=plain"), "plain\n");
+    desk.shell(&format!("printf new | muster secret set {app}"));
+    desk.write(app, &[("function.toml", &format!("{SAYS_TOKEN}secret_env.TOKEN = '{app}'"))]);
+    assert_eq!(value_after(""), "new\n");
+
+    // The control: an option that was given in place of the secret lasts.
+    assert_eq!(value_after("--env TOKEN=chosen"), "chosen\n");
+    assert_eq!(value_after(""), "chosen\n");
+}
+
+#[test]
 async fn the_stored_value_of_a_backup_does_not_follow_its_original() {
     let desk = Desk::new(muster_chaos::Engine::Process).await;
     desk.shell("printf old | muster secret set token");

@@ -23,7 +23,7 @@ pub(super) struct Overrides {
     #[arg(long, conflicts_with = "public")]
     no_public: bool,
     /// Set an environment variable, in place of the file's; without a value, it gets the one that it has here. Later deployments
-    /// keep it. Can be repeated
+    /// keep it, until the file begins to take it from a secret. Can be repeated
     #[arg(long, short, value_name = "NAME=VALUE")]
     env: Vec<String>,
     /// Undo an earlier --env. Can be repeated
@@ -37,15 +37,18 @@ pub(super) struct Overrides {
 pub(super) struct Given {
     public: bool,
     pub(super) env: BTreeSet<String>,
+    /// Those of `env` for which the file had no secret. One that it names later takes their place.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    plain: BTreeSet<String>,
 }
 
 impl Given {
     pub(super) fn of(spec: &FunctionSpec) -> Given {
         let noted = spec.annotations.get(ANNOTATION).and_then(|text| serde_json::from_str(text).ok());
-        let Given { public, mut env } = noted.unwrap_or_default();
+        let Given { public, mut env, plain } = noted.unwrap_or_default();
         // What was changed since, as in the dashboard, stays so.
         env.retain(|name| spec.env.contains_key(name));
-        Given { public: public && spec.public, env }
+        Given { public: public && spec.public, env, plain }
     }
 }
 
@@ -75,7 +78,11 @@ impl Overrides {
         let mut kept = Given::of(before);
         kept.public &= !self.public && !self.no_public && file.location_of("public").is_none();
         kept.env.retain(|name| !self.no_env.contains(name) && variables.iter().all(|(new, _)| new != name));
-        if kept != Given::default() {
+        let has_moved = |name: &String| kept.plain.contains(name) && file.spec.secret_env.contains_key(name);
+        for name in kept.env.extract_if(.., has_moved) {
+            note(&format!("`{name}` comes from its secret now, and no longer from --env"));
+        }
+        if kept.public || !kept.env.is_empty() {
             let public = kept.public.then(|| " --public".to_owned());
             let options: String =
                 public.into_iter().chain(kept.env.iter().map(|name| format!(" --env {name}"))).collect();
@@ -85,8 +92,9 @@ impl Overrides {
         }
         variables.extend(before.env.clone().into_iter().filter(|(name, _)| kept.env.contains(name)));
 
-        let env = variables.iter().map(|(name, _)| name.clone()).collect();
-        let given = Given { public: (kept.public || self.public) && !file.spec.public, env };
+        let env: BTreeSet<_> = variables.iter().map(|(name, _)| name.clone()).collect();
+        let plain = env.iter().filter(|name| !file.spec.secret_env.contains_key(*name)).cloned().collect();
+        let given = Given { public: (kept.public || self.public) && !file.spec.public, env, plain };
         let spec = &mut file.spec;
         spec.public |= given.public;
         spec.secret_env.retain(|name, _| !given.env.contains(name));
