@@ -173,12 +173,7 @@ if wanted browser; then
 fi
 
 if wanted upgrades; then
-    upgrade=(logged upgrades chaos-tests/releases/rolling_upgrade.py --new "$MUSTER_BIN_DIR")
-    check "an upgrade from the last release" "${upgrade[@]}"
-    check "an upgrade from 1.1.0" "${upgrade[@]}" --release 0a340d4e
-    check "an upgrade from 75e0889" "${upgrade[@]}" --release 75e0889
-    check "an upgrade from 3cc5843" "${upgrade[@]}" --release 3cc5843
-    check "an upgrade from d51ae4f" "${upgrade[@]}" --release d51ae4f
+    check "an upgrade from the last release" logged upgrades chaos-tests/releases/rolling_upgrade.py --new "$MUSTER_BIN_DIR"
 fi
 
 if wanted hosts; then

@@ -109,14 +109,13 @@ def test_a_missing_or_broken_binding_is_explained(authority):
         run(BIN / "muster-node", "check-config", "--config", config)
 
 
-@pytest.mark.parametrize("tables", ["", "[raft]\nhold_version = true"], ids=["newest", "held"])
-def test_retry_after_outlasts_the_leader(authority, tables):
+def test_retry_after_outlasts_the_leader(authority):
     authority.retry_after = "10000"
-    with authority.running(BINDING + tables):
+    with authority.running(BINDING):
         assert "too many" in until(lambda: authority.domain()["problem"])
     authority.retry_after = None
     # The other name shows that the new leader has looked for due orders.
-    with authority.running(BINDING + tables, hosts=["a.example", "b.example"]):
+    with authority.running(BINDING, hosts=["a.example", "b.example"]):
         until(lambda: authority.node.http("GET", "/v1/domains").json()[1]["expires_at"])
         assert [order["identifiers"][0]["value"] for order in authority.orders] == ["a.example", "b.example"]
         assert 9_800 < authority.seconds_to_order() < 16_000

@@ -1,26 +1,13 @@
-"""Session tokens, at the newest cluster version and at one that the previous release can read."""
+"""Session tokens."""
 
 import time
 from datetime import datetime
 
-import pytest
-from support import Cluster, until
+from support import until
 
 
-@pytest.fixture(params=["newest", "held"])
-def any_cluster(request, tmp_path):
-    if request.param == "newest":
-        cluster = request.getfixturevalue("cluster")
-        until(lambda: cluster.api("GET", "/v1/cluster")["version"] >= 7)
-        yield cluster
-    else:
-        with Cluster(tmp_path, config="raft.hold_version = true", engine="process") as cluster:
-            assert cluster.api("GET", "/v1/cluster")["version"] < 7
-            yield cluster
-
-
-def test_a_session_has_the_rights_of_its_key_until_either_ends(any_cluster):
-    cluster, path = any_cluster, "/v1/accounts/visitor"
+def test_a_session_has_the_rights_of_its_key_until_either_ends(cluster):
+    path = "/v1/accounts/visitor"
     key = cluster.account("visitor", "developer")
     begin = lambda key: cluster.api("POST", "/v1/sessions", key=key["key"], node=2)
     status = lambda method, path, key, body=None: cluster.http(method, path, body, key=key).status_code

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Upgrades three nodes from an earlier release to this one under load, goes back, and upgrades for good.
+"""Upgrades three nodes from the previous release to this one under load, goes back, and upgrades for good.
 
-From 75e0889 on, the cluster also holds the app of app.py with its waiting jobs. From 1.1.0 on, it holds the volume, the
-team and the billed units of volume.py, team.py and units.py too.
+The cluster holds the app of app.py with its waiting jobs, and the volume, the team and the billed units of volume.py, team.py
+and units.py.
 
 Exit code 1: a request failed, something acknowledged is missing, replicas differ, or a step did not do what
 docs/operations/upgrade.md says. The nodes' logs and data are kept then.
@@ -28,43 +28,16 @@ from team import Team
 from units import Units
 from volume import Volume
 
-# Workers, release commands and secrets as variables need this cluster version.
-APPS_SINCE = 10
-UNITS_SINCE = 14
-VOLUMES_SINCE = 15
-TEAMS_SINCE = 17
 # Frequent snapshots and a short log, so that each release has to read snapshots of the other.
 SETTINGS = ["raft.snapshot_after_entries = 100", "raft.keep_entries = 20"]
 HOLD = "raft.hold_version = true"
 SPEC = {"command": ["faulty"], "memory_mb": 16, "cpu_millis": 20, "concurrency": 8, "scaling": {"min": 3, "max": 3}}
 NEW_SPEC = SPEC | {"serve_without_quorum": True}
 RELEASE_SPEC = SPEC | {"release": "true"}
-VOLUME = {"name": "data", "path": "data", "size_mb": 8}
 PUBLISH = {"if_revision": 1, "settings": {"1": {"description": "before the upgrade"}}}
-# Requests that the cluster refuses before a cluster version.
+# Requests that the cluster refuses until its version rises.
 GATED = [
-    (2, "PUT", "/v1/functions/resilient", NEW_SPEC),
-    (7, "PATCH", "/v1/functions/echo/settings", PUBLISH),
-    (8, "POST", "/v1/cluster/rotation/peer-secret", None),
-    (10, "PUT", "/v1/functions/released", RELEASE_SPEC),
-    (14, "PUT", "/v1/functions/counted", {**NEW_SPEC, "units": ["pages"]}),
-    (15, "PUT", "/v1/functions/kept", {"command": ["faulty"], "volumes": [VOLUME]}),
-    (16, "PUT", "/v1/functions/whole", {**NEW_SPEC, "workers": {"idle": {"command": ["true"], "count": 0}}}),
-    (17, "PUT", "/v1/plans/private", {"model": "per_invocation", "currency": "EUR", "private": True}),
-    (17, "DELETE", "/v1/notifications", None),
-    (18, "PUT", "/v1/functions/compressed", {**NEW_SPEC, "compress": True}),
-    (19, "PUT", "/v1/functions/limited", {**NEW_SPEC, "allowed_paths": ["/v1"]}),
-    (19, "PUT", "/v1/functions/half-open", {**NEW_SPEC, "public_paths": ["/health"]}),
-    (19, "PUT", "/v1/functions/streamed", {**NEW_SPEC, "stream_idle_ms": 60_000}),
-    (19, "PUT", "/v1/functions/hooked", {**SPEC, "webhook": {"scheme": "github", "secret": "token", "paths": ["/hook"]}}),
-    (19, "PUT", "/v1/functions/divided", {"command": ["faulty"], "tenants": {"from": "header"}}),
-    (19, "PUT", "/v1/functions/replicated", {"command": ["faulty"], "volumes": [VOLUME | {"durability": "replicated"}]}),
-    (19, "PUT", "/v1/functions/equipped", {**SPEC, "accessories": {"db": {"command": ["faulty"], "port": 5432}}}),
-    (19, "PUT", "/v1/functions/server", {"command": ["faulty"], "protocol": "tcp"}),
-    (19, "PUT", "/v1/functions/echo/protection", None),
-    (19, "POST", "/v1/accounts/root/credit", {"amount": "1.00", "reference": "payment-1"}),
-    (19, "DELETE", "/v1/accounts/root/link", None),
-    (20, "DELETE", "/v1/accounts/root/pinned-role", None),
+    ("DELETE", "/v1/accounts/root/pinned-role", None),
 ]
 
 
@@ -79,7 +52,7 @@ def recorded_releases() -> dict[str, int]:
     return {commit: version for _, commit, version in sorted(found)}
 
 
-RELEASES = {"d51ae4f": 1, "3cc5843": 7, "75e0889": 10} | recorded_releases()
+RELEASE, OLD_VERSION = list(recorded_releases().items())[-1]
 
 
 class Content(Protocol):
@@ -90,35 +63,28 @@ class Content(Protocol):
     def verify(self) -> None: ...
 
 
-def contents_of(version: int, node: Node) -> list[Content]:
-    """All that a cluster of this version can hold."""
-    contents: list[tuple[int, Content]] = [(UNITS_SINCE, Units(node)), (VOLUMES_SINCE, Volume(node)), (TEAMS_SINCE, Team(node))]
-    return [content for since, content in contents if since <= version]
-
-
 class Upgrade:
-    def __init__(self, directory: Path, release: str, old: Path, new: Path, port_base: int) -> None:
-        self.release, self.old, self.new = release, old, new
+    def __init__(self, directory: Path, old: Path, new: Path, port_base: int) -> None:
+        self.old, self.new = old, new
         self.nodes = [Node(directory, number, port_base) for number in (1, 2, 3)]
         self.load = Load(self.nodes, "echo")
-        self.app = App(self.nodes[0], self.muster) if RELEASES[release] >= APPS_SINCE else None
-        self.contents = contents_of(RELEASES[release], self.nodes[0])
+        self.app = App(self.nodes[0], self.muster)
+        self.contents: list[Content] = [Units(self.nodes[0]), Volume(self.nodes[0]), Team(self.nodes[0])]
         self.restarts = 0
         self.comparisons = 0
         self.began = time.monotonic()
         (directory / "peer.secret").write_text(secrets.token_hex(32))
 
     def run(self) -> None:
-        first, old_version = self.nodes[0], RELEASES[self.release]
-        self.say(f"start {self.release}")
+        first = self.nodes[0]
+        self.say(f"start {RELEASE}")
         for node in self.nodes:
             self.start(node, self.old)
         for node in self.nodes:
             node.await_ready()
-        self.await_version(old_version)
+        self.await_version(OLD_VERSION)
         self.deploy("echo", SPEC)
-        if self.app:
-            self.app.create(self.old)
+        self.app.create(self.old)
         for content in self.contents:
             content.create()
         self.verify_contents()
@@ -126,15 +92,14 @@ class Upgrade:
             self.say("upgrade with raft.hold_version")
             self.roll(self.new, HOLD)
             for node in self.nodes:
-                for since, method, path, body in GATED:
-                    if since > old_version:
-                        refusal = node.request(method, path, body)
-                        check(refusal.status == 409, f"{method} {path} before version {since}: {refusal.status} {refusal.body!r}")
+                for method, path, body in GATED:
+                    refusal = node.request(method, path, body)
+                    check(refusal.status == 409, f"{method} {path} before the upgrade: {refusal.status} {refusal.body!r}")
             self.await_snapshots()
             self.use_old_cli()
-            check(self.versions() == {old_version}, "the version was raised though it is held")
+            check(self.versions() == {OLD_VERSION}, "the version was raised though it is held")
 
-            self.say(f"go back to {self.release}")
+            self.say(f"go back to {RELEASE}")
             self.roll(self.old)
 
             self.say("upgrade for good")
@@ -147,12 +112,10 @@ class Upgrade:
             self.compare_digests()
             self.use_old_cli()
             self.deploy("released", RELEASE_SPEC)
-            if old_version < new_version:
-                self.see_old_release_refused(self.nodes[-1])
-            if self.app:
-                self.say("run the waiting jobs, and deploy the app with the new CLI")
-                self.app.run_jobs()
-                self.app.deploy(self.new)
+            self.see_old_release_refused(self.nodes[-1])
+            self.say("run the waiting jobs, and deploy the app with the new CLI")
+            self.app.run_jobs()
+            self.app.deploy(self.new)
         self.load.verify(first)
         self.verify_contents()
         self.compare_digests()
@@ -194,12 +157,10 @@ class Upgrade:
             check(node.host()["version"] == software, f"node {node.number} does not report {software}")
             # These ask the other nodes, which may run the other release.
             node.call("GET", "/v1/functions/echo/logs")
-            if binaries == self.new:
-                node.call("GET", "/v1/functions/echo/requests")
+            node.call("GET", "/v1/functions/echo/requests")
             # So that each release leads a mixed cluster.
             self.make_leader(node)
-            if self.app:
-                self.app.verify()
+            self.app.verify()
             self.verify_contents()
             self.compare_digests()
 
@@ -269,10 +230,9 @@ class Upgrade:
         # It binds its port before it reads its store, so its exit would reset the connections of clients.
         with self.load.paused():
             self.start(node, self.old)
-            check(node.wait() != 0, f"{self.release} ran at a version that it does not know")
+            check(node.wait() != 0, f"{RELEASE} ran at a version that it does not know")
         reason = node.log.read_bytes()[logged:].decode()
-        advice = "Rolling upgrade" if self.release == "d51ae4f" else "docs/operations/upgrade.md"
-        check(advice in reason, f"{self.release} does not say why it cannot start: {reason}")
+        check("docs/operations/upgrade.md" in reason, f"{RELEASE} does not say why it cannot start: {reason}")
         self.start(node, self.new)
         node.await_ready(incarnation + 1)
         self.restarts += 1
@@ -292,17 +252,16 @@ class Upgrade:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--release", choices=RELEASES, default=list(RELEASES)[-1], help="by default the last one")
-    parser.add_argument("--old", type=Path, help="the binaries of that release; by default they are built from git")
+    parser.add_argument("--old", type=Path, help="the binaries of the previous release; by default they are built from git")
     parser.add_argument("--new", type=Path, help="the binaries to upgrade to; by default the workspace is built")
     parser.add_argument("--port-base", type=int, default=18600)
     arguments = parser.parse_args()
-    old = (arguments.old or build(arguments.release)).resolve()
+    old = (arguments.old or build(RELEASE)).resolve()
     if arguments.new is None:
         subprocess.run(["cargo", "build", "--workspace"], cwd=ROOT, check=True)
     new = (arguments.new or TARGET / "debug").resolve()
     directory = Path(tempfile.mkdtemp(prefix="muster-upgrade-"))
-    upgrade = Upgrade(directory, arguments.release, old, new, arguments.port_base)
+    upgrade = Upgrade(directory, old, new, arguments.port_base)
     try:
         upgrade.run()
     except (Failure, OSError, http.client.HTTPException, subprocess.TimeoutExpired) as error:

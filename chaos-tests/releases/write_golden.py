@@ -42,6 +42,22 @@ SMALL = {"memory_mb": 16, "cpu_millis": 20, "usage_durability": "replicated"}
 BRIEF = {"keep_alive_ms": 1000, "window_ms": 500}
 
 
+def pack(node: Node, file: Path) -> None:
+    """Writes a node's data directory and the cluster's keys as `file`, with `.zst` appended."""
+
+    def anonymous(entry: tarfile.TarInfo) -> tarfile.TarInfo | None:
+        entry.uname, entry.gname, entry.uid, entry.gid, entry.mtime = "", "", 0, 0, 0
+        # Reserved space, and the working directories of instances.
+        return None if entry.name in ("data/spare", "data/instances") else entry
+
+    with tarfile.open(file, "w") as archive:
+        archive.add(node.data, "data", filter=anonymous)
+        for pattern in ["peer.secret", "peer-*.key", "secrets.key"]:
+            for key in node.directory.glob(pattern):
+                archive.add(key, key.name, filter=anonymous)
+    subprocess.run(["zstd", "-19", "--quiet", "--rm", file], check=True)
+
+
 class Release:
     """A cluster of one node, and what was stored in it."""
 
@@ -215,18 +231,7 @@ class Release:
         snapshot, applied = node.metric("muster_raft_snapshot_index"), node.get("/v1/cluster")["digest"]["index"]
         check(0 < snapshot < applied, f"the store needs a snapshot ({snapshot}) and later entries ({applied})")
         node.kill()
-
-        def anonymous(entry: tarfile.TarInfo) -> tarfile.TarInfo | None:
-            entry.uname, entry.gname, entry.uid, entry.gid, entry.mtime = "", "", 0, 0, 0
-            # Reserved space, and the working directories of instances.
-            return None if entry.name in ("data/spare", "data/instances") else entry
-
-        with tarfile.open(self.out / "data.tar", "w") as archive:
-            archive.add(node.data, "data", filter=anonymous)
-            for pattern in ["peer.secret", "peer-*.key", "secrets.key"]:
-                for file in node.directory.glob(pattern):
-                    archive.add(file, file.name, filter=anonymous)
-        subprocess.run(["zstd", "-19", "--quiet", "--rm", self.out / "data.tar"], check=True)
+        pack(node, self.out / "data.tar")
 
 
 def stable(value: Any) -> Any:

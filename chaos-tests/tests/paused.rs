@@ -24,10 +24,10 @@ fn run(cluster: &Cluster, program: &str, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// With `hold_version`, the backup is one of cluster version 1, which has no pause.
-async fn holds_all_work_until_it_is_resumed(hold_version: bool) {
+#[test]
+async fn a_paused_restore_holds_all_work_until_it_is_resumed() {
     let settings = Settings::shipped().patient().nodes(1).set("callbacks.allow_private", true);
-    let cluster = Cluster::start(settings.set("raft.hold_version", hold_version)).await.unwrap();
+    let cluster = Cluster::start(settings).await.unwrap();
     let client = cluster.client();
     let receiver = Receiver::start().await.unwrap();
     let schedule = serde_json::from_value(json!({ "name": "tick", "cron": "* * * * * *" })).unwrap();
@@ -87,14 +87,4 @@ async fn holds_all_work_until_it_is_resumed(hold_version: bool) {
         Ok(())
     };
     until("the held work is done", done).await.unwrap();
-}
-
-#[test]
-async fn a_paused_restore_holds_all_work_until_it_is_resumed() {
-    holds_all_work_until_it_is_resumed(false).await;
-}
-
-#[test]
-async fn a_backup_of_cluster_version_1_can_be_restored_paused() {
-    holds_all_work_until_it_is_resumed(true).await;
 }

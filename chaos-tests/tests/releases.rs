@@ -1,6 +1,7 @@
 //! Stores and backups that earlier releases wrote. `chaos-tests/releases/record.py` makes them with a release's binaries.
 
 mod host;
+mod three_nodes;
 mod version_10;
 mod version_18;
 mod version_19;
@@ -66,6 +67,15 @@ async fn a_backup_of_d51ae4f_restores() {
     host.start().await;
     has_everything(&host).await;
     runs_secrets_and_aliases(&host).await;
+}
+
+/// Its cluster version has no pause.
+#[test]
+async fn a_backup_of_d51ae4f_restores_paused() {
+    let mut host = Host::of("d51ae4f", "version-1").await;
+    host.restore(&["--paused"]);
+    host.start().await;
+    assert_eq!(host.get("/v1/cluster").await.unwrap()["paused"], true);
 }
 
 #[test]

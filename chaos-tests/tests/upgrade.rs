@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::ensure;
-use muster_api::{FunctionSpec, VersionRange};
+use muster_api::VersionRange;
 use muster_chaos::load::{Load, Outcome};
 use muster_chaos::{Cluster, Settings, functions};
 use muster_client::{Client, Error};
@@ -19,6 +19,7 @@ const A_WHILE: Duration = Duration::from_secs(3);
 const CURRENT: u16 = 20;
 /// The cluster version that only the made-up next release supports.
 const NEWEST: u16 = CURRENT + 1;
+const PREVIOUS: &str = "1..19";
 const OLD: Option<&str> = None;
 const NEW: Option<&str> = Some("1..21");
 /// How many writes must be acknowledged in each intermediate state.
@@ -76,18 +77,17 @@ async fn a_new_cluster_begins_at_the_newest_version() {
 }
 
 #[test]
-async fn a_cluster_has_the_version_of_its_oldest_founder_until_that_is_upgraded() {
-    let settings = Settings::shipped().patient().versions_of(2, "1..18").versions_of(3, "1..10");
-    let cluster = Cluster::start(settings).await.unwrap();
-    stays("the version is that of node 3", A_WHILE, || is_at(&cluster, 10)).await.unwrap();
+async fn a_cluster_of_the_previous_release_rises_in_one_step_with_its_last_node() {
+    let cluster = Cluster::start(Settings::shipped().patient().versions(PREVIOUS)).await.unwrap();
     let mut upgrades = recorded_upgrades(&cluster).await;
-
-    switch(&cluster, 2, None).await;
-    is_at(&cluster, 10).await.unwrap();
+    for n in [1, 2] {
+        switch(&cluster, n, None).await;
+    }
+    stays("the version is that of node 3", A_WHILE, || is_at(&cluster, CURRENT - 1)).await.unwrap();
     switch(&cluster, 3, None).await;
     until("the version is raised", || is_at(&cluster, CURRENT)).await.unwrap();
     upgrades.push(CURRENT);
-    assert_eq!(recorded_upgrades(&cluster).await, upgrades, "the upgrade is one step");
+    assert_eq!(recorded_upgrades(&cluster).await, upgrades);
 }
 
 #[test(slow)]
@@ -220,18 +220,18 @@ async fn an_operator_can_hold_the_version() {
         let view: muster_api::Cluster = cluster.get(1, "/v1/cluster").await?;
         let by: Vec<u64> =
             view.next_version.iter().flat_map(|next| &next.held_back_by).map(|by| by.node).collect();
-        ensure!(view.version == 1 && by == [1], "{view:?}");
+        ensure!(view.version == CURRENT - 1 && by == [1], "{view:?}");
         Ok(())
     };
     until("node 1 holds", is_held).await.unwrap();
     stays("the version stays", A_WHILE, is_held).await.unwrap();
-    let spec = FunctionSpec { serve_without_quorum: true, ..functions::command("/never/launched") };
-    let refused = cluster.client().put_function("new-field", &spec).await.unwrap_err().to_string();
-    assert!(refused.contains("needs version 2") && refused.contains("hold_version"), "{refused}");
+    let unpin = || async { cluster.client().unpin_role("root").await };
+    let refused = unpin().await.unwrap_err().to_string();
+    assert!(refused.contains("needs version 20") && refused.contains("hold_version"), "{refused}");
     let config = std::fs::read_to_string(cluster.config_file(1)).unwrap();
     let config = config.replace("hold_version = true", "hold_version = false");
     std::fs::write(cluster.config_file(1), config).unwrap();
     switch(&cluster, 1, NEW).await;
     until("the version is raised", || is_at(&cluster, NEWEST)).await.unwrap();
-    cluster.client().put_function("new-field", &spec).await.unwrap();
+    unpin().await.unwrap();
 }

@@ -1,4 +1,4 @@
-//! Lists of the grants of several accounts. A node of an earlier release returns 404.
+//! Lists of the grants of several accounts.
 
 use muster_api::AccountGrant;
 

@@ -1,4 +1,4 @@
-//! Where the client's account is told of trouble. A node of an earlier release returns 404.
+//! Where the client's account is told of trouble.
 
 use muster_api::{Notifications, SetNotifications};
 

@@ -1,4 +1,4 @@
-//! Protection of apps. It needs cluster version 19.
+//! Protection of apps.
 
 use crate::{Client, Error};
 

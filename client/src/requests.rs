@@ -1,4 +1,4 @@
-//! The recent requests of a function. A node of an earlier release returns 404.
+//! The recent requests of a function.
 
 use muster_api::RecentRequests;
 

@@ -1,4 +1,4 @@
-//! Recent traffic and resource use. A node of an earlier release returns 404.
+//! Recent traffic and resource use.
 
 use std::time::Duration;
 

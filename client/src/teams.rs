@@ -1,4 +1,4 @@
-//! The members of accounts. A node of an earlier release returns 404.
+//! The members of accounts.
 
 use muster_api::{Caller, Member, MemberRole, PutMember};
 

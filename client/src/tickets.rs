@@ -8,7 +8,7 @@ use crate::transport::RetryRule;
 use crate::{Body, Client, Error};
 
 impl Client {
-    /// Take it before the build. A node of an earlier release returns 404.
+    /// Take it before the build.
     pub async fn take_ticket(&self) -> Result<Ticket, Error> {
         self.call(Method::POST, route(&["v1", "tickets"], &[])?, Body::empty(), RetryRule::Harmless)
             .await?

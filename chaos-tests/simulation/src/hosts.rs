@@ -45,6 +45,7 @@ pub(crate) fn bootstrap(founders: &[Host], mut commands: Vec<Command>) {
     commands.insert(0, Command::Bootstrap { cluster: ClusterId(1), key, hash });
     founders[0].spawn(async move {
         consensus.initialize(members).await.expect("a pristine node can begin a cluster");
+        consensus.reach_floor().await;
         while consensus.propose_all(commands.clone()).await.is_err() {}
     });
 }

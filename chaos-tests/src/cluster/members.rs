@@ -71,7 +71,7 @@ impl Cluster {
         let token_file = format!("join{}.token", address.id);
         fs::write(dir.join(&token_file), &created.token).context("cannot write the token")?;
         let config = self.settings.joining(&address, &created.addresses, &token_file);
-        let claim = self.settings.claim_of(address.id);
+        let claim = self.settings.versions.as_deref();
         let node = Node::new(dir, address, &self.settings.log, launch);
         node.write_config(&config)?;
         node.claim(claim);

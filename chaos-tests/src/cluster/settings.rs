@@ -1,6 +1,5 @@
 //! The settings of a cluster.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -73,8 +72,7 @@ pub struct Settings {
     pub(super) log: String,
     pub(super) env: Vec<(String, String)>,
     pub(super) wrapper: Vec<String>,
-    versions: Option<String>,
-    versions_by_node: BTreeMap<u64, String>,
+    pub(super) versions: Option<String>,
     /// Merged into every node's configuration.
     overrides: Table,
 }
@@ -105,7 +103,6 @@ impl Settings {
             env: Vec::new(),
             wrapper: Vec::new(),
             versions: None,
-            versions_by_node: BTreeMap::new(),
             overrides: Table::new(),
         }
     }
@@ -207,13 +204,6 @@ impl Settings {
         self
     }
 
-    /// Like [`versions`](Self::versions), for one node.
-    #[must_use]
-    pub fn versions_of(mut self, node: u64, versions: &str) -> Self {
-        self.versions_by_node.insert(node, versions.to_owned());
-        self
-    }
-
     /// Sets an environment variable of the founding nodes.
     #[must_use]
     pub fn env(mut self, name: &str, value: &str) -> Self {
@@ -267,18 +257,6 @@ impl Settings {
         config.insert("join".into(), join.into());
         config::merge(&mut config, &self.overrides);
         config.to_string()
-    }
-
-    /// The cluster versions that a node claims at its first start. `None`: those of this release.
-    pub(super) fn claim_of(&self, node: u64) -> Option<&str> {
-        self.versions_by_node.get(&node).or(self.versions.as_ref()).map(String::as_str)
-    }
-
-    /// Whether nothing keeps a new cluster at the first cluster version.
-    pub(super) fn raises_version(&self) -> bool {
-        let held = self.overrides.get("raft").and_then(|raft| raft.get("hold_version")?.as_bool());
-        let has_first_only = (1..=self.nodes).any(|node| self.claim_of(node) == Some("1..1"));
-        !has_first_only && held != Some(true)
     }
 
     fn data_dir(&self, node: u64) -> String {

@@ -90,7 +90,7 @@ impl Cluster {
             }
             let node = Node::new(path, address.clone(), &settings.log, launch);
             node.write_config(&settings.config(path, address, &addresses)?)?;
-            node.claim(settings.claim_of(address.id));
+            node.claim(settings.versions.as_deref());
             nodes.insert(address.id, node);
         }
         let cluster = Cluster {
@@ -131,13 +131,8 @@ impl Cluster {
         for n in self.numbers() {
             self.await_ready(n).await?;
         }
-        // A cluster begins at the first version if a founding node takes seconds longer to start than the others.
-        let is_raised = || async {
-            let cluster: muster_api::Cluster = self.get(self.running_node()?, "/v1/cluster").await?;
-            ensure!(cluster.version > 1 || !self.settings.raises_version(), "{cluster:?}");
-            Ok(cluster)
-        };
-        let cluster = until("the cluster has its version", is_raised).await?;
+        let read = || async { self.get::<muster_api::Cluster>(self.running_node()?, "/v1/cluster").await };
+        let cluster = until("the cluster has its id", read).await?;
         self.id = cluster.cluster_id.context("a cluster that has begun has an id")?;
         fs::write(self.dir.path().join(CLUSTER_ID_FILE), &self.id).context("cannot note the cluster's id")
     }

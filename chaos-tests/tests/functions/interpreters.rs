@@ -40,7 +40,7 @@ async fn a_new_version_does_not_see_the_hosts_packages() {
 async fn a_stored_version_keeps_its_python_and_is_a_problem_without_it() {
     let tools = TempDir::new().unwrap();
     let path = tools.path().to_str().unwrap();
-    let desk = Desk::with(Settings::shipped().versions("1..18").env("PATH", path)).await;
+    let desk = Desk::with(Settings::shipped().env("PATH", path)).await;
     let ask =
         |what: &str| desk.shell(&format!("python3 -c 'import os, sys; print({what})'")).0.trim().to_owned();
     let python = ask("os.path.realpath(sys.executable)");
@@ -49,9 +49,8 @@ async fn a_stored_version_keeps_its_python_and_is_a_problem_without_it() {
     desk.write("a", &[(&format!("_fast.cpython-3{minor}-x86_64-linux-gnu.so"), "")]);
     assert_eq!(desk.up("a", &PROJECT).0, "[true, true]");
 
-    // Muster and the operating system are upgraded. The new Python runs nothing, so only the old one can respond.
+    // The operating system is upgraded. The new Python runs nothing, so only the old one can respond.
     desk.cluster.kill(1).unwrap();
-    desk.cluster.claim_versions(1, None);
     desk.write(".", &[("later", "#!/bin/sh\n[ \"$1\" = --version ] && echo Python 3.29.0")]);
     let install_old = format!("ln -s {python} {path}/python3.{minor}");
     desk.shell(&format!("rm {path}/python3; cp later {path}/python3; {install_old}"));

@@ -2,11 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::ensure;
 use http::Method;
 use muster_chaos::{Access, Engine, Settings};
 use muster_testing::Need;
-use muster_testing::wait::until;
 use serde_json::{Value, json};
 
 use super::projects::{Desk, PYTHON};
@@ -48,15 +46,6 @@ async fn desk(engine: Engine) -> Desk {
     Desk::with(Settings::shipped().engine(engine)).await
 }
 
-async fn await_version(desk: &Desk, version: u16) {
-    let is_raised = || async {
-        let cluster: muster_api::Cluster = desk.cluster.get(1, "/v1/cluster").await?;
-        ensure!(cluster.version >= version, "it is {}", cluster.version);
-        Ok(())
-    };
-    until("the cluster version is raised", is_raised).await.unwrap();
-}
-
 fn deploy_node(desk: &Desk, name: &str, settings: &str) {
     let settings = format!("command = ['node', 'server.js']\npublic = true\nscaling.max = 1\n{settings}");
     desk.up(name, &[("function.toml", &settings), ("server.js", NODE_SERVER)]);
@@ -87,14 +76,6 @@ async fn check(desk: &Desk, name: &str, is_reused: bool, probes: u64) {
     }
 }
 
-async fn await_no_instances(desk: &Desk) {
-    let have_stopped = || async {
-        ensure!(desk.cluster.client().instances(None).await?.is_empty(), "some are live");
-        Ok(())
-    };
-    until("the instances have stopped", have_stopped).await.unwrap();
-}
-
 #[test(needs(NODE))]
 #[ignore = "left to .ci/full: depends on short timeouts"]
 async fn evidence_or_the_spec_decides_whether_connections_are_reused() {
@@ -110,26 +91,6 @@ async fn evidence_or_the_spec_decides_whether_connections_are_reused() {
         deploy_node(&desk, name, &format!("cpu_millis = 100\n{settings}"));
         check(&desk, name, is_reused, probes).await;
     }
-}
-
-#[test(needs(NODE))]
-#[ignore = "left to .ci/full: depends on short timeouts"]
-async fn a_version_from_before_the_upgrade_is_probed_once() {
-    let desk = Desk::with(Settings::shipped().versions("1..4")).await;
-    deploy_node(&desk, "a", "scaling.keep_alive_ms = 2000\nscaling.window_ms = 500");
-    desk.write(".", &[("b.toml", "name = 'b'\ncommand = ['true']\naffinity.cookie = 'io'")]);
-    assert!(desk.shell("! muster deploy b.toml").1.contains("needs version 5"));
-    await_no_instances(&desk).await;
-    check(&desk, "a", false, 0).await;
-    await_no_instances(&desk).await;
-
-    desk.cluster.kill(1).unwrap();
-    desk.cluster.claim_versions(1, None);
-    desk.cluster.restart(1).await.unwrap();
-    await_version(&desk, 5).await;
-    check(&desk, "a", true, 3).await;
-    await_no_instances(&desk).await;
-    check(&desk, "a", true, 0).await;
 }
 
 #[test(needs(SANDBOX, NODE))]

@@ -28,22 +28,42 @@ pub(super) struct Host {
     clock: Clock,
     http: reqwest::Client,
     dir: TempDir,
-    _turn: ClusterPermit,
+    _turn: Arc<ClusterPermit>,
 }
 
 impl Host {
     /// Unpacks a release's data directory as `data`, and sets the clock to just after one of its backups.
     pub(super) async fn of(release: &str, backup: &str) -> Host {
-        let turn = ClusterPermit::take().await.unwrap();
+        let turn = Arc::new(ClusterPermit::take().await.unwrap());
+        let mut host = Host::unpack(release, "data", backup, turn);
+        host.configure(&addresses(1)[0], &[]);
+        host
+    }
+
+    /// The first two nodes that `three_nodes.py` has recorded, at new addresses.
+    pub(super) async fn survivors(release: &str) -> [Host; 2] {
+        let turn = Arc::new(ClusterPermit::take().await.unwrap());
+        let members = addresses(3);
+        [&members[0], &members[1]].map(|address| {
+            let data = format!("node{}", address.id);
+            let mut host = Host::unpack(release, &data, "acknowledged", Arc::clone(&turn));
+            host.configure(address, &members);
+            // An unpacked directory is a copy, which otherwise waits for the lost member.
+            fs::write(host.dir().join("data/copy-is-current"), "").unwrap();
+            host
+        })
+    }
+
+    fn unpack(release: &str, data: &str, backup: &str, turn: Arc<ClusterPermit>) -> Host {
         let files = programs::repository().join("chaos-tests/tests/golden").join(release);
         let dir = tempfile::tempdir().unwrap();
-        let data = zstd::Decoder::new(File::open(files.join("data.tar.zst")).unwrap()).unwrap();
+        let data = zstd::Decoder::new(File::open(files.join(format!("{data}.tar.zst"))).unwrap()).unwrap();
         tar::Archive::new(data).unpack(&dir).unwrap();
         let tls =
             rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
         let tls = tls.with_safe_default_protocol_versions().unwrap();
         let tls = tls.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth();
-        let mut host = Host {
+        let host = Host {
             golden: serde_json::from_slice(&fs::read(files.join(format!("{backup}.json"))).unwrap()).unwrap(),
             backup: files.join(format!("{backup}.backup")),
             has_valid_tickets: true,
@@ -55,7 +75,6 @@ impl Host {
             _turn: turn,
         };
         host.set_clock(Duration::from_secs(1));
-        host.configure();
         host
     }
 
@@ -83,12 +102,20 @@ impl Host {
 
     /// Starts the node, or kills it and starts it again. Returns when it can run instances.
     pub(super) async fn start(&mut self) {
-        let log = self.dir().join("node.log");
+        self.spawn();
+        self.await_ready().await;
+    }
+
+    pub(super) fn spawn(&mut self) {
         self.kill();
-        self.node = Some(self.command(&[]).stderr(File::create(&log).unwrap()).spawn().unwrap());
+        let log = File::create(self.dir().join("node.log")).unwrap();
+        self.node = Some(self.command(&[]).stderr(log).spawn().unwrap());
+    }
+
+    pub(super) async fn await_ready(&self) {
         let waited =
             until("the node is ready", || self.call("root", Method::GET, "/readyz/engine", "")).await;
-        waited.with_context(|| fs::read_to_string(&log).unwrap()).unwrap();
+        waited.with_context(|| fs::read_to_string(self.dir().join("node.log")).unwrap()).unwrap();
     }
 
     pub(super) fn key(&self, name: &str) -> &str {
@@ -139,12 +166,9 @@ impl Host {
         Cursor::new(response.bytes().await.unwrap())
     }
 
-    fn configure(&mut self) {
-        let ports = reserve_ports(2).unwrap();
-        let [http, peer] = [ports[0], ports[1]].map(|port| format!("127.0.0.1:{port}"));
-        self.address.clone_from(&http);
-        let address = Address { id: 1, http, peer_advertised: peer.clone(), peer };
-        let config = config::founding(&address, &[], Engine::Process, "data");
+    fn configure(&mut self, address: &Address, members: &[Address]) {
+        self.address.clone_from(&address.http);
+        let config = config::founding(address, members, Engine::Process, "data");
         fs::write(self.dir().join("node.toml"), config.to_string()).unwrap();
     }
 
@@ -166,6 +190,15 @@ impl Host {
             let _may_have_ended = (node.kill(), node.wait());
         }
     }
+}
+
+fn addresses(count: usize) -> Vec<Address> {
+    let ports = reserve_ports(2 * count).unwrap();
+    let address = |(id, ports): (u64, &[u16])| {
+        let [http, peer] = [ports[0], ports[1]].map(|port| format!("127.0.0.1:{port}"));
+        Address { id, http, peer_advertised: peer.clone(), peer }
+    };
+    (1..).zip(ports.chunks(2)).map(address).collect()
 }
 
 impl Drop for Host {

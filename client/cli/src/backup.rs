@@ -26,8 +26,6 @@ use super::packages;
 const DOING: &str = "back up the cluster";
 /// The longest pause between two parts of the backup. The node may fetch a package of gigabytes from another one first.
 const STALL_LIMIT: Duration = Duration::from_secs(600);
-/// Nodes that support this cluster version take a snapshot of each open volume for a backup.
-const SAVES_VOLUMES_SINCE: u16 = 19;
 
 #[derive(clap::Args)]
 pub(super) struct Arguments {
@@ -200,13 +198,9 @@ fn note_harmless_gaps(report: &Report) {
 /// Says whose usage and which packages the backup lacks, and how to upload them again.
 async fn note_gaps(context: &Context, report: &Report) {
     note_harmless_gaps(report);
-    match &report.inventory {
-        Some(inventory) => inventory.unsettled_nodes.iter().for_each(|node| {
-            note(&format!("node {node} did not respond, so its latest usage may be missing from the backup"));
-        }),
-        None => note("the node runs an older release, whose backups lack large bodies of async invocations"),
+    for node in report.inventory.iter().flat_map(|inventory| &inventory.unsettled_nodes) {
+        note(&format!("node {node} did not respond, so its latest usage may be missing from the backup"));
     }
-    note_unsaved_volumes(context, report).await;
     let summary = &report.summary;
     let omits_used_packages = report.is_without_packages() && summary.metadata.counts.packages > 0;
     // Each of these counts as a missing package.
@@ -231,32 +225,6 @@ async fn note_gaps(context: &Context, report: &Report) {
         note(&format!("  {}, {}, of {functions}", packages::short(&package.digest), bytes(package.bytes)));
     }
     note("after a restore, upload them again: `muster deploy` with --image-archive or --package");
-}
-
-/// Names the open volumes if an older node wrote the backup, because that node reports no gap for them.
-async fn note_unsaved_volumes(context: &Context, report: &Report) {
-    // Releases that record no inventory have no volumes.
-    if report.inventory.is_none() || report.is_without_packages() {
-        return;
-    }
-    // A failed request is ignored, because the backup is written already.
-    let mut open = context.client.volumes(None).await.unwrap_or_default();
-    open.retain(|volume| matches!(volume.state.as_str(), "open" | "stranded"));
-    if open.is_empty() {
-        return;
-    }
-    let Ok(status) = context.client.cluster().await else { return };
-    let writer = status.nodes.iter().find(|node| node.id == report.summary.metadata.node);
-    if writer.and_then(|node| node.versions).is_none_or(|range| range.newest >= SAVES_VOLUMES_SINCE) {
-        return;
-    }
-    note(
-        "warning: the node runs an older release, whose backups lack the writes since a volume's last snapshot",
-    );
-    note("to include them, run this just before a backup:");
-    for volume in open {
-        note(&format!("  muster volume snapshot {}/{}", volume.function, volume.name));
-    }
 }
 
 fn cannot(what: &str, path: &Path, error: &Error) -> Failure {

@@ -1,7 +1,6 @@
 //! `muster deploy`: create or change a function from a file.
 
 pub(super) mod image;
-pub(super) mod resolved;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -84,19 +83,9 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         super::up::overrides::keep(&before.spec, &mut file);
     }
     file.spec.env.extend(variables);
-    if let Some(before) = &before {
-        resolved::keep(&before.spec, &mut file.spec);
-    }
     file.check_source()?;
     let given = image::Given::of(&file);
     image::complete(&context.client, name, &mut file.spec, given, facts, before.as_ref()).await?;
-    if !file.spec.workers.is_empty() || file.spec.stream_idle_ms.is_some() {
-        let fields = super::purpose::Fields::of(&super::up::platform(&context.client).await?);
-        fields.fit_streams(&mut file.spec);
-        if !fields.take_workers(&mut file.spec).is_empty() {
-            note("warning: in this cluster, only `muster up` and `muster apply` deploy the file's `workers`");
-        }
-    }
     let client = &context.client;
     let Arguments { keep, restart, confirmation, .. } = &arguments;
     let prepared = accessories::prepare(client, path.parent().unwrap_or(&path), &file, Images::Keep).await?;

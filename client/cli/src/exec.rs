@@ -13,7 +13,6 @@ use super::completion;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
-use super::purpose::Fields;
 use super::terminal::RawModeGuard;
 
 /// The numbers that Linux has for them, whatever this system is.
@@ -48,9 +47,7 @@ pub(super) async fn run(
     let doing = format!("run the command in `{name}`");
     let is_interactive =
         !no_tty && io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal();
-    let has_terminal =
-        is_interactive && Fields::of(&super::up::platform(&context.client).await?).knows_apps();
-    let terminal = has_terminal.then(own_terminal);
+    let terminal = is_interactive.then(own_terminal);
     let mut words = name.splitn(2, ':');
     let function = words.next().unwrap_or_default();
     if tenant.is_none() && has_volumes_of_tenants(context, function).await {
@@ -64,7 +61,7 @@ pub(super) async fn run(
     request.terminal.clone_from(&terminal);
     request.tenant = tenant;
     let execution = context.client.exec_with(function, &request).await.changing(&doing)?;
-    let raw = has_terminal.then(RawModeGuard::transparent);
+    let raw = is_interactive.then(RawModeGuard::transparent);
     let ended = tokio::select! {
         biased;
         never = forward_sizes(&execution, terminal) => match never {},

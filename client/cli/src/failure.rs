@@ -42,7 +42,7 @@ impl Failure {
         let Failure::Request { error: Error::Problem { problem, .. }, .. } = &self else { return self };
         let hint = match permission_hint::of(client, problem).await {
             Some(hint) => hint,
-            // Nodes of earlier releases have no separate code for this.
+            // An unknown field has no code of its own.
             None if matches!(problem.code, ErrorCode::InvalidBody | ErrorCode::InvalidQuery)
                 && problem.detail.contains("unknown field") =>
             {

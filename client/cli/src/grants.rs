@@ -93,11 +93,7 @@ async fn rows(
             }
             rows => rows,
         },
-        (None, None) => match client.grants().await {
-            // A node of an earlier release.
-            Err(error) if error.status() == Some(404) => of_accounts(client, None).await,
-            rows => rows,
-        },
+        (None, None) => client.grants().await,
     }
 }
 

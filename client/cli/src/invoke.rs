@@ -19,8 +19,6 @@ use super::output::note;
 /// How much of standard input is read before the request is sent. Shorter input is sent with its length and can
 /// fail over to another node. Longer input is streamed.
 const READ_AHEAD: usize = 1024 * 1024;
-/// The cluster version that has delays.
-const DELAYS_SINCE: u16 = 3;
 const CHUNK: usize = 64 * 1024;
 /// The largest file that can be read into memory.
 const FILE_MAX: u64 = 256 * 1024 * 1024;
@@ -63,10 +61,6 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let method = method.unwrap_or(if data.is_some() { Method::POST } else { Method::GET });
     let mut headers: HeaderMap = header.into_iter().collect();
     if let Some(delay) = delay {
-        // Nodes of earlier releases ignore the header, and would run the invocation at once.
-        if context.client.cluster().await.doing("read the cluster's version")?.version < DELAYS_SINCE {
-            return Err(Failure::failed("--delay needs cluster version 3: upgrade all nodes first"));
-        }
         let value =
             HeaderValue::try_from(format!("{}ms", delay.as_millis())).expect("digits are valid in a header");
         headers.insert(muster_client::api::headers::DELAY, value);

@@ -30,6 +30,7 @@ mod domains;
 mod examples;
 mod exec;
 mod failure;
+mod floor;
 mod functions;
 mod grants;
 mod help;
@@ -258,6 +259,13 @@ async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Ambiguous(line) => line.decide(context).await?,
         command => command,
     };
+    let deploys = matches!(
+        command,
+        Command::Up(_) | Command::Promote(_) | Command::Apply(_) | Command::Deploy(_) | Command::Connect(_)
+    );
+    if deploys || matches!(command, Command::Status(_) | Command::Cluster(_)) {
+        floor::check(context).await?;
+    }
     match command {
         Command::Verb(verb) => nouns::run(context, *verb).await,
         Command::Apply(arguments) => apply::run(context, arguments).await,

@@ -156,7 +156,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         note(&format!("warning: {warning}"));
     }
     output.show(&limits, || table(&limits).to_string())?;
-    // Nodes of earlier releases have no credit, and some roles may read only the limits.
+    // Some roles may read only the limits.
     match client.credit(account).await {
         Ok(found) if found.prepaid => output.append(&credit::balance(&found)),
         _ => Ok(()),

@@ -53,11 +53,7 @@ async fn is_shared(client: &Client, caller: &str, function: &Function) -> Result
         return Ok(client.account(&function.owner).await?.role == Role::Admin);
     }
     if grants.iter().any(|grant| grant.pattern == function.name && grant.actions.contains(&Action::Manage)) {
-        return match client.function_uses(&function.name).await {
-            // In earlier releases, a grant applies to whoever has the name.
-            Err(error) if error.status() == Some(404) => Ok(true),
-            uses => Ok(uses?.managed_by_name),
-        };
+        return Ok(client.function_uses(&function.name).await?.managed_by_name);
     }
     // The oldest version may be from before a transfer, and a deleted account may have had the caller's name.
     let versions = client.versions(&function.name).await?;

@@ -10,7 +10,6 @@ pub(super) async fn of(client: &Client, problem: &Problem) -> Option<String> {
     if problem.status != 403 {
         return None;
     }
-    // Nodes of earlier releases do not say who the caller is.
     let caller = client.caller().await.ok();
     let hints =
         [caller.as_ref().and_then(|caller| acting_as(problem, caller)), by_admin(problem, caller.as_ref())];

@@ -238,7 +238,7 @@ pub(super) fn parse(text: &str) -> Result<(String, Plan), String> {
     })?;
     check_start("from", plan.from.as_deref())?;
     plan.from.take_if(|from| from == "now");
-    // Nodes of earlier releases accept only capitals.
+    // As the cluster stores it, so that `apply` finds no difference.
     plan.currency.make_ascii_uppercase();
     Ok((name, plan))
 }

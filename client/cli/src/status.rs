@@ -99,9 +99,9 @@ pub(super) async fn run(context: &Context, _: Arguments) -> Result<(), Failure> 
     must_have_quorum(cluster).and(shown)
 }
 
-/// A part that the account may not see, or that an earlier release lacks, is left out. Another failure is noted.
+/// A part that the account may not see is left out. Another failure is noted.
 fn part<T>(what: &str, read: Result<T, Error>, unread: &mut Vec<String>) -> Option<T> {
-    let failure = read.as_ref().err().filter(|error| !matches!(error.status(), Some(403 | 404)));
+    let failure = read.as_ref().err().filter(|error| error.status() != Some(403));
     unread.extend(failure.map(|error| format!("cannot read {what}: {error}")));
     read.ok()
 }

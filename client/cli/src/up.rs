@@ -38,7 +38,6 @@ use super::output::note;
 use super::ownership::Owners;
 use super::project::package::Upload;
 use super::project::{self, Project, chosen_name};
-use super::purpose::{Fields, Workers};
 use super::ticket::Ticket;
 use accessories::Images;
 use keep::Keep;
@@ -123,11 +122,8 @@ pub(super) struct Packed {
     pub(super) name: String,
     /// Names the last of `packages`, if the app has a package.
     pub(super) spec: FunctionSpec,
-    /// Those that the cluster does not deploy itself.
-    pub(super) workers: Workers,
     /// In the order of their upload.
     pub(super) packages: Vec<Upload>,
-    pub(super) fields: Fields,
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
@@ -176,15 +172,15 @@ async fn deploy_with(
     let mut targets = Targets::find(client, &file, preview.name.as_deref()).await?;
     options.adapt(context, &ticket, &app_name, &mut file, targets.app.as_ref()).await?;
     let nodes = platform_for(client, &file.spec.placement).await?;
-    targets.find_workers(client, &file, Fields::of(&nodes)).await?;
-    targets.check_owners(&ticket, owners, &file).await?;
+    targets.find_workers(client, &file).await;
+    targets.check_owners(&ticket, owners).await?;
     let images = source.as_ref().map_or(Images::Build, |source| Images::Promote(&source.name));
     let prepared = accessories::prepare(client, dir, &file, images).await?;
     file.spec.accessories = prepared.accessories;
     let cloning = options.clone_data.choose(client, &app_name, &file, confirmation).await?;
 
-    let Packed { name, mut spec, workers, packages, fields } = match &source {
-        Some(source) => promote::pack(client, source, file, &nodes).await?,
+    let Packed { name, mut spec, packages } = match &source {
+        Some(source) => promote::pack(client, source, file).await?,
         None => pack_file(client, dir, file, &nodes).await?,
     };
     let mut kept = keep.choose(client, targets.app.as_ref(), &spec).await?;
@@ -211,17 +207,7 @@ async fn deploy_with(
     let started = accessories::differing(&name, &spec, targets.app.as_ref().map(|before| &before.spec));
     Notice::give_for_accessories(client, &started).await;
 
-    // Only now, because their code may need what `release` has migrated. All are replaced, even if one then fails to start.
     let mut started = Vec::new();
-    for (key, own) in &workers {
-        let worker = workers::name_of(&name, key);
-        let spec = fields.fit(workers::spec_of(&name, &spec, own));
-        started.push((
-            targets.put(&ticket, &worker, &spec, PutOptions::default(), Notice::default()).await?,
-            worker,
-            spec,
-        ));
-    }
     for worker in workers::declared(&name, &spec) {
         let found = client.function(&worker).await.doing(format_args!("look at worker `{worker}`"))?;
         started.push((targets.version_of(&found), worker, found.spec));
@@ -338,17 +324,8 @@ async fn pack_file(
     mut file: FunctionFile,
     nodes: &Platform,
 ) -> Result<Packed, Failure> {
-    volumes::check_support(&file.spec, nodes)?;
-    let fields = Fields::of(nodes);
-    file.spec = fields.fit(file.spec);
-    if !fields.serves_browsers() && std::mem::take(&mut file.spec.compress) {
-        note("this cluster cannot compress responses yet: deploy again after its upgrade");
-    }
-    if !fields.serves_browsers() {
-        project::serve_files_with_script(&mut file.spec);
-    }
     // Before the build, which may change tracked files.
-    if fields.knows_apps() && file.spec.commit.is_none() {
+    if file.spec.commit.is_none() {
         file.spec.commit = commit::of(dir).await;
     }
     let given = image::Given::of(&file);
@@ -356,7 +333,6 @@ async fn pack_file(
     project.warn();
     let Project { name, mut spec, files, has_local_image, .. } = project;
     let mut facts = None;
-    let workers = fields.take_workers(&mut spec);
     let mut packages = match (files, &spec.image) {
         (Some(files), _) => project::layer::pack(files, nodes)?,
         (None, Some(image)) if has_local_image => {
@@ -373,5 +349,5 @@ async fn pack_file(
         let before = image::deployed(client, &name).await?;
         image::complete(client, &name, &mut spec, given, facts, before.as_ref()).await?;
     }
-    Ok(Packed { name, spec, workers, packages, fields })
+    Ok(Packed { name, spec, packages })
 }

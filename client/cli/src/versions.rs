@@ -93,11 +93,8 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
 
 /// The versions and aliases that their own settings make public.
 async fn public_by_settings(context: &Context, name: &str) -> Result<Vec<String>, Failure> {
-    let found = match context.client.function_settings(name).await {
-        // A node of an earlier release.
-        Err(error) if error.status() == Some(404) => return Ok(Vec::new()),
-        found => found.doing(format_args!("read the settings of function `{name}`"))?,
-    };
+    let found = context.client.function_settings(name).await;
+    let found = found.doing(format_args!("read the settings of function `{name}`"))?;
     Ok(found.settings.into_iter().filter(|(_, own)| own.public == Some(true)).map(|(of, _)| of).collect())
 }
 

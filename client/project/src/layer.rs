@@ -8,7 +8,7 @@ use std::sync::Arc;
 use flate2::Compression;
 use muster_api::Platform;
 use muster_core::ids::PackageDigest;
-use muster_core::packages::{DEPENDENCIES_FILE, PIECES_SINCE};
+use muster_core::packages::DEPENDENCIES_FILE;
 
 use super::entry::{self, Entry, cannot_pack, total_bytes};
 use super::files::Files;
@@ -24,8 +24,6 @@ const LARGE_BYTES: u64 = 16 << 20;
 /// Up to this size, a package is one archive, because it would have hardly more than one piece.
 const ARCHIVE_BYTES_MAX: u64 = 2 << 20;
 const CACHE: &str = "pieces/digests.json";
-/// Where release 1.0 keeps the layer as an archive.
-const OLD_CACHE: &str = "dependencies";
 
 /// A package that is uploaded in pieces.
 #[derive(Debug)]
@@ -45,23 +43,15 @@ impl Pieced {
 
 /// The packages in the order of their upload. A spec names the last one.
 pub fn pack(mut files: Files, nodes: &Platform) -> Result<Vec<Upload>, Failure> {
-    let has_pieces = nodes.cluster_version.is_some_and(|version| version >= PIECES_SINCE.0);
-    let (layer, mut own) =
-        if nodes.shares_dependencies { split(&files, has_pieces)? } else { (Vec::new(), files.entries()?) };
+    let (layer, mut own) = split(&files)?;
     sizes::check([&layer, &own], nodes)?;
     let build = files.dir.join(BUILD_DIR);
     let bytes_max = nodes.package_bytes_max.unwrap_or(u64::MAX);
-    let _may_not_exist = fs::remove_dir_all(build.join(OLD_CACHE));
     let mut cache = Cache::open(build.join(CACHE));
     let mut pack = |entries: &[Entry], dependencies: Option<PackageDigest>, shown: String| {
-        let is_small = total_bytes(entries) <= ARCHIVE_BYTES_MAX;
-        if is_small || !has_pieces {
+        if total_bytes(entries) <= ARCHIVE_BYTES_MAX {
             let file = tempfile::tempfile().map_err(|why| cannot_pack(&why))?;
-            entry::write_archive(
-                entries,
-                if is_small { Compression::default() } else { Compression::fast() },
-                &file,
-            )?;
+            entry::write_archive(entries, Compression::default(), &file)?;
             return Ok(Upload::File(PackageFile::new(file, shown)));
         }
         let parts = Parts::pack(entries, dependencies, bytes_max, &mut cache)?.ok_or_else(|| {
@@ -96,28 +86,18 @@ pub fn pack(mut files: Files, nodes: &Platform) -> Result<Vec<Upload>, Failure> 
 }
 
 /// The files of the layer, and the others. No link leads out of the layer, so the dependencies stay with the others if they are
-/// connected with them, as in a workspace. Before cluster version 14, no link may lead into it either.
-fn split(files: &Files, may_link_in: bool) -> Result<(Vec<Entry>, Vec<Entry>), Failure> {
+/// connected with them, as in a workspace.
+fn split(files: &Files) -> Result<(Vec<Entry>, Vec<Entry>), Failure> {
     let entries = files.entries()?;
     let folder_of =
         |path: &Path| files.built.dependencies.iter().find(|name| path.starts_with(name)).copied();
-    let mut linked = Vec::new();
-    let mut stands_alone = true;
-    for link in entries.iter().filter(|entry| entry.is_link) {
-        let folder = folder_of(&link.path);
-        let target = target(link);
-        if folder.is_none() || folder != target.as_deref().and_then(folder_of) {
-            stands_alone &= folder.is_none();
-            if !may_link_in {
-                linked.extend(target);
-            }
-        }
-    }
-    let is_linked = |path: &Path| linked.iter().any(|link| path.starts_with(link) || link.starts_with(path));
-    stands_alone &= !files.built.dependencies.iter().any(|name| is_linked(Path::new(name)));
+    let stays_inside = |link: &Entry| {
+        folder_of(&link.path).is_none_or(|folder| target(link).as_deref().and_then(folder_of) == Some(folder))
+    };
+    let stands_alone = entries.iter().filter(|entry| entry.is_link).all(stays_inside);
     Ok(entries.into_iter().partition(|entry| match folder_of(&entry.path) {
         Some(_) => stands_alone,
-        None => entry.bytes >= LARGE_BYTES && files.own.contains(&entry.path) && !is_linked(&entry.path),
+        None => entry.bytes >= LARGE_BYTES && files.own.contains(&entry.path),
     }))
 }
 
@@ -151,18 +131,18 @@ mod tests {
         let project = folder(&[("lib/a.js", ""), ("model/a.json", "")]);
         let installed = folder(&[("a/cli.js", "")]);
         fs::File::create(project.path().join("model/a.bin")).unwrap().set_len(LARGE_BYTES).unwrap();
-        let layer = |may_link_in| {
+        let layer = || {
             let mut built = Built::default();
             built.add_dependencies("node_modules", installed.path().to_owned());
-            let (layer, _) = split(&Files::list(project.path(), built).unwrap(), may_link_in).unwrap();
+            let (layer, _) = split(&Files::list(project.path(), built).unwrap()).unwrap();
             layer.iter().map(|entry| entry.path.display().to_string()).collect::<Vec<_>>().join(" ")
         };
         symlink("a/cli.js", installed.path().join("b")).unwrap();
         let all = "model/a.bin node_modules/a/cli.js node_modules/b";
-        assert_eq!([layer(true), layer(false)], [all, all]);
+        assert_eq!(layer(), all);
         symlink("model", project.path().join("latest")).unwrap();
-        assert_eq!([layer(true), layer(false)], [all, "node_modules/a/cli.js node_modules/b"]);
+        assert_eq!(layer(), all);
         symlink("../lib", installed.path().join("lib")).unwrap();
-        assert_eq!([layer(true), layer(false)], ["model/a.bin", ""]);
+        assert_eq!(layer(), "model/a.bin");
     }
 }

@@ -52,7 +52,6 @@ use std::path::{Path, PathBuf};
 
 use muster_api::{FunctionSpec, Platform};
 
-pub use detect::helpers::serve_files_with_script;
 pub use detect::{declared_secret, django_entry, locate};
 pub use failure::Failure;
 pub use files::Files;
@@ -171,11 +170,7 @@ async fn run_tools(
     detect::helpers::add(&file.spec, &mut built)?;
     observe_build(dir, file, &built).await?;
     compiled::build(dir, target, &mut built).await?;
-    if target.creates_environments {
-        built.describe_environment()?
-    } else {
-        built.put_environment_in(dir, file)
-    }
+    built.describe_environment()?;
     Ok((built, interpreter))
 }
 

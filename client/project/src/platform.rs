@@ -7,7 +7,6 @@ use std::io::{self, Read, Seek};
 use std::path::Path;
 
 use muster_api::Platform;
-use muster_core::interpreters::INTERPRETERS_SINCE;
 
 const IS_LINUX: bool = cfg!(target_os = "linux");
 /// The minor version of glibc 2 that is assumed if the nodes name none.
@@ -21,9 +20,6 @@ pub(super) struct Target {
     pub(super) interpreters: BTreeMap<String, String>,
     /// Whether the package runs here, and not on nodes.
     pub(super) is_this_machine: bool,
-    pub(super) creates_environments: bool,
-    /// Whether an environment can hide the packages of the host's Python.
-    pub(super) isolates: bool,
     /// The minor version of glibc 2.
     pub(super) glibc: Option<u32>,
 }
@@ -31,16 +27,12 @@ pub(super) struct Target {
 impl Target {
     pub(super) fn new(nodes: Option<Platform>) -> Self {
         let is_this_machine = nodes.is_none();
-        let Platform {
-            architecture, python, glibc, interpreters, creates_environments, cluster_version, ..
-        } = nodes.unwrap_or_default();
+        let Platform { architecture, python, glibc, interpreters, .. } = nodes.unwrap_or_default();
         let python = python.map(|version| ("python3".to_owned(), version));
         Target {
             architecture: if architecture.is_empty() { ARCH.to_owned() } else { architecture },
             interpreters: python.into_iter().chain(interpreters).collect(),
             is_this_machine,
-            creates_environments: creates_environments || is_this_machine,
-            isolates: cluster_version >= Some(INTERPRETERS_SINCE.0) || is_this_machine,
             glibc: glibc.as_deref().and_then(glibc_minor),
         }
     }

@@ -76,17 +76,6 @@ impl Built {
         }
     }
 
-    /// For nodes before cluster version 10, which know only a function's command and variables.
-    pub(super) fn put_environment_in(&self, dir: &Path, file: &mut FunctionFile) {
-        for (variable, paths) in self.environment.paths.iter().filter(|(variable, _)| *variable != "PATH") {
-            let all: Vec<_> = file.spec.env.get(variable).into_iter().chain(paths).cloned().collect();
-            file.spec.env.insert(variable.clone(), all.join(":"));
-        }
-        if let Some(command) = &mut file.spec.command {
-            self.resolve_program(dir, command);
-        }
-    }
-
     /// Waits until no other command uses the folder for build output, and returns its path.
     pub(super) async fn lock(&mut self, dir: &Path) -> Result<PathBuf, Failure> {
         let build = dir.join(BUILD_DIR);
@@ -103,34 +92,6 @@ impl Built {
             );
         }
         Ok(build)
-    }
-
-    /// Makes a command find the programs of dependencies, such as `gunicorn`. A script is run through its interpreter, because
-    /// a node provides the runtime of the command's first word.
-    fn resolve_program(&self, dir: &Path, command: &mut Vec<String>) {
-        let Some(name) =
-            command.first().filter(|name| !name.contains('/') && !dir.join(name).is_file()).cloned()
-        else {
-            return;
-        };
-        let folders = self
-            .programs
-            .iter()
-            .map(|(folder, bin)| (format!("{folder}/{bin}"), self.folders[folder].join(bin)));
-        let folders: Vec<(String, PathBuf)> = folders.filter(|(_, here)| here.is_dir()).collect();
-        if let Some((packed, here)) = folders.iter().find(|(_, here)| here.join(&name).is_file()) {
-            let head = muster_files::program::head(&here.join(&name)).unwrap_or_default();
-            let runs_with =
-                |interpreter: &&str| head.starts_with(format!("#!/usr/bin/env {interpreter}").as_bytes());
-            let interpreter = ["python3", "node"].into_iter().find(runs_with).map(str::to_owned);
-            command.splice(..1, interpreter.into_iter().chain([format!("{packed}/{name}")]));
-        } else if name == "python" {
-            command[0].push('3');
-        } else if matches!(name.as_str(), "sh" | "bash") && !folders.is_empty() {
-            let path: String = folders.iter().map(|(packed, _)| format!("$PWD/{packed}:")).collect();
-            let script = format!(r#"PATH="{path}$PATH" exec "$0" "$@""#);
-            command.splice(..0, ["sh".to_owned(), "-c".to_owned(), script]);
-        }
     }
 }
 

@@ -103,8 +103,18 @@ pub(crate) struct FakeNode {
 impl FakeNode {
     /// Answers each request with the result of `handler`, which gets the number of earlier requests.
     pub(crate) fn new(handler: impl Fn(&RecordedRequest, usize) -> Reply + Send + Sync + 'static) -> Self {
+        Self::of_version(Some(19), handler)
+    }
+
+    /// As [`new`](Self::new), with this cluster version. A node tells its platform by itself, and does not record that request.
+    pub(crate) fn of_version(
+        version: Option<u16>,
+        handler: impl Fn(&RecordedRequest, usize) -> Reply + Send + Sync + 'static,
+    ) -> Self {
+        let platform = json!({"architecture": "x86_64", "cluster_version": version}).to_string();
         Self::start(move |listener, seen| async move {
-            axum::serve(listener, router(handler, seen)).await.unwrap();
+            let router = router(handler, seen).route("/v1/platform", axum::routing::get(async || platform));
+            axum::serve(listener, router).await.unwrap();
         })
     }
 

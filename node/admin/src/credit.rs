@@ -7,7 +7,7 @@ use muster_api as api;
 use muster_core::accounts::Right;
 use muster_core::ids::AccountName;
 use muster_core::ledger::Command;
-use muster_core::plans::{Amount, CREDIT_SINCE, Credit, TopUp};
+use muster_core::plans::{Amount, Credit, TopUp};
 use muster_core::rejection::ResourceKind;
 use muster_core::{Command as Any, Rejection, Reply};
 use muster_problem::ApiError;
@@ -129,7 +129,7 @@ fn describe(app: &App, caller: &Caller, account: &AccountName) -> Result<api::Cr
         ..api::Credit::default()
     };
     let end = Any::Ledger(Command::EndCredit { account: account.clone() });
-    credit.may_top_up = state.version >= CREDIT_SINCE && state.check_rights(&caller.actor(), &end).is_ok();
+    credit.may_top_up = state.check_rights(&caller.actor(), &end).is_ok();
     Ok(credit)
 }
 

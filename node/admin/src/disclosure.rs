@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_core::Command;
-use muster_core::audit::{CONCERNS_SINCE, Disclosure};
+use muster_core::audit::Disclosure;
 use muster_core::calls::Call;
 use muster_problem::ApiError;
 use tokio::time::timeout;
@@ -25,17 +25,15 @@ impl Caller {
         disclosure: Disclosure,
         consistency: Consistency,
     ) -> Result<(), ApiError> {
-        if app.consensus.version() >= CONCERNS_SINCE {
-            let command = Command::Disclose(disclosure.clone()).by_actor(&self.actor(), self.address);
-            let proposal = app.consensus.propose(command);
-            let result = match consistency {
-                Consistency::Linearizable => Some(proposal.await?),
-                Consistency::Local => timeout(LOCAL_WAIT, proposal).await.ok().and_then(Result::ok),
-            };
-            if let Some(result) = result {
-                result?;
-                return Ok(());
-            }
+        let command = Command::Disclose(disclosure.clone()).by_actor(&self.actor(), self.address);
+        let proposal = app.consensus.propose(command);
+        let result = match consistency {
+            Consistency::Linearizable => Some(proposal.await?),
+            Consistency::Local => timeout(LOCAL_WAIT, proposal).await.ok().and_then(Result::ok),
+        };
+        if let Some(result) = result {
+            result?;
+            return Ok(());
         }
         let by = self.actor().caller();
         tracing::info!(
@@ -43,7 +41,7 @@ impl Caller {
             key = %by.key,
             address = ?self.address,
             ?disclosure,
-            "a read may be missing in the audit log, because the cluster cannot commit or an upgrade is pending"
+            "a read may be missing in the audit log, because the cluster cannot commit"
         );
         Ok(())
     }

@@ -8,7 +8,7 @@ use axum::extract::State;
 use http::StatusCode;
 use muster_api as api;
 use muster_api::{ErrorCode, ExecMessage};
-use muster_core::functions::{APPS_SINCE, COMMAND_WORDS_MAX, Function, START_MARGIN, Version};
+use muster_core::functions::{COMMAND_WORDS_MAX, Function, START_MARGIN, Version};
 use muster_core::ids::{FunctionName, InstanceId};
 use muster_core::instances::{Command, Exec, Instance, Phase};
 use muster_core::rejection::{InvalidSpec, Rejection, ResourceKind};
@@ -124,11 +124,6 @@ fn placement(
         &format!("must have at most {COMMAND_WORDS_MAX} words"),
     )?;
     check(!words.iter().any(|word| word.contains('\0')), "command", "must not contain a NUL character")?;
-    // An earlier host would refuse the message.
-    if request.terminal.is_some() && app.consensus.version() < APPS_SINCE {
-        let detail = "`terminal` needs cluster version 16: upgrade all nodes first";
-        return Err(ApiError::new(ErrorCode::UpgradePending, detail.to_owned()));
-    }
     let state = app.consensus.cluster_state();
     let missing = || Rejection::NotFound { kind: ResourceKind::Function, name: name.to_string() };
     let function = state.functions.get(name.as_str()).ok_or_else(missing)?;

@@ -54,7 +54,7 @@ async fn get_function_settings(
 
 /// Changes a function's spec, aliases and settings in one step.
 ///
-/// For the function's owner, admins, and accounts with a `manage` grant that matches its name. Needs cluster version 7.
+/// For the function's owner, admins, and accounts with a `manage` grant that matches its name.
 #[utoipa::path(
     patch,
     path = "/v1/functions/{name}/settings",

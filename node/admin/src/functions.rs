@@ -7,17 +7,15 @@ pub(super) mod spec;
 use axum::Json;
 use axum::extract::State;
 use http::StatusCode;
-use muster_api::{self as api, ErrorCode};
+use muster_api::{self as api};
 use muster_core::accounts::{Action, Right};
-use muster_core::functions::{Command, Function, PURPOSES_SINCE, PutOutcome, Spec};
+use muster_core::functions::{Command, Function, PutOutcome, Spec};
 use muster_core::ids::{AccountName, ChangeId, FunctionName};
 use muster_core::instances::{DecidedAction, Phase};
 use muster_core::rejection::{Rejection, ResourceKind};
 use muster_core::units::Timestamp;
-use muster_core::version::Version;
 use muster_core::{ClusterState, Command as Any, Reply};
 use muster_gateway::Refusal;
-use muster_jobs::CronSchedule;
 use muster_problem::ApiError;
 use muster_util::random;
 use muster_util::time::time;
@@ -49,7 +47,7 @@ struct PutParams {
     /// Refuse the change unless this is the current version. With 0, refuse it if the function exists.
     if_version: Option<u64>,
     /// An app that the caller manages. The volumes of the function and of its accessories begin with the latest snapshots of that
-    /// app's, and the `random.` secrets of those accessories get the values that the data expects. Needs cluster version 19.
+    /// app's, and the `random.` secrets of those accessories get the values that the data expects.
     clone_data: Option<String>,
     /// Let `clone_data` replace the files of volumes that have some. Those files become snapshots.
     #[param(default = false)]
@@ -209,33 +207,10 @@ fn missing_grant(
 
 /// The spec of a request, if it is valid on this node.
 pub(super) fn checked(app: &App, spec: api::FunctionSpec) -> Result<Spec, ApiError> {
-    let mut spec = spec::from_api(spec).map_err(Rejection::Invalid)?;
-    // An older cluster cannot store the default. Its upgrade to version 20 sets it.
-    spec.close_old_versions &= app.consensus.version() >= PURPOSES_SINCE;
-    must_be_understood(app, &spec)?;
+    let spec = spec::from_api(spec).map_err(Rejection::Invalid)?;
     launchable::check_disk(app, &spec)?;
     app.gateway.check_body_limit(&spec).map_err(Rejection::Invalid)?;
     Ok(spec)
-}
-
-/// Refuses a schedule that a leader of an earlier release would never run.
-fn must_be_understood(app: &App, spec: &Spec) -> Result<(), ApiError> {
-    let is_held = app.consensus.version() < Version::THIRD;
-    match spec
-        .background
-        .schedules
-        .iter()
-        .find(|schedule| is_held && !CronSchedule::is_standard(&schedule.rule))
-    {
-        Some(schedule) => Err(ApiError::new(
-            ErrorCode::UpgradePending,
-            format!(
-                "`schedules.cron`: `{}` needs cluster version 3: upgrade all nodes first",
-                schedule.rule.cron
-            ),
-        )),
-        None => Ok(()),
-    }
 }
 
 /// A function.

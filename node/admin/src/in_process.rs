@@ -10,7 +10,6 @@ use axum::response::{IntoResponse, Response};
 use http::{Extensions, HeaderMap, StatusCode};
 use muster_compat::{Backend, DryRun, Unavailable};
 use muster_core::ClusterState;
-use muster_core::version::Version;
 use muster_identity::secrets::Purpose;
 use muster_in_process::Api;
 use muster_jobs::{answer_call, is_call};
@@ -92,10 +91,6 @@ impl Backend for InProcess {
 
     fn client_address(&self, extensions: &Extensions) -> IpAddr {
         extensions.get::<ClientAddress>().map_or(Ipv4Addr::LOCALHOST.into(), |client| client.0)
-    }
-
-    fn keeps_settings(&self) -> bool {
-        self.app.consensus.version() >= Version::SEVENTH
     }
 
     fn is_https(&self) -> bool {

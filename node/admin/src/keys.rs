@@ -20,7 +20,7 @@ use super::app::App;
 use super::endpoints::routes;
 use super::extract::{Caller, JsonBody, NoParams, Params, Path, Read};
 use super::paging::{Page, PageParams, Paged};
-use super::sessions::{is_session, not_ended_by_apply};
+use super::sessions::is_session;
 
 /// The longest lifetime of a key that expires. A key can also have no end.
 const KEY_LIFETIME_MAX: Millis = Millis::from_secs(10 * 366 * 24 * 3600);
@@ -206,17 +206,7 @@ async fn revoke_key(
     let caller = caller.in_team(&app, &account);
     caller.must_be(&account)?;
     let id = id.parse::<KeyId>()?;
-    let revoke = |id| Any::Accounts(Command::RevokeKey { account: account.clone(), id });
-    caller.change(&app, revoke(id)).await?;
-    // Nodes of the previous release take a session for a key. The caller's own key may be gone by now.
-    let sessions = not_ended_by_apply(&app, &account, |known| known.sessions_of(id));
-    for session in &sessions {
-        let by = muster_core::Caller { account: account.clone(), key: accounts::NO_KEY };
-        let _perhaps_gone = app.consensus.propose(revoke(*session).by_client(by, caller.address)).await?;
-    }
-    if !sessions.is_empty() {
-        app.consensus.wait_for_revocations().await;
-    }
+    caller.change(&app, Any::Accounts(Command::RevokeKey { account, id })).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -50,7 +50,7 @@ async fn list_links(
 
 /// Lets a person sign in to an account.
 ///
-/// For admins. A link to a subject replaces the account's link, and signs another person out. Needs cluster version 19.
+/// For admins. A link to a subject replaces the account's link, and signs another person out.
 #[utoipa::path(
     put,
     path = "/v1/accounts/{name}/link",

@@ -10,11 +10,10 @@ use muster_api as api;
 use muster_api::ErrorCode;
 use muster_core::accounts::Right;
 use muster_core::ids::{FunctionName, NodeId};
-use muster_core::nodes::{Command as Nodes, Condition, Node, RETURNS_SINCE, Resources};
+use muster_core::nodes::{Command as Nodes, Condition, Node, Resources};
 use muster_core::sleep::STORAGE_LABEL;
 use muster_core::{ClusterState, Command, with_causes};
 use muster_gateway::Gateway;
-use muster_net::CallError;
 use muster_problem::ApiError;
 use muster_util::time::time;
 use utoipa_axum::router::OpenApiRouter;
@@ -25,7 +24,7 @@ use super::extract::{Caller, NoParams, Params, Path, Read};
 use super::functions::blocked;
 use super::paging::{Page, PageParams, Paged};
 
-/// How long another node may take to send its traffic. `muster top` asks every two seconds.
+/// How long another node may take to send its traffic.
 const TRAFFIC_LIMIT: Duration = Duration::from_secs(1);
 
 pub(super) fn routes() -> OpenApiRouter<App> {
@@ -86,11 +85,8 @@ async fn get_traffic(
         let peer = address.map(|address| app.peers.peer(node, &address));
         let peer =
             peer.ok_or_else(|| ApiError::new(ErrorCode::NoNode, format!("there is no node `{node}`")))?;
-        Gateway::traffic_of(&peer, TRAFFIC_LIMIT).await.map_err(|error| match error {
-            CallError::Refused(404) => {
-                ApiError::NotFound(format!("node {node} runs an earlier release: read its `/metrics`"))
-            }
-            error => ApiError::Unavailable(format!("node {node} does not respond: {}", with_causes(&error))),
+        Gateway::traffic_of(&peer, TRAFFIC_LIMIT).await.map_err(|error| {
+            ApiError::Unavailable(format!("node {node} does not respond: {}", with_causes(&error)))
         })?
     };
     Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response())
@@ -142,21 +138,11 @@ async fn set_condition(
     reason: String,
 ) -> Result<StatusCode, ApiError> {
     app.consensus.linearize().await?;
-    let known = app
-        .consensus
-        .with_state(|state| state.nodes.get(node).map(|node| (node.incarnation, node.condition)));
-    let Some((incarnation, present)) = known else {
+    let Some(present) = app.consensus.with_state(|state| Some(state.nodes.get(node)?.condition)) else {
         return Err(ApiError::new(ErrorCode::NoNode, format!("there is no node `{node}`")));
     };
     let is_drained = condition == Condition::Draining;
-    let command = if app.consensus.version() >= RETURNS_SINCE {
-        Nodes::SetDrained { node, is_drained, reason }
-    } else if present == Condition::Down && !is_drained {
-        let detail = format!("node {node} is down. It accepts instances again once it is back");
-        return Err(ApiError::Conflict(detail));
-    } else {
-        Nodes::SetCondition { node, incarnation, condition, reason }
-    };
+    let command = Nodes::SetDrained { node, is_drained, reason };
     caller.change(app, Command::Nodes(command)).await?;
     if is_drained && present != Condition::Down {
         app.consensus.vote_spared(node).await;

@@ -7,7 +7,7 @@ use muster_api as api;
 use muster_api::ErrorCode;
 use muster_core::Command as Any;
 use muster_core::ids::PackageDigest;
-use muster_core::packages::{Command, PIECES_SINCE, Package, Sizes};
+use muster_core::packages::{Command, Package, Sizes};
 use muster_pieces::{MANIFEST_BYTES_MAX, Manifest, PIECE_BYTES_MAX};
 use muster_problem::{ApiError, limit_error};
 use utoipa_axum::router::OpenApiRouter;
@@ -47,7 +47,7 @@ async fn put_manifest(
     let package = digest.parse()?;
     let packages = &app.packages;
     let owner = &caller.account;
-    must_upload(&app, &caller).await?;
+    must_deploy(&app, &caller).await?;
     let _permit = packages.uploads.take(owner).map_err(|full| limit_error("uploads of packages", full))?;
     let (held, bytes) = receive(&app, &caller, package, request, MANIFEST_BYTES_MAX).await?;
     let manifest = Manifest::parse(&read_small(&held).await?).map_err(|error| {
@@ -101,7 +101,7 @@ async fn put_piece(
 ) -> Result<StatusCode, ApiError> {
     let piece = digest.parse()?;
     let packages = &app.packages;
-    must_upload(&app, &caller).await?;
+    must_deploy(&app, &caller).await?;
     let _permit = packages
         .piece_uploads
         .take(&caller.account)
@@ -152,13 +152,4 @@ async fn checked_store(
     });
     app.consensus.check(&store)?;
     Ok(store)
-}
-
-async fn must_upload(app: &App, caller: &Caller) -> Result<(), ApiError> {
-    must_deploy(app, caller).await?;
-    if app.consensus.version() >= PIECES_SINCE {
-        return Ok(());
-    }
-    let why = format!("pieces need cluster version {PIECES_SINCE}: upgrade all nodes, or upload an archive");
-    Err(muster_core::Rejection::Conflict(why).into())
 }

@@ -9,7 +9,6 @@ use muster_agent::interpreters;
 use muster_api as api;
 use muster_core::interpreters::{Installed, Language};
 use muster_core::nodes::{Condition, Node};
-use muster_core::version::Version;
 use serde::Deserialize;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -21,14 +20,12 @@ use super::extract::{Caller, Params};
 
 /// How long the version of the C library is reused, so that callers cannot make the node start many processes.
 const FRESH_FOR: Duration = Duration::from_secs(60);
-/// Earlier nodes ignore the environment that a package describes.
-const ENVIRONMENTS_SINCE: Version = Version(10);
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(get_platform))
 }
 
-/// Unknown parameters are ignored, as in earlier releases.
+/// Unknown parameters are ignored.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[serde(default)]
 #[into_params(parameter_in = Query)]
@@ -58,9 +55,9 @@ async fn get_platform(
         architecture: std::env::consts::ARCH.to_owned(),
         python: installed.default_of(Language::Python).map(|python| without_patch(&python.version)),
         glibc: glibc().await,
-        shares_dependencies: app.consensus.version() >= Version::FOURTH,
+        shares_dependencies: true,
         interpreters: installed.0.into_iter().map(|(name, found)| (name, found.version)).collect(),
-        creates_environments: app.consensus.version() >= ENVIRONMENTS_SINCE,
+        creates_environments: true,
         cluster_version: Some(app.consensus.version().0),
         package_bytes_max: Some(app.packages.bytes_max),
         account_package_bytes: app

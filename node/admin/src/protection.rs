@@ -5,7 +5,6 @@ use http::StatusCode;
 use muster_api as api;
 use muster_core::accounts::{self, Action, Pattern, ROOT};
 use muster_core::ids::{AccountName, FunctionName};
-use muster_core::protection::PROTECTION_SINCE;
 use muster_core::{ClusterState, Command, functions};
 use muster_problem::ApiError;
 use utoipa_axum::router::OpenApiRouter;
@@ -23,7 +22,7 @@ pub(super) fn routes() -> OpenApiRouter<App> {
 /// Protects an app with its workers, secrets, volumes and jobs.
 ///
 /// For its owner, the owner's managers, and admins. Only these may then change it, run commands in it and read its data. Other
-/// accounts that manage it still read its state, logs and metrics. Needs cluster version 19.
+/// accounts that manage it still read its state, logs and metrics.
 #[utoipa::path(
     put,
     path = "/v1/functions/{name}/protection",
@@ -99,6 +98,6 @@ pub(super) fn permitted(
         observe: true,
         change: may(Command::Functions(functions::Command::Start { name: name.clone() })),
         share: may(Command::Accounts(grant)),
-        protect: state.version >= PROTECTION_SINCE && state.functions.app_of(name).is_none() && may(protect),
+        protect: state.functions.app_of(name).is_none() && may(protect),
     }
 }

@@ -7,7 +7,7 @@ use axum::extract::State;
 use http::{HeaderMap, StatusCode};
 use muster_api as api;
 use muster_core::Command as Any;
-use muster_core::accounts::{Account, Command, NO_KEY, Right, SESSION_LIFETIME, SESSIONS_SINCE};
+use muster_core::accounts::{Command, NO_KEY, Right, SESSION_LIFETIME};
 use muster_core::ids::{AccountName, KeyId};
 use muster_core::units::Timestamp;
 use muster_problem::ApiError;
@@ -72,28 +72,12 @@ pub(super) async fn begin(
 ) -> Result<api::CreatedSession, ApiError> {
     let now = app.consensus.now();
     let end = (now + SESSION_LIFETIME).min(limit.unwrap_or(Timestamp(u64::MAX)));
-    // Every cluster version lets a caller without a key create one for some hours. The session names its key.
+    // A caller without a key may create one for some hours. The session names its key.
     let by = muster_core::Caller { account: account.clone(), key: NO_KEY };
     let propose = |command| app.consensus.propose(Any::Accounts(command).by_client(by.clone(), address));
     let (id, token, hash) = new_key();
-    let displaced = not_ended_by_apply(app, &account, |known| known.displaced_sessions(now));
-    for id in displaced {
-        let _perhaps_gone = propose(Command::RevokeKey { account: account.clone(), id }).await?;
-    }
     propose(Command::create_session(account.clone(), id, hash, parent, end).for_person(person)).await??;
     Ok(api::CreatedSession { id: id.to_string(), account: account.to_string(), token, expires_at: time(end) })
-}
-
-/// The sessions that `choose` returns, while the cluster version is too old to end them when a command is applied.
-pub(super) fn not_ended_by_apply(
-    app: &App,
-    account: &AccountName,
-    choose: impl FnOnce(&Account) -> Vec<KeyId>,
-) -> Vec<KeyId> {
-    app.consensus.with_state(|state| match state.accounts.get(account.as_str()) {
-        Some(account) if state.version < SESSIONS_SINCE => choose(account),
-        _ => Vec::new(),
-    })
 }
 
 /// The session whose token the caller sent.

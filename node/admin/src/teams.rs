@@ -78,7 +78,7 @@ async fn list_members(
 
 /// Adds a member to an account, or changes its role.
 ///
-/// For admins, the team's managers, and the account itself if it has members or the role `developer`. Needs cluster version 17.
+/// For admins, the team's managers, and the account itself if it has members or the role `developer`.
 #[utoipa::path(
     put,
     path = "/v1/accounts/{name}/members/{member}",

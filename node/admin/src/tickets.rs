@@ -5,7 +5,7 @@ use axum::extract::State;
 use http::{HeaderMap, StatusCode};
 use muster_api as api;
 use muster_core::ids::{AccountName, FunctionName, PlanName};
-use muster_core::tickets::{CLAIMED_MAX, Command, Subject, TICKETS_SINCE, Ticket, TicketId};
+use muster_core::tickets::{CLAIMED_MAX, Command, Subject, Ticket, TicketId};
 use muster_core::{Command as Any, Reply};
 use muster_problem::ApiError;
 use utoipa_axum::router::OpenApiRouter;
@@ -42,20 +42,16 @@ async fn take_ticket(
     _: Params<NoParams>,
 ) -> Result<Json<api::Ticket>, ApiError> {
     admit(&app, &caller).await?;
-    let mut issued = api::Ticket { account: caller.account.to_string(), ..api::Ticket::default() };
-    if app.consensus.version() >= TICKETS_SINCE {
-        let Reply::Issued { ticket } = caller.change(&app, Any::Tickets(Command::Issue)).await? else {
-            unreachable!("the reply is the ticket")
-        };
-        issued.id = Some(ticket.0);
-    }
-    Ok(Json(issued))
+    let Reply::Issued { ticket } = caller.change(&app, Any::Tickets(Command::Issue)).await? else {
+        unreachable!("the reply is the ticket")
+    };
+    Ok(Json(api::Ticket { id: Some(ticket.0), account: caller.account.to_string() }))
 }
 
 /// Refuses earlier tickets for functions, plans and accounts, without changing these.
 ///
 /// For accounts that may deploy a function or manage plans. It counts as a change with the request's `Muster-Ticket`. Names that
-/// the caller may not change are ignored. Needs cluster version 9.
+/// the caller may not change are ignored.
 #[utoipa::path(
     post,
     path = "/v1/tickets/claim",

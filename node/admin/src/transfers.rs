@@ -9,7 +9,6 @@ use muster_core::Command as Any;
 use muster_core::functions::{Command, Transfer};
 use muster_core::ids::{AccountName, ChangeId, FunctionName};
 use muster_core::secrets::SecretName;
-use muster_core::teams::TEAMS_SINCE;
 use muster_problem::ApiError;
 use muster_util::random;
 use serde::Deserialize;
@@ -55,17 +54,13 @@ async fn set_owner(
     let name = FunctionName::new(&name)?;
     let owner = AccountName::new(&body.account)?;
     app.consensus.linearize().await?;
-    let command = if app.consensus.version() >= TEAMS_SINCE {
-        Command::Transfer(Transfer {
-            equal: equal_secrets(&app, &name, &owner).await,
-            name: name.clone(),
-            owner,
-            uses_existing: params.use_existing_secrets,
-            change: ChangeId(random::id()),
-        })
-    } else {
-        Command::SetOwner { name: name.clone(), owner }
-    };
+    let command = Command::Transfer(Transfer {
+        equal: equal_secrets(&app, &name, &owner).await,
+        name: name.clone(),
+        owner,
+        uses_existing: params.use_existing_secrets,
+        change: ChangeId(random::id()),
+    });
     caller.change(&app, Any::Functions(command)).await?;
     Ok(Json(find(&app.consensus.state().state, &caller, &name, app.consensus.now())?))
 }

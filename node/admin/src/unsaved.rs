@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use muster_api::{self as api, ErrorCode};
+use muster_api::{self as api};
 use muster_core::ids::FunctionName;
-use muster_core::unsaved::{KEEP_SINCE, WARNING};
+use muster_core::unsaved::WARNING;
 use muster_core::volumes::MOUNTS_MAX;
 use muster_problem::ApiError;
 use serde::Deserialize;
@@ -65,10 +65,6 @@ async fn get_unsaved_files(
     let paths: Vec<String> = keep.lines().map(str::to_owned).collect();
     if !(1..=MOUNTS_MAX).contains(&paths.len()) {
         return Err(ApiError::invalid_query(format!("`keep` must have 1 to {MOUNTS_MAX} paths")));
-    }
-    if app.consensus.version() < KEEP_SINCE {
-        let why = format!("to keep files, upgrade all nodes to cluster version {} first", KEEP_SINCE.0);
-        return Err(ApiError::new(ErrorCode::UpgradePending, why));
     }
     Ok(Json(app.volumes.check_keep(&name, paths).await?))
 }

@@ -103,7 +103,7 @@ async fn account_uses(
 
 /// Moves routes from other functions to this one, in one step and without a new version.
 ///
-/// For admins, and for accounts that may manage all these functions if they have one owner. Needs cluster version 9.
+/// For admins, and for accounts that may manage all these functions if they have one owner.
 #[utoipa::path(
     put,
     path = "/v1/functions/{name}/routes",

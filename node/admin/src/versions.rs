@@ -62,7 +62,7 @@ async fn list_versions(
 /// Deletes a version.
 ///
 /// For the function's owner, admins, and accounts with a `manage` grant that matches its name. No alias may name the version.
-/// The current version is first repeated under a new number. Needs cluster version 7.
+/// The current version is first repeated under a new number.
 #[utoipa::path(
     delete,
     path = "/v1/functions/{name}/versions/{version}",

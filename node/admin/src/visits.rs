@@ -4,7 +4,6 @@ use axum::Json;
 use axum::extract::State;
 use muster_api as api;
 use muster_core::accounts::{Action, NO_KEY};
-use muster_core::teams::TEAMS_SINCE;
 use muster_core::visits::{CODE_LIFETIME, Scope, Visit};
 use muster_gateway::RETURN_PATH;
 use muster_in_process::encode;
@@ -34,11 +33,8 @@ async fn begin_visit(
     _: Params<NoParams>,
     JsonBody(api::BeginVisit { host, path, challenge, .. }): JsonBody<api::BeginVisit>,
 ) -> Result<Json<api::BegunVisit>, ApiError> {
-    if caller.person.is_some() || caller.key == NO_KEY || app.consensus.version() < TEAMS_SINCE {
-        let needs = format!(
-            "a visit needs a session or an API key without `Muster-As`, and cluster version {TEAMS_SINCE}"
-        );
-        return Err(ApiError::Forbidden(needs));
+    if caller.person.is_some() || caller.key == NO_KEY {
+        return Err(ApiError::Forbidden("a visit needs a session or an API key without `Muster-As`".into()));
     }
     let path = if path.starts_with('/') { path } else { format!("/{path}") };
     let may_open = || {

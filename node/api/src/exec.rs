@@ -16,7 +16,7 @@ pub struct ExecRequest {
     /// The number of a version, or an alias for its version with the largest share. The default is the current version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// Runs the command in a terminal, which has its output and its errors in one stream. Needs cluster version 16.
+    /// Runs the command in a terminal, which has its output and its errors in one stream.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub terminal: Option<ExecTerminal>,
     /// Runs the command on the volumes of this existing tenant. If absent, it gets the app's own.

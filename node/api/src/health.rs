@@ -2,10 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Cluster, ClusterNode};
-
-/// Nodes that support this cluster version report all problems, such as those of functions, accounts and backups.
-const ALL_PROBLEMS_SINCE: u16 = 19;
+use crate::Cluster;
 
 impl Cluster {
     /// The cluster is then healthy unless one of the problems is failing.
@@ -19,13 +16,6 @@ impl Cluster {
     pub fn further_problems(&self) -> impl Iterator<Item = &ClusterProblem> {
         let shown = [ClusterProblem::NO_QUORUM, ClusterProblem::NODE_SILENT, ClusterProblem::NODE_DOWN];
         self.problems.iter().filter(move |problem| !shown.contains(&problem.code.as_str()))
-    }
-
-    /// Whether an empty list of problems means that there are none. Releases before 1.2 report only some.
-    pub fn lists_all_problems(&self) -> bool {
-        let reports_all =
-            |node: &ClusterNode| node.versions.is_some_and(|range| range.newest >= ALL_PROBLEMS_SINCE);
-        self.version >= ALL_PROBLEMS_SINCE || self.nodes.iter().all(reports_all)
     }
 
     /// For people: "a, b, c; the loss of one zone is tolerated". `None` without zones.

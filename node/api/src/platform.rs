@@ -17,13 +17,13 @@ pub struct Platform {
     /// The version of the GNU C library, such as `2.36`. Absent if the host has another C library.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub glibc: Option<String>,
-    /// Whether a package may name another one with its dependencies. It needs cluster version 4.
+    /// Always true: a package may name another one with its dependencies.
     #[serde(default)]
     pub shares_dependencies: bool,
     /// The full versions of `node`, `python3` and programs such as `python3.13`, by their names in the node's PATH.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub interpreters: BTreeMap<String, String>,
-    /// Whether the nodes create the virtual environment and the PATH that a package describes. It needs cluster version 10.
+    /// Always true: the nodes create the virtual environment and the PATH that a package describes.
     #[serde(default)]
     pub creates_environments: bool,
     /// The cluster version, which decides what a spec may set. Nodes of release 1.0 and earlier omit it.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct Ticket {
     /// The caller.
     pub account: String,
-    /// For the header `Muster-Ticket`. Absent below cluster version 9.
+    /// For the header `Muster-Ticket`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<u64>,
 }

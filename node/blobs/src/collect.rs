@@ -19,8 +19,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{Blobs, Error, Kind, Needed, Needs};
 
-/// How long a node that does not respond keeps files from being removed. Nodes of release 1.1 never respond, and rely on this
-/// time to commit an upload.
+/// How long a node that does not respond keeps files from being removed.
 const PATIENCE: Duration = Duration::from_secs(600);
 /// How long a file that may have been fleeting stays unused. A repair or a backup may just be fetching it.
 const FLEETING_GRACE: Duration = Duration::from_secs(8);

@@ -164,12 +164,7 @@ impl Blobs {
             return self.lacking(blobs).await;
         }
         let peer = self.peer(node)?;
-        let response = LACKING.call(&peer, &blobs, MESSAGE_LIMIT).await;
-        match response {
-            // Release 1.1 lacks the endpoint. It is asked to copy each blob, and fetches only those that it lacks.
-            Err(CallError::Refused(404)) => Ok(blobs),
-            response => Ok(response?),
-        }
+        Ok(LACKING.call(&peer, &blobs, MESSAGE_LIMIT).await?)
     }
 
     async fn push_piece(&self, node: NodeId, blob: Blob) -> Result<(), Error> {
@@ -177,7 +172,7 @@ impl Blobs {
             let peer = self.peer(node)?;
             let response = KEEP_PIECE.call(&peer, &content, MESSAGE_LIMIT).await;
             match response {
-                // Release 1.1 lacks the endpoint. Any other node says why when it is asked to fetch the blob.
+                // The node says why when it is asked to fetch the blob.
                 Err(CallError::Refused(_)) => {}
                 response => return Ok(response?),
             }

@@ -1,4 +1,4 @@
-//! The endpoints of the stores, and their handlers. Release 1.1 has those under `/peer/packages` and `/peer/calls`.
+//! The endpoints of the stores, and their handlers.
 
 use std::io::{self, Read};
 use std::sync::Arc;

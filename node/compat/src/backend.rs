@@ -20,9 +20,6 @@ pub trait Backend: Api {
     /// The address of the client that sent a request with these extensions.
     fn client_address(&self, extensions: &Extensions) -> IpAddr;
 
-    /// Whether the cluster version allows `PATCH /v1/functions/{name}/settings`.
-    fn keeps_settings(&self) -> bool;
-
     /// Whether clients reach this node by HTTPS.
     fn is_https(&self) -> bool;
 }

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use muster_core::ids::{Incarnation, NodeId};
 use muster_core::units::Timestamp;
-use muster_core::version::Version;
 use muster_net::tasks::tick_within;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -81,11 +80,9 @@ impl Attendance {
 }
 
 impl Replica {
-    /// Whether the cluster has learners, and all members know check-ins.
+    /// Whether the cluster has learners.
     pub(crate) fn uses_check_ins(&self) -> bool {
-        self.state.load().state.version >= Version::FIFTH
-            && self
-                .with_metrics(|metrics| metrics.membership_config.membership().learner_ids().next().is_some())
+        self.with_metrics(|metrics| metrics.membership_config.membership().learner_ids().next().is_some())
     }
 
     /// Returns when the log has stopped.

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use muster_core::units::Timestamp;
-use muster_core::version::{Range, SUPPORTED};
+use muster_core::version::{FLOOR, Range, SUPPORTED, Version};
 use serde::Deserialize;
 
 /// The replicated log. The defaults suit a LAN. They also work with round trips of 150 ms and disk syncs of 500 ms;
@@ -43,7 +43,8 @@ pub struct Config {
     /// The maximum number of voters, which must be odd. Further nodes are learners, and run instances like the others.
     /// The leader's value applies, so use the same on every node.
     pub voters_max: usize,
-    /// While any node has this set, the cluster version is not raised, so that an upgrade can still be rolled back.
+    /// While any node has this set, the cluster version is not raised above that of the previous release, so that an upgrade can
+    /// still be rolled back.
     pub hold_version: bool,
     /// Whether a node whose data is lost, damaged or outdated sets it aside and joins again under a new id. If false, it
     /// exits and waits for the operator.
@@ -51,6 +52,9 @@ pub struct Config {
     /// The cluster versions that this node supports. Not a setting: tests use it to simulate other releases.
     #[serde(skip)]
     pub versions: Range,
+    /// The version from which this node serves. Not a setting: tests without a controller lower it.
+    #[serde(skip)]
+    pub floor: Version,
     /// When the node's previous run ended, or 0. Not a setting: the node reads it from its data directory.
     #[serde(skip)]
     pub last_alive: Timestamp,
@@ -73,6 +77,7 @@ impl Default for Config {
             hold_version: false,
             rebuild: true,
             versions: SUPPORTED,
+            floor: FLOOR,
             last_alive: Timestamp(0),
         }
     }

@@ -121,7 +121,8 @@ impl Consensus {
         Box::pin(async move {
             let Identity { node, incarnation, .. } = identity;
             let raft_config = config.for_openraft().map_err(StartError::Config)?;
-            let versions = Versions::new(Support { range: config.versions, holds: config.hold_version });
+            let versions =
+                Versions::new(Support { range: config.versions, holds: config.hold_version }, config.floor);
             let tasks = Tasks::default();
             let log = store.log::<TypeConfig>().map_err(StartError::Log)?.running_ahead(&node);
             let durable = log.durable();

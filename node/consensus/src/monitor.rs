@@ -18,7 +18,6 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use muster_core::ids::{Incarnation, NodeId};
-use muster_core::leadership::LINK_REPORTS_SINCE;
 use muster_core::nodes::Condition;
 use muster_core::with_causes;
 use muster_net::PeerClient;
@@ -162,9 +161,8 @@ impl Consensus {
 
     async fn watch(&self, node: NodeId, address: &str, is_linked: bool) {
         loop {
-            let has_link = is_linked && self.version() >= LINK_REPORTS_SINCE;
             let probing = async {
-                if has_link {
+                if is_linked {
                     self.probe_link(node, address).await
                 } else {
                     self.until_response(node, address, None).await
@@ -357,14 +355,11 @@ impl Consensus {
         }
     }
 
-    /// The process that a failure would count against. `None` if that would say nothing new: the node sends no reports, or this
+    /// The process that a failure would count against. `None` if that would say nothing new: the node is down, or this
     /// one is cut off itself.
     fn blamed(&self, node: NodeId) -> Option<Incarnation> {
         let incarnation = self.with_state(|state| {
             let known = state.nodes.get(node)?;
-            if state.version < LINK_REPORTS_SINCE {
-                return None;
-            }
             (known.condition != Condition::Down || known.is_out()).then_some(known.incarnation)
         });
         if incarnation.is_some() && self.has_quorum() { incarnation } else { None }

@@ -141,7 +141,7 @@ fn not_queued(error: mpsc::error::TrySendError<()>) -> ProposeError {
     }
 }
 
-/// Refuses commands that are newer than the cluster version in effect.
+/// Refuses commands that are newer than the cluster version in effect, and all commands below the floor.
 #[derive(Clone, Debug)]
 struct VersionCheck {
     state: SharedState,
@@ -152,7 +152,7 @@ impl VersionCheck {
     /// Uses the version that this node has applied. Versions only grow, so a node that lags may refuse a valid command
     /// for a moment, but never accepts an invalid one.
     fn check(&self, command: &Command) -> Result<(), ProposeError> {
-        let since = command.required_version();
+        let since = command.required_version().max(self.versions.floor());
         let in_effect = self.state.load().state.version;
         if since <= in_effect || mutant!("newer-commands-proposed") {
             return Ok(());
@@ -328,7 +328,8 @@ mod tests {
     use crate::applied_state::AppliedState;
 
     fn version_check() -> VersionCheck {
-        VersionCheck { state: Arc::default(), versions: Versions::of_release() }
+        let own = Support { range: version::SUPPORTED, holds: false };
+        VersionCheck { state: Arc::default(), versions: Versions::new(own, Version::FIRST) }
     }
 
     #[test]
@@ -337,13 +338,14 @@ mod tests {
         muster_core::mutants::choose(std::env::var("MUSTER_MUTANT").ok());
         let raise = |to| Command::Version(version::Command::Raise { to: Version(to) });
         let support = Support { range: version::NEXT_RELEASE, holds: false };
-        let version_check = VersionCheck { versions: Versions::new(support), ..version_check() };
+        let version_check =
+            VersionCheck { versions: Versions::new(support, Version::FIRST), ..version_check() };
         assert!(version_check.check(&raise(2)).is_ok(), "raising version 1 needs only version 1");
         let refused = version_check.check(&raise(3)).expect_err("it needs version 2").to_string();
         assert!(refused.contains("still at version 1") && refused.contains("needs version 2"), "{refused}");
         assert!(refused.contains("does not know at the moment"), "{refused}");
 
-        version_check.versions.note([(NodeId(1), Some(support)), (NodeId(2), None)].into());
+        version_check.versions.note(Version::FIRST, [(NodeId(1), Some(support)), (NodeId(2), None)].into());
         let refused = version_check.check(&raise(3)).expect_err("it needs version 2");
         assert!(
             refused.to_string().contains("node 2 did not report which versions it supports"),

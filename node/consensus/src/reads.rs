@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use muster_core::version::Version;
 use muster_net::tasks::{Retry, Tasks, tick_within};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
@@ -177,7 +176,6 @@ impl ReadTask {
     async fn confirm(&self, is_renewal: bool) -> Confirmed {
         if is_renewal
             && self.replica.leading_term().is_none()
-            && self.replica.state.load().state.version >= Version::FIFTH
             && let Some((began, CheckIn { lease: Some(Renewal { index, age }), .. })) =
                 self.replica.call_in().await
             && age <= PROBE_EVERY * 3 / 2

@@ -12,7 +12,6 @@ use muster_core::Command;
 use muster_core::clock::{Correction, Survey, agree, distance};
 use muster_core::ids::NodeId;
 use muster_core::units::{Millis, Timestamp};
-use muster_core::version::Version;
 use muster_net::tasks::tick_within;
 use tokio::time::sleep_until;
 
@@ -59,8 +58,7 @@ impl Replica {
 
     /// Asks the leader for the time, unless this node knows it.
     pub(crate) async fn learn_time(&self) {
-        let has_check_ins = self.state.load().state.version >= Version::FIFTH;
-        if has_check_ins && !self.clock.is_known() {
+        if !self.clock.is_known() {
             self.call_in().await;
         }
     }

@@ -20,6 +20,19 @@ impl Consensus {
         self.with_state(|state| state.version)
     }
 
+    /// Whether this node has applied the raise to the [floor](version::FLOOR).
+    pub fn is_at_floor(&self) -> bool {
+        self.version() >= self.versions.floor()
+    }
+
+    /// Waits until [`is_at_floor`](Self::is_at_floor).
+    pub async fn reach_floor(&self) {
+        let mut changes = self.changes();
+        if changes.wait_for(|_| self.is_at_floor()).await.is_err() {
+            std::future::pending().await
+        }
+    }
+
     /// The versions that this node supports.
     pub fn supported(&self) -> Range {
         self.versions.range()
@@ -47,7 +60,7 @@ impl Consensus {
         });
         let mut supports: MemberSupport = join_all(asked).await.into_iter().collect();
         supports.insert(own, Some(self.versions.own()));
-        self.versions.note(supports.clone());
+        self.versions.note(self.version(), supports.clone());
         supports
     }
 

@@ -45,6 +45,7 @@ pub struct Versions(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     own: Support,
+    floor: Version,
     /// The members' supported versions as last reported by a leader, and when that report arrived.
     last_report: ArcSwapOption<(Instant, MemberSupport)>,
     /// Set once this node has heard of a version that it does not support.
@@ -52,19 +53,23 @@ struct Inner {
 }
 
 impl Versions {
-    pub fn new(own: Support) -> Self {
+    pub fn new(own: Support, floor: Version) -> Self {
         let last_report = ArcSwapOption::empty();
         let ended = watch::Sender::new(None);
-        Versions(Arc::new(Inner { own, last_report, ended }))
+        Versions(Arc::new(Inner { own, floor, last_report, ended }))
     }
 
     /// The versions that this release supports.
     pub fn of_release() -> Self {
-        Versions::new(Support { range: version::SUPPORTED, holds: false })
+        Versions::new(Support { range: version::SUPPORTED, holds: false }, version::FLOOR)
     }
 
     pub(crate) fn own(&self) -> Support {
         self.0.own
+    }
+
+    pub(crate) fn floor(&self) -> Version {
+        self.0.floor
     }
 
     pub(crate) fn range(&self) -> Range {
@@ -96,12 +101,19 @@ impl Versions {
     pub(crate) fn answer(&self, notice: VersionPoll) -> Support {
         // A version is never lowered, so the poll of an old leader is valid, too.
         if self.check_version(notice.in_effect).is_ok() {
-            self.note(notice.supports);
+            self.note(notice.in_effect, notice.supports);
         }
         self.own()
     }
 
-    pub(crate) fn note(&self, supports: MemberSupport) {
+    /// Records a poll. This node stops if a member keeps the cluster below the floor. From there on, that member stops instead.
+    pub(crate) fn note(&self, in_effect: Version, supports: MemberSupport) {
+        let is_old = |support: &Support| support.range.newest < self.floor();
+        if in_effect < self.floor()
+            && let Some((node, _)) = supports.iter().find(|(_, support)| support.as_ref().is_some_and(is_old))
+        {
+            self.0.ended.send_replace(Some(Unsupported::OldMember { node: *node }));
+        }
         self.0.last_report.store(Some(Arc::new((Instant::now(), supports))));
     }
 
@@ -144,7 +156,7 @@ mod tests {
     fn an_unsupported_version_stops_the_node_but_it_still_answers_polls() {
         let range = Range { oldest: Version(1), newest: Version(1) };
         let own = Support { range, holds: false };
-        let versions = Versions::new(own);
+        let versions = Versions::new(own, Version::FIRST);
         let supports = MemberSupport::from([(NodeId(1), Some(own)), (NodeId(2), None)]);
         let notice = |version| VersionPoll::new(Version(version), supports.clone());
         assert_eq!(versions.answer(notice(1)), own);
@@ -152,5 +164,20 @@ mod tests {
         assert_eq!(versions.answer(notice(2)), own);
         let ended = *versions.ended().borrow();
         assert_eq!(ended, Some(Unsupported::TooNew { in_effect: Version(2), own: range }));
+    }
+
+    #[test]
+    fn an_older_member_stops_the_node_only_below_the_floor() {
+        let below = version::FLOOR.previous();
+        let stopped = Some(Unsupported::OldMember { node: NodeId(2) });
+        for (in_effect, newest, ended) in
+            [(below, below, stopped), (below, version::FLOOR, None), (version::FLOOR, below, None)]
+        {
+            let versions = Versions::of_release();
+            let support = Support { range: Range { oldest: Version::FIRST, newest }, holds: false };
+            versions
+                .answer(VersionPoll::new(in_effect, [(NodeId(2), Some(support)), (NodeId(3), None)].into()));
+            assert_eq!(*versions.ended().borrow(), ended, "{in_effect} {newest}");
+        }
     }
 }

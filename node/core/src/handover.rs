@@ -33,7 +33,7 @@ pub enum Progress {
 
 impl Handover<'_> {
     pub fn is_possible(&self) -> bool {
-        self.state.version >= HANDOVER_SINCE && self.state.nodes.iter().any(|(id, _)| self.is_successor(id))
+        self.state.nodes.iter().any(|(id, _)| self.is_successor(id))
     }
 
     /// An idle node is back within moments. So it keeps its instances if all outlive it, and no caller would miss them.

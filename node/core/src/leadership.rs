@@ -12,10 +12,7 @@ use crate::health::Cause;
 use crate::ids::NodeId;
 use crate::state::ClusterState;
 use crate::units::Millis;
-use crate::version::Version;
 
-/// From this version on, voters exchange [`Report`]s.
-pub const LINK_REPORTS_SINCE: Version = Version(8);
 /// A disk is outpaced by one that is this many times faster. Reports are a little old, so a factor of 2 would be too low.
 const OUTPACED_BY: u64 = 4;
 

@@ -24,13 +24,9 @@ pub use self::standing::{Preparation, Standings};
 use self::votes::Choice;
 use crate::ids::NodeId;
 use crate::members::{Addresses, Command as Members};
-use crate::nodes::{Condition, Node, RETURNS_SINCE};
+use crate::nodes::{Condition, Node};
 use crate::state::ClusterState;
 use crate::units::Millis;
-use crate::version::Version;
-
-/// From this version on, every learner can be asked to prepare for a vote, and no leader undoes the move of one.
-pub const VOTES_MOVE_SINCE: Version = Version(8);
 
 /// How long the leader tries to inform an expelled node before it removes it from the Raft membership. The node
 /// learns of it later, when it contacts another node.
@@ -121,9 +117,6 @@ pub fn nominees(
     standings: &Standings,
     limits: &Limits,
 ) -> BTreeSet<NodeId> {
-    if state.version < VOTES_MOVE_SINCE {
-        return BTreeSet::new();
-    }
     let heirs = replacements(state, view).filter(|(_, old)| view.voters.contains(old));
     let mut nominees: BTreeSet<NodeId> = heirs.map(|(new, _)| new).collect();
     let unable = standings.unable_to_prepare();
@@ -153,8 +146,7 @@ pub fn successor(state: &ClusterState, view: &View) -> Option<NodeId> {
 
 /// Whether another node could vote alone while this one is away.
 pub fn has_stand_in(state: &ClusterState, node: NodeId) -> bool {
-    state.version >= RETURNS_SINCE
-        && state.nodes.iter().any(|(id, other)| id != node && other.takes_work() && stays(state, id))
+    state.nodes.iter().any(|(id, other)| id != node && other.takes_work() && stays(state, id))
 }
 
 /// Checks whether a node can be removed now.
@@ -202,9 +194,8 @@ pub fn check_removal(
 }
 
 fn replace(state: &ClusterState, view: &View, standings: &Standings) -> Option<Step> {
-    let is_due = |(new, old): &(NodeId, NodeId)| {
-        !view.voters.contains(old) || has_copies(state, view, standings, *new)
-    };
+    let is_due =
+        |(new, old): &(NodeId, NodeId)| !view.voters.contains(old) || has_copies(view, standings, *new);
     let (_, node) = replacements(state, view).find(is_due)?;
     Some(Step::Propose(Members::Remove { node, force: true }))
 }
@@ -227,9 +218,8 @@ fn replaced_by(state: &ClusterState, node: NodeId) -> impl Iterator<Item = NodeI
     std::iter::successors(previous(&node), previous)
 }
 
-fn has_copies(state: &ClusterState, view: &View, standings: &Standings, node: NodeId) -> bool {
-    // In earlier versions, a node fetches them before it registers.
-    state.version < VOTES_MOVE_SINCE || view.voters.contains(&node) || standings.is_prepared(node)
+fn has_copies(view: &View, standings: &Standings, node: NodeId) -> bool {
+    view.voters.contains(&node) || standings.is_prepared(node)
 }
 
 fn take_out(state: &ClusterState, view: &View, since: &RemovalTimers) -> Option<Step> {
@@ -254,13 +244,13 @@ fn vote(state: &ClusterState, view: &View, standings: &Standings, limits: &Limit
     let mut passed_over = standings.unable_to_prepare();
     // A node that is removed with force may not be trusted any more, so its removal waits for no learner.
     if view.voters.iter().any(|voter| state.members.removal(*voter).is_some_and(|removal| removal.force)) {
-        passed_over.extend(view.members.keys().filter(|node| !has_copies(state, view, standings, **node)));
+        passed_over.extend(view.members.keys().filter(|node| !has_copies(view, standings, **node)));
     }
     let target = Choice { state, view, standings, voters_max, passed_over }.voters();
     if target.is_empty() {
         return None;
     }
-    let is_prepared = target.iter().all(|node| has_copies(state, view, standings, *node));
+    let is_prepared = target.iter().all(|node| has_copies(view, standings, *node));
     if !is_prepared && !is_due_to_go(state, view.leader) && view.voters.contains(&view.leader) {
         return None;
     }

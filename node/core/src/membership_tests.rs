@@ -95,9 +95,12 @@ pub(super) fn view(members: &str) -> View {
     }
 }
 
-/// For a leader that has just been elected.
+/// For a leader that has just been elected, and has heard that all members have their copies.
 fn next(state: &ClusterState, view: &View, since: &RemovalTimers, limits: &Limits) -> Option<Step> {
-    super::next(state, view, since, &Standings::new(Millis(2_000)), limits)
+    let mut standings = Standings::new(Millis(2_000));
+    standings
+        .set_preparations(view.members.keys().map(|node| (*node, super::Preparation::Complete)).collect());
+    super::next(state, view, since, &standings, limits)
 }
 
 fn ids(ids: &[u64]) -> BTreeSet<NodeId> {

@@ -11,10 +11,7 @@ use crate::load::cpu::CpuUse;
 use crate::load::launches::LaunchLoad;
 use crate::load::probes::Verdict;
 use crate::load::running::Running;
-use crate::load::{HEALTH_SINCE, SIGNALS_SINCE};
 use crate::units::Millis;
-use crate::version::Version;
-use crate::volumes::SUCCESSION_SINCE;
 
 /// The report of one node. It is sent every 250 ms, and at once when requests begin to wait.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,26 +24,10 @@ pub struct NodeReport {
     pub queues: Vec<QueueLoad>,
     /// Container images and packages that the node has already.
     pub images: BTreeSet<String>,
-    /// The calls that entered at the node for the versions of an alias with automatic rollback. Release 1.0 sends further rows.
+    /// The calls that entered at the node for the versions of an alias with automatic rollback.
     pub calls: Vec<VersionCalls>,
     #[serde(with = "Since::<8>")]
     pub launches: LaunchLoad,
-}
-
-impl NodeReport {
-    /// Removes what a leader at this cluster version cannot read.
-    pub fn limit_to(&mut self, version: Version) {
-        if version < SUCCESSION_SINCE {
-            self.launches.volume_room = None;
-        }
-        if version < HEALTH_SINCE {
-            self.instances.iter_mut().for_each(|load| load.signals.health = Health::default());
-        }
-        if version < SIGNALS_SINCE {
-            self.launches = LaunchLoad::default();
-            self.instances.iter_mut().for_each(|load| load.signals = Signals::default());
-        }
-    }
 }
 
 /// The counters of one instance. They are cumulative, so a lost report does no harm. They start from zero when the
@@ -85,7 +66,7 @@ pub struct Health {
     pub verdict: Verdict,
 }
 
-/// Counters of requests that only release 1.0 fills and reads. With zeros, such a leader finds no instance sick.
+/// Always zero. Release 1.2 decodes these fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcomes {
     succeeded: u64,

@@ -3,11 +3,8 @@
 use crate::ClusterState;
 use crate::functions::Version as FunctionVersion;
 use crate::ids::InstanceId;
-use crate::version::Version;
 use crate::volumes::Volume;
 
-/// Hosts of earlier versions would fill a volume with kept files from the package instead.
-pub const KEEP_SINCE: Version = Version(19);
 /// Begins the last part of a deployment's `warning`, if the instances that it replaces have written files.
 pub const WARNING: &str = "the previous instances lose what they have written outside of volumes";
 

@@ -6,9 +6,11 @@
 //!   never lowered, because the log may contain commands that an older release cannot read.
 //! * Until then every member writes only what the present version allows, so each member can return to its older
 //!   release.
+//! * A node replays a log from its first version on, but serves only from the [`FLOOR`] on. So only `apply` and the stored formats
+//!   know the versions below it.
 //! * An empty log is at the first version. The founding nodes let the leader raise it before they create the cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -58,30 +60,10 @@ pub struct Range {
 ///
 /// **A release adds at most one version.** All changes since the last release share it, and its formats may change until the
 /// release is recorded. The tests in `tests/state/formats` enforce this.
-///
-/// Version 2 adds `serve_without_quorum` and the pause after a restore.
-/// Version 3 adds delays, abandoned attempts, more packages, and statements whose past is fixed. Version 4 adds
-/// services, what a function needs of its host, packages with dependencies, and the result of the startup probe.
-/// Version 5 adds affinity, limits on anonymous requests, and the setting and the evidence for reusing connections.
-/// Version 6 adds sleep. Version 7 adds published versions and the settings of versions and aliases, sessions, the renewal
-/// information of certificates, headers of the usage webhook, and the events of connectors. Version 8 adds what the
-/// cluster needs to repair itself, and the rotation of keys. Version 9 adds references to owners, tickets of deployments, shares
-/// for each time awake, and the rescheduling of plans. Version 10 adds secrets as variables, commands, releases and workers.
-/// Version 11 adds `close_old_versions`, the fields that mark connectors and workers, and the typed reasons of decisions.
-/// Version 12 adds the health of instances to reports, and decisions about refusals and about drains that no plan has made.
-/// Version 13 adds the return of lost instances, orders for nodes that are away, and the continuation from restored hosts.
-/// Version 14 adds units, the prices of functions, charges for tasks, `cancel_on_disconnect`, the functions that start jobs, and
-/// packages with pieces. Version 15 adds volumes. Version 16 adds the workers, scheduled commands and commits of versions,
-/// `stop_grace_ms`, imports of secrets and their limit. Version 17 adds teams, whole transfers, notifications and private plans.
-/// Version 18 adds `compress`, and is the newest of release 1.1.
-///
-/// Version 19 is that of release 1.2. It adds one audit record for a whole upgrade, notifications of every problem, the
-/// interpreters of nodes and packages, the confirmation of the date, volumes that keep a copy until its successor has opened,
-/// access by path, `stream_idle_ms`, reservations, prepaid credit, the links of accounts, protection, the authors of versions,
-/// reads and owners in the audit log, accessories, tenants, and replicated volumes. Environments move with their app.
-///
-/// Version 20 is that of release 2.0. It adds the rules of [`SAFE_DEFAULTS_SINCE`].
 pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(20) };
+
+/// The newest version of the previous release, 1.2. Below it, nothing but a raise is committed, and no request is served.
+pub const FLOOR: Version = Version(19);
 
 /// From this version on, earlier versions of functions are closed, a rollback opens nothing, roles follow the identity provider,
 /// jobs name their senders, and a deleted app keeps its host names and protected secrets.
@@ -133,6 +115,11 @@ pub enum Unsupported {
          (docs/operations/upgrade.md)", own.oldest
     )]
     TooOld { in_effect: Version, own: Range },
+    #[error(
+        "node {node} runs a release before 1.2, which this muster-node cannot work with. Nothing was changed: first upgrade all \
+         nodes to 1.2, or stop all of them and start them with this release (docs/operations/upgrade.md)"
+    )]
+    OldMember { node: NodeId },
 }
 
 /// A change of the cluster version.
@@ -240,6 +227,27 @@ pub fn next(in_effect: Version, members: &BTreeMap<NodeId, Option<Support>>) -> 
     }
     let newest_of_all = members.values().flatten().map(|support| support.range.newest).min();
     Step::Raise { to: newest_of_all.unwrap_or(to) }
+}
+
+/// The version to which a cluster below the [`FLOOR`] rises although [`next`] holds it back. It cannot serve where it is, so
+/// neither a hold nor a silent member counts. `is_new`: the cluster is yet to be created, so there is no release to return to.
+///
+/// `None` unless a majority of each of the `voter_sets` supports the floor, because a silent majority may run an older release.
+pub fn lift(
+    members: &BTreeMap<NodeId, Option<Support>>,
+    voter_sets: &[BTreeSet<NodeId>],
+    is_new: bool,
+) -> Option<Version> {
+    let newest_of_all = members.values().flatten().map(|support| support.range.newest).min()?;
+    let has_majority = |voters: &BTreeSet<NodeId>| {
+        let responding = voters.iter().filter(|voter| members.get(voter).is_some_and(Option::is_some));
+        responding.count() > voters.len() / 2
+    };
+    if newest_of_all < FLOOR || !voter_sets.iter().all(has_majority) {
+        return None;
+    }
+    let is_held = members.values().flatten().any(|support| support.holds);
+    Some(if is_new && !is_held { newest_of_all } else { FLOOR })
 }
 
 #[cfg(test)]

@@ -58,6 +58,26 @@ fn the_version_is_raised_as_far_as_all_members_support_it() {
     }
 }
 
+#[test]
+fn a_cluster_below_the_floor_rises_once_a_majority_supports_that() {
+    let old = supports(1, FLOOR.0 - 1);
+    let previous = supports(1, FLOOR.0);
+    let own = supports(1, SUPPORTED.newest.0);
+    let holds = own.map(|support| Support { holds: true, ..support });
+    let voters = [(1..=3).map(NodeId).collect()];
+    for (name, reported, of_stored, of_new) in [
+        ("a voter is silent", vec![own, own, None], Some(FLOOR), Some(SUPPORTED.newest)),
+        ("most members are silent", vec![own, own, None, None, None], Some(FLOOR), Some(SUPPORTED.newest)),
+        ("most voters are silent", vec![own, None, None, own, own], None, None),
+        ("one holds", vec![own, holds, own], Some(FLOOR), Some(FLOOR)),
+        ("one runs the previous release", vec![own, previous, None], Some(FLOOR), Some(FLOOR)),
+        ("a learner is older", vec![own, own, own, old], None, None),
+    ] {
+        let lifted = |is_new| lift(&members(&reported), &voters, is_new);
+        assert_eq!([lifted(false), lifted(true)], [of_stored, of_new], "{name}");
+    }
+}
+
 fn support() -> impl Strategy<Value = Option<Support>> {
     let some = (1..5_u16, 0..4_u16, any::<bool>())
         .prop_map(|(oldest, more, holds)| Support { range: range(oldest, oldest + more), holds });

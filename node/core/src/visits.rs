@@ -7,14 +7,11 @@ use crate::ClusterState;
 use crate::authority::AuthoritySeed;
 use crate::ids::{AccountName, FunctionName, KeyId};
 use crate::units::{Millis, Timestamp};
-use crate::version::Version;
 
 /// The BLAKE3 context that separates the secret for these tokens from other uses of the seed.
 const CONTEXT: &str = "Muster 2027-01-01 visits of apps";
 /// A code only has to outlast one redirect.
 pub const CODE_LIFETIME: Millis = Millis::from_secs(60);
-/// Earlier nodes find the secret of a sign-in under only one cookie name.
-pub const SEVERAL_SECRETS_SINCE: Version = Version(19);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Visit {

@@ -29,9 +29,7 @@ pub(crate) fn section(visitor: &Visitor, status: Option<&Cluster>) -> Markup {
         @if problems.len() > SHOWN_MAX {
             p.quiet { "And " (problems.len() - SHOWN_MAX) " more. " code { "muster cluster status" } " lists all." }
         }
-        @if !status.lists_all_problems() {
-            p.warn { "Problems may be missing until all nodes run Muster 1.2 or later." }
-        } @else if problems.is_empty() && !visitor.is_customer() {
+        @if problems.is_empty() && !visitor.is_customer() {
             div.all-clear.panel {
                 h2.good { "No problems" }
                 p.quiet {

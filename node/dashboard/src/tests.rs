@@ -200,9 +200,9 @@ impl Api for ApiWithStatus {
 }
 
 /// The overview of a cluster at this version, whose only node is drained.
-async fn overview_with(role: &'static str, version: u16, problems: Value) -> String {
+async fn overview_with(role: &'static str, problems: Value) -> String {
     let node = json!({"id": 1, "address": "n1:8081", "role": "leader", "condition": "draining"});
-    let status = json!({"leader": 1, "term": 1, "version": version, "nodes": [node], "problems": problems});
+    let status = json!({"leader": 1, "term": 1, "version": 19, "nodes": [node], "problems": problems});
     let router = router(Arc::new(ApiWithStatus { role, status }), Settings::default());
     let response = router.oneshot(signed_in("/ui/").body(Body::empty()).unwrap()).await.unwrap();
     assert_eq!(response.status(), StatusCode::OK);
@@ -219,7 +219,7 @@ async fn the_overview_shows_the_listed_problems_with_links_that_the_visitor_may_
     for (role, links_node, links_account) in
         [("admin", true, true), ("operator", true, false), ("developer", false, false)]
     {
-        let page = overview_with(role, 19, problems.clone()).await;
+        let page = overview_with(role, problems.clone()).await;
         for part in
             ["3 problems", "node 1 is odd", "&lt;b&gt;odd", r#"href="/ui/functions/shop""#, "bob is odd"]
         {
@@ -232,9 +232,7 @@ async fn the_overview_shows_the_listed_problems_with_links_that_the_visitor_may_
 
 #[tokio::test]
 async fn the_all_clear_needs_a_complete_list() {
-    assert!(overview_with("admin", 19, json!([])).await.contains("No problems"));
-    let page = overview_with("admin", 18, json!([])).await;
-    assert!(page.contains("may be missing") && !page.contains("No problems"), "{page}");
+    assert!(overview_with("admin", json!([])).await.contains("No problems"));
     let (_, _, page) = answer(&Settings::default(), signed_in("/ui/"), "").await;
     assert!(page.contains("cannot be read") && !page.contains("No problems"), "{page}");
 }

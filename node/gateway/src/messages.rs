@@ -44,7 +44,7 @@ pub(crate) struct SlotRequest {
     pub(crate) wait_ms: u64,
     /// How long its oldest request has been queued.
     pub(crate) waited_us: u64,
-    /// Whether their queue is cut for overload. Nodes of earlier releases neither send nor read it.
+    /// Whether their queue is cut for overload.
     #[serde(default)]
     pub(crate) is_cut: bool,
 }
@@ -57,7 +57,6 @@ pub(crate) struct SlotTokens {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SlotResponse {
     pub(crate) tokens: Vec<String>,
-    /// Nodes of earlier releases neither send nor read it.
     #[serde(default)]
     pub(crate) queue: HostQueue,
 }
@@ -65,7 +64,7 @@ pub(crate) struct SlotResponse {
 /// What a host knows about the queue of the whole cluster.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct HostQueue {
-    /// Always zero. Release 1.0 needs the field.
+    /// Always zero. Release 1.2 decodes the field.
     pub(crate) waiting: u32,
     /// Whether the host, or a node that polls it, cuts the account's queue.
     pub(crate) is_cut: bool,
@@ -94,7 +93,6 @@ pub(crate) struct Envelope<'a> {
     /// The version that the request names. `None`: the current one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) version: Option<u64>,
-    /// Nodes of earlier releases neither send nor read this field and the following ones.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_result_kept: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -8,10 +8,9 @@ use http::{Method, Uri};
 use muster_api::ErrorCode;
 use muster_blobs::Hold;
 use muster_core::accounts::{NO_KEY, parse_key};
-use muster_core::calls::{Authority, CallId, CallKind, Command, KeyDigest, NewCall, STARTERS_SINCE};
+use muster_core::calls::{Authority, CallId, CallKind, Command, KeyDigest, NewCall};
 use muster_core::ids::{AccountName, FunctionName, TenantId};
 use muster_core::instance_key::named_instance;
-use muster_core::references::REFERENCES_SINCE;
 use muster_core::units::Timestamp;
 use muster_core::{Caller, ClusterState, Command as Any, Rejection, Reply, mutant};
 use muster_gateway::BackgroundRequest;
@@ -231,8 +230,8 @@ impl Calls {
             depth: 0,
             order,
             not_before,
-            recipient: (self.consensus.version() >= REFERENCES_SINCE).then_some(request.recipient),
-            started_by: if self.consensus.version() >= STARTERS_SINCE { started_by } else { None },
+            recipient: Some(request.recipient),
+            started_by,
             tenant: request.callee.tenant,
             starter_tenant: starter_tenant.flatten(),
             authority,

@@ -79,11 +79,6 @@ impl CronSchedule {
         Err(invalid("cron", format!("`{}` {problem}", rule.cron)))
     }
 
-    /// Whether releases before cluster version 3 understand a rule.
-    pub fn is_standard(rule: &Rule) -> bool {
-        PARSER.parse(&rule.cron).is_ok()
-    }
-
     /// The name of the time zone in which a rule is evaluated.
     pub fn time_zone_of(rule: &Rule) -> &str {
         spelling::split_time_zone(&rule.cron).0.unwrap_or(&rule.time_zone)

@@ -14,7 +14,6 @@ use muster_core::calls::{BATCH_MAX, BrokenOff, Command, NextStep, Outcome};
 use muster_core::ids::NodeId;
 use muster_core::state::SilentHost;
 use muster_core::units::Timestamp;
-use muster_core::version::Version;
 use muster_core::{ClusterState, Command as Any};
 use muster_net::SendError;
 use muster_net::tasks::{Next, Retry, while_leader};
@@ -122,8 +121,7 @@ impl Calls {
                         outcome,
                         next,
                         follow_ups,
-                        broken_off: (call.is_job() && state.version >= Version::THIRD)
-                            .then(BrokenOff::default),
+                        broken_off: call.is_job().then(BrokenOff::default),
                         ran: None,
                     });
                     held.extend(kept);

@@ -10,7 +10,6 @@ use muster_api::{ErrorCode, ProblemSubject};
 use muster_core::ClusterState;
 use muster_core::accounts::Action;
 use muster_core::calls::CallKind;
-use muster_core::connectors::MESSAGES_SINCE;
 use muster_core::functions::{Alias, Callee, Qualifier};
 use muster_core::ids::{AccountName, AliasName, FunctionName};
 use muster_core::instance_key::named_instance;
@@ -113,7 +112,7 @@ impl Sender {
             function: instance.function.clone(),
             owner: instance.owner.clone(),
             target: target.clone(),
-            is_connector: state.version >= MESSAGES_SINCE && state.is_connector(instance.function),
+            is_connector: state.is_connector(instance.function),
         })
     }
 

@@ -11,7 +11,6 @@ use muster_core::calls::{Authority, CallId, CallKind, KeyDigest};
 use muster_core::functions::Callee;
 use muster_core::ids::{AccountName, FunctionName};
 use muster_core::references::Owner;
-use muster_core::version::Version;
 use muster_gateway::BackgroundRequest;
 use muster_problem::ApiError;
 
@@ -22,8 +21,6 @@ use crate::{BODY_MAX, Calls, Draft};
 /// Copies of one event that are made at the same time.
 const COPIES_MAX_BYTES: usize = 16 << 20;
 const TOGETHER_MAX: usize = 1_000;
-/// The cluster version from which an event can be accepted on the condition that an earlier one was.
-const CHAINS_SINCE: Version = Version(7);
 
 impl Calls {
     /// Reads the CloudEvents of a request, and accepts an async invocation for each function that selects one and that
@@ -102,11 +99,10 @@ impl Calls {
         let together = (COPIES_MAX_BYTES / largest.max(1)).clamp(1, TOGETHER_MAX);
         // Two steps, so that events are proposed in their order even if a later one is stored sooner.
         let staged = stream::iter(drafts).map(|draft| self.stage(draft)).buffered(together);
-        let can_chain = self.consensus.with_state(|state| state.version >= CHAINS_SINCE);
         let mut last_by_order = BTreeMap::new();
         let commit = |staged: Staged| {
             let keys = match &staged {
-                Staged::New { call, .. } if can_chain => call.order.zip(call.key),
+                Staged::New { call, .. } => call.order.zip(call.key),
                 _ => None,
             };
             self.commit_staged(staged, keys.and_then(|(order, key)| last_by_order.insert(order, key)))

@@ -7,7 +7,7 @@ use std::time::Duration;
 use muster_blobs::Hold;
 use muster_controller::metering::Meter;
 use muster_core::Command as Any;
-use muster_core::calls::{AHEAD_MAX, CLAIMS_SINCE, Command};
+use muster_core::calls::{AHEAD_MAX, Command};
 use muster_core::ids::FunctionName;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -80,17 +80,15 @@ impl Calls {
 
     fn commands_for(&self, batch: &[Report]) -> Vec<Any> {
         let mut commands: Vec<Any> = batch.iter().map(|report| Any::Calls(report.command.clone())).collect();
-        if self.consensus.version() >= CLAIMS_SINCE {
-            let functions: BTreeSet<_> = batch.iter().filter_map(|report| report.claims.as_ref()).collect();
-            let pace = self.pace.lock();
-            commands.extend(functions.into_iter().map(|function| {
-                Any::Calls(Command::Claim {
-                    to: self.own,
-                    function: function.clone(),
-                    ahead: pace.ahead(function),
-                })
-            }));
-        }
+        let functions: BTreeSet<_> = batch.iter().filter_map(|report| report.claims.as_ref()).collect();
+        let pace = self.pace.lock();
+        commands.extend(functions.into_iter().map(|function| {
+            Any::Calls(Command::Claim {
+                to: self.own,
+                function: function.clone(),
+                ahead: pace.ahead(function),
+            })
+        }));
         commands
     }
 }

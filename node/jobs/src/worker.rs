@@ -12,14 +12,11 @@ use http_body_util::{BodyExt, BodyStream, StreamBody};
 use hyper::body::Frame;
 use muster_api::{InvocationState, headers};
 use muster_blobs::Hold;
-use muster_core::calls::{
-    BrokenOff, CLAIMS_SINCE, Call, CallId, CallKind, Command, NextStep, Outcome, PROBLEM_MAX, Phase,
-};
+use muster_core::calls::{BrokenOff, Call, CallId, CallKind, Command, NextStep, Outcome, PROBLEM_MAX, Phase};
 use muster_core::functions::Callee;
 use muster_core::ids::{AccountName, NodeId};
 use muster_core::references::Owner;
 use muster_core::units::{Millis, Timestamp};
-use muster_core::version::Version;
 use muster_gateway::{AttemptResult, BackgroundRequest};
 use muster_net::tasks::{Next, Retry, on_change};
 use muster_net::{Body, BoxError};
@@ -204,8 +201,8 @@ impl Calls {
         let problem = attempt.problem.as_ref().map(|problem| problem.chars().take(PROBLEM_MAX).collect());
         let status = attempt.answer.as_ref().map(|answer| answer.head.status);
         let outcome = Outcome { at: now, status, problem, answer };
-        let broken_off = if self.consensus.version() >= Version::THIRD { attempt.broken_off } else { None };
-        let ran = if self.consensus.version() >= CLAIMS_SINCE { attempt.run_time() } else { None };
+        let broken_off = attempt.broken_off;
+        let ran = attempt.run_time();
         files.extend(held);
         (
             Command::End {

@@ -5,8 +5,8 @@
 //! the cluster. Each node writes its root key to a pending file first, and renames the file to `root_key_file` if its
 //! proposal was the first.
 //!
-//! The leader raises the cluster version before that proposal, so a cluster begins at the newest version that all of its
-//! founding nodes support.
+//! The leader raises the cluster version before that proposal, so a cluster begins at the newest version that the founding
+//! nodes of its first quorum support.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,7 +19,6 @@ use muster_consensus::{Consensus, Member};
 use muster_core::accounts::{self, KeyHash, SECRET_BYTES};
 use muster_core::authority::AuthoritySeed;
 use muster_core::ids::{ClusterId, KeyId, NodeId};
-use muster_core::version::{Obstacle, Step};
 use muster_core::{Command, Rejection};
 use muster_files::atomic;
 use muster_net::tasks::Retry;
@@ -28,9 +27,6 @@ use muster_util::random;
 use crate::config::Bootstrap;
 
 const RETRY: Retry = Retry::every(Duration::from_millis(100));
-/// How long a quorum waits for the other founding nodes. An absent one may run an older release, so the cluster then begins at
-/// the first version, and is raised when that node arrives.
-const VERSION_WAIT: Duration = Duration::from_secs(5);
 
 /// Creates the cluster, unless it exists.
 pub(crate) async fn run(
@@ -81,9 +77,7 @@ async fn create(
     // The other founding nodes may not have started yet.
     let no_quorum = |error| tracing::info!(%error, "waiting for a quorum to create the cluster");
     RETRY.until_ok(|| consensus.linearize(), no_quorum).await;
-    if tokio::time::timeout(VERSION_WAIT, version_raised(consensus)).await.is_err() {
-        tracing::info!("the cluster version will be raised once all founding nodes respond");
-    }
+    consensus.reach_floor().await;
     let failed = |error| tracing::info!(%error, "the proposal to create the cluster will be repeated");
     let answers = RETRY.until_ok(|| consensus.propose_all(commands.clone()), failed).await;
     match answers.into_iter().next().context("the log returned no result for the proposal")? {
@@ -93,18 +87,6 @@ async fn create(
         }
         Err(Rejection::Conflict(_)) => Ok(()),
         Err(rejection) => bail!("cannot create the cluster: {rejection}"),
-    }
-}
-
-/// Waits until the leader has raised the version as far as the members allow.
-async fn version_raised(consensus: &Consensus) {
-    while consensus.version() < consensus.supported().newest {
-        if let Step::Held { by, .. } = consensus.next_version()
-            && by.values().any(|why| *why != Obstacle::Silent)
-        {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 

@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use muster_core::authority::AuthoritySeed;
-use muster_core::rotation::{self, ROTATION_SINCE};
+use muster_core::rotation;
 use muster_core::{ClusterState, Command};
 use muster_identity::peer_keys::{PeerKeys, readmission};
 use muster_identity::secrets::derived_key_id;
@@ -40,10 +40,10 @@ pub(crate) fn announcement(config: &Config, seed: AuthoritySeed, state: &Cluster
     }
     let secret = config.peer_secret().ok().flatten();
     Some(match secret.filter(|secret| seed_of(secret).is_ok_and(|configured| configured == seed)) {
-        Some(secret) if state.version >= ROTATION_SINCE => {
+        Some(secret) => {
             Command::Rotation(rotation::Command::ReplacePeerSecret { seed, key: derived_key_id(&secret) })
         }
-        _ => Command::SetAuthority { seed },
+        None => Command::SetAuthority { seed },
     })
 }
 

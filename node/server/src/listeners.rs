@@ -7,10 +7,12 @@ use std::time::Duration;
 use anyhow::Context;
 use axum::extract::ConnectInfo;
 use axum::response::IntoResponse;
-use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
+use http::header::RETRY_AFTER;
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 use muster_admin::{App, ClientAddress};
-use muster_api::{ErrorCode, headers};
+use muster_api::{ErrorCode, InvocationState, Problem, headers};
+use muster_core::version::FLOOR;
 use muster_gateway::{Gateway, Refusal, Routing};
 use muster_jobs::{answer_call, is_call, redirect_cancel};
 use muster_net::{Body, Caller, Limits, ListenerTls, LogLimiter, with_lingering_close};
@@ -84,6 +86,11 @@ struct PublicService {
 impl PublicService {
     async fn handle(self: Arc<Self>, mut request: Request<Incoming>, caller: Caller) -> Response<Body> {
         let PublicService { gateway, app, .. } = &*self;
+        if !app.consensus.is_at_floor()
+            && let Some(refusal) = refusal_below_floor(app, request.uri())
+        {
+            return refusal;
+        }
         if muster_gateway::is_sign_in(&request) {
             return gateway.sign_in(&request.into_parts().0);
         }
@@ -158,6 +165,23 @@ impl PublicService {
             tracing::warn!(%remote, path, status, why, suppressed, "a caller was refused at the public port");
         }
     }
+}
+
+/// `None` for the probe of liveness, and while this node knows no cluster, because it then has nothing to serve by older rules.
+fn refusal_below_floor(app: &App, uri: &Uri) -> Option<Response<Body>> {
+    if uri.path() == "/livez" || app.consensus.with_state(|state| state.cluster.is_none()) {
+        return None;
+    }
+    let detail = format!(
+        "this node's data has cluster version {}, and is served once a leader has raised that to {FLOOR}: start a majority of the \
+         nodes with this release (docs/operations/upgrade.md)",
+        app.consensus.version()
+    );
+    let mut problem = Problem::from(ApiError::new(ErrorCode::NoQuorum, detail));
+    problem.invocation_state = Some(InvocationState::NotStarted);
+    let mut response = problem.to_response().map(|body| Body::stream(axum::body::Body::from(body)));
+    response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(1));
+    Some(response)
 }
 
 fn no_content() -> Response<Body> {

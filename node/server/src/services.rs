@@ -524,6 +524,7 @@ async fn register_host(
     if startup.cluster.is_none() {
         remember(&startup.store, cluster).await?;
     }
+    consensus.reach_floor().await;
     if let Some(seed) = startup.authority
         && !consensus.with_state(|state| state.knows_authority(seed))
     {
@@ -557,12 +558,10 @@ async fn end_previous_run(
     consensus: &Consensus,
     engines: &BTreeMap<EngineKind, Arc<dyn Engine>>,
 ) -> anyhow::Result<()> {
-    // Instances may exit while this node waits for a quorum, and its cluster version may be stale until then.
+    // Instances may exit while this node waits for a quorum.
     consensus.catch_up(RETRY).await;
     let survivors = last_alive::survivors(engines).await;
     let Some(run) = last_alive::with_survivors(recorded, survivors.as_ref()) else { return Ok(()) };
-    let is_allowed = consensus.with_state(|state| state.version >= nodes::SURVIVORS_SINCE);
-    let survivors = if is_allowed { survivors } else { None };
     let Identity { node, incarnation, .. } = identity;
     let ended = nodes::Command::EndPreviousRun { node, incarnation, run, survivors };
     propose_until_committed(consensus, Command::Nodes(ended)).await

@@ -1,9 +1,6 @@
 //! Instances follow the CPU where it is scarcer than slots.
 
-use muster_core::version::Version;
-use muster_simulation::scenario::{
-    Setup, assert_within, like_up, percentile, request, scenario, scenario_with,
-};
+use muster_simulation::scenario::{assert_within, like_up, percentile, request, scenario};
 use serde_json::json;
 
 #[test]
@@ -85,18 +82,6 @@ fn one_request_at_a_time_launches_no_spare_however_much_it_computes() {
         cluster.deploy("f", like_up(json!({})));
         let load = cluster.load(&[1], 1, request("f?cpu_ms=5000"));
         cluster.stays("one instance", 14_000, |cluster| cluster.live("f") <= 1);
-        cluster.stop_served(load);
-    });
-}
-
-/// A leader of that version could not read a report with it, and would mark its node as down.
-#[test]
-fn the_cpu_is_not_reported_in_a_cluster_of_version_7() {
-    let setup = Setup::founders(1).configure(|_, config| config.raft.versions.newest = Version(7));
-    scenario_with(setup, |cluster| {
-        cluster.deploy("f", json!({ "concurrency": 32 }));
-        let load = cluster.load(&[1; 6], 1, request("f?cpu_ms=100"));
-        cluster.stays("only slots count", 7_000, |cluster| cluster.live("f") <= 1);
         cluster.stop_served(load);
     });
 }

@@ -37,8 +37,8 @@ impl Invariant for Liveness {
 
 #[cfg(test)]
 mod tests {
+    use super::super::super::evidence;
     use super::super::super::evidence::tests::evidence;
-    use super::super::super::evidence::{self};
     use super::*;
 
     #[test]

@@ -1,6 +1,6 @@
 //! Lets a node try the steps.
 
-use muster_client::api::{Change, DryRun, DryRunResult};
+use muster_client::api::{DryRun, DryRunResult};
 
 use super::steps::{Kind, Step};
 use crate::context::Context;
@@ -23,11 +23,7 @@ pub(super) async fn all(context: &Context, steps: &mut [Step]) -> Result<(), Fai
             }
             continue;
         }
-        let is_of_other =
-            |change: &Change| matches!(change, Change::PutFunction { name, .. } if *name != step.name);
-        let shown = own.iter().zip(step.requests()).filter(|(_, change)| !is_of_other(change));
-        let shown: Vec<_> =
-            shown.map(|(effect, _)| effect).filter(|effect| effect.before != effect.after).collect();
+        let shown: Vec<_> = own.iter().filter(|effect| effect.before != effect.after).collect();
         step.views =
             shown.first().zip(shown.last()).map(|(first, last)| (first.before.clone(), last.after.clone()));
         if let Some((before, after)) = step.lost_routes.take() {
@@ -50,12 +46,6 @@ pub(super) async fn all(context: &Context, steps: &mut [Step]) -> Result<(), Fai
 pub(super) async fn dry_run(context: &Context, steps: &[Step]) -> Result<DryRunResult, Failure> {
     let run = DryRun { changes: steps.iter().flat_map(Step::requests).cloned().collect() };
     match crate::ticket::patiently(|| context.client.dry_run(&run)).await {
-        Err(error) if error.problem().is_some_and(|problem| problem.status == 404) => {
-            Err(Failure::failed(format!(
-                "{} runs an earlier release, which cannot check changes: upgrade it, or choose another node with --url",
-                context.client.node()
-            )))
-        }
         Ok(result) if result.effects.len() != run.changes.len() => {
             Err(Failure::failed("the node has not checked all changes"))
         }

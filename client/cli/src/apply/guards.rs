@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use muster_client::api::{CallState, FunctionSpec, Uses};
+use muster_client::api::{FunctionSpec, Uses};
 use muster_client::{Client, Error};
 
 use super::directory::Content;
@@ -16,7 +16,6 @@ pub(super) async fn check(run: &Run<'_>, present: &Present, steps: &[Step]) -> R
     for function in changed.filter_map(|step| present.function(step)) {
         run.arguments.owners.check(&run.context.client, &run.caller, function).await?;
     }
-    super::workers::check_owners(steps, present)?;
     check_deletions(run, present, steps, "nothing was changed").await
 }
 
@@ -32,8 +31,7 @@ pub(super) async fn check_deletions(
     }
     let mut reasons: Vec<_> = too_many(present, steps).into_iter().collect();
     for step in steps.iter().filter(|step| step.deletes()) {
-        let uses =
-            uses(&run.context.client, present, step).await.doing(format_args!("check what uses {step}"))?;
+        let uses = uses(&run.context.client, step).await.doing(format_args!("check what uses {step}"))?;
         if uses.unfinished > 0 {
             reasons.push(format!("{step} has unfinished invocations ({})", uses.unfinished));
         }
@@ -63,7 +61,7 @@ fn too_many(present: &Present, steps: &[Step]) -> Option<String> {
         let own = present.function(step).map_or(&[][..], |function| &function.spec.routes);
         !own.is_empty() && own.iter().all(|route| listed.contains(&routes::address(route)))
     };
-    let managed = steps.iter().filter(|step| step.kept.is_none() && present.view(step).is_some());
+    let managed = steps.iter().filter(|step| step.kept.is_none() && present.has(step));
     let (lost, kept): (Vec<_>, Vec<_>) = managed.partition(|step| step.deletes() && !is_renamed(step));
     let first = lost.first()?;
     if kept.is_empty() {
@@ -110,24 +108,15 @@ fn callers(run: &Run<'_>, steps: &[Step], name: &str, uses: &Uses) -> BTreeSet<S
         .collect()
 }
 
-async fn uses(client: &Client, present: &Present, step: &Step) -> Result<Uses, Error> {
+async fn uses(client: &Client, step: &Step) -> Result<Uses, Error> {
     let found = match step.kind {
         Kind::Plan => Ok(Uses::default()),
         Kind::Account => client.account_uses(&step.name).await,
         Kind::Function | Kind::Connector => client.function_uses(&step.name).await,
     };
-    if !found.as_ref().is_err_and(|error| error.status() == Some(404)) {
-        return found;
+    match found {
+        // It was deleted meanwhile.
+        Err(error) if error.status() == Some(404) => Ok(Uses::default()),
+        found => found,
     }
-    // A node of an earlier release has only the lists.
-    let mut uses = Uses::default();
-    if step.kind != Kind::Account {
-        for state in [CallState::Queued, CallState::Running, CallState::Retrying] {
-            uses.unfinished +=
-                client.invocations(Some(&step.name), None, Some(state), None).await?.len() as u64;
-        }
-        let calling = present.functions.iter().filter(|other| invoked(&other.spec).any(|to| to == step.name));
-        uses.functions = calling.map(|other| other.name.clone()).collect();
-    }
-    Ok(uses)
 }

@@ -83,11 +83,6 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let caller = check::dry_run(context, &[]).await?.account;
     let ticket =
         if arguments.dry_run { None } else { Some(Ticket::take(&context.client, arguments.force).await?) };
-    let at_start = if ticket.as_ref().is_some_and(|ticket| !ticket.is_checked) {
-        Some(Present::read(context, caller.clone()).await?)
-    } else {
-        None
-    };
     let mut builds = Builds::of(context, &directory).await?;
     let run = Run { context, arguments, directory, caller, ticket };
     let (mut present, mut steps) = run.prepare(&mut builds).await?;
@@ -99,19 +94,15 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         return Ok(());
     };
     guards::check(&run, &present, &steps).await?;
-    if let Some(at_start) = at_start {
-        present.must_be_as(&at_start, &steps)?;
-    } else {
-        // Only a valid run stops the earlier ones. These may have changed something until now, so it looks again.
-        match perform::claim(ticket, &steps).await {
-            // The later run has the same files.
-            Err(Failure::Request { error, .. })
-                if error.status() == Some(409) && !steps.iter().any(Step::has_effect) => {}
-            claimed => {
-                claimed?;
-                (present, steps) = run.prepare(&mut builds).await?;
-                guards::check(&run, &present, &steps).await?;
-            }
+    // Only a valid run stops the earlier ones. These may have changed something until now, so it looks again.
+    match perform::claim(ticket, &steps).await {
+        // The later run has the same files.
+        Err(Failure::Request { error, .. })
+            if error.status() == Some(409) && !steps.iter().any(Step::has_effect) => {}
+        claimed => {
+            claimed?;
+            (present, steps) = run.prepare(&mut builds).await?;
+            guards::check(&run, &present, &steps).await?;
         }
     }
     report::show(context, &steps, false)?;
@@ -157,16 +148,6 @@ impl Run<'_> {
         }
         let mut steps = order::sorted(steps, &present.functions);
         routes::postpone(&mut steps, &present);
-        if steps.iter().any(|step| !step.handover.is_empty()) {
-            // The cluster version that checks tickets also moves routes.
-            let moves_routes = match &self.ticket {
-                Some(ticket) => ticket.is_checked,
-                None => Ticket::take(client, false).await?.is_checked,
-            };
-            if !moves_routes {
-                routes::by_deployments(&mut steps, &present);
-            }
-        }
         check::all(self.context, &mut steps).await?;
         drift::find(client, &present, &mut steps).await?;
         workers::note_dropped(&mut steps, &present);

@@ -27,8 +27,7 @@ pub(super) fn sorted(mut steps: Vec<Step>, present: &[Function]) -> Vec<Step> {
         let used = invoked(spec).chain(spec.services.iter().map(String::as_str));
         let new = used.filter(|name| !existing.contains_key(name)).filter_map(|name| places.get(name));
         let held = existing.get(step.name.as_str()).copied().into_iter().flatten();
-        let app = step.worker_of.as_deref().and_then(|app| places.get(app));
-        new.chain(app).chain(held.filter_map(|route| takers.get(&address(route)))).copied().collect()
+        new.chain(held.filter_map(|route| takers.get(&address(route)))).copied().collect()
     };
     let mut needs: Vec<_> = steps.iter().map(needs).map(Some).collect();
     let mut order = Vec::new();

@@ -5,7 +5,7 @@ use muster_client::{Client, Error};
 use muster_core::tickets::CLAIMED_MAX;
 
 use super::steps::{Builds, Kind, Step, send};
-use super::{Present, Run, drift, guards, workers};
+use super::{Present, Run, drift, guards};
 use crate::context::Context;
 use crate::deploy;
 use crate::failure::{ErrorContext, Failure};
@@ -14,7 +14,7 @@ use crate::ticket::{Ticket, patiently};
 
 /// Fails if this run was overtaken, and makes earlier runs fail. Unchanged files count too: they may revert an earlier run's commit.
 pub(super) async fn claim(ticket: &Ticket, steps: &[Step]) -> Result<(), Failure> {
-    if ticket.is_checked {
+    if ticket.account.is_some() {
         for steps in steps.chunks(CLAIMED_MAX) {
             let mut claim = TicketClaim::default();
             for step in steps.iter().filter(|step| step.kept.is_none()) {
@@ -47,7 +47,6 @@ pub(super) async fn all(
     let stopped = |done: usize| note(&format!("{done} of {total} changes were completed"));
     let mut awaited = Vec::new();
     for (done, step) in updates.iter().enumerate() {
-        workers::await_release(context, step, steps).await.inspect_err(|_| stopped(done))?;
         let deployed = one(context, client, step, &mut builds).await.inspect_err(|_| stopped(done))?;
         // Scripts expect that the workers exist when the command ends.
         if let Some(app) =

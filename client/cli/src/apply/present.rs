@@ -1,7 +1,6 @@
 //! What the cluster has, as far as the caller may see it.
 
 use muster_client::api::{Account, Function, NamedPlan};
-use serde_json::{Value, json};
 
 use super::steps::{Kind, Step};
 use crate::context::Context;
@@ -35,28 +34,12 @@ impl Present {
         (step.kind.namespace() == Kind::Function).then(|| &self.functions[at])
     }
 
-    /// For clusters without tickets: fails if someone has changed what the steps are about since `earlier`.
-    pub(super) fn must_be_as(&self, earlier: &Present, steps: &[Step]) -> Result<(), Failure> {
-        let changed = steps.iter().find(|step| step.kept.is_none() && self.view(step) != earlier.view(step));
-        match changed {
-            Some(step) if steps.iter().any(Step::has_effect) => Err(Failure::failed(format!(
-                "nothing was changed: this deployment was overtaken: {step} was changed after it began"
-            ))),
-            _ => Ok(()),
-        }
-    }
-
-    /// What a file decides of a step's resource. `None` if that does not exist.
-    pub(super) fn view(&self, step: &Step) -> Option<Value> {
+    /// Whether a step's resource exists.
+    pub(super) fn has(&self, step: &Step) -> bool {
         match step.kind {
-            Kind::Plan => self.plans.iter().find(|plan| plan.name == step.name).map(|plan| json!(plan)),
-            Kind::Account => {
-                let account = self.accounts.iter().find(|account| account.name == step.name)?;
-                Some(json!([account.role, account.plan, account.grants]))
-            }
-            Kind::Function | Kind::Connector => {
-                self.function(step).map(|found| json!([found.owner, found.spec]))
-            }
+            Kind::Plan => self.plans.iter().any(|plan| plan.name == step.name),
+            Kind::Account => self.accounts.iter().any(|account| account.name == step.name),
+            Kind::Function | Kind::Connector => self.function(step).is_some(),
         }
     }
 }

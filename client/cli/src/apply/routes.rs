@@ -1,6 +1,6 @@
 //! A route that moves stays with its function until the next one is ready.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use muster_client::api::{Change, FunctionSpec, Route};
 use serde_json::json;
@@ -55,27 +55,6 @@ pub(super) fn postpone(steps: &mut [Step], present: &Present) {
         if spec.routes != routes {
             step.handover.push(Change::TakeRoutes { name: step.name.clone(), routes });
         }
-    }
-}
-
-/// For clusters below version 9: deploys one function without the route, and then the other with it.
-pub(super) fn by_deployments(steps: &mut [Step], present: &Present) {
-    let mut specs: BTreeMap<_, _> =
-        present.functions.iter().map(|found| (found.name.clone(), found.spec.clone())).collect();
-    let named: BTreeSet<_> = steps.iter().filter_map(|step| Some(&present.function(step)?.name)).collect();
-    specs.retain(|name, _| named.contains(name));
-    for step in steps {
-        let Some(mut spec) = deployed(step) else { continue };
-        if let Some(Change::TakeRoutes { routes, .. }) = step.handover.pop() {
-            for (name, other) in specs.iter_mut().filter(|(name, _)| **name != step.name) {
-                if other.routes.extract_if(.., |route| has(&routes, route)).count() > 0 {
-                    step.handover.push(put(name, other));
-                }
-            }
-            spec.routes = routes;
-            step.handover.push(put(&step.name, &spec));
-        }
-        specs.insert(step.name.clone(), spec);
     }
 }
 

@@ -15,7 +15,6 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;
 use crate::project::package::Upload;
-use crate::purpose::Fields;
 use crate::up::accessories::{self, Images, Prepared};
 use crate::up::{self, Packed};
 use crate::{deploy, project};
@@ -52,8 +51,6 @@ pub(super) struct Step {
     pub(super) kept: Option<String>,
     /// About when a plan or its prices begin.
     pub(super) note: Option<String>,
-    /// The app whose file has this function among its `workers`.
-    pub(super) worker_of: Option<String>,
     /// Whether the function's release has failed. Deploying the same spec runs it again.
     pub(super) retries_release: bool,
     spec: Option<FunctionSpec>,
@@ -70,8 +67,6 @@ pub(super) struct Builds {
     generated: Vec<tempfile::TempDir>,
     /// The specs of the images that are not built, with what each image declares.
     images: BTreeMap<String, FunctionSpec>,
-    /// For the functions that are not built.
-    fields: Fields,
 }
 
 impl Builds {
@@ -96,12 +91,6 @@ impl Builds {
                     builds.generated.push(generated);
                     dir
                 }
-                Content::Function(function)
-                    if !function.spec.workers.is_empty() || function.spec.stream_idle_ms.is_some() =>
-                {
-                    builds.fields = Fields::of(&up::platform(&context.client).await?);
-                    continue;
-                }
                 _ => continue,
             };
             let failed = |_: &Failure| {
@@ -123,14 +112,13 @@ impl Builds {
     }
 }
 
-/// One step for each file and each worker.
+/// One step for each file.
 pub(super) fn of(
     directory: &Directory,
     builds: &mut Builds,
     present: &Present,
 ) -> Result<Vec<Step>, Failure> {
     let mut steps = Vec::new();
-    let mut added = Vec::new();
     for resource @ Resource { name, file, content } in &directory.resources {
         let mut step = Step { file: Some(file.clone()), ..Step::new(resource.kind(), name, Vec::new()) };
         match content {
@@ -149,23 +137,17 @@ pub(super) fn of(
             }
             Content::Function(function) => {
                 let mut spec = builds.images.get(name).unwrap_or(&function.spec).clone();
-                builds.fields.fit_streams(&mut spec);
-                let workers = builds.fields.take_workers(&mut spec);
                 let prepared = builds.accessories.get_mut(name).expect("all are prepared");
                 spec.accessories.clone_from(&prepared.accessories);
                 step.put_function(spec, &mut prepared.packages, present)?;
-                added.extend(super::workers::of(&step, &workers, builds.fields, present)?);
             }
             Content::Project(_) | Content::Connector(_) => {
-                let Packed { spec, packages, workers, fields, .. } =
-                    builds.by_name.get_mut(name).expect("all are built");
+                let Packed { spec, packages, .. } = builds.by_name.get_mut(name).expect("all are built");
                 step.put_function(spec.clone(), packages, present)?;
-                added.extend(super::workers::of(&step, workers, *fields, present)?);
             }
         }
         steps.push(step);
     }
-    super::workers::append(&mut steps, added)?;
     Ok(steps)
 }
 

@@ -22,14 +22,12 @@ const STAGGER: Duration = Duration::from_millis(250);
 const STAGGERED_MAX: u32 = 4;
 /// The most characters of a function's last failure, which may quote its output.
 const FAILURE_WIDTH: usize = 120;
-const INCOMPLETE: &str = "problems may be missing until all nodes run Muster 1.2 or later: \
-                          also see `muster functions` and `muster calls --dead`";
 
 pub(super) async fn run(context: &Context, is_strict: bool) -> Result<(), Failure> {
     let status = fetch(context).await?;
     let shown = context.output.show(&status, || text(&status));
     must_be_healthy(&status)?;
-    match listed(&status).first() {
+    match status.problems.first() {
         Some(problem) if is_strict => {
             Err(Failure::failed(format!("the cluster is degraded: {}", problem.message)))
         }
@@ -152,37 +150,19 @@ pub(crate) fn problem_lines(status: &Cluster, functions: &[Function]) -> Vec<Str
         .filter_map(|function| Some((function.name.as_str(), function.last_failure.as_deref()?)))
         .collect();
     let mut lines = Vec::new();
-    for problem in listed(status) {
+    for problem in &status.problems {
         let failure = problem.function.as_deref().and_then(|name| failures.get(name).copied());
         let detail =
             failure.map(|why| format!(" (last failure: {})", first_words(why.to_owned(), FAILURE_WIDTH)));
         lines.push(format!("{}{}", problem.message, detail.unwrap_or_default()));
-    }
-    if !status.lists_all_problems() {
-        lines.push(INCOMPLETE.to_owned());
     }
     lines
 }
 
 /// The problems of the cluster and its nodes, without those of functions and accounts.
 pub(crate) fn warnings(status: &Cluster) -> Vec<String> {
-    let of_cluster = listed(status).into_iter().filter(|problem| problem.account.is_none());
-    of_cluster.map(|problem| problem.message).collect()
-}
-
-/// The node's list. A node of a release before 1.0 has none, so its quorum and its silent members stand in for it.
-fn listed(status: &Cluster) -> Vec<ClusterProblem> {
-    if status.healthy.is_some() {
-        return status.problems.clone();
-    }
-    let mut problems = Vec::new();
-    if !status.has_quorum() {
-        problems.push(ClusterProblem::failure(ClusterProblem::NO_QUORUM, None, "no quorum"));
-    }
-    if let Some(silence) = status.silence() {
-        problems.push(ClusterProblem::warning(ClusterProblem::NODE_SILENT, None, silence));
-    }
-    problems
+    let of_cluster = status.problems.iter().filter(|problem| problem.account.is_none());
+    of_cluster.map(|problem| problem.message.clone()).collect()
 }
 
 /// The cluster version, and which nodes do not support the next one yet.

@@ -146,7 +146,7 @@ async fn deploy(context: &Context, connector: &Connector, owners: &Owners) -> Re
         Err(error) if error.status() == Some(404) => {}
         found => {
             let found = found.doing(format_args!("look up connector `{name}`"))?;
-            if let Some(caller) = Ticket::take(client, false).await?.account().await? {
+            if let Some(caller) = Ticket::take(client, false).await?.account {
                 owners.check(client, &caller, &found).await?;
             }
         }

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use muster_client::Client;
 use muster_client::api::{Function, FunctionSpec, ImageFacts, ImageInspection, Platform, Protocol};
-use muster_core::volumes::VOLUMES_SINCE;
 use muster_project::image::add_volumes;
 use tokio::time::{Instant, sleep};
 
@@ -19,8 +18,6 @@ const ANNOTATION: &str = "muster/image";
 /// Enough for the connections of a dozen browsers, which matters because a volume means one instance.
 const SERVER_CONCURRENCY: u32 = 80;
 const SERVER_MEMORY_MB: u32 = 512;
-/// From this cluster version on, hosts find the port of an HTTP server themselves.
-const OBSERVED_PORTS_SINCE: u16 = 19;
 /// How long a deployment waits for a node to pull its image, and the pause between two requests.
 const PULL_LIMIT: Duration = Duration::from_secs(900);
 const PULL_PAUSE: Duration = Duration::from_secs(1);
@@ -91,7 +88,7 @@ pub(crate) async fn complete(
     fit_server(spec, given, &facts, &nodes, before.map(|function| &function.spec));
     if !facts.volumes.is_empty() {
         let has_aliases = before.is_some() && client.aliases(name).await.is_ok_and(|all| !all.is_empty());
-        let obstacle = obstacle(spec, given, &nodes, before, has_aliases);
+        let obstacle = obstacle(spec, given, before, has_aliases);
         let is_off = given.volumes && spec.volumes.is_empty();
         let present = before.map(|function| function.spec.volumes.as_slice()).unwrap_or_default();
         add_volumes(name, &facts, &mut spec.volumes, if is_off { &[] } else { present }, obstacle);
@@ -141,7 +138,8 @@ fn fit_server(
     if !is_http && spec.protocol != Protocol::Tcp {
         return;
     }
-    let is_observed = spec.protocol == Protocol::Http && nodes.cluster_version >= Some(OBSERVED_PORTS_SINCE);
+    // Hosts find the port of an HTTP/1 server themselves.
+    let is_observed = spec.protocol == Protocol::Http;
     if !given.port && !is_observed && !facts.ports.contains(&spec.port) {
         spec.port = facts.port().unwrap_or(spec.port);
     }
@@ -161,7 +159,6 @@ fn fit_server(
 fn obstacle(
     spec: &FunctionSpec,
     given: Given,
-    nodes: &Platform,
     before: Option<&Function>,
     has_aliases: bool,
 ) -> Option<&'static str> {
@@ -171,8 +168,6 @@ fn obstacle(
         None
     } else if given.volumes && spec.volumes.is_empty() {
         Some("the file has `volumes = []`")
-    } else if nodes.cluster_version < Some(VOLUMES_SINCE.0) {
-        Some("this cluster has no volumes yet")
     } else if spec.serve_without_quorum {
         Some("a function with `serve_without_quorum` cannot have a volume")
     } else if has_aliases {
@@ -194,27 +189,22 @@ mod tests {
         serde_json::from_str(json).unwrap()
     }
 
-    fn nodes(version: u16) -> Platform {
-        Platform {
-            cluster_version: Some(version),
-            body_max_bytes: (version >= 19).then_some(7),
-            ..Platform::default()
-        }
+    fn nodes() -> Platform {
+        Platform { body_max_bytes: Some(7), ..Platform::default() }
     }
 
     #[test]
     fn a_server_gets_what_its_file_leaves_unset() {
         let facts = ImageFacts { ports: vec![22, 3000], ..ImageFacts::default() };
-        for (version, given, file, wanted) in [
-            (19, Given::default(), "{}", r#"{"concurrency":80,"memory_mb":512,"body_max_bytes":7}"#),
-            (18, Given::default(), "{}", r#"{"concurrency":80,"memory_mb":512,"port":3000}"#),
-            (18, ALL, "{}", "{}"),
-            (19, ALL, r#"{"body_max_bytes":1}"#, r#"{"body_max_bytes":1}"#),
-            (19, Given::default(), r#"{"protocol":"lambda"}"#, r#"{"protocol":"lambda"}"#),
+        for (given, file, wanted) in [
+            (Given::default(), "{}", r#"{"concurrency":80,"memory_mb":512,"body_max_bytes":7}"#),
+            (Given::default(), r#"{"protocol":"tcp"}"#, r#"{"protocol":"tcp","memory_mb":512,"port":3000}"#),
+            (ALL, r#"{"body_max_bytes":1}"#, r#"{"body_max_bytes":1}"#),
+            (Given::default(), r#"{"protocol":"lambda"}"#, r#"{"protocol":"lambda"}"#),
         ] {
             let mut fitted = spec(file);
-            fit_server(&mut fitted, given, &facts, &nodes(version), None);
-            assert_eq!(fitted, spec(wanted), "{version} {file}");
+            fit_server(&mut fitted, given, &facts, &nodes(), None);
+            assert_eq!(fitted, spec(wanted), "{file}");
         }
     }
 
@@ -223,13 +213,7 @@ mod tests {
         for (before, memory_mb) in [("{}", 128), (r#"{"memory_mb":512}"#, 512), (r#"{"memory_mb":900}"#, 512)]
         {
             let mut fitted = spec("{}");
-            fit_server(
-                &mut fitted,
-                Given::default(),
-                &ImageFacts::default(),
-                &nodes(19),
-                Some(&spec(before)),
-            );
+            fit_server(&mut fitted, Given::default(), &ImageFacts::default(), &nodes(), Some(&spec(before)));
             assert_eq!(fitted.memory_mb, memory_mb, "{before}");
         }
     }
@@ -237,18 +221,17 @@ mod tests {
     #[test]
     fn a_function_gets_no_volume_that_would_break_it() {
         let max = Given { max: true, ..Given::default() };
-        for (version, given, file, has_aliases, part) in [
-            (19, Given::default(), "{}", false, None),
-            (19, max, r#"{"scaling":{"max":1}}"#, false, None),
-            (19, ALL, r#"{"scaling":{"max":3},"volumes":[{"name":"a","path":"/a"}]}"#, false, None),
-            (19, ALL, "{}", false, Some("volumes = []")),
-            (19, max, "{}", false, Some("several instances")),
-            (19, Given::default(), r#"{"scaling":{"min":2}}"#, false, Some("several instances")),
-            (19, Given::default(), r#"{"serve_without_quorum":true}"#, false, Some("quorum")),
-            (19, Given::default(), "{}", true, Some("aliases")),
-            (1, Given::default(), "{}", false, Some("no volumes yet")),
+        for (given, file, has_aliases, part) in [
+            (Given::default(), "{}", false, None),
+            (max, r#"{"scaling":{"max":1}}"#, false, None),
+            (ALL, r#"{"scaling":{"max":3},"volumes":[{"name":"a","path":"/a"}]}"#, false, None),
+            (ALL, "{}", false, Some("volumes = []")),
+            (max, "{}", false, Some("several instances")),
+            (Given::default(), r#"{"scaling":{"min":2}}"#, false, Some("several instances")),
+            (Given::default(), r#"{"serve_without_quorum":true}"#, false, Some("quorum")),
+            (Given::default(), "{}", true, Some("aliases")),
         ] {
-            let found = obstacle(&spec(file), given, &nodes(version), None, has_aliases);
+            let found = obstacle(&spec(file), given, None, has_aliases);
             assert_eq!(found.is_some(), part.is_some(), "{file}: {found:?}");
             assert!(found.unwrap_or_default().contains(part.unwrap_or_default()), "{file}: {found:?}");
         }

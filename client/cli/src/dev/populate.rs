@@ -53,10 +53,8 @@ pub(super) async fn populate(
     let client = client(cluster.numbers().map(|n| cluster.url(n)), &root_key)?;
     let status = client.cluster().await.doing("learn the cluster's id")?;
     cluster.save_id(&status.cluster_id.unwrap_or_default())?;
-    // A local cluster is often off for weeks, and its user sees this machine's date. Nodes of release 1.1 return 400.
-    if let Err(error) = client.confirm_date(&today().to_string()).await
-        && error.status() != Some(400)
-    {
+    // A local cluster is often off for weeks, and its user sees this machine's date.
+    if let Err(error) = client.confirm_date(&today().to_string()).await {
         note(&format!("warning: the cluster's clock may be wrong: {error}"));
     }
 

@@ -11,11 +11,7 @@ pub(crate) struct Scheduled(Vec<PlanChange>);
 
 impl Scheduled {
     pub(crate) async fn read(client: &Client) -> Result<Self, Error> {
-        match client.plan_changes(None).await {
-            // Nodes of earlier releases lack the list.
-            Err(error) if error.status() == Some(404) => Ok(Scheduled::default()),
-            changes => changes.map(Scheduled),
-        }
+        client.plan_changes(None).await.map(Scheduled)
     }
 
     /// What the cluster lists as scheduled has not begun, whatever the local clock says.

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use muster_client::Client;
 use muster_client::api::Secret;
 use muster_core::functions::check_secret_variable;
-use muster_core::secrets::{IMPORTS_SINCE, SecretName};
+use muster_core::secrets::SecretName;
 use muster_project::dotenv::Dotenv;
 
 use crate::confirm::Confirmation;
@@ -57,15 +57,6 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
 }
 
 async fn store(client: &Client, values: &BTreeMap<String, String>) -> Result<(), Failure> {
-    if crate::up::platform(client).await?.cluster_version < Some(IMPORTS_SINCE.0) {
-        for (done, (name, value)) in values.iter().enumerate() {
-            let stopped = |_: &Failure| {
-                note(&format!("{done} of {} secrets were stored: repeat the import", values.len()))
-            };
-            super::set(client, name, value.as_bytes(), false).await.inspect_err(stopped)?;
-        }
-        return Ok(());
-    }
     let imported = patiently(|| client.import_secrets(values)).await.changing("import the secrets")?;
     for (what, names) in [("created", &imported.created), ("replaced", &imported.replaced)] {
         names.iter().for_each(|name| note(&format!("secret `{name}` {what}")));

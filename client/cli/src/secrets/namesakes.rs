@@ -17,7 +17,7 @@ pub(super) async fn check(context: &Context, names: &[&str]) -> Result<(), Failu
     let client = &context.client;
     let caller = match client.caller().await {
         Ok(caller) if context.acting.is_none() => caller,
-        // Nodes of earlier releases do not say who the caller is, and other errors will occur again.
+        // An error will occur again.
         _ => return Ok(()),
     };
     let functions = client.functions().await.doing("list the functions")?;

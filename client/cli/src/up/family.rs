@@ -22,7 +22,7 @@ pub(super) async fn attach(
     // The caller may manage only the environment, and the cluster would then refuse it.
     if let Some(Function { owner, spec, .. }) = deployed
         && !spec.annotations.contains_key(Environment::APP)
-        && ticket.account().await?.as_ref() != Some(owner)
+        && ticket.account.as_ref() != Some(owner)
     {
         return Ok(());
     }
@@ -43,11 +43,7 @@ pub(super) async fn check_owner(
 ) -> Result<(), Failure> {
     let name = &file.name;
     let client = &context.client;
-    let caller = match client.caller().await {
-        // A node of an earlier release, which has no teams.
-        Err(error) if error.status() == Some(404) => return Ok(()),
-        found => found.doing("look up your account")?,
-    };
+    let caller = client.caller().await.doing("look up your account")?;
     let own = &caller.account;
     let functions = client.functions().await.doing(format_args!("look for the owner of `{app}`"))?;
     let may_have_forgotten = deployed.is_none() && !context.names_account;

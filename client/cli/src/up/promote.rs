@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use muster_client::Client;
-use muster_client::api::{FunctionSpec, Platform};
+use muster_client::api::FunctionSpec;
 
-use super::{Options, Packed, commit, volumes};
+use super::{Options, Packed, commit};
 use crate::confirm::Confirmation;
 use crate::context::Context;
 use crate::deploy::image;
@@ -13,7 +13,6 @@ use crate::failure::{ErrorContext, Failure};
 use crate::function_file::FunctionFile;
 use crate::output::note;
 use crate::ownership::Owners;
-use crate::purpose::Fields;
 
 /// Deploy the package that an environment runs to production, without building it again
 ///
@@ -68,18 +67,14 @@ pub(super) async fn pack(
     client: &Client,
     source: &FunctionFile,
     file: FunctionFile,
-    nodes: &Platform,
 ) -> Result<Packed, Failure> {
     let from = &source.name;
-    let fields = Fields::of(nodes);
-    volumes::check_support(&file.spec, nodes)?;
     let versions = client.versions(from).await.doing(format_args!("list the versions of `{from}`"))?;
     let ran = versions.first().ok_or_else(|| Failure::failed(format!("`{from}` has no version")))?;
     let given = image::Given::of(&file);
-    let mut spec = fields.fit(file.spec);
+    let mut spec = file.spec;
     ran.promote_into(&mut spec)
         .map_err(|why| Failure::failed(format!("nothing was changed: `{from}` {why}")))?;
-    crate::deploy::resolved::keep(&ran.spec, &mut spec);
     if spec.image.is_some() {
         let before = image::deployed(client, &file.name).await?;
         image::complete(client, &file.name, &mut spec, given, image::recorded(&ran.spec), before.as_ref())
@@ -93,12 +88,11 @@ pub(super) async fn pack(
         ran.author()
     ));
     let commands = |spec: &FunctionSpec| (spec.command.clone(), spec.release.clone(), spec.workers.clone());
-    if fields.knows_apps() && commands(&source.spec) != commands(&ran.spec) {
+    if commands(&source.spec) != commands(&ran.spec) {
         note(&format!("warning: function.toml has other commands than `{from}` has run with"));
     }
     if source.build.is_some() && (source.build != file.build || ran.spec.env != spec.env) {
         note(&format!("  `build` does not run again, so its output has the variables of `{from}`"));
     }
-    let workers = fields.take_workers(&mut spec);
-    Ok(Packed { name: file.name, spec, workers, packages: Vec::new(), fields })
+    Ok(Packed { name: file.name, spec, packages: Vec::new() })
 }

@@ -28,7 +28,7 @@ pub(super) async fn create_missing(
     }
     // A function gets the secrets of its owner.
     if let Some(function) = deployed
-        && ticket.account().await?.is_some_and(|caller| caller != function.owner)
+        && ticket.account.as_ref().is_some_and(|caller| *caller != function.owner)
     {
         return Ok(());
     }

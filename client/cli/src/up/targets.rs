@@ -1,7 +1,5 @@
 //! The functions that a deployment replaces, and whether it may.
 
-use std::collections::BTreeSet;
-
 use muster_client::api::{Function, FunctionSpec};
 use muster_client::{Client, PutOptions};
 
@@ -11,15 +9,14 @@ use crate::failure::{ErrorContext, Failure};
 use crate::function_file::FunctionFile;
 use crate::output::note;
 use crate::ownership::Owners;
-use crate::purpose::Fields;
 use crate::ticket::Ticket;
 
 /// As they were before the build. The ticket protects them from then on.
 pub(super) struct Targets {
     pub(super) app: Option<Function>,
     workers: Vec<Function>,
-    /// The names that Muster chose and that were free. The cluster checks that they still are.
-    free: BTreeSet<String>,
+    /// Whether Muster chose the name, and it was free. The cluster checks that it still is.
+    is_free: bool,
 }
 
 pub(super) struct Version {
@@ -62,54 +59,23 @@ impl Targets {
                 )));
             }
         }
-        let free = (is_chosen && app.is_none()).then(|| name.to_owned()).into_iter().collect();
-        Ok(Targets { app, workers: Vec::new(), free })
+        let is_free = is_chosen && app.is_none();
+        Ok(Targets { app, workers: Vec::new(), is_free })
     }
 
-    pub(super) async fn find_workers(
-        &mut self,
-        client: &Client,
-        file: &FunctionFile,
-        fields: Fields,
-    ) -> Result<(), Failure> {
-        let keys = file.spec.workers.iter().filter(|(_, worker)| worker.count > 0).map(|(key, _)| key);
-        for key in keys {
-            if fields.knows_apps() {
-                // The cluster checks the name. This only tells a new version of the worker from an unchanged one.
-                self.workers.extend(client.function(&workers::name_of(&file.name, key)).await.ok());
-                continue;
-            }
-            match workers::find(client, &file.name, key).await? {
-                Some(found) => self.workers.push(found),
-                None => drop(self.free.insert(workers::name_of(&file.name, key))),
-            }
+    /// The cluster checks their names. This only tells a new version of a worker from an unchanged one.
+    pub(super) async fn find_workers(&mut self, client: &Client, file: &FunctionFile) {
+        for name in workers::declared(&file.name, &file.spec) {
+            self.workers.extend(client.function(&name).await.ok());
+        }
+    }
+
+    pub(super) async fn check_owners(&self, ticket: &Ticket, owners: &Owners) -> Result<(), Failure> {
+        let Some(caller) = &ticket.account else { return Ok(()) };
+        for function in self.present() {
+            owners.check(&ticket.client, caller, function).await?;
         }
         Ok(())
-    }
-
-    pub(super) async fn check_owners(
-        &self,
-        ticket: &Ticket,
-        owners: &Owners,
-        file: &FunctionFile,
-    ) -> Result<(), Failure> {
-        if self.present().next().is_none() {
-            return Ok(());
-        }
-        let Some(caller) = ticket.account().await? else { return Ok(()) };
-        for function in self.present() {
-            owners.check(&ticket.client, &caller, function).await?;
-        }
-        // A new function belongs to the caller, whose secrets of the same names hold something else.
-        let has_secrets = !file.spec.secrets.is_empty() || !file.spec.secret_env.is_empty();
-        match self.app.as_ref().zip(self.free.first()) {
-            Some((Function { owner, .. }, worker)) if has_secrets && *owner != caller => {
-                Err(Failure::failed(format!(
-                    "nothing was changed: the new worker `{worker}` needs the secrets of `{owner}`, so that account must deploy it first"
-                )))
-            }
-            _ => Ok(()),
-        }
     }
 
     pub(super) async fn put(
@@ -120,7 +86,7 @@ impl Targets {
         mut options: PutOptions,
         notice: Notice,
     ) -> Result<Version, Failure> {
-        options.if_version = self.free.contains(name).then_some(0);
+        options.if_version = self.is_free.then_some(0);
         let put = ticket.client.replace_function(name, spec, &options).await;
         let (_, function) = put.changing(format_args!("deploy function `{name}`"))?;
         if let Some(warning) = notice.rest_of(&function) {

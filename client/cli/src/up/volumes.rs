@@ -1,8 +1,7 @@
 //! Says what a deployment means for an app's files.
 
 use muster_client::Client;
-use muster_client::api::{Function, FunctionSpec, Platform, VolumeSpec};
-use muster_core::volumes::VOLUMES_SINCE;
+use muster_client::api::{Function, FunctionSpec, VolumeSpec};
 
 use super::keep::Kept;
 use super::unsaved::Notice;
@@ -10,17 +9,6 @@ use super::{accessories, guarantees, workers};
 use crate::confirm::Confirmation;
 use crate::failure::Failure;
 use crate::output::note;
-
-pub(super) fn check_support(spec: &FunctionSpec, nodes: &Platform) -> Result<(), Failure> {
-    if spec.volumes.is_empty() || nodes.cluster_version >= Some(VOLUMES_SINCE.0) {
-        Ok(())
-    } else {
-        Err(Failure::failed(
-            "this cluster has no volumes yet: upgrade it, or remove `[[volumes]]` from function.toml and lose those files \
-             with each instance",
-        ))
-    }
-}
 
 /// Warns of what the deployment of `spec` would lose, and asks on a terminal. `restarts`: even the same spec replaces the instances.
 pub(crate) async fn before(

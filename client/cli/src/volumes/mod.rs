@@ -319,16 +319,7 @@ pub(super) async fn wait_until_restored(
 
 /// Waits until a node without instances has saved its volumes.
 pub(super) async fn wait_until_closed(client: &Client, node: u64) -> Result<(), Failure> {
-    let listed = match Paging::default().read(client, List::volumes_on(node)).await {
-        // A node that knows no tenants.
-        Err(error) if error.status() == Some(400) => client.volumes(None).await,
-        listed => listed,
-    };
-    let volumes = match listed {
-        // A node of an earlier release.
-        Err(error) if error.status() == Some(404) => Vec::new(),
-        listed => listed.doing("list the volumes")?,
-    };
+    let volumes = Paging::default().read(client, List::volumes_on(node)).await.doing("list the volumes")?;
     for volume in volumes {
         let known = volume.not_replaced.clone();
         // After a failed move, the app returns to the node.

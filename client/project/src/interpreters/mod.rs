@@ -110,9 +110,6 @@ pub(super) async fn choose(
     let declared = match setting.map(|text| (text, Declared::new(language, "function.toml", text))) {
         None => declared::read(language, dir)?,
         Some((_, Some(version))) => vec![version],
-        Some(_) if !target.creates_environments => {
-            return Err(Failure::Usage(format!("{field}: a packed interpreter needs cluster version 10")));
-        }
         Some((path, None)) => {
             return Installation::at(language, &dir.join(path), target).await.map(Chosen::packed).ok_or_else(|| {
                 Failure::Usage(format!(
@@ -128,7 +125,7 @@ pub(super) async fn choose(
     if target.is_this_machine {
         default.version = ask_version(Path::new(language.program())).await.unwrap_or_default();
     }
-    let chosen = if first.accepts(&default.version) || !target.creates_environments {
+    let chosen = if first.accepts(&default.version) {
         default
     } else {
         search(language, &declared, default, target).await
@@ -137,11 +134,7 @@ pub(super) async fn choose(
     let used = chosen.describe(language);
     if !first.accepts(&chosen.version) {
         let uv = if language == Language::Python { "let uv download it, or " } else { "" };
-        let remedy = if target.creates_environments {
-            format!("{uv}name its directory as `interpreters.{}` in function.toml", language.key())
-        } else {
-            "upgrade the nodes".to_owned()
-        };
+        let remedy = format!("{uv}name its directory as `interpreters.{}` in function.toml", language.key());
         note(&format!(
             "warning: {asks}, which was not found: using {used} instead\n  to get that version, {remedy}"
         ));
@@ -158,7 +151,7 @@ pub(super) async fn later_python(dir: &Path, minor: u64, target: &Target) -> Opt
     let declared: Vec<_> = needed.into_iter().chain(declared::read(language, dir).ok()?).collect();
     let has_room =
         (minor..minor + 10).any(|minor| declared.iter().all(|one| one.accepts(&[3, minor, u64::MAX])));
-    if !has_room || !target.creates_environments {
+    if !has_room {
         return None;
     }
     let found = search(language, &declared, Chosen::of_nodes(language.program(), target), target).await;

@@ -54,8 +54,7 @@ pub(super) async fn install(
     target: &Target,
     built: &mut Built,
 ) -> Result<Interpreter, Failure> {
-    let lacks_server = implied::servers(words)
-        .any(|server| target.isolates || !platform::is_installed(server))
+    let lacks_server = implied::servers(words).next().is_some()
         && walk::entries(dir).any(|path| path.extension().is_some_and(|end| end == "py"));
     let needs = Dependencies::read(dir)?.or_else(|| lacks_server.then(|| Dependencies::of("function.toml")));
     let setting = file.interpreters.python.as_deref();
@@ -105,7 +104,7 @@ async fn install_for(
         program = format!("{}/bin/python3", packed.packed_as());
     }
     built.environment.python = Some(Python { version: interpreter.series().await, program });
-    built.environment.is_isolated = target.isolates;
+    built.environment.is_isolated = true;
 
     let mut for_build = None;
     if let Some(mut needs) = needs.or_else(|| chosen.packed.map(|_| Dependencies::of("function.toml"))) {
@@ -122,7 +121,7 @@ async fn install_for(
         built.environment.site_packages = Some(name.to_owned());
         add_scripts(built, name, &packages);
         // An interpreter that is started by its path knows no virtual environment.
-        if !target.creates_environments || words.pythons().any(|word| word.starts_with('/')) {
+        if words.pythons().any(|word| word.starts_with('/')) {
             built.environment.add_path("PYTHONPATH", name);
         }
         if file.build.is_some() && !interpreter.runs_here().await {

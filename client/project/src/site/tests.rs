@@ -90,16 +90,3 @@ fn the_directory_may_be_a_link() {
     std::fs::write(dir.join("dist/_worker.js"), "").unwrap();
     assert!(refusal_in(&dir, "dist").contains("server code"));
 }
-
-#[test]
-fn earlier_nodes_get_the_script_in_place_of_the_file_server() {
-    for (before, after) in [
-        ("muster_static dist --spa", "python3 .muster/helpers/static.py dist --spa"),
-        ("node a.js", "node a.js"),
-    ] {
-        let command = Some(before.split(' ').map(str::to_owned).collect());
-        let mut spec = muster_api::FunctionSpec { command, ..Default::default() };
-        helpers::serve_files_with_script(&mut spec);
-        assert_eq!(spec.command.unwrap().join(" "), after);
-    }
-}

@@ -12,7 +12,7 @@ use muster_core::ClusterState;
 use muster_core::accounts::Right;
 use muster_core::ids::{AccountName, NodeId};
 use muster_core::nodes::{Condition, Node};
-use muster_core::notifications::{Channel, Command, Kind, PROBLEMS_SINCE, TOPICS_MAX, Topic};
+use muster_core::notifications::{Channel, Command, Kind, TOPICS_MAX, Topic};
 use muster_core::units::{Millis, Timestamp};
 use muster_gateway::UNITS_UNREPORTED;
 
@@ -96,8 +96,7 @@ impl Notifier {
         }
         let mut commands = Vec::new();
         for (account, channel) in state.notifications.iter() {
-            let mut present = self.present(state, channel, lasting.remove(account).unwrap_or_default(), now);
-            present.retain(|topic, _| state.version >= PROBLEMS_SINCE || !topic.kind.needs_problems());
+            let present = self.present(state, channel, lasting.remove(account).unwrap_or_default(), now);
             if !channel.present.iter().eq(present.keys()) {
                 commands.push(Command::Observe { account: account.clone(), present });
             }

@@ -27,7 +27,7 @@ type Values = BTreeMap<SecretName, Vec<u8>>;
 /// Sets several secrets of the caller's account: all of them, or none.
 ///
 /// A function that uses any of them gets one new version. A secret that has its value already is left alone, so repeating the
-/// request changes nothing. Needs cluster version 16.
+/// request changes nothing.
 #[utoipa::path(
     patch,
     path = "/v1/secrets",

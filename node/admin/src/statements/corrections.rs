@@ -7,7 +7,7 @@ use muster_api as api;
 use muster_core::accounts::Right;
 use muster_core::ids::{AccountName, ChangeId};
 use muster_core::ledger::{Command, REASON_MAX};
-use muster_core::plans::{Amount, RESCHEDULING_SINCE};
+use muster_core::plans::Amount;
 use muster_core::rejection::ResourceKind;
 use muster_core::state::AccountScope;
 use muster_core::{Command as Any, Rejection};
@@ -60,12 +60,7 @@ pub(super) async fn correct_statement(
     let now = app.consensus.now();
     let month = parse_past_month("period", body.period.as_deref(), now).map_err(ApiError::BadRequest)?;
     let change = ChangeId(random::id());
-    let is_upgraded = app.consensus.with_state(|state| state.version >= RESCHEDULING_SINCE);
-    let command = if !is_upgraded && scope == AccountScope::Present && month == now.month() {
-        Command::Correct { account: account.clone(), change, amount, reason }
-    } else {
-        Command::CorrectMonth { account: account.clone(), scope, month, change, amount, reason }
-    };
+    let command = Command::CorrectMonth { account: account.clone(), scope, month, change, amount, reason };
     caller.change(&app, Any::Ledger(command)).await?;
     let state = &app.consensus.state().state;
     let statement =

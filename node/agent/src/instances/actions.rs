@@ -9,7 +9,6 @@ use muster_core::authority::ConnectionToken;
 use muster_core::functions::{EngineKind, PROVEN_AFTER, Protocol, Source, Spec};
 use muster_core::ids::{FunctionName, Generation, InstanceId};
 use muster_core::instances::{self, Instance};
-use muster_core::load::SIGNALS_SINCE;
 use muster_core::reconcile::AgentAction;
 use muster_core::units::{Millis, Timestamp};
 use muster_core::{ClusterState, Command, mutant};
@@ -540,8 +539,7 @@ pub(super) async fn fail(
     tracing::warn!(instance = %id, reason = failure.without_output(), "an instance failed");
     let reason = masked(context, id, failure.reason).await;
     let observed = failure.observed;
-    let has_crashed =
-        context.gateway.instances().ended_during_request(id) && context.consensus.version() >= SIGNALS_SINCE;
+    let has_crashed = context.gateway.instances().ended_during_request(id);
     context.gateway.instances().remove(id);
     context.meter.settle(SETTLE_LIMIT).await;
     if context.stopping.is_cancelled() {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_core::interpreters::{INTERPRETERS_SINCE, Installed};
+use muster_core::interpreters::Installed;
 use muster_core::{Command, nodes};
 use muster_net::tasks::repeat;
 
@@ -18,19 +18,14 @@ pub(super) async fn run(context: Arc<Context>) {
     if context.packages.files().is_err() {
         return;
     }
-    repeat(async move || {
-        if context.consensus.version() < INTERPRETERS_SINCE {
-            return CHECK_EVERY;
+    repeat(async move || match crate::interpreters::installed().await {
+        Ok(installed) => {
+            report(&context, installed).await;
+            CHECK_EVERY
         }
-        match crate::interpreters::installed().await {
-            Ok(installed) => {
-                report(&context, installed).await;
-                CHECK_EVERY
-            }
-            Err(error) => {
-                tracing::warn!(%error, "an interpreter of this host does not report its version");
-                PAUSE_AFTER_FAILURE
-            }
+        Err(error) => {
+            tracing::warn!(%error, "an interpreter of this host does not report its version");
+            PAUSE_AFTER_FAILURE
         }
     })
     .await;

@@ -12,7 +12,6 @@ use futures_util::FutureExt;
 use muster_core::functions::Protocol;
 use muster_core::ids::InstanceId;
 use muster_core::instances::{Instance, Phase};
-use muster_core::load::HEALTH_SINCE;
 use muster_core::load::probes::{Probe, Probes, Verdict};
 use muster_core::with_causes;
 use muster_engine::readiness::{ATTEMPT_MAX, ReadinessError};
@@ -57,9 +56,8 @@ pub(super) async fn run(context: Arc<Context>) {
             let missed = watch.observe(&vitals, interval);
             let findings = watch.findings(&vitals);
             host.note(vitals.instance, findings);
-            // A drain would wait for requests that never end, and older leaders do not learn of the hang.
-            let hangs = findings.verdict == Verdict::Hangs
-                && (instance.phase == Phase::Draining || state.version < HEALTH_SINCE);
+            // A drain would wait for requests that never end.
+            let hangs = findings.verdict == Verdict::Hangs && instance.phase == Phase::Draining;
             match missed {
                 Some(error) if hangs || vitals.in_flight == 0 && watch.probes.is_unresponsive() => {
                     fail(&context, vitals.instance, instance, watch.probes, &error)

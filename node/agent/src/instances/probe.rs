@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 
 use muster_core::functions::{self, Protocol};
 use muster_core::instances::Instance;
-use muster_core::version::Version;
 use muster_core::{Command, with_causes};
 use muster_engine::Engine;
 use muster_engine::readiness::PROBE_PATH;
@@ -58,7 +57,7 @@ pub(super) async fn run(
             Err(failure(observed, ": its log says why".to_owned()))
         }
         (Ok(status), _) => {
-            if status != BROKEN && !version.passed_probe && context.consensus.version() >= Version::FOURTH {
+            if status != BROKEN && !version.passed_probe {
                 let passed =
                     functions::Command::PassProbe { name: instance.function.clone(), change: version.change };
                 // If it is lost, the next version is only judged more leniently.

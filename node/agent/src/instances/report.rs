@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use muster_core::functions::{Callee, Source};
 use muster_core::ids::{ChangeId, FunctionName};
-use muster_core::instances::{Command, DecidedAction, Decision, Inputs, REFUSALS_SINCE, Reason};
+use muster_core::instances::{Command, DecidedAction, Decision, Inputs, Reason};
 use muster_core::observation::NodeReport;
 use muster_gateway::Refused;
 use muster_net::tasks::{repeat, tick_within};
@@ -77,7 +77,6 @@ fn report(context: &Context, images: &BTreeSet<String>, cpu: &mut CpuSampler) ->
     };
     report.launches.volume_room = context.volumes.room();
     cpu.fill(context, &mut report.instances);
-    report.limit_to(context.consensus.version());
     report
 }
 
@@ -85,9 +84,6 @@ fn record_refusals(context: &Context, report: &NodeReport) {
     let due = context.gateway.refusals().take_due();
     for Refused { callee, requests, detail } in due {
         let state = context.consensus.cluster_state();
-        if state.version < REFUSALS_SINCE {
-            return;
-        }
         let queue = report.queues.iter().find(|queue| queue.callee == callee);
         let inputs = Inputs {
             waiting: queue.map_or(0, |queue| queue.waiting),

@@ -6,7 +6,6 @@ use std::time::Duration;
 use muster_core::Command;
 use muster_core::functions::{self, Protocol, ReuseConnections, ReuseEvidence};
 use muster_core::instances::Instance;
-use muster_core::version::Version;
 use muster_gateway::Reuse;
 use tokio::time::timeout;
 
@@ -42,12 +41,9 @@ async fn probe(
     version: &functions::Version,
     addr: SocketAddr,
 ) -> Option<ReuseEvidence> {
-    let can_record = context.consensus.version() >= Version::FIFTH;
-    // Without a record, every cold start would pay for it.
-    let is_wanted = version.reuse.is_wanted() && (can_record || !version.has_worked);
     let is_allowed = version.spec.protocol == Protocol::Http1 && !version.spec.hosting.skips_probe;
     // An adopted instance may still be busy with requests from before.
-    if !(is_wanted && is_allowed && instance.phase.is_launching()) {
+    if !(version.reuse.is_wanted() && is_allowed && instance.phase.is_launching()) {
         return None;
     }
     let evidence = match timeout(PROBE_LIMIT, engine(context, instance.engine)?.skips_bodies(addr)).await {
@@ -58,10 +54,8 @@ async fn probe(
     let name = instance.function.clone();
     let change = version.change;
     tracing::info!(function = %name, version = version.number, ?evidence, "probed the reuse of connections");
-    if can_record {
-        let record = functions::Command::RecordReuse { name, change, evidence };
-        // If it is lost, the next launch is probed again.
-        let _lost = context.consensus.propose_detached(Command::Functions(record));
-    }
+    let record = functions::Command::RecordReuse { name, change, evidence };
+    // If it is lost, the next launch is probed again.
+    let _lost = context.consensus.propose_detached(Command::Functions(record));
     Some(evidence)
 }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 use super::record::Record;
 use super::{Logs, OPEN_LIMIT};
 
-/// Asks a host when an invocation ran there. Nodes of earlier releases do not have it.
+/// Asks a host when an invocation ran there.
 pub(super) const PERIODS: Endpoint<Request, Periods> =
     Endpoint::new("/peer/logs/periods/1", 1024, Codec::json(), Codec::json());
 /// The shortest time between two requests to one host. New lines wait that long.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use muster_core::functions::{Functions, Source};
 use muster_core::ids::{AccountName, PackageDigest};
-use muster_core::interpreters::{INTERPRETERS_SINCE, Linkage};
+use muster_core::interpreters::Linkage;
 use muster_core::{ClusterState, Command, packages};
 use muster_engine::package::{self, PackageError as ArchiveError};
 use muster_net::tasks::every;
@@ -35,7 +35,7 @@ impl Packages {
         every(CHECK_EVERY, async move || {
             let functions = self.consensus.with_state(|state| state.functions.clone());
             let is_done = examined.as_ref().is_some_and(|earlier| functions.is_clone_of(earlier));
-            if !is_done && self.consensus.is_leader() && self.consensus.version() >= INTERPRETERS_SINCE {
+            if !is_done && self.consensus.is_leader() {
                 let wanted = self.unexamined_of(&functions);
                 let is_complete = self.clone().examine_all(wanted).await;
                 examined = is_complete.then_some(functions);
@@ -83,7 +83,7 @@ impl Packages {
 /// The packages of a source that have no linkage yet. An image brings its own interpreter.
 fn unexamined(state: &ClusterState, source: &Source) -> Vec<PackageDigest> {
     let Some(package) = source.package else { return Vec::new() };
-    if source.command().is_none() || state.version < INTERPRETERS_SINCE {
+    if source.command().is_none() {
         return Vec::new();
     }
     let is_new = |digest: &PackageDigest| state.packages.get(*digest).is_some_and(|it| it.linkage.is_none());

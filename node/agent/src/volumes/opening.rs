@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use muster_core::ids::{CopyId, InstanceId, VolumeId};
 use muster_core::instances::{Instance, Trigger};
-use muster_core::volumes::{Command, Content, SUCCESSION_SINCE, Trouble, Volume, VolumeSpec};
+use muster_core::volumes::{Command, Content, Trouble, Volume, VolumeSpec};
 use muster_core::{ClusterState, Rejection};
 use muster_engine::{Engine, Launch, Mount, VolumeUser};
 use muster_volume::{CopyDir, LocalCopy, Marker, Owners, Snapshot};
@@ -136,7 +136,7 @@ impl HostVolumes {
         if !self.knows_all_holders() || others.iter().any(is_leftover) {
             return Some("earlier instances have not stopped yet");
         }
-        // The leader waits too, but a lost instance may have returned since, and a leader of an earlier release does not wait.
+        // The leader waits too, but a lost instance may have returned since.
         let is_rival = |(id, holder): &(InstanceId, Holder)| {
             let other = state.instances.get(*id);
             other.is_some_and(|other| other.function == instance.function && !other.is_one_off())
@@ -421,9 +421,8 @@ impl HostVolumes {
     /// Tells the cluster that a volume's trouble has changed, or that a request has failed too. If the report is lost, the
     /// keeper repeats it.
     pub(super) async fn report(&self, id: VolumeId, volume: &Volume, trouble: Option<Trouble>) {
-        let fails_request = matches!(trouble, Some(Trouble::Unsaved(_)))
-            && volume.failed_requests != volume.requests
-            && self.consensus.version() >= SUCCESSION_SINCE;
+        let fails_request =
+            matches!(trouble, Some(Trouble::Unsaved(_))) && volume.failed_requests != volume.requests;
         if volume.trouble != trouble || fails_request {
             if let Some(trouble) = &trouble {
                 tracing::error!(volume = %id, ?trouble, "a volume cannot be saved");

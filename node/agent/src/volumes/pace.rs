@@ -7,7 +7,7 @@ use std::time::Duration;
 use muster_core::ClusterState;
 use muster_core::ids::ChangeId;
 use muster_core::units::Millis;
-use muster_core::volumes::{Command, SAVED_WITHIN, SUCCESSION_SINCE};
+use muster_core::volumes::{Command, SAVED_WITHIN};
 use muster_net::tasks::Retry;
 use tokio::time::Instant;
 
@@ -108,9 +108,6 @@ impl HostVolumes {
     pub(super) fn report_pace(&self, state: &ClusterState, every: Duration) {
         if !self.has_lease() {
             *self.cut_off_at.lock() = Instant::now();
-            return;
-        }
-        if state.version < SUCCESSION_SINCE {
             return;
         }
         let every = Millis::from_secs(every.as_secs());

@@ -20,9 +20,6 @@ use super::{HostVolumes, Volumes, blocking, space_for_copies};
 
 const WRITTEN: Endpoint<Question, Result<Report, String>> =
     Endpoint::new("/peer/volumes/2/written", 8 << 10, Codec::json(), Codec::json());
-/// For the nodes of release 1.1.
-const WRITTEN_PATHS: Endpoint<InstanceId, Vec<String>> =
-    Endpoint::new("/peer/volumes/1/written", 1024, Codec::json(), Codec::json());
 /// To measure the files that are to be kept, a host visits all of them.
 const MEASURE_LIMIT: Duration = Duration::from_secs(20);
 /// This many of a function's instances are asked, the oldest first.
@@ -44,10 +41,6 @@ struct Report {
 
 pub(super) fn register(host: &Arc<HostVolumes>, router: &mut Router) {
     router.add(&WRITTEN, host, async |host, _, question| Ok(host.examine_files(question).await));
-    router.add(&WRITTEN_PATHS, host, async |host, _, instance| {
-        let report = host.examine_files(Question { instance, keep: Vec::new() }).await.unwrap_or_default();
-        Ok(report.written.paths.into_iter().map(|it| it.path).collect())
-    });
 }
 
 impl Volumes {

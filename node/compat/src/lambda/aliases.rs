@@ -11,7 +11,7 @@ use super::annotations;
 use super::call::{Call, LATEST, Target, check_length};
 use super::configuration::check_revision;
 use super::signature::sha256;
-use super::view::{Change, View, alias_path, must_keep_settings};
+use super::view::{Change, View, alias_path};
 use crate::client::{Refusal, parse};
 
 /// The sum of an alias' weights. So shares take effect with four decimals.
@@ -61,7 +61,7 @@ pub(super) async fn create(call: &Call, target: &Target) -> Result<Value, Refusa
         if view.aliases.contains_key(name) {
             Err(Refusal::new(ErrorCode::AlreadyExists, format!("the alias `{name}` already exists")))
         } else {
-            fields.apply(call, view, name)
+            fields.apply(view, name)
         }
     };
     describe(call, &View::change(call, target, Change::InPlace, edit).await?, name)
@@ -72,7 +72,7 @@ pub(super) async fn update(call: &Call, target: &Target, name: &str) -> Result<V
     let edit = |view: &mut View| {
         let before = describe(call, view, name)?;
         check_revision(fields.revision_id.as_deref(), before["RevisionId"].as_str().unwrap_or_default())?;
-        fields.apply(call, view, name)
+        fields.apply(view, name)
     };
     describe(call, &View::change(call, target, Change::InPlace, edit).await?, name)
 }
@@ -86,7 +86,7 @@ pub(super) async fn delete(call: &Call, target: &Target, name: &str) -> Result<(
 }
 
 impl AliasFields {
-    fn apply(&self, call: &Call, view: &mut View, name: &str) -> Result<(), Refusal> {
+    fn apply(&self, view: &mut View, name: &str) -> Result<(), Refusal> {
         if let Some(description) = &self.description {
             check_length("Description", description, 256)?;
             view.settings_mut(Some(name)).description.clone_from(description);
@@ -98,7 +98,6 @@ impl AliasFields {
         let (version, shares) = self.versions(view, name)?;
         let follows_current = version == LATEST;
         let weights = if follows_current {
-            must_keep_settings(call)?;
             BTreeMap::from([(view.function.version.to_string(), 1)])
         } else {
             let weights = weights(&version, &shares);

@@ -53,7 +53,7 @@ pub(super) async fn reserve(call: &Call, target: &Target, reserved: Option<u32>)
 pub(super) async fn provisioned(call: &Call, target: &Target) -> Result<Value, Error> {
     let view = View::read(call, target).await?;
     versions::qualified(call, &view, target).await?;
-    describe(call, &view, owner(call, target)).ok_or_else(|| {
+    describe(call, &view, target.qualifier.as_deref()).ok_or_else(|| {
         let refusal = Refusal::missing(format!("`{}` has no provisioned concurrency", target.called()));
         Error::named("ProvisionedConcurrencyConfigNotFoundException", refusal)
     })
@@ -77,7 +77,7 @@ pub(super) async fn put_provisioned(call: &Call, target: &Target) -> Result<Valu
 pub(super) async fn provision(call: &Call, target: &Target, requests: u32) -> Result<View, Refusal> {
     versions::qualified(call, &View::read(call, target).await?, target).await?;
     let edit = |view: &mut View| {
-        match owner(call, target) {
+        match target.qualifier.as_deref() {
             None => {
                 let spec = &mut view.function.spec;
                 spec.scaling.min = requests.div_ceil(spec.concurrency);
@@ -89,11 +89,6 @@ pub(super) async fn provision(call: &Call, target: &Target, requests: u32) -> Re
         Ok(())
     };
     View::change(call, target, Change::InPlace, edit).await
-}
-
-/// The version or alias that has the setting. `None`: it is `scaling.min` of the function.
-fn owner<'t>(call: &Call, target: &'t Target) -> Option<&'t str> {
-    if call.client.backend.keeps_settings() { target.qualifier.as_deref() } else { None }
 }
 
 fn describe(call: &Call, view: &View, qualifier: Option<&str>) -> Option<Value> {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::call::{Call, LATEST, Target};
 use super::configuration::defaults;
-use super::view::{Change, View, must_keep_settings};
+use super::view::{Change, View};
 use super::{annotations, versions};
 use crate::client::{Refusal, parse};
 
@@ -50,7 +50,6 @@ pub(super) async fn put(call: &Call, target: &Target) -> Result<Value, Refusal> 
     let qualifier = target.qualifier.as_deref();
     given.check()?;
     if qualifier.is_some() {
-        must_keep_settings(call)?;
         versions::qualified(call, &View::read(call, target).await?, target).await?;
     }
     let edit = |view: &mut View| {

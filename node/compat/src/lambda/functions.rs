@@ -116,7 +116,7 @@ fn mark(call: &Call, spec: &mut FunctionSpec) {
     if annotations::get(&spec.annotations, "region").is_none() {
         annotations::set(&mut spec.annotations, "region", Some(&call.region));
     }
-    versions::unlist(call, spec);
+    versions::unlist(spec);
 }
 
 /// Makes a version with the edited spec, unless nothing has changed.

@@ -8,7 +8,7 @@ use super::call::{Call, Target, check_length, one_of};
 use super::configuration::check_revision;
 use super::error::Error;
 use super::signature::sha256;
-use super::view::{Change, View, must_keep_settings};
+use super::view::{Change, View};
 use super::{annotations, versions};
 use crate::client::{Refusal, parse};
 
@@ -45,7 +45,6 @@ pub(super) async fn add(call: &Call, target: &Target) -> Result<Value, Error> {
     let permission: Permission = parse(&call.body)?;
     let id = &permission.statement_id;
     let statement = permission.statement(&call.arn(&target.called()))?;
-    must_keep_settings(call)?;
     let view = View::read(call, target).await?;
     versions::qualified(call, &view, target).await?;
     if json!([statements(&view, target), statement]).to_string().len() > POLICY_MAX_BYTES {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::call::{Call, Target, one_of};
-use super::view::{Change, View, must_keep_settings};
+use super::view::{Change, View};
 use super::{annotations, signature, versions};
 use crate::client::{Refusal, parse};
 
@@ -62,7 +62,6 @@ pub(super) async fn put(call: &Call, target: &Target, is_new: bool) -> Result<Va
         if alias.parse::<u64>().is_ok() {
             return Err(Refusal::invalid("`Qualifier` must be an alias: a version has no URL configuration"));
         }
-        must_keep_settings(call)?;
         versions::qualified(call, &View::read(call, target).await?, target).await?;
     }
     let edit = |view: &mut View| {

@@ -25,10 +25,8 @@ struct PublishFields {
 }
 
 /// For a spec that the Lambda API deploys.
-pub(super) fn unlist(call: &Call, spec: &mut FunctionSpec) {
-    if call.client.backend.keeps_settings() {
-        annotations::set(&mut spec.annotations, UNLISTED, Some("true"));
-    }
+pub(super) fn unlist(spec: &mut FunctionSpec) {
+    annotations::set(&mut spec.annotations, UNLISTED, Some("true"));
 }
 
 pub(super) fn is_unlisted(spec: &FunctionSpec) -> bool {

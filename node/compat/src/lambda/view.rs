@@ -131,15 +131,6 @@ impl View {
     }
 }
 
-/// For operations that have no meaning without settings.
-pub(super) fn must_keep_settings(call: &Call) -> Result<(), Refusal> {
-    if call.client.backend.keeps_settings() {
-        Ok(())
-    } else {
-        Err(Refusal::invalid("this needs cluster version 7: upgrade all nodes first"))
-    }
-}
-
 pub(super) fn alias_path(function: &str, alias: &str) -> String {
     function_path(function, &format!("/aliases/{}", encode(alias)))
 }
@@ -154,18 +145,8 @@ fn changed<T: Clone + PartialEq>(
 
 /// Returns the version that has the spec.
 async fn save(call: &Call, before: &View, edit: EditFunction) -> Result<u64, Refusal> {
-    let client = &call.client;
-    let Function { name, version, .. } = &before.function;
-    if client.backend.keeps_settings() {
-        let body = serde_json::to_vec(&edit).map_err(Refusal::internal)?;
-        let saved = client.send(Method::PATCH, &function_path(name, "/settings"), body).await?;
-        return read::<FunctionSettings>(saved).await.map(|saved| saved.version);
-    }
-    // Until all nodes are upgraded, each change of the spec makes a version, and there are no settings.
-    for (alias, setting) in &edit.aliases {
-        client.put::<Alias>(&alias_path(name, alias), setting).await?;
-    }
-    let Some(spec) = &edit.spec else { return Ok(*version) };
-    let path = function_path(name, &format!("?if_version={version}"));
-    client.put::<Function>(&path, spec).await.map(|function| function.version)
+    let body = serde_json::to_vec(&edit).map_err(Refusal::internal)?;
+    let path = function_path(&before.function.name, "/settings");
+    let saved = call.client.send(Method::PATCH, &path, body).await?;
+    read::<FunctionSettings>(saved).await.map(|saved| saved.version)
 }

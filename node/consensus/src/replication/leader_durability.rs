@@ -194,7 +194,7 @@ mod tests {
         let disk = Memory::new();
         let store = Store::in_memory(&disk).expect("a store in memory opens");
         let own = Identity { node: NodeId(1), store: StoreId(1), incarnation: Incarnation(1) };
-        let config = Config::default();
+        let config = Config { floor: muster_core::version::Version::FIRST, ..Config::default() };
         let leader = Consensus::start(own, &config, &store, Arc::new(NoNetwork)).await.expect("it starts");
         leader.initialize([(own.node, crate::Member::default())].into()).await.expect("it is new");
         let write = || leader.propose(muster_core::Command::Calls(muster_core::calls::Command::Forget));

@@ -108,7 +108,8 @@ impl Cluster {
 
     async fn start_on(nodes: u64, config: Config) -> Self {
         let mut cluster = Cluster {
-            config,
+            // No controller raises the version.
+            config: Config { floor: muster_core::version::Version::FIRST, ..config },
             releases: BTreeMap::new(),
             members: BTreeMap::new(),
             dirs: BTreeMap::new(),

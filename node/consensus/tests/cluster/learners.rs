@@ -19,11 +19,11 @@ const AT_ONCE: Duration = Duration::from_millis(30);
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Node 1 leads, and nodes 4 and 5 are learners.
-async fn start(version: Version) -> Cluster {
+async fn start() -> Cluster {
     let cluster = Cluster::start_in_memory(5).await;
     let leader = cluster.node(1);
     leader.propose(bootstrap()).await.unwrap().unwrap();
-    for to in (leader.version().0 + 1..=version.0).map(Version) {
+    for to in (leader.version().0 + 1..=version::FLOOR.0).map(Version) {
         leader.propose(Command::Version(version::Command::Raise { to })).await.unwrap().unwrap();
     }
     leader.set_voters([1, 2, 3].map(NodeId).into()).await.unwrap();
@@ -42,7 +42,7 @@ async fn record_usage(cluster: &Cluster) {
 
 #[tokio::test(start_paused = true)]
 async fn an_idle_learner_keeps_its_lease_with_two_requests_a_second() {
-    let cluster = start(Version::FIFTH).await;
+    let cluster = start().await;
     cluster.take_requests(LEARNER);
     for _ in 0..100 {
         sleep(SECOND / 10).await;
@@ -55,7 +55,7 @@ async fn an_idle_learner_keeps_its_lease_with_two_requests_a_second() {
 #[tokio::test(start_paused = true)]
 #[ignore = "left to .ci/full: 100 members take a minute in a debug build"]
 async fn a_learner_of_a_large_cluster_sends_few_requests_without_a_quorum() {
-    let mut cluster = start(Version::FIFTH).await;
+    let mut cluster = start().await;
     for id in 6..=100 {
         let peer = format!("absent-{id}:1");
         cluster.node(1).add_learner(NodeId(id), Member { http: peer.clone(), peer }).await.unwrap();
@@ -81,29 +81,24 @@ async fn a_learner_of_a_large_cluster_sends_few_requests_without_a_quorum() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_learner_gets_steady_writes_in_batches_and_checks_in_only_from_version_5() {
-    for version in [Version::FOURTH, Version::FIFTH] {
-        let cluster = start(version).await;
-        for number in 0..300 {
-            if number == 100 {
-                cluster.take_requests(LEARNER);
-            }
-            cluster.created(cluster.node(1), &format!("a{number}")).await;
-            sleep(SECOND / 100).await;
-            assert!(applied(&cluster, LEARNER) + 55 >= applied(&cluster, 1));
+async fn a_learner_gets_steady_writes_in_batches_and_checks_in() {
+    let cluster = start().await;
+    for number in 0..300 {
+        if number == 100 {
+            cluster.take_requests(LEARNER);
         }
-        let mut requests = cluster.take_requests(LEARNER);
-        // Without check-ins, all members probe each other.
-        requests.retain(|method| version == Version::FIFTH || method != "applied");
-        assert!(requests.len() <= 30, "{requests:?}");
-        assert_eq!(requests.iter().any(|method| method == "check-in"), version == Version::FIFTH);
-        cluster.converged().await;
+        cluster.created(cluster.node(1), &format!("a{number}")).await;
+        sleep(SECOND / 100).await;
+        assert!(applied(&cluster, LEARNER) + 55 >= applied(&cluster, 1));
     }
+    let requests = cluster.take_requests(LEARNER);
+    assert!(requests.len() <= 30 && requests.iter().any(|method| method == "check-in"), "{requests:?}");
+    cluster.converged().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn reads_writes_and_revocations_do_not_wait_for_a_batch() {
-    let cluster = start(Version::FIFTH).await;
+    let cluster = start().await;
     let learner = cluster.node(LEARNER);
     for _ in 0..5 {
         record_usage(&cluster).await;
@@ -121,7 +116,7 @@ async fn reads_writes_and_revocations_do_not_wait_for_a_batch() {
 
 #[tokio::test(start_paused = true)]
 async fn an_entry_reaches_its_audience_at_once() {
-    let cluster = start(Version::FIFTH).await;
+    let cluster = start().await;
     let node = NodeId(LEARNER);
     let instance = InstanceId(1);
     let function = FunctionName::new("f").unwrap();
@@ -165,7 +160,7 @@ async fn an_entry_reaches_its_audience_at_once() {
 
 #[tokio::test(start_paused = true)]
 async fn a_late_entry_does_not_set_back_the_clock_of_a_learner() {
-    let cluster = start(Version::FIFTH).await;
+    let cluster = start().await;
     cluster.created(cluster.node(LEARNER), "own").await;
     for _ in 0..5 {
         record_usage(&cluster).await;
@@ -177,19 +172,19 @@ async fn a_late_entry_does_not_set_back_the_clock_of_a_learner() {
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_without_a_quorum_does_not_prolong_leases() {
-    let mut cluster = start(Version::FIFTH).await;
+    let mut cluster = start().await;
     let silent = cluster.node(LEARNER).silent();
     cluster.take_down(2).await;
     cluster.take_down(3).await;
     assert!(cluster.node(LEARNER).holds_lease());
     sleep(SECOND * 3 + AT_ONCE).await;
-    assert!(cluster.node(1).is_leader() && !cluster.node(LEARNER).holds_lease());
+    assert!(!cluster.node(LEARNER).holds_lease());
     assert_eq!(*silent.borrow(), [2, 3].map(NodeId).into());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_learner_keeps_its_quorum_through_a_failover_and_can_become_a_voter() {
-    let mut cluster = start(Version::FIFTH).await;
+    let mut cluster = start().await;
     for _ in 0..40 {
         let _result = cluster.node(LEARNER).propose(usage(100)).await.unwrap();
     }
@@ -209,7 +204,7 @@ async fn a_learner_keeps_its_quorum_through_a_failover_and_can_become_a_voter() 
 
 #[tokio::test(start_paused = true)]
 async fn every_node_sees_a_learner_stop_and_return() {
-    let mut cluster = start(Version::FIFTH).await;
+    let mut cluster = start().await;
     let views = [1, 2, 5].map(|node| cluster.node(node).silent());
     let all_see = |silent: &[NodeId]| views.iter().all(|view| view.borrow().iter().eq(silent));
     cluster.take_down(LEARNER).await;

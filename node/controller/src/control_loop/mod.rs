@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_consensus::{Consensus, ProposeError, Transport};
+use muster_consensus::{Consensus, Transport};
 use muster_core::Command;
 use muster_core::ids::{InstanceId, NodeId};
 use muster_core::ledger::{Retention, RollupScan, next_closing};
@@ -211,10 +211,16 @@ impl Controller {
     async fn lead(&self, term: u64) {
         tracing::info!(term, "this node is the leader");
         self.0.observations.begin();
+        let manage_members = async {
+            self.0.consensus.reach_floor().await;
+            tokio::select! {
+                () = membership::MembershipManager::new(self.clone()).run() => {}
+                () = self.0.health.judge(|age| self.0.observations.reporting_within(age)) => {}
+            }
+        };
         tokio::select! {
             () = self.plan_for_a_term(term) => {}
-            () = membership::MembershipManager::new(self.clone()).run() => {}
-            () = self.0.health.judge(|age| self.0.observations.reporting_within(age)) => {}
+            () = manage_members => {}
             () = version::run(self.0.consensus.clone()) => {}
         }
         self.0.quotas.end();
@@ -223,7 +229,8 @@ impl Controller {
     /// Plans until this node is not the leader any more.
     async fn plan_for_a_term(&self, term: u64) {
         // Entries of earlier leaders must be applied first. Later entries come from this leader.
-        while self.leads(term) && self.0.consensus.linearize().await.is_err() {
+        let consensus = &self.0.consensus;
+        while self.leads(term) && (consensus.linearize().await.is_err() || !consensus.is_at_floor()) {
             tokio::time::sleep(self.0.plan_every).await;
         }
         self.0.quotas.begin();
@@ -261,9 +268,6 @@ impl Controller {
         match self.0.consensus.propose(Command::Ledger(command)).await {
             Ok(Ok(_)) => {}
             Ok(Err(rejection)) => tracing::warn!(%rejection, "a change of the ledger was refused"),
-            Err(error @ ProposeError::TooNew { .. }) => {
-                tracing::debug!(%error, "the ledger is not rolled up until all nodes support it")
-            }
             Err(error) => tracing::warn!(%error, "a change of the ledger could not be committed"),
         }
     }
@@ -294,12 +298,7 @@ impl Controller {
                 done && memory.is_full()
             }
             Err(error) => {
-                match error {
-                    ProposeError::TooNew { .. } => {
-                        tracing::debug!(%error, "the planner's changes cannot be committed until all nodes support them")
-                    }
-                    _ => tracing::warn!(%error, "the planner's changes could not be committed"),
-                }
+                tracing::warn!(%error, "the planner's changes could not be committed");
                 false
             }
         }

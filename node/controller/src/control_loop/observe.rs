@@ -6,7 +6,6 @@ use std::time::Duration;
 use muster_core::ClusterState;
 use muster_core::functions::Callee;
 use muster_core::ids::{Incarnation, InstanceId, NodeId};
-use muster_core::load::SIGNALS_SINCE;
 use muster_core::observation::{InstanceLoad, NodeReport, ReceivedReport, ReceivedReports};
 use muster_core::units::Millis;
 use parking_lot::Mutex;
@@ -64,9 +63,6 @@ impl Controller {
     pub async fn awaited(&self) -> Option<BTreeSet<Callee>> {
         let consensus = &self.0.consensus;
         let (leader, member) = consensus.leader()?;
-        if consensus.version() < SIGNALS_SINCE {
-            return None;
-        }
         if leader == consensus.node() {
             Some(self.reported_as_awaited())
         } else {

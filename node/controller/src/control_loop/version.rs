@@ -9,7 +9,7 @@ use muster_net::tasks::repeat;
 
 /// How often the members are asked. A node that is too old for the cluster notices it within this time.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// The same while only silent members block the next version, such as the last founder of a new cluster.
+/// The same while only silent members block the next version, such as the last node of an upgrade.
 const CHECK_SILENT_EVERY: Duration = Duration::from_millis(100);
 /// Each poll lists all members, so the pauses grow by their length for this many members.
 const MEMBERS_PER_PAUSE: usize = 10;
@@ -47,7 +47,15 @@ async fn raise(consensus: &Consensus, last_step: &mut Option<Step>) -> bool {
         return false;
     }
     let in_effect = consensus.version();
-    let step = version::next(in_effect, &consensus.ask_members().await);
+    let members = consensus.ask_members().await;
+    let mut step = version::next(in_effect, &members);
+    if !consensus.is_at_floor() && matches!(step, Step::Held { .. }) {
+        let membership = consensus.role().borrow().membership_config.clone();
+        let is_new = consensus.with_state(|state| state.cluster.is_none());
+        if let Some(to) = version::lift(&members, membership.membership().get_joint_config(), is_new) {
+            step = Step::Raise { to };
+        }
+    }
     let to = match &step {
         Step::Raise { to } => Some(*to),
         Step::Held { to, by } if last_step.as_ref() != Some(&step) => {
@@ -61,7 +69,7 @@ async fn raise(consensus: &Consensus, last_step: &mut Option<Step>) -> bool {
     let Some(to) = to else { return false };
     match consensus.raise_version(to).await {
         Ok(Ok(_)) => {
-            tracing::info!(version = %to, "the cluster version was raised: all members support it");
+            tracing::info!(version = %to, "the cluster version was raised");
             true
         }
         Ok(Err(rejection)) => {

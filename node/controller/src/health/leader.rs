@@ -27,7 +27,7 @@ impl Health {
                 voters: self.voters(),
             };
             // Behind a stalled sync, a decision would take effect only when it is outdated.
-            if self.is_enabled() && consensus.has_quorum() && consensus.syncing_for() < down_after / 2 {
+            if consensus.has_quorum() && consensus.syncing_for() < down_after / 2 {
                 let commands = consensus
                     .with_state(|state| judge.round(&state.nodes, &evidence, millis(began.elapsed())));
                 self.commit(commands).await;

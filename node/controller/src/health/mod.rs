@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use muster_api::ClusterProblem;
 use muster_consensus::Consensus;
-use muster_core::health::{Cause, IMPAIRMENTS_SINCE, Symptoms};
+use muster_core::health::{Cause, Symptoms};
 use muster_core::ids::NodeId;
 use muster_net::PeerClient;
 use muster_net::rpc::{Codec, Endpoint, Router};
@@ -123,7 +123,7 @@ impl Health {
 
     /// The [own problems](Self::own_problems) of all nodes. `None` if the leader does not respond.
     pub async fn reported_problems(&self) -> Option<Vec<ClusterProblem>> {
-        if self.0.consensus.is_leader() || !self.is_enabled() {
+        if self.0.consensus.is_leader() {
             return Some(self.received_problems());
         }
         self.call_leader(&PROBLEMS, &()).await
@@ -204,17 +204,10 @@ impl Health {
 
     async fn call_leader<Q, R>(&self, endpoint: &Endpoint<Q, R>, request: &Q) -> Option<R> {
         let (leader, member) = self.0.consensus.leader()?;
-        if !self.is_enabled() {
-            return None;
-        }
         let peer = self.0.peers.peer(leader, &member.peer);
         let call = endpoint.call(&peer, request, self.0.down_after / 2);
         let response = self.0.consensus.while_leader(leader, call).await?;
         response.inspect_err(|error| tracing::debug!(%error, %leader, "the leader did not respond")).ok()
-    }
-
-    fn is_enabled(&self) -> bool {
-        self.0.consensus.with_state(|state| state.version >= IMPAIRMENTS_SINCE)
     }
 
     fn voters(&self) -> BTreeSet<NodeId> {

@@ -28,7 +28,8 @@ struct Node {
 impl Node {
     async fn start() -> Self {
         let [store, closed] = [(); 2].map(|()| Store::in_memory(&Memory::new()).unwrap());
-        let consensus = Consensus::start(OWN, &Config::default(), &store, Arc::new(NoNetwork)).await.unwrap();
+        let config = Config { floor: muster_core::version::Version::FIRST, ..Config::default() };
+        let consensus = Consensus::start(OWN, &config, &store, Arc::new(NoNetwork)).await.unwrap();
         let meter = Meter::spawn(OWN.node, OWN.incarnation, store.journal(), consensus, &Tasks::default());
         closed.close();
         meter.0.flusher.lock().await.journal = closed.journal();

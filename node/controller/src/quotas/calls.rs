@@ -100,11 +100,7 @@ impl SubjectCalls {
         }
         self.unused_money = self.unused_money.min(self.last_cost.times(self.unused.into()));
         let ahead = std::mem::take(&mut self.recent).saturating_sub(self.unused);
-        let mut waiting: Vec<Decimal> = self.waiting.iter().map(|call| call.cost).collect();
-        // A leader of release 1.1 reads only requests without costs.
-        if waiting.iter().all(|cost| cost.is_zero()) {
-            waiting.clear();
-        }
+        let waiting: Vec<Decimal> = self.waiting.iter().map(|call| call.cost).collect();
         Request {
             subject: subject.clone(),
             waiting: u32::try_from(self.waiting.len()).unwrap_or(u32::MAX),

@@ -11,10 +11,6 @@ use crate::ids::{AccountName, FunctionName, Incarnation, KeyId, NodeId, PackageD
 use crate::layout::Since;
 use crate::references::Owner;
 use crate::units::{Millis, Timestamp};
-use crate::version::Version;
-
-/// From this version on, a call names the function that has started it.
-pub const STARTERS_SINCE: Version = Version(14);
 
 /// A request or an answer, as the nodes encode it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::SIGNALS_SINCE;
 use crate::functions::{Callee, Function, Spec};
 use crate::ids::FunctionName;
 use crate::instances::{Instance, Phase};
@@ -22,7 +21,7 @@ const LEAVES_MAX: usize = 2;
 /// The room that must stay free on its node if a host wakes this sleeper by itself: that of its callees without an awake
 /// instance. With less, the leader decides, because hosts that wake at the same time would count on each other's room.
 pub fn headroom(state: &ClusterState, sleeper: &Instance) -> Resources {
-    if state.version < SIGNALS_SINCE || sleeper.phase != Phase::Ready || !sleeper.sleep.is_asleep() {
+    if sleeper.phase != Phase::Ready || !sleeper.sleep.is_asleep() {
         return Resources::default();
     }
     // The leader does not wake the sleepers of a replaced version.

@@ -26,5 +26,3 @@ pub const SHORT: Millis = Millis(20);
 
 /// From this cluster version on, reports carry signals, and instances are drained for being sick or unevenly spread.
 pub const SIGNALS_SINCE: Version = Version(8);
-/// From this cluster version on, reports carry what hosts know about the [health](crate::observation::Health) of instances.
-pub const HEALTH_SINCE: Version = Version(12);

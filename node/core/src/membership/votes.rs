@@ -4,8 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::{
-    Standings, VOTES_MOVE_SINCE, View, has_stand_in, is_candidate, is_due_to_go, is_fit, is_replicating,
-    majority, replaced_by,
+    Standings, View, has_stand_in, is_candidate, is_due_to_go, is_fit, is_replicating, majority, replaced_by,
 };
 use crate::ids::NodeId;
 use crate::nodes::Condition;
@@ -38,7 +37,7 @@ impl Choice<'_> {
             staying.remove(&surplus);
         }
         let filled = self.spare_drained(self.fill(staying));
-        if filled != *present || self.state.version < VOTES_MOVE_SINCE {
+        if filled != *present {
             return filled;
         }
         let mut moves = self.replace_failed().chain(self.spread()).chain(self.make_odd());
@@ -169,8 +168,7 @@ impl Choice<'_> {
         let state = self.state;
         let is_rebuilding =
             state.members.enrolled().any(|(id, new)| new.replaces.is_some() && state.nodes.get(id).is_none());
-        state.version >= VOTES_MOVE_SINCE
-            && zones::all(state).len() + usize::from(is_rebuilding) >= SPREAD_MIN
+        zones::all(state).len() + usize::from(is_rebuilding) >= SPREAD_MIN
     }
 
     fn is_spread(&self, voters: &Nodes) -> bool {

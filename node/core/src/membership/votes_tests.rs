@@ -36,7 +36,7 @@ impl World {
 
     fn of(nodes: &str, members: &str) -> World {
         let mut state = state(nodes);
-        state.version = VOTES_MOVE_SINCE;
+        state.version = crate::version::FLOOR;
         World {
             state,
             view: view(members),
@@ -140,13 +140,6 @@ fn a_voter_with_a_full_disk_gives_way_unless_its_zone_needs_it() {
 #[test]
 fn a_pause_of_the_leader_does_not_count() {
     assert_eq!(World::new("......", 5).set_down(&[2]).step(Millis::from_secs(3_600)), None);
-}
-
-#[test]
-fn no_vote_moves_while_an_earlier_release_may_lead() {
-    let mut world = World::new("aaaaabc", 5);
-    world.state.version = VOTES_MOVE_SINCE.previous();
-    assert_eq!(world.set_down(&[2]).pass(60), "12345");
 }
 
 #[test]

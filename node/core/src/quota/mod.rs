@@ -63,7 +63,7 @@ pub struct Request {
     /// Calls that were granted and have not arrived yet.
     pub unused: u32,
     pub in_flight: u32,
-    /// Always zero. Release 1.1 needs the field.
+    /// Always zero. Release 1.2 decodes the field.
     pub ended: u64,
     #[serde(with = "Since::<19>")]
     pub costs: Costs,

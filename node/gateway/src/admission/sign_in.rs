@@ -14,9 +14,8 @@ use http::uri::PathAndQuery;
 use http::{HeaderValue, Request, Response, StatusCode, Uri};
 use maud::html;
 use muster_core::accounts::SESSION_LIFETIME;
-use muster_core::teams::TEAMS_SINCE;
 use muster_core::units::Millis;
-use muster_core::visits::{SEVERAL_SECRETS_SINCE, Scope, Visit};
+use muster_core::visits::{Scope, Visit};
 use muster_net::Body;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
@@ -85,9 +84,8 @@ impl Gateway {
 
     /// `None` if nobody can sign in at the request's host.
     pub(super) fn begin_sign_in(&self, head: &Parts, path: &str) -> Option<BegunSignIn> {
-        let version = self.control.state().version;
         let host = &*host_name_in(&head.uri, &head.headers);
-        if version < TEAMS_SINCE || host.is_empty() {
+        if host.is_empty() {
             return None;
         }
         // A caller that lies here misleads only itself.
@@ -104,10 +102,7 @@ impl Gateway {
         let secret = known.map(str::to_owned).or_else(new_secret)?;
         let challenge = challenge(&secret);
         // Tabs that a browser restores begin at the same moment, and must not overwrite each other's secrets.
-        let mut name = cookie_name(host, SIGN_IN_COOKIE).to_owned();
-        if version >= SEVERAL_SECRETS_SINCE {
-            name = format!("{name}_{}", &challenge[..8]);
-        }
+        let name = format!("{}_{}", cookie_name(host, SIGN_IN_COOKIE), &challenge[..8]);
         let path = encoded(if fits(head, path) { path } else { "/" });
         Some(BegunSignIn {
             dashboard,

@@ -1,4 +1,4 @@
-//! Reads what another node has counted by function, so that `muster top` needs to reach only one node.
+//! Reads what another node has counted by function, so that a client needs to reach only one node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use prometheus_client::registry::Registry;
 
 use crate::gateway::Gateway;
 
-/// A node of an earlier release returns 404. The path is not below `/peer/gateway/`, because it is no part of an invocation.
+/// The path is not below `/peer/gateway/`, because it is no part of an invocation.
 const TRAFFIC: Endpoint<(), Bytes> = Endpoint::new("/peer/traffic/1", 0, Codec::EMPTY, Codec::RAW);
 
 const METRICS: [&str; 3] = [

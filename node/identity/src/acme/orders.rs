@@ -9,8 +9,7 @@ use instant_acme::{
     Account, AuthorizationStatus, ChallengeType, Identifier, NewOrder, Order, OrderStatus, RetryPolicy,
 };
 use muster_consensus::Consensus;
-use muster_core::certificates::{ADVICE_SINCE, Certificate, Command, Host, backoff};
-use muster_core::units::Millis;
+use muster_core::certificates::{Certificate, Command, Host};
 use muster_net::tasks::{Next, while_leader};
 use muster_tls::HostCertificate;
 use tokio::sync::OnceCell;
@@ -117,19 +116,10 @@ impl Orders {
     async fn record_failure(&self, host: String, known: &Host, error: &anyhow::Error) {
         tracing::warn!(host, "no certificate was issued: {error:#}");
         let reason = format!("{:.500}", format!("{error:#}"));
-        let mut failures =
+        let failures =
             known.failure_at(&self.config.directory).map_or(0, |failure| failure.count).saturating_add(1);
-        let mut pause = retry_after(error);
-        let mut directory = Some(self.config.directory.clone());
-        if self.consensus.with_state(|state| state.version < ADVICE_SINCE) {
-            directory = None;
-            // The time cannot be stored yet, but a count whose back-off is as long can.
-            let pause = pause.take().unwrap_or(Millis::ZERO);
-            while backoff(failures) < pause.min(backoff(u32::MAX)) {
-                failures += 1;
-            }
-        }
-        let not_before = pause.map(|pause| self.consensus.now() + pause);
+        let directory = Some(self.config.directory.clone());
+        let not_before = retry_after(error).map(|pause| self.consensus.now() + pause);
         let _tried_again_later =
             self.commit(Command::Fail { host, failures, reason, not_before, directory }).await;
     }

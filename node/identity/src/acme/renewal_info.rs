@@ -8,7 +8,7 @@ use anyhow::Context;
 use data_encoding::BASE64URL_NOPAD;
 use instant_acme::CertificateIdentifier;
 use muster_consensus::Consensus;
-use muster_core::certificates::{ADVICE_SINCE, Certificate, Command, Renewal, backoff};
+use muster_core::certificates::{Certificate, Command, Renewal, backoff};
 use muster_core::units::{Millis, Timestamp};
 use muster_net::tasks::{Next, while_leader};
 use muster_util::time::parse_time;
@@ -88,7 +88,7 @@ pub(super) async fn follow(config: AcmeConfig, consensus: Consensus, authority: 
 fn due(config: &AcmeConfig, consensus: &Consensus) -> Vec<(String, Arc<Certificate>, Option<Renewal>)> {
     let now = consensus.now();
     consensus.with_state(|state| {
-        if state.paused || state.version < ADVICE_SINCE {
+        if state.paused {
             return Vec::new();
         }
         let due = config.wanted(state).into_iter().filter_map(|host| {

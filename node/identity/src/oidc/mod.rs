@@ -21,7 +21,7 @@ use muster_consensus::Consensus;
 use muster_core::accounts::Link;
 use muster_core::authority::AuthoritySeed;
 use muster_core::ids::AccountName;
-use muster_core::teams::{self, MemberRole, TEAMS_SINCE};
+use muster_core::teams::{self, MemberRole};
 use muster_core::units::Timestamp;
 use muster_core::{ClusterState, Command, Reply};
 use muster_gateway::bearer_token;
@@ -196,9 +196,6 @@ impl Identities {
         let admission = self.admit(&identity).await.inspect_err(|error| log_refusal(&name, error))?;
         let followed = self.follow_sign_in(&admission, &identity, &name, doubt_of_rule).await;
         followed.inspect_err(|error| log_refusal(&name, error))?;
-        if self.0.consensus.version() < TEAMS_SINCE {
-            return Ok((admission, None));
-        }
         // People who share an account would get each other's teams.
         if admission.is_shared {
             return Ok((admission, Some(name)));
@@ -217,9 +214,6 @@ impl Identities {
         doubt: Option<IdentityError>,
     ) -> Result<(), IdentityError> {
         let consensus = &self.0.consensus;
-        if consensus.version() < TEAMS_SINCE {
-            return Ok(());
-        }
         consensus.linearize().await.map_err(|error| IdentityError::Unavailable(error.to_string()))?;
         let state = consensus.cluster_state();
         let Some(member) = state.accounts.of_person(person, None) else { return Ok(()) };

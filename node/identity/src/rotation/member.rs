@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_consensus::{Consensus, Hints};
 use muster_core::ClusterState;
-use muster_core::rotation::{Command, Confirmation, ROTATION_SINCE, Step, Trust};
+use muster_core::rotation::{Command, Confirmation, Step, Trust};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
@@ -67,7 +67,7 @@ impl Member {
     }
 
     fn is_up_to_date(&self, state: &ClusterState) -> bool {
-        state.version < ROTATION_SINCE
+        !self.consensus.is_at_floor()
             || self.is_saved
                 && self.keys.trust() == state.trust().as_ref()
                 && self.missing_confirmation(state).is_none()
@@ -126,11 +126,9 @@ impl Member {
             return self.adopt(trust).await;
         }
         let (at, count) = self.asked;
-        // Nodes of earlier releases would log each request as an intrusion.
-        let may_have_rotated = self.keys.pass().is_some() || self.consensus.version() >= ROTATION_SINCE;
         // Each request costs a handshake.
         let pause = self.consensus.pause_without_quorum() * u32::try_from(ASKED_MAX).expect("it is small");
-        if !may_have_rotated || at.elapsed() < pause.max(ROUND_EVERY / 2) {
+        if at.elapsed() < pause.max(ROUND_EVERY / 2) {
             return Ok(());
         }
         self.asked = (Instant::now(), count + ASKED_MAX);

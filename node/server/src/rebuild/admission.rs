@@ -11,10 +11,9 @@ use muster_core::accounts::KeyHash;
 use muster_core::ids::{ClusterId, NodeId, StoreId};
 use muster_core::members::{Addresses, Command as Members};
 use muster_core::nodes::Condition;
-use muster_core::rebuild::{self, Denial, REBUILDS_SINCE};
+use muster_core::rebuild::{self, Denial};
 use muster_core::version::Range;
 use muster_core::{Command, Reply, with_causes};
-use muster_net::CallError;
 use muster_net::rpc::{Endpoint, Router};
 use muster_tls::{Authority, Chain, Credentials, JoinTls, NodeKey};
 use serde::{Deserialize, Serialize};
@@ -31,8 +30,6 @@ const REBUILD: Endpoint<Request, Response> =
     Endpoint::new("/peer/rebuild", MESSAGE_MAX, bincode(), bincode());
 /// The time for the connection, on top of the member's own limits.
 const CONNECT_LIMIT: Duration = Duration::from_secs(2);
-/// The status with which earlier releases refuse the RPC.
-const UNKNOWN_RPC: u16 = 401;
 
 #[derive(Clone, Serialize, Deserialize)]
 struct Request {
@@ -114,9 +111,6 @@ impl Admission {
             return Ok(node);
         }
         let old = rebuild::check(&state, first, peer, self.consensus.now())?;
-        if state.version < REBUILDS_SINCE {
-            return Err(too_old());
-        }
         // Both this node and the leader must miss it, because one broken link proves nothing.
         let is_down = state.nodes.get(old).is_none_or(|old| old.condition == Condition::Down);
         if is_down && self.silent.borrow().contains(&old) { Ok(old) } else { Err(Denial::Alive(old)) }
@@ -217,7 +211,6 @@ impl<'a> Applicant<'a> {
         let limit = Duration::from_millis(limit_ms) + CONNECT_LIMIT;
         match timeout(limit, REBUILD.call_anonymously(&self.tls, peer, request)).await {
             Ok(Ok(response)) => response,
-            Ok(Err(CallError::Refused(UNKNOWN_RPC))) => Err(too_old()),
             Ok(Err(error)) => Err(not_now(error)),
             Err(_elapsed) => Err(Denial::NotNow("no response".into())),
         }
@@ -235,8 +228,4 @@ fn not_now(error: impl std::error::Error) -> Denial {
 
 fn no_quorum() -> Denial {
     Denial::NotNow("no quorum".into())
-}
-
-fn too_old() -> Denial {
-    Denial::Unsupported(format!("that needs cluster version {REBUILDS_SINCE}"))
 }

@@ -9,7 +9,6 @@ use muster_consensus::{Consensus, Identity};
 use muster_core::accounts::KeyHash;
 use muster_core::authority::AuthoritySeed;
 use muster_core::ids::NodeId;
-use muster_core::rebuild::REBUILDS_SINCE;
 use muster_net::rpc::{Endpoint, Router};
 use muster_net::socket::listen;
 use muster_tls::{Authority, JoinTls};
@@ -88,9 +87,7 @@ pub(crate) async fn send(consensus: Consensus, mut silent: watch::Receiver<BTree
     while silent.wait_for(|silent| !silent.is_empty()).await.is_ok() {
         let members = consensus.status().members;
         let silent = silent.borrow().clone();
-        if consensus.version() >= REBUILDS_SINCE
-            && members.get(&consensus.node()).is_some_and(|own| own.voter)
-        {
+        if members.get(&consensus.node()).is_some_and(|own| own.voter) {
             let mut calls = Vec::new();
             for (node, status) in &members {
                 if silent.contains(node) {

@@ -5,7 +5,6 @@ use std::path::Path;
 
 use muster_client::Client;
 use muster_client::api::{Accessory, ImageFacts};
-use muster_core::services::TCP_SINCE;
 
 use crate::failure::Failure;
 use crate::function_file::{FunctionFile, Source};
@@ -45,9 +44,6 @@ pub(crate) async fn prepare(
         return Ok(prepared);
     }
     let nodes = crate::up::platform(client).await?;
-    if nodes.cluster_version < Some(TCP_SINCE.0) {
-        return Err(Failure::failed("this cluster has no accessories yet: upgrade it"));
-    }
     let architecture = &nodes.architecture;
     let deployed = accessories_of(client, &file.name).await?;
     let built = match images {

@@ -9,7 +9,7 @@ use crate::tools::{self, Built};
 
 /// The file server in the adapter, which needs no script.
 pub(crate) const STATIC: &str = muster_core::functions::FILE_SERVER;
-/// For the function files of 1.0.0, and for nodes without [`STATIC`].
+/// For the function files of 1.0.0.
 const STATIC_SCRIPT: &str = ".muster/helpers/static.py";
 pub(super) const PHP_ROUTER: &str = ".muster/helpers/router.php";
 pub(super) const LISTEN_PYTHON: &str = ".muster/helpers/listen.py";
@@ -38,15 +38,6 @@ pub(crate) fn is_static(dir: &Path, spec: &FunctionSpec) -> bool {
 
 pub(crate) fn is_file_server(word: &str) -> bool {
     word == STATIC || word.ends_with(STATIC_SCRIPT)
-}
-
-/// For nodes without the file server.
-pub fn serve_files_with_script(spec: &mut FunctionSpec) {
-    if let Some(words) =
-        spec.command.as_mut().filter(|words| words.first().is_some_and(|program| program == STATIC))
-    {
-        words.splice(..1, ["python3", STATIC_SCRIPT].map(str::to_owned));
-    }
 }
 
 pub(crate) fn is_php(spec: &FunctionSpec) -> bool {

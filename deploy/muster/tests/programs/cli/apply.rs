@@ -2,9 +2,8 @@
 
 use serde_json::json;
 
+use crate::cli::Run;
 use crate::cli::live::Live;
-use crate::cli::tables::node;
-use crate::cli::{Run, finish, muster};
 
 const PLAN: &str =
     "name = 'team'\nmodel = 'per_invocation'\ncurrency = 'EUR'\nprices.million_invocations = '0.20'\n";
@@ -196,14 +195,4 @@ fn prune_deletes_only_what_the_directory_stands_for() {
         "{}",
         ran.stderr
     );
-}
-
-#[test]
-fn a_node_of_an_earlier_release_gets_no_change() {
-    let node = node();
-    let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join("a.toml"), function("alpha", "")).unwrap();
-    let ran = finish(muster(&node.url).arg("apply").arg(dir.path()));
-    assert!(ran.status == 1 && ran.stderr.contains("earlier release"), "{}", ran.stderr);
-    assert_eq!(node.lines(), ["POST /v1/dry-run"]);
 }

@@ -86,41 +86,6 @@ fn volume(id: &str) -> Value {
 }
 
 #[test]
-fn a_backup_by_an_older_node_names_the_open_volumes() {
-    let metadata = metadata();
-    let inventory = Some(muster_client::archive::Inventory::default());
-    let mut archive = Vec::new();
-    let mut writer =
-        muster_client::archive::Writer::with_inventory(&mut archive, &metadata, inventory).unwrap();
-    writer.write_all(b"state").unwrap();
-    writer.finish().unwrap();
-    // Node 1 wrote the backup.
-    for (first, second, state, is_named) in
-        [(18, 19, "open", true), (18, 19, "closed", false), (19, 18, "open", false)]
-    {
-        let member = |id: u64, newest: u16| {
-            json!({"id": id, "address": "n:8081", "role": "voter", "condition": "ready", "applied": 12,
-                "versions": {"oldest": 1, "newest": newest}})
-        };
-        let cluster = json!({"cluster_id": "c-1", "leader": 1, "term": 4, "version": 18,
-            "nodes": [member(1, first), member(2, second)]});
-        let mut listed = volume("vol-00000000000000aa");
-        listed["state"] = json!(state);
-        let sent = archive.clone();
-        let node = FakeNode::new(move |seen, _| match seen.target.as_str() {
-            "/v1/cluster/backup" => Reply::raw(200, sent.clone()),
-            "/v1/cluster" => Reply::json(200, &cluster),
-            _ => Reply::json(200, &json!([listed])),
-        });
-        let dir = tempfile::tempdir().unwrap();
-        let ran = finish(muster(&node.url).args(["cluster", "backup"]).arg(dir.path().join("b.backup")));
-        assert_eq!(ran.status, 0, "{}", ran.stderr);
-        let names_it = ran.stderr.contains("muster volume snapshot shop/data");
-        assert_eq!(names_it, is_named, "{first} {state}: {}", ran.stderr);
-    }
-}
-
-#[test]
 fn a_backup_or_export_into_a_pipe_that_closes_early_fails() {
     let id = "vol-00000000000000aa";
     // More than a pipe holds.

@@ -211,36 +211,28 @@ fn an_image_archive_comes_from_standard_input() {
 }
 
 #[test]
-fn top_once_reports_a_one_second_sample() {
-    let calls = |count: usize| {
-        format!(
-            "muster_function_invocations_total{{function=\"alpha\",code=\"200\"}} {count}\n\
-             muster_function_duration_seconds_bucket{{function=\"alpha\",le=\"0.005\"}} {count}\n\
-             muster_function_duration_seconds_bucket{{function=\"alpha\",le=\"+Inf\"}} {count}\n\
-             muster_function_requests_waiting{{function=\"alpha\"}} 4\n"
-        )
-    };
-    let metrics = FakeNode::new(move |_, before| Reply::raw(200, calls(100 + 1000 * before)));
-    let address = metrics.url.replace("http://", "");
+fn top_once_reports_the_recent_requests() {
+    let totals = json!({"requests": 5000, "failures": 0, "cold_starts": 0, "p50_ms": 5.0, "p99_ms": 5.0});
+    let recent = json!({"seconds": 10.0, "totals": totals, "nodes": [], "missing_nodes": [],
+        "functions": [{"function": "alpha", "waiting": 4, "totals": totals}]});
     let node = FakeNode::new(move |seen, _| match seen.target.split('?').next() {
         Some("/v1/nodes") => Reply::json(
             200,
-            &json!([{"id": 1, "address": address, "peer_address": "n1:9081", "condition": "ready", "reason": "",
+            &json!([{"id": 1, "address": "n1:8081", "peer_address": "n1:9081", "condition": "ready", "reason": "",
                 "changed_at": fake::THEN, "incarnation": 1, "engines": ["process"], "labels": {}, "version": "0.1.0",
                 "capacity": {"memory_mb": 1024, "cpu_millis": 2000}, "cpu_overcommit": 1,
                 "reserved": {"memory_mb": 256, "cpu_millis": 1500}, "instances": 2}]),
         ),
         Some("/v1/functions") => Reply::json(200, &json!([fake::function("alpha", 3)])),
         Some("/v1/instances" | "/v1/decisions") => Reply::json(200, &json!([])),
+        Some("/v1/series/totals") => Reply::json(200, &recent),
         _ => Reply::problem(404, "not found", "no"),
     });
     let ran = finish(muster(&node.url).args(["top", "--once"]));
     assert_eq!(ran.status, 0, "{}", ran.stderr);
     let row = ran.stdout.lines().find(|line| line.starts_with("alpha")).expect("a row of alpha");
     let cells: Vec<&str> = row.split_whitespace().collect();
-    let rate: f64 = cells[1].parse().expect("calls per second");
-    assert!((300.0..1100.0).contains(&rate), "{row}");
-    assert_eq!(cells[2..], ["-", "5", "ms", "5", "ms", "4", "2", "1", "ok"], "{row}");
+    assert_eq!(cells[1..], ["500.0", "-", "5", "ms", "5", "ms", "4", "2", "1", "ok"], "{row}");
     assert!(ran.stdout.lines().all(|line| line.chars().count() <= 80), "{}", ran.stdout);
     let report: Value =
         serde_json::from_str(&finish(muster(&node.url).args(["top", "-o", "json"])).stdout).expect("JSON");

@@ -10,7 +10,7 @@ use crate::cli::fake::{self, FakeNode, Reply, THEN};
 use crate::cli::{run, tables};
 
 /// Objects whose keys are data.
-const MAPS: [&str; 5] = ["env", "labels", "annotations", "weights", "aliases"];
+const MAPS: [&str; 7] = ["settings", "provisioning", "env", "labels", "annotations", "weights", "aliases"];
 /// The fields that are enums in the API's types.
 const ENUMS: [&str; 11] = [
     "at_end",

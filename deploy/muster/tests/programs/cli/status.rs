@@ -31,6 +31,7 @@ fn status_without_a_quorum_shows_the_local_state() {
             let mut cluster = reply(seen).into_json().ok().unwrap();
             cluster["quorum"] = false.into();
             cluster["leader"] = Value::Null;
+            cluster["problems"] = json!([{"code": "no_quorum", "failing": true, "message": "no quorum"}]);
             Reply::json(200, &cluster)
         }
         _ if !seen.target.contains("consistency=local") => Reply::problem(503, "No quorum", "no quorum"),
@@ -87,27 +88,21 @@ fn both_commands_print_the_list_of_the_node_and_nothing_else() {
 }
 
 #[test]
-fn an_empty_list_is_no_all_clear_while_a_node_runs_an_earlier_release() {
-    // The cluster version, and the newest version that node 2 supports. Node 1 runs the current release.
-    for (version, newest, is_complete) in
-        [(18, Some(18), false), (18, None, false), (18, Some(19), true), (19, None, true)]
-    {
-        let node = FakeNode::new(move |seen, _| {
-            if seen.target.split('?').next() != Some("/v1/cluster") {
-                return reply(seen);
-            }
-            let mut status = reply(seen).into_json().ok().unwrap();
-            status["version"] = json!(version);
-            status["healthy"] = true.into();
-            status["nodes"][0]["versions"]["newest"] = 19.into();
-            status["nodes"][1]["versions"] =
-                json!(newest.map(|newest| json!({"oldest": 1, "newest": newest})));
-            Reply::json(200, &status)
-        });
-        let shown = run(&node, "status").stdout;
-        assert_eq!(shown.starts_with("no problems"), is_complete, "{shown}");
-        let ran = run(&node, "cluster status --strict");
-        assert_eq!((ran.status, ran.stdout.contains("may be missing")), (0, !is_complete), "{}", ran.stdout);
+fn a_cluster_before_the_previous_release_is_refused() {
+    for (version, is_refused) in [(None, true), (Some(18), true), (Some(19), false)] {
+        let node = FakeNode::of_version(version, |seen, _| reply(seen));
+        for line in [
+            "status",
+            "cluster status",
+            "cluster backup -",
+            "up /nowhere",
+            "deploy /nowhere",
+            "apply /nowhere",
+        ] {
+            let ran = run(&node, line);
+            assert_eq!(ran.stderr.contains("a release before 1.2"), is_refused, "{line}: {}", ran.stderr);
+            assert!(!is_refused || ran.status == 1 && node.lines().is_empty(), "{line}");
+        }
     }
 }
 

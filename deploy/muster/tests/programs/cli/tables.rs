@@ -35,6 +35,16 @@ pub(crate) fn reply(seen: &fake::RecordedRequest) -> Reply {
         ("PUT", "/v1/accounts/alice/grants/al*") => {
             Reply::json(200, &json!({"pattern": "al*", "actions": seen.json()["actions"]}))
         }
+        ("GET", "/v1/functions/alpha/settings") => {
+            Reply::json(200, &json!({"revision": 1, "version": 1, "settings": {}, "provisioning": {}}))
+        }
+        ("GET", "/v1/series/totals") => {
+            let totals = json!({"requests": 0, "failures": 0, "cold_starts": 0});
+            Reply::json(
+                200,
+                &json!({"seconds": 10.0, "totals": totals, "nodes": [], "missing_nodes": [], "functions": []}),
+            )
+        }
         ("GET", "/v1/invocations") => Reply::json(200, &json!([])),
         ("GET", "/v1/usage") => Reply::json(200, &json!([usage()])),
         ("GET" | "PUT", "/v1/usage/webhook") => Reply::json(200, &webhook()),
@@ -143,8 +153,7 @@ fn tables_and_requests_by_command() {
         (
             "cluster status",
             "GET /v1/cluster",
-            "problems may be missing until all nodes run Muster 1.2 or later: also see `muster functions` and `muster calls --dead`\n\n\
-             Cluster  c-1\nLeader   node 1\nTerm     4\nVersion  1; version 2 must wait: node 2 does not say what it supports\n\n\
+            "Cluster  c-1\nLeader   node 1\nTerm     4\nVersion  1; version 2 must wait: node 2 does not say what it supports\n\n\
              ID  ADDRESS  ROLE    CONDITION  APPLIED  LAG  SOFTWARE  VERSIONS\n 1  n1:8081  leader  ready           12    0  0.1.0     1 to 2\n 2  n2:8082  voter   down             -    -  -         -\n",
         ),
         (

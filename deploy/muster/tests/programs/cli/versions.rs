@@ -40,6 +40,9 @@ fn versions_can_be_listed_restored_and_named() {
             "GET /v1/functions/hello" => Reply::json(200, &fake::function("hello", 9)),
             "GET /v1/instances?function=hello" => Reply::json(200, &json!([instance])),
             "GET /v1/functions/hello/versions" => Reply::json(200, &versions),
+            "GET /v1/functions/hello/settings" => {
+                Reply::json(200, &json!({"revision": 1, "version": 1, "settings": {}, "provisioning": {}}))
+            }
             "POST /v1/functions/hello/rollback" => Reply::json(200, &function),
             "GET /v1/functions/hello/schedules" => Reply::json(200, &json!([schedule])),
             "GET /v1/functions/hello/aliases" => Reply::json(200, &json!([alias])),

@@ -20,9 +20,9 @@ struct Leader {
 
 impl Leader {
     /// `ann` and `bob` own functions, and only `ann` has a URL.
-    fn new(version: Version) -> Self {
+    fn new() -> Self {
         let mut leader = Leader::default();
-        version::raises(Version::FIRST, version).for_each(|raise| leader.apply(raise));
+        version::raises(Version::FIRST, SUPPORTED.newest).for_each(|raise| leader.apply(raise));
         for (name, role) in [("admin", Role::Admin), ("ann", Role::User), ("bob", Role::User)] {
             let account: AccountName = name.parse().unwrap();
             leader.apply(Any::Accounts(accounts::Command::Create { name: account.clone(), role }));
@@ -101,14 +101,14 @@ fn a_problem_is_told_once_when_it_has_lasted_and_once_when_it_ends() {
         (unreachable("ann"), &[0..40], &["30 admin problem", "54 admin resolved"]),
         (unreachable("admin"), &[0..40], &[]),
     ] {
-        let told = Leader::new(SUPPORTED.newest).run(std::slice::from_ref(&problem), spans, 400);
+        let told = Leader::new().run(std::slice::from_ref(&problem), spans, 400);
         assert_eq!(told, want, "{problem:?} in {spans:?}");
     }
 }
 
 #[test]
 fn a_new_leader_repeats_nothing_and_tells_of_the_end() {
-    let mut leader = Leader::new(SUPPORTED.newest);
+    let mut leader = Leader::new();
     // The second leader needs ten seconds to find the problem.
     let spans = [0..40, 50..100];
     assert_eq!(leader.run(&[node_down()], &spans, 40), ["30 admin problem"]);
@@ -120,7 +120,7 @@ fn a_new_leader_repeats_nothing_and_tells_of_the_end() {
 
 #[test]
 fn a_new_leader_takes_its_time_to_find_failing_requests_again() {
-    let mut leader = Leader::new(SUPPORTED.newest);
+    let mut leader = Leader::new();
     let outage = [of("ann", "requests_failing")];
     let spans = [0..10, 80..100];
     assert_eq!(leader.run(&outage, &spans, 10), ["0 ann problem"]);
@@ -130,7 +130,7 @@ fn a_new_leader_takes_its_time_to_find_failing_requests_again() {
 
 #[test]
 fn the_problem_of_a_node_does_not_end_with_the_node() {
-    let mut leader = Leader::new(SUPPORTED.newest);
+    let mut leader = Leader::new();
     let node = NodeId(2);
     let incarnation = Incarnation(1);
     let profile = Profile {
@@ -171,7 +171,7 @@ fn a_problem_whose_place_another_takes_has_no_end() {
             &["10 ann volume", "24 ann resolved"],
         ),
     ] {
-        let mut leader = Leader::new(SUPPORTED.newest);
+        let mut leader = Leader::new();
         leader.run(&[first], &always, 10);
         assert_eq!(leader.run(&[second], &always, 100), want);
     }
@@ -180,7 +180,7 @@ fn a_problem_whose_place_another_takes_has_no_end() {
 #[test]
 fn the_admins_are_told_if_the_owners_url_keeps_failing() {
     for (failures, want) in [(1, &["ann"][..]), (6, &["admin", "ann"])] {
-        let mut leader = Leader::new(SUPPORTED.newest);
+        let mut leader = Leader::new();
         for number in 1..=failures {
             let fail = Command::Fail { account: "ann".parse().unwrap(), number, problem: "404".into() };
             leader.apply(Any::Notifications(fail));
@@ -191,16 +191,10 @@ fn the_admins_are_told_if_the_owners_url_keeps_failing() {
 }
 
 #[test]
-fn a_cluster_with_older_nodes_sends_only_the_kinds_that_they_know() {
-    let told = Leader::new(Version(18)).run(&[node_down(), of("ann", "crash_loop")], &[0..50, 50..99], 200);
-    assert_eq!(told, ["0 ann crash_loop"]);
-}
-
-#[test]
 fn a_flood_of_problems_is_bounded() {
     let mut problems: Vec<_> = (0..500).map(|number| of("bob", "crash_loop").about(number)).collect();
     problems.push(node_down());
-    let told = Leader::new(SUPPORTED.newest).run(&problems, &[0..20, 20..40], 80);
+    let told = Leader::new().run(&problems, &[0..20, 20..40], 80);
     let count = |kind| told.iter().filter(|line| line.ends_with(kind)).count();
     assert_eq!(["crash_loop", "problem", "resolved"].map(count), [TOPICS_MAX, 2, TOPICS_MAX + 1]);
 }

@@ -81,6 +81,4 @@ fn a_report_without_signals_has_the_layout_of_older_leaders() {
     };
     queue_of(&[("ann", "f")]).report(EngineKind::Docker, &mut report.launches, Millis::ZERO);
     assert_eq!(layout::needed_for(&report), SIGNALS_SINCE);
-    report.limit_to(crate::version::Version(7));
-    assert!(layout::needed_for(&report) < SIGNALS_SINCE);
 }

@@ -10,7 +10,6 @@ use super::{COMMANDS_MIN, FunctionPlanner, WantedInstance};
 use crate::autoscaler::ScalingReason;
 use crate::ids::{InstanceId, NodeId};
 use crate::instances::{DecidedAction, DrainReason, LaunchCause, Phase, Trigger};
-use crate::load::SIGNALS_SINCE;
 use crate::scheduler::moves::{self, Imbalance, Occupancy, TrackRecord};
 use crate::scheduler::{self, Candidate};
 use crate::units::Millis;
@@ -35,7 +34,7 @@ impl<'a> FunctionPlanner<'_, 'a> {
     /// `moved_at`: when this leader last began a move of any callee.
     pub(super) fn spread(&mut self, moved_at: &mut Millis) {
         let pause = Millis(self.context.elapsed.0.saturating_sub(moved_at.0));
-        if self.context.state.version < SIGNALS_SINCE || pause < MOVE_EVERY || !self.is_settled() {
+        if pause < MOVE_EVERY || !self.is_settled() {
             return;
         }
         let Some(Move { member, to, imbalance }) = self.best_move(pause) else { return };

@@ -8,7 +8,6 @@ use super::turnover::{STREAM_AGE, Turnover};
 use crate::functions::{Callee, Spec};
 use crate::ids::{AccountName, InstanceId};
 use crate::instances::{Instance, InstanceTotals, Phase};
-use crate::load::SIGNALS_SINCE;
 use crate::nodes::Condition;
 use crate::planner::context::{Context, IdleRank, InstanceActivity};
 use crate::units::Millis;
@@ -84,7 +83,6 @@ impl<'a> Holders<'a> {
             let mut ends_soon = load.is_none_or(|load| load.in_flight == 0);
             if let Some(known) = known
                 && load.is_some()
-                && state.version >= SIGNALS_SINCE
             {
                 let turnover = Turnover::observe(turnovers.get(&id).copied(), known.reported_at, oldest);
                 preemptions.turnovers.insert(id, turnover);

@@ -57,6 +57,10 @@ fn a_new_version_replaces_the_old_one_instance_by_instance() {
         for _ in 0..200 {
             world.tick();
             assert!(world.ready("f") >= at_least, "{case}: {}", world.ready("f"));
+            // Afterwards, instances may move to spread them.
+            if of_version(&world, 2) == new_count as usize && world.live("f") == new_count as usize {
+                break;
+            }
         }
         assert_eq!((of_version(&world, 1), of_version(&world, 2)), (0, new_count as usize), "{case}");
         let recorded = reasons(&world, "f")

@@ -3,7 +3,6 @@
 use super::*;
 use crate::functions::{Alias, PROVEN_AFTER};
 use crate::ids::{AliasName, ChangeId};
-use crate::version::{self, Version};
 
 fn failures(world: &World, name: &str) -> u32 {
     world.state.called(&callee(name), world.state.clock).unwrap().health.consecutive_failures
@@ -91,17 +90,14 @@ fn an_old_instance_is_enough_if_no_replacement_is_needed() {
 
 /// Replicas of version 1 store no recovery, and all must have the same state.
 #[test]
-fn a_recovery_outlasts_its_instance_from_version_2() {
-    for (version, stays) in [(1, false), (2, true)] {
-        let mut world = with_minimum(1);
-        world.apply(vec![Command::Version(version::Command::Raise { to: Version(version) })]);
-        mend(&mut world, "f");
-        let before = stored_failures(&world);
-        world.ticks(PROVEN_AFTER);
-        let node = world.of("f", Phase::Ready)[0].1.node;
-        world.condition(node.0, Condition::Down);
-        assert_eq!(stored_failures(&world), if stays { 0 } else { before }, "version {version}");
-    }
+fn a_recovery_outlasts_its_instance() {
+    let mut world = with_minimum(1);
+    mend(&mut world, "f");
+    assert_ne!(stored_failures(&world), 0);
+    world.ticks(PROVEN_AFTER);
+    let node = world.of("f", Phase::Ready)[0].1.node;
+    world.condition(node.0, Condition::Down);
+    assert_eq!(stored_failures(&world), 0);
 }
 
 #[test]

@@ -3,8 +3,8 @@
 use super::*;
 use crate::functions::{EngineKind, Source, Spec};
 use crate::ids::{FunctionName, PackageDigest};
+use crate::interpreters::Linkage;
 use crate::interpreters::tests::{compiled, host, pure};
-use crate::interpreters::{INTERPRETERS_SINCE, Linkage};
 use crate::nodes::{self, Resources};
 use crate::packages::{self, Sizes};
 use crate::units::Timestamp;
@@ -19,7 +19,6 @@ const SETTLED: Millis = Millis::from_secs(5);
 /// Nodes from 1 on, which run processes with these interpreters.
 pub(super) fn cluster(hosts: &[&str]) -> World {
     let mut world = World::new(0);
-    world.raise_to(INTERPRETERS_SINCE);
     for (node, programs) in (1..).zip(hosts) {
         let capacity = Resources { memory_mb: 1000, cpu_millis: 100_000 };
         world.register_as(node, 1, capacity, &[EngineKind::Process]);

@@ -8,8 +8,7 @@ use crate::version::Version;
 /// The owner reads each of the `private` texts, and an outsider reads none.
 fn check(private: &[&str], scenario: fn(&mut World)) {
     let [old, new] = [(10, 1), (11, 11)].map(|(version, needed)| {
-        let mut world = World::new(0);
-        world.raise_to(Version(version));
+        let mut world = World::of_version(Version(version), 0);
         world.register(1, 200, 1);
         world.images.insert(1, "image");
         world.ticks(Millis::from_secs(3));

@@ -27,7 +27,6 @@ fn deploy(world: &mut World, memory_mb: u32, max: u32) {
 /// Two instances of version 1 serve, and no later version starts.
 fn serving(max: u32) -> (World, BTreeSet<InstanceId>) {
     let mut world = World::new(2);
-    world.upgrade();
     set_secret(&mut world, "token", 1_001);
     deploy(&mut world, 100, max);
     world.ticks(Millis::from_secs(15));

@@ -12,7 +12,6 @@ pub(super) fn secs(seconds: u64) -> Millis {
 /// Node 1 has run `f` alone, with a minimum of 2, and node 2 has just joined.
 fn joined(edit: impl FnOnce(&mut Spec)) -> World {
     let mut world = World::new(1);
-    world.upgrade();
     world.put("f", |spec| {
         spec.scaling.min = 2;
         edit(spec);
@@ -107,7 +106,6 @@ fn a_flapping_node_stops_getting_instances() {
 fn single_instances_leave_a_crowded_node_slowly_unless_they_are_singletons() {
     for (max, want) in [(10, [0, 1, 2, 3, 3]), (1, [0; 5])] {
         let mut world = World::new(1);
-        world.upgrade();
         for name in ["a", "b", "c", "d", "e", "f", "g", "h"] {
             world.put(name, |spec| (spec.scaling.min, spec.scaling.max) = (1, max));
         }

@@ -20,7 +20,6 @@ fn id(tenant: &str) -> TenantId {
 
 fn with(edit: impl FnOnce(&mut Spec)) -> World {
     let mut world = World::new(3);
-    world.raise_to(crate::tenants::TENANTS_SINCE);
     deploy(&mut world, edit);
     world
 }

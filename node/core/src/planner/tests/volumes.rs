@@ -5,8 +5,8 @@ use super::*;
 use crate::ids::{ChangeId, CopyId, PackageDigest, VolumeId};
 use crate::interpreters::tests::compiled;
 use crate::volumes::{
-    self, Command as V, Content, FENCE, Failover, HOST_AWAY_MAX, Origin, RestoreStep, Room, SAVED_WITHIN,
-    Trouble, Volume, VolumeSpec,
+    Command as V, Content, FENCE, Failover, HOST_AWAY_MAX, Origin, RestoreStep, Room, SAVED_WITHIN, Trouble,
+    Volume, VolumeSpec,
 };
 
 fn data(failover: Failover) -> VolumeSpec {
@@ -21,7 +21,6 @@ fn data(failover: Failover) -> VolumeSpec {
 }
 
 fn deploy(world: &mut World, failover: Failover, variant: &str) {
-    world.raise_to(volumes::VOLUMES_SINCE);
     world.put("f", |spec| {
         spec.hosting.volumes = vec![data(failover)];
         spec.scaling.min = 2;
@@ -108,25 +107,6 @@ fn the_old_version_stops_first_and_returns_if_the_new_one_fails() {
     assert_eq!(drains(&world.ticks(Millis::from_secs(120))), []);
 }
 
-#[test]
-fn a_volume_leaves_a_draining_host_only_once_it_is_saved() {
-    let (mut world, host) = opened(Failover::Wait);
-    world.condition(host, Condition::Draining);
-    one_place_at_a_time(&mut world, 5);
-    assert_eq!(places(&world), [].into());
-    close(&mut world);
-    one_place_at_a_time(&mut world, 5);
-    assert!(world.ready("f") == 2 && !places(&world).contains(&(host, 1)));
-}
-
-/// Like [`opened`], at a cluster version that keeps each copy until its successor has opened.
-fn opened_at_newest() -> (World, u64) {
-    let mut world = World::new(3);
-    world.raise_to(volumes::SUCCESSION_SINCE);
-    deploy(&mut world, Failover::Wait, "1");
-    open_in(world)
-}
-
 fn tell(world: &mut World, command: impl FnOnce(VolumeId, Volume) -> V) {
     let (id, volume) = volume(world);
     world.apply(vec![Command::Volumes(command(id, volume))]);
@@ -165,7 +145,7 @@ fn stays_because(world: &mut World, reason: &str) {
 
 #[test]
 fn a_drain_stops_an_app_only_once_it_is_saved_and_another_host_has_room() {
-    let (mut world, host) = opened_at_newest();
+    let (mut world, host) = opened(Failover::Wait);
     let others: Vec<u64> = (1..=3).filter(|node| *node != host).collect();
     others.iter().for_each(|node| leave_room(&mut world, *node, 1_000));
     world.tick();
@@ -189,7 +169,7 @@ fn a_drain_stops_an_app_only_once_it_is_saved_and_another_host_has_room() {
 #[test]
 fn an_app_returns_to_its_draining_host_if_its_volume_cannot_follow() {
     for is_saved in [false, true] {
-        let (mut world, host) = opened_at_newest();
+        let (mut world, host) = opened(Failover::Wait);
         world.condition(host, Condition::Draining);
         save(&mut world);
         one_place_at_a_time(&mut world, 2);
@@ -212,7 +192,7 @@ fn an_app_returns_to_its_draining_host_if_its_volume_cannot_follow() {
 #[test]
 fn a_restore_stops_the_app_only_for_a_successor_and_ends_if_the_files_cannot_be_saved() {
     for is_saved in [false, true] {
-        let (mut world, host) = opened_at_newest();
+        let (mut world, host) = opened(Failover::Wait);
         let change = ChangeId(1);
         let from = Origin::Import(content(9));
         tell(&mut world, |volume, _| V::Restore { volume, from, accepts_loss: false, change });
@@ -268,7 +248,7 @@ fn a_snapshot_is_overdue_by_its_age_unless_its_host_is_at_work() {
         ("restarted", 9_000, restart, 9_000),
     ];
     for (what, after_s, event, due_s) in rows {
-        let (mut world, _) = opened_at_newest();
+        let (mut world, _) = opened(Failover::Wait);
         let opened_at = world.state.clock;
         assert!(!world.state.is_overdue(&volume(&world).1, opened_at + HOUR), "its host has said nothing");
         pace(&mut world);
@@ -366,7 +346,6 @@ fn a_volume_outlives_its_app_and_counts_for_its_owner() {
 /// An app with one ready instance.
 fn running(edit: impl FnOnce(&mut functions::Spec)) -> World {
     let mut world = World::new(3);
-    world.raise_to(volumes::VOLUMES_SINCE);
     world.put("f", |spec| {
         spec.hosting.volumes = vec![data(Failover::Wait)];
         spec.scaling.min = 1;

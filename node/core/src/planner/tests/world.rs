@@ -8,7 +8,6 @@ use crate::accounts::{self, Role};
 use crate::functions::{self, Callee, EngineKind, KeepAlive, Program, ScalingPolicy, Spec};
 use crate::ids::{AccountName, ChangeId, FunctionName, Incarnation, InstanceId, NodeId};
 use crate::instances::{self, DecidedAction, Instance, Phase};
-use crate::load::SIGNALS_SINCE;
 use crate::load::launches::LaunchLoad;
 use crate::nodes::{self, Condition, Profile, Resources};
 use crate::observation::{
@@ -82,6 +81,10 @@ pub(super) const TICK: Millis = Millis(250);
 impl World {
     /// Nodes 1 to `nodes`, each with room for ten instances of 100 MB.
     pub(super) fn new(nodes: u64) -> Self {
+        World::of_version(version::FLOOR, nodes)
+    }
+
+    pub(super) fn of_version(version: version::Version, nodes: u64) -> Self {
         let mut world = World {
             state: ClusterState::default(),
             memory: Memory::default(),
@@ -106,17 +109,13 @@ impl World {
             next_id: 1,
             sequence: 0,
         };
+        world.raise_to(version);
         let owner = AccountName::new("owner").unwrap();
         world.apply(vec![Command::Accounts(accounts::Command::Create { name: owner, role: Role::Admin })]);
         for node in 1..=nodes {
             world.register(node, 1000, 1);
         }
         world
-    }
-
-    /// Raises the cluster version to [`SIGNALS_SINCE`].
-    pub(super) fn upgrade(&mut self) {
-        self.raise_to(SIGNALS_SINCE);
     }
 
     pub(super) fn raise_to(&mut self, version: version::Version) {

@@ -6,7 +6,6 @@ use crate::{nodes, zones};
 /// One letter for the zone of each node.
 fn cluster(labels: &str) -> World {
     let mut world = World::new(labels.len() as u64);
-    world.upgrade();
     for (node, zone) in (1..).map(NodeId).zip(labels.chars()) {
         let mut profile = world.state.nodes.get(node).unwrap().profile.clone();
         profile.labels.insert(zones::LABEL.into(), zone.into());
