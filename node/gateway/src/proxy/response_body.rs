@@ -85,7 +85,8 @@ impl ResponseBody {
 
     /// Ends the response when its caller loses this right.
     pub(crate) fn require(&mut self, right: Right) {
-        self.0.right = Some(RightCheck::for_response(right));
+        let length = self.0.incoming.as_ref().and_then(|body| body.size_hint().exact());
+        self.0.right = Some(RightCheck::for_response(right, length));
     }
 
     pub(crate) fn with_timer(mut self, timer: InvocationTimer) -> Self {

@@ -1,8 +1,8 @@
 //! Checks, on the entry node, that the caller of an open connection or stream may still invoke the function.
 //!
 //! **Invariant.** Bytes pass only under a permission lease, and after a check with the node's current state. So nothing that is
-//! sent after a revocation was acknowledged arrives. The exception is a response that begins after the revocation and ends at
-//! once: that is an invocation which finishes, and no stream.
+//! sent after a revocation was acknowledged arrives. The exception is a response that ends at once, and either is short or
+//! begins after the revocation: that is an invocation which finishes, and no stream.
 
 use std::future::poll_fn;
 use std::io;
@@ -37,6 +37,8 @@ const LEASE_PAUSE: Duration = Duration::from_millis(50);
 const CHECK_HOLDS: Millis = Millis::from_secs(1);
 /// How long a response may take if the right ended while the function worked on it.
 const FINISHING_MAX: Duration = Duration::from_secs(1);
+/// A response that announces at most this length is short, even if it arrives in parts.
+const SHORT_BYTES_MAX: u64 = 64 * 1024;
 
 /// What a request was admitted with.
 #[derive(Clone)]
@@ -73,8 +75,10 @@ pub(crate) struct RightCheck {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     /// A response that may arrive in one piece, as most do.
-    Unchecked,
-    /// A response that began without the right, and is checked from this time on.
+    Unchecked {
+        is_short: bool,
+    },
+    /// A response that is short or began without the right, and is checked from this time on.
     Finishing(Instant),
     Checked,
 }
@@ -138,16 +142,17 @@ impl RightCheck {
     }
 
     /// Checks nothing before [`begin_stream`](Self::begin_stream).
-    pub(crate) fn for_response(right: Right) -> Self {
-        RightCheck { phase: Phase::Unchecked, ..RightCheck::new(right) }
+    pub(crate) fn for_response(right: Right, length: Option<u64>) -> Self {
+        let is_short = length.is_some_and(|length| length <= SHORT_BYTES_MAX);
+        RightCheck { phase: Phase::Unchecked { is_short }, ..RightCheck::new(right) }
     }
 
     /// The response has not arrived in one piece.
     pub(crate) fn begin_stream(&mut self) {
-        if self.phase == Phase::Unchecked {
-            let has_right = self.right.has_lease() && self.right.holds();
+        if let Phase::Unchecked { is_short } = self.phase {
+            let is_stream = !is_short && self.right.has_lease() && self.right.holds();
             self.phase =
-                if has_right { Phase::Checked } else { Phase::Finishing(Instant::now() + FINISHING_MAX) };
+                if is_stream { Phase::Checked } else { Phase::Finishing(Instant::now() + FINISHING_MAX) };
         }
     }
 
@@ -159,7 +164,7 @@ impl RightCheck {
     /// Pending while the node has no lease.
     pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), RightError>> {
         match self.phase {
-            Phase::Unchecked => return Poll::Ready(Ok(())),
+            Phase::Unchecked { .. } => return Poll::Ready(Ok(())),
             Phase::Finishing(until) if Instant::now() < until => return Poll::Ready(Ok(())),
             Phase::Finishing(_) | Phase::Checked => self.phase = Phase::Checked,
         }

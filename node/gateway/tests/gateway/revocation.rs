@@ -214,6 +214,28 @@ async fn a_running_invocation_finishes() {
 }
 
 #[tokio::test]
+async fn a_short_response_finishes_although_its_head_came_first() {
+    for (entry, length, finishes) in [(0, 4, true), (1, 4, true), (0, 100_000, false), (1, 100_000, false)] {
+        let cluster = Cluster::start(2).await;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        deploy(&cluster, |_| ());
+        cluster.run(0, "alpha", listener.local_addr().unwrap());
+        let running = spawn(request(&cluster.url(entry, "alpha"), ""));
+        let (mut server, _) = done(listener.accept()).await.unwrap();
+        skip_head(&mut server).await;
+        server
+            .write_all(format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\nx").as_bytes())
+            .await
+            .unwrap();
+        let mut body = running.await.unwrap().into_body();
+        done(body.frame()).await.unwrap().unwrap();
+        revoke_key(&cluster);
+        let _may_be_closed = server.write_all(&vec![b'x'; length - 1]).await;
+        assert_eq!(done(body.collect()).await.is_ok(), finishes, "{entry}, {length}");
+    }
+}
+
+#[tokio::test]
 async fn an_upload_ends_with_the_right() {
     for entry in [0, 1] {
         let scene = Scene::start(|_| ()).await;
