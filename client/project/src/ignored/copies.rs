@@ -44,8 +44,11 @@ impl Originals<'_> {
                 sources.iter().map(|source| source.join(file)).filter(|original| original.is_file());
             has_original_here || beside.any(|original| git.ignores(&original, false) && is_same(&original))
         };
+        // A pipeline may have rewritten the references in a file with a fingerprint.
         let mut is_any_copy = |file: &Path| {
-            is_copy(file, file) || without_fingerprint(file).is_some_and(|plain| is_copy(file, &plain))
+            is_copy(file, file)
+                || without_fingerprint(file)
+                    .is_some_and(|plain| is_copy(file, &plain) || is_copy(&plain, &plain))
         };
         let copies = files
             .filter(|file| is_any_copy(file) || uncompressed(file).is_some_and(|plain| is_any_copy(&plain)));

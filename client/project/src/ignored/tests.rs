@@ -122,6 +122,11 @@ async fn what_a_build_makes_is_packed_each_time() {
             "mkdir -p dist; date >dist/k.3f9a1c2b7d10.js; cp s/k.js dist/k.chosen.js",
             "dist/k.3f9a1c2b7d10.js dist/k.chosen.js s/a",
         ),
+        (
+            "put s/a s/k.js; printf 'dist\n/s/k.js' >.gitignore",
+            "mkdir -p dist; cp s/* dist; sed s/k/rewritten/ s/k.js >dist/k.3f9a1c2b7d10.js",
+            "dist/a s/a",
+        ),
         ("put obj/app; printf 'obj\nbin' >.gitignore", "mkdir -p bin; cp obj/app bin", "bin/app"),
         ("put static/a.css static/key; printf '*\n!*/\n!*.css' >.gitignore", "true", "static/a.css"),
     ] {
