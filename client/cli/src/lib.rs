@@ -263,7 +263,8 @@ async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         command,
         Command::Up(_) | Command::Promote(_) | Command::Apply(_) | Command::Deploy(_) | Command::Connect(_)
     );
-    if deploys || matches!(command, Command::Status(_) | Command::Cluster(_)) {
+    let goes_back = matches!(command, Command::Rollback(_) | Command::Restore(_));
+    if deploys || goes_back || matches!(command, Command::Status(_) | Command::Cluster(_)) {
         floor::check(context).await?;
     }
     match command {

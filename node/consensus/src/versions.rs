@@ -109,10 +109,8 @@ impl Versions {
     /// Records a poll. This node stops if a member keeps the cluster below the floor. From there on, that member stops instead.
     pub(crate) fn note(&self, in_effect: Version, supports: MemberSupport) {
         let is_old = |support: &Support| support.range.newest < self.floor();
-        if in_effect < self.floor()
-            && let Some((node, _)) = supports.iter().find(|(_, support)| support.as_ref().is_some_and(is_old))
-        {
-            self.0.ended.send_replace(Some(Unsupported::OldMember { node: *node }));
+        if in_effect < self.floor() && supports.values().flatten().any(is_old) {
+            self.0.ended.send_replace(Some(Unsupported::OldMember));
         }
         self.0.last_report.store(Some(Arc::new((Instant::now(), supports))));
     }
@@ -169,7 +167,7 @@ mod tests {
     #[test]
     fn an_older_member_stops_the_node_only_below_the_floor() {
         let below = version::FLOOR.previous();
-        let stopped = Some(Unsupported::OldMember { node: NodeId(2) });
+        let stopped = Some(Unsupported::OldMember);
         for (in_effect, newest, ended) in
             [(below, below, stopped), (below, version::FLOOR, None), (version::FLOOR, below, None)]
         {

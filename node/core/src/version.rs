@@ -116,10 +116,10 @@ pub enum Unsupported {
     )]
     TooOld { in_effect: Version, own: Range },
     #[error(
-        "node {node} runs a release before 1.2, which this muster-node cannot work with. Nothing was changed: first upgrade all \
+        "another node runs a release before 1.2, which this muster-node cannot work with. Nothing was changed: first upgrade all \
          nodes to 1.2, or stop all of them and start them with this release (docs/operations/upgrade.md)"
     )]
-    OldMember { node: NodeId },
+    OldMember,
 }
 
 /// A change of the cluster version.

@@ -98,6 +98,8 @@ fn a_cluster_before_the_previous_release_is_refused() {
             "up /nowhere",
             "deploy /nowhere",
             "apply /nowhere",
+            "rollback alpha",
+            "restore /nowhere --app alpha",
         ] {
             let ran = run(&node, line);
             assert_eq!(ran.stderr.contains("a release before 1.2"), is_refused, "{line}: {}", ran.stderr);
