@@ -45,9 +45,15 @@ pub(crate) fn bootstrap(founders: &[Host], mut commands: Vec<Command>) {
     commands.insert(0, Command::Bootstrap { cluster: ClusterId(1), key, hash });
     founders[0].spawn(async move {
         consensus.initialize(members).await.expect("a pristine node can begin a cluster");
-        consensus.reach_floor().await;
-        while consensus.propose_all(commands.clone()).await.is_err() {}
+        commit(&consensus, commands).await;
     });
+}
+
+/// Repeats a proposal until it has a result.
+pub(crate) async fn commit(consensus: &muster_consensus::Consensus, commands: Vec<Command>) {
+    // Below it, a proposal fails without waiting.
+    consensus.reach_floor().await;
+    while consensus.propose_all(commands.clone()).await.is_err() {}
 }
 
 /// Join tokens for the nodes with these ids, and their use.

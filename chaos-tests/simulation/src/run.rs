@@ -277,8 +277,7 @@ impl World {
             return;
         }
         let commands = hosts::enrollments(self.founders, &joiners);
-        self.hosts[at]
-            .spawn(async move { while services.consensus.propose_all(commands.clone()).await.is_err() {} });
+        self.hosts[at].spawn(async move { hosts::commit(&services.consensus, commands).await });
     }
 
     fn prove_liveness(&mut self) -> Result<(), String> {
@@ -354,7 +353,7 @@ impl World {
         self.until(ALIVE_LIMIT_MS, "the schedule fires", |world| newest(world) > before)?;
         let services = self.hosts[0].services().cloned().ok_or("a node is not there")?;
         self.hosts[0]
-            .spawn(async move { while services.consensus.propose(background::pause()).await.is_err() {} });
+            .spawn(async move { hosts::commit(&services.consensus, vec![background::pause()]).await });
         self.until(CONVERGED_LIMIT_MS, "all calls in the background were tried", |world| {
             world.hosts[0]
                 .services()

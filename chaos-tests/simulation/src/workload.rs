@@ -306,6 +306,8 @@ impl Workload {
 
 /// Writes and reads through a node until both work.
 pub async fn prove_alive(services: Services, history: History, trace: Trace, name: String) {
+    // A node that is still catching up refuses at once.
+    services.consensus.reach_floor().await;
     history.lock().accounts.insert(name.clone(), false);
     create(services.clone(), history.clone(), trace.clone(), name.clone()).await;
     if !history.lock().accounts[&name] {

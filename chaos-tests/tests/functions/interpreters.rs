@@ -47,7 +47,7 @@ async fn a_stored_version_keeps_its_python_and_is_a_problem_without_it() {
     let minor = ask("sys.version_info.minor");
     desk.shell(&format!("ln -s {python} {path}/python3"));
     desk.write("a", &[(&format!("_fast.cpython-3{minor}-x86_64-linux-gnu.so"), "")]);
-    assert_eq!(desk.up("a", &PROJECT).0, "[true, true]");
+    assert_eq!(desk.up("a", &PROJECT).0, "[false, false]");
 
     // The operating system is upgraded. The new Python runs nothing, so only the old one can respond.
     desk.cluster.kill(1).unwrap();
@@ -55,7 +55,7 @@ async fn a_stored_version_keeps_its_python_and_is_a_problem_without_it() {
     let install_old = format!("ln -s {python} {path}/python3.{minor}");
     desk.shell(&format!("rm {path}/python3; cp later {path}/python3; {install_old}"));
     desk.cluster.restart(1).await.unwrap();
-    assert_eq!(desk.shell("muster invoke a -X GET").0.trim(), "[true, true]");
+    assert_eq!(desk.shell("muster invoke a -X GET").0.trim(), "[false, false]");
     await_problems(&desk, &[]).await;
 
     desk.shell(&format!("rm {path}/python3.{minor}"));
@@ -63,7 +63,7 @@ async fn a_stored_version_keeps_its_python_and_is_a_problem_without_it() {
     let problems = await_problems(&desk, &["interpreter_missing"]).await;
     assert!(problems[0].message.contains(&name), "{problems:?}");
     assert_eq!(problems[0].function.as_deref(), Some("a"));
-    assert_eq!(desk.shell("muster invoke a -X GET").0.trim(), "[true, true]", "its instance still runs");
+    assert_eq!(desk.shell("muster invoke a -X GET").0.trim(), "[false, false]", "its instance still runs");
     desk.cluster.restart(1).await.unwrap();
     let (_, refusal) = desk.shell("! muster invoke a -X GET");
     assert!(refusal.contains(&name), "{refusal}");

@@ -171,8 +171,9 @@ async fn is_gone_everywhere(row: &Row, scene: &Scene, problem: &ClusterProblem) 
 }
 
 async fn is_clear(row: &Row, scene: &Scene, place: &Place, problem: &ClusterProblem) -> Result<()> {
+    let reader = if place.knows_account { reader(row) } else { ROOT };
     let lacks_it = || async {
-        let text = scene.output(reader(row), place.line).await?.text;
+        let text = scene.output(reader, place.line).await?.text;
         ensure!(text.contains(place.all_clear) && !text.contains(&(place.trace)(problem)), "{text}");
         Ok(())
     };

@@ -42,7 +42,7 @@ impl World {
         let deployed = self.on_each(&[1], |services| {
             let commands = commands.clone();
             async move {
-                while services.consensus.propose_all(commands.clone()).await.is_err() {}
+                hosts::commit(&services.consensus, commands).await;
                 true
             }
         });

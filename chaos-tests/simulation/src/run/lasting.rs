@@ -72,7 +72,7 @@ impl World {
     ) -> Result<(), String> {
         self.await_all_voters()?;
         let created = self.on_each(&[1], |services| async move {
-            while services.consensus.propose(witness()).await.is_err() {}
+            hosts::commit(&services.consensus, vec![witness()]).await;
             true
         });
         self.until(CONVERGED_LIMIT_MS, "the witness runs", |world| {

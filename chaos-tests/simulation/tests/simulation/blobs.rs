@@ -73,6 +73,8 @@ fn new_voters_have_what_the_state_refers_to_and_what_uploads_hold() {
         cluster.wait(cluster.upload(leader, upload(&[1], 0, true))).unwrap();
         cluster.set_voters(&[leader, second, third]);
         cluster.until("there are three voters", |cluster| cluster.voters().len() == 3);
+        // Until every node has the entry, their views differ.
+        cluster.pass(100);
         cluster.stays("a learner without the package gets no vote", 2_000, |cluster| {
             cluster.voters().len() == 3
         });
