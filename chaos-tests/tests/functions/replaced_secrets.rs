@@ -66,6 +66,23 @@ async fn a_variable_that_has_become_a_secret_stays_one() {
 }
 
 #[test]
+async fn a_rollback_to_code_that_named_no_secret_keeps_the_present_ones() {
+    let desk = Desk::shared().await;
+    let [app] = desk.cluster.names(["dotenv"]);
+    // As libraries do, it takes from `.env` what the environment lacks.
+    let reads = "command = ['sh', '-c', 'test -n \"$TOKEN\" || . ./.env; echo $TOKEN']\n\
+                 protocol = 'stdio'\ncpu_millis = 50\nmemory_mb = 32\n";
+    assert_eq!(desk.up(app, &[("function.toml", &format!("{reads}env.TOKEN = 'plain'"))]).0, "plain");
+    assert_eq!(desk.up(app, &[("function.toml", reads), (".env", "TOKEN=packed")]).0, "packed");
+    desk.shell(&format!("printf new | muster secret set {app}"));
+    assert_eq!(desk.up(app, &[("function.toml", &format!("{reads}secret_env.TOKEN = '{app}'"))]).0, "new");
+    for _version in [2, 1] {
+        let (value, said) = desk.shell(&format!("muster rollback {app} >&2; muster invoke {app} -X GET"));
+        assert!(value == "new\n" && said.contains("`TOKEN` still comes from its secret"), "{value}{said}");
+    }
+}
+
+#[test]
 async fn a_new_secret_takes_the_place_of_an_earlier_option() {
     let desk = Desk::shared().await;
     let [app] = desk.cluster.names(["option"]);
@@ -80,6 +97,14 @@ async fn a_new_secret_takes_the_place_of_an_earlier_option() {
     // The control: an option that was given in place of the secret lasts.
     assert_eq!(value_after("--env TOKEN=chosen"), "chosen\n");
     assert_eq!(value_after(""), "chosen\n");
+
+    // Release 1.2 did not note which of the two had come first.
+    let noted = r#"annotations."muster/up-options" = '{"public":false,"env":["TOKEN"]}'"#;
+    desk.write(app, &[("old.toml", &format!("name = '{app}'\n{SAYS_TOKEN}env.TOKEN = 'old'\n{noted}"))]);
+    desk.shell(&format!("muster up {app} --no-env TOKEN; muster deploy - <{app}/old.toml"));
+    let refusal = desk.shell(&format!("! muster up {app}")).1;
+    assert!(refusal.contains("--no-env TOKEN"), "{refusal}");
+    assert_eq!(value_after("--no-env TOKEN"), "new\n");
 }
 
 #[test]

@@ -80,7 +80,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         keep_package(&before.spec, &mut file.spec);
     }
     if let Some(before) = &before {
-        super::up::overrides::keep(&before.spec, &mut file);
+        super::up::overrides::keep(&before.spec, &mut file)?;
     }
     file.spec.env.extend(variables);
     file.check_source()?;

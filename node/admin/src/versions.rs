@@ -156,6 +156,10 @@ fn warning(before: &Function, after: &api::Function) -> Option<String> {
     let mut warnings: Vec<_> = after.warning.clone().into_iter().collect();
     let restored = after.restores.and_then(|number| before.version(number));
     warnings.extend(restored.and_then(|version| withheld(&before.restrict(&mut Spec::clone(&version.spec)))));
+    let own = restored.map(|version| &version.spec.app.secret_env);
+    for variable in after.spec.secret_env.keys().filter(|it| own.is_some_and(|own| !own.contains_key(*it))) {
+        warnings.push(format!("`{variable}` still comes from its secret"));
+    }
     if before.current().spec.public && !after.spec.public {
         warnings.push("it is private now, as that version was".to_owned());
     }

@@ -37,9 +37,9 @@ pub(super) struct Overrides {
 pub(super) struct Given {
     public: bool,
     pub(super) env: BTreeSet<String>,
-    /// Those of `env` for which the file had no secret. One that it names later takes their place.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    plain: BTreeSet<String>,
+    /// Those of `env` for which the file had no secret. One that it names later takes their place. Release 1.2 did not store this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    plain: Option<BTreeSet<String>>,
 }
 
 impl Given {
@@ -70,15 +70,27 @@ impl Overrides {
                 "--no-public: function.toml has `public = true`: remove it there".into(),
             ));
         }
-        self.merge(before.unwrap_or(&FunctionSpec::default()), variables, file);
-        Ok(())
+        self.merge(before.unwrap_or(&FunctionSpec::default()), variables, file)
     }
 
-    fn merge(&self, before: &FunctionSpec, mut variables: Vec<(String, String)>, file: &mut FunctionFile) {
+    fn merge(
+        &self,
+        before: &FunctionSpec,
+        mut variables: Vec<(String, String)>,
+        file: &mut FunctionFile,
+    ) -> Result<(), Failure> {
         let mut kept = Given::of(before);
         kept.public &= !self.public && !self.no_public && file.location_of("public").is_none();
         kept.env.retain(|name| !self.no_env.contains(name) && variables.iter().all(|(new, _)| new != name));
-        let has_moved = |name: &String| kept.plain.contains(name) && file.spec.secret_env.contains_key(name);
+        let is_secret = |name: &String| file.spec.secret_env.contains_key(name);
+        if let Some(name) = kept.env.iter().find(|name| kept.plain.is_none() && is_secret(name)) {
+            return Err(Failure::Usage(format!(
+                "`{name}` has a secret in function.toml, and a value from an earlier `muster up --env`\n  \
+                 choose one with `muster up --no-env {name}`, or with `muster up --env {name}=VALUE`"
+            )));
+        }
+        let has_moved =
+            |name: &String| kept.plain.iter().any(|plain| plain.contains(name)) && is_secret(name);
         for name in kept.env.extract_if(.., has_moved) {
             note(&format!("`{name}` comes from its secret now, and no longer from --env"));
         }
@@ -93,7 +105,7 @@ impl Overrides {
         variables.extend(before.env.clone().into_iter().filter(|(name, _)| kept.env.contains(name)));
 
         let env: BTreeSet<_> = variables.iter().map(|(name, _)| name.clone()).collect();
-        let plain = env.iter().filter(|name| !file.spec.secret_env.contains_key(*name)).cloned().collect();
+        let plain = (!env.is_empty()).then(|| env.iter().filter(|name| !is_secret(name)).cloned().collect());
         let given = Given { public: (kept.public || self.public) && !file.spec.public, env, plain };
         let spec = &mut file.spec;
         spec.public |= given.public;
@@ -103,10 +115,11 @@ impl Overrides {
             let noted = serde_json::to_string(&given).expect("strings can be written as JSON");
             spec.annotations.insert(ANNOTATION.to_owned(), noted);
         }
+        Ok(())
     }
 }
 
 /// Adds the options with which `muster up` has deployed `before`.
-pub(crate) fn keep(before: &FunctionSpec, file: &mut FunctionFile) {
-    Overrides::default().merge(before, Vec::new(), file);
+pub(crate) fn keep(before: &FunctionSpec, file: &mut FunctionFile) -> Result<(), Failure> {
+    Overrides::default().merge(before, Vec::new(), file)
 }

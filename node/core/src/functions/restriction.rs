@@ -29,17 +29,30 @@ impl Function {
         spec.restrict_to_all(versions.map(|version| &*version.spec))
     }
 
-    /// A variable that has moved to a secret, from `env` or from another secret, stays there: its former value was probably replaced.
+    /// Gives `spec` the variables that are secrets now. Its own value, in `env`, in another secret or in a packed `.env`, was probably
+    /// replaced.
     pub fn keep_secret_variables(&self, spec: &mut Spec) {
         let Some(working) = self.versions.iter().rev().find(|version| version.has_worked) else { return };
         let original = |secret: &SecretName| secret.original().unwrap_or_else(|| secret.clone());
         for (variable, secret) in &working.spec.app.secret_env {
-            let had_other_secret =
-                spec.app.secret_env.get(variable).is_some_and(|own| original(own) != original(secret));
-            if spec.env.remove(variable).is_some() || had_other_secret {
+            let is_kept = match spec.app.secret_env.get(variable) {
+                Some(own) => original(own) != original(secret),
+                None => spec.env.remove(variable).is_some() || !self.came_with_accessory(variable, spec),
+            };
+            if is_kept {
                 spec.app.secret_env.insert(variable.clone(), secret.clone());
             }
         }
+    }
+
+    /// Whether a secret variable was added together with an accessory that `spec` lacks, and so probably leads there.
+    fn came_with_accessory(&self, variable: &str, spec: &Spec) -> bool {
+        let apps = || self.versions.iter().map(|version| &version.spec.app);
+        apps().zip(apps().skip(1)).any(|(before, after)| {
+            let is_new = after.secret_env.contains_key(variable) && !before.secret_env.contains_key(variable);
+            let mut added = after.accessories.keys().filter(|name| !before.accessories.contains_key(*name));
+            is_new && added.any(|name| !spec.app.accessories.contains_key(name))
+        })
     }
 
     /// Earlier releases closed published versions too, so those that are closed now get a setting that says so.
