@@ -24,7 +24,7 @@ pub struct Protections {
     /// With each name, when the version was deployed that was current as the protection began. No inner map is empty.
     #[serde(deserialize_with = "crate::maps::map")]
     by_owner: OrdMap<AccountName, BTreeMap<FunctionName, Timestamp>>,
-    /// The secrets that protected apps had when they were deleted.
+    /// The secrets that protected apps have had, which outlive their versions and their deletion.
     #[serde(with = "Since::<20>")]
     left_secrets: Map<AccountName, BTreeMap<FunctionName, BTreeSet<SecretName>>>,
 }

@@ -402,6 +402,7 @@ impl ClusterState {
                 if before < *to && *to == version::SAFE_DEFAULTS_SINCE {
                     self.functions.close_all_old_versions();
                     self.pin_chosen_roles();
+                    self.remember_all_protected_secrets(None);
                 }
                 Ok(Reply::Done)
             }

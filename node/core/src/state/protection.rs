@@ -15,6 +15,7 @@ use crate::protection::PROTECTED_PER_ACCOUNT_MAX;
 use crate::rejection::{Rejection, ResourceKind};
 use crate::secrets::{self, SecretName};
 use crate::teams::MemberRole;
+use crate::version::SAFE_DEFAULTS_SINCE;
 use crate::volumes::{self, Volume};
 use crate::{instances, references};
 
@@ -112,7 +113,7 @@ impl ClusterState {
         let used =
             owned.flat_map(|(name, it)| self.protected_secrets(name, it).map(move |secret| (name, secret)));
         let left = self.protections.left_secrets(owner).map(|(app, secret)| (app, secret.clone()));
-        let protects_copies = self.version >= crate::version::SAFE_DEFAULTS_SINCE;
+        let protects_copies = self.version >= SAFE_DEFAULTS_SINCE;
         let stored = self.secrets.owned_by(owner).map(|(name, _)| name);
         let touched: Vec<_> = stored.filter(|name| protects_copies && is_touched(name)).collect();
         let is_exposed =
@@ -129,14 +130,44 @@ impl ClusterState {
 
     /// Before a function is deleted: its secrets stay protected for as long as the name of its app is.
     pub(super) fn keep_protected_secrets(&mut self, name: &FunctionName) {
-        let Some(function) = self.functions.get(name.as_str()).cloned() else { return };
-        let owner = &function.owner;
-        let Some(app) = self.protected_app(owner, name) else { return };
-        let earlier = self.protections.left_secrets(owner).filter(|(of, _)| **of == app);
-        let mut secrets: BTreeSet<SecretName> = earlier.map(|(_, secret)| secret.clone()).collect();
-        secrets.extend(self.protected_secrets(name, &function));
-        secrets.retain(|secret| self.secrets.get(owner, secret).is_some());
-        self.protections.leave_secrets(owner, &app, secrets);
+        let Some(function) = self.functions.get(name.as_str()) else { return };
+        self.leave_secrets(name, self.protected_secrets(name, function).collect());
+    }
+
+    /// The present secrets of a protected app stay protected when it stops naming them. Those that it shares with a function that is
+    /// not protected do not, so that giving it a secret of its own frees the other.
+    pub(super) fn remember_protected_secrets(&mut self, name: &FunctionName) {
+        if self.version < SAFE_DEFAULTS_SINCE || !self.is_protected(name) {
+            return;
+        }
+        let Some(function) = self.functions.get(name.as_str()) else { return };
+        let mut secrets: BTreeSet<SecretName> = self.protected_secrets(name, function).collect();
+        let owned = self.functions.iter().filter(|(_, other)| other.owner == function.owner);
+        for (_, other) in owned.filter(|(other, _)| !self.is_protected(other)) {
+            for shared in other.versions().iter().flat_map(|version| version.spec.revealed_secrets()) {
+                secrets.remove(shared);
+            }
+        }
+        self.leave_secrets(name, secrets);
+    }
+
+    /// For `app` and those that follow it, or else for all functions.
+    pub(super) fn remember_all_protected_secrets(&mut self, app: Option<&FunctionName>) {
+        let chosen = self.functions.iter().filter(|(name, function)| {
+            app.is_none() || self.protected_app(&function.owner, name).as_ref() == app
+        });
+        for name in chosen.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            self.remember_protected_secrets(&name);
+        }
+    }
+
+    fn leave_secrets(&mut self, name: &FunctionName, mut secrets: BTreeSet<SecretName>) {
+        let Some(owner) = self.functions.get(name.as_str()).map(|it| it.owner.clone()) else { return };
+        let Some(app) = self.protected_app(&owner, name) else { return };
+        let earlier = self.protections.left_secrets(&owner).filter(|(of, _)| **of == app);
+        secrets.extend(earlier.map(|(_, secret)| secret.clone()));
+        secrets.retain(|secret| self.secrets.get(&owner, secret).is_some());
+        self.protections.leave_secrets(&owner, &app, secrets);
     }
 
     /// # Errors
@@ -229,6 +260,7 @@ impl ClusterState {
     pub(super) fn protect(&mut self, name: &FunctionName) {
         if let Some(function) = self.functions.get(name.as_str()) {
             self.protections.insert(&function.owner, name, function.current().created_at);
+            self.remember_all_protected_secrets(Some(name));
         }
     }
 

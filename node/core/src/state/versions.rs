@@ -159,6 +159,7 @@ impl ClusterState {
         });
         self.packages.replace_uses(before, &self.packages_of(name), self.clock);
         self.drain_dropped_versions(name);
+        self.remember_protected_secrets(name);
         self.settle_volumes(name);
         self.settle_tenants(name);
         if !self.functions.is_adaptive(name) {

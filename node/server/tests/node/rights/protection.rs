@@ -276,6 +276,31 @@ async fn the_secrets_of_a_deleted_app_stay_protected_with_its_name() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_secret_that_the_app_no_longer_names_stays_protected_unless_it_was_shared() {
+    let dir = tempfile::tempdir().unwrap();
+    let company = Company::new(dir.path()).await;
+    let user = |secrets: &[&str]| spec(json!({"secrets": secrets}));
+    company.ok(MANAGER, "PATCH /v1/secrets", json!({"before": "live", "after": "live"})).await;
+    company.ok(MANAGER, "PUT /v1/functions/shop", user(&["before", "test"])).await;
+    company.ok(DEVELOPER, "PUT /v1/functions/other", user(&["test"])).await;
+    company.ok(MANAGER, "PUT /v1/functions/shop/protection", Value::Null).await;
+    company.ok(MANAGER, "PUT /v1/functions/shop", user(&["after"])).await;
+    // More versions than are kept.
+    for memory_mb in 100..112 {
+        company.ok(MANAGER, "PUT /v1/functions/shop", spec(json!({"memory_mb": memory_mb}))).await;
+    }
+    for secret in ["before", "after"] {
+        let (status, text) =
+            company.send(DEVELOPER, "PUT /v1/functions/reader", user(&[secret]).to_string()).await;
+        assert!(status == 403 && text.contains("`shop` is protected"), "{secret}: {text}");
+    }
+    company.ok(DEVELOPER, "PUT /v1/functions/reader", user(&["test"])).await;
+    company.ok(MANAGER, "DELETE /v1/functions/shop/protection", Value::Null).await;
+    company.ok(DEVELOPER, "PUT /v1/functions/reader", user(&["before", "after"])).await;
+    company.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_keeps_the_present_webhook() {
     let dir = tempfile::tempdir().unwrap();
     let company = Company::new(dir.path()).await;
