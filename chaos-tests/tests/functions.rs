@@ -185,6 +185,8 @@ async fn a_dockerfile_is_built_and_deployed() {
         base=127.0.0.1:0/muster-base:{id}
         docker tag $image $base
         sed -i \"s|^FROM .*|FROM $base|\" hello-docker/Dockerfile
+        echo key >hello-docker/deploy.pem; echo '*.pem' >>hello-docker/.gitignore
+        printf 'COPY . /all\\nRUN test -f /all/Dockerfile -a ! -e /all/deploy.pem\\n' >>hello-docker/Dockerfile
         muster up hello-docker | sh
         docker rmi --force function-hello-docker $base >&2",
         id = cluster.id()

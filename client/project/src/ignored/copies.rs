@@ -8,6 +8,7 @@ use super::{Git, is_among_sources};
 
 /// The fewest hexadecimal digits that an asset pipeline adds to a name.
 const FINGERPRINT_MIN: usize = 8;
+const ENCODINGS: [&str; 3] = ["gz", "br", "zst"];
 
 /// All paths are relative to `dir`.
 pub(super) struct Originals<'a> {
@@ -32,11 +33,14 @@ impl Originals<'_> {
         // Whether the content of `copy` came from an ignored file, if it was copied to `file`.
         let mut is_copy = |copy: &Path, file: &Path| {
             let copy = self.dir.join(copy);
-            let is_same =
-                |original: &Path| fs::read(original).is_ok_and(|bytes| Some(bytes) == fs::read(&copy).ok());
+            let is_same = |original: &Path| match fs::read(&copy) {
+                Ok(bytes) => fs::read(original).is_ok_and(|own| own == bytes),
+                // A build has kept only the compressed form, so the place must do.
+                Err(_) => ENCODINGS.iter().any(|ending| copy.with_added_extension(ending).is_file()),
+            };
             let mut namesakes = by_name.get(&file.file_name()).into_iter().flatten();
             let has_original_here = namesakes.any(|original| {
-                let came_along = self.has_place_of(file, original)
+                let came_along = self.has_place_of(git, file, original)
                     || git.matches(&self.dir.join(file), false, copy.parent());
                 came_along && is_same(&self.dir.join(original))
             });
@@ -56,8 +60,10 @@ impl Originals<'_> {
     }
 
     /// Whether a file's path ends as that of the original does below its directory of sources.
-    fn has_place_of(&self, file: &Path, original: &Path) -> bool {
-        let source = self.left_out[original].parent().filter(|source| is_among_sources(source, self.of_git));
+    fn has_place_of(&self, git: &mut Git, file: &Path, original: &Path) -> bool {
+        let source = self.left_out[original].parent().filter(|source| {
+            is_among_sources(source, self.of_git) || !git.ignores_all_in(&self.dir.join(source))
+        });
         source.and_then(|source| original.strip_prefix(source).ok()).is_some_and(|rest| file.ends_with(rest))
     }
 
@@ -86,5 +92,5 @@ fn without_fingerprint(file: &Path) -> Option<PathBuf> {
 
 /// `app.css` for `app.css.gz`.
 fn uncompressed(file: &Path) -> Option<PathBuf> {
-    matches!(file.extension()?.to_str()?, "gz" | "br" | "zst").then(|| file.with_extension(""))
+    ENCODINGS.contains(&file.extension()?.to_str()?).then(|| file.with_extension(""))
 }

@@ -62,6 +62,11 @@ impl Git {
             && !self.tracks(path, path)
     }
 
+    /// Whether a pattern ignores every file of a directory.
+    pub(super) fn ignores_all_in(&mut self, folder: &Path) -> bool {
+        self.ignores(&folder.join(ANY_NAME), false)
+    }
+
     /// Whether the repository that has `part` tracks a file at or below it. Git ignores no such file.
     pub(super) fn tracks(&mut self, part: &Path, file: &Path) -> bool {
         let Repository { top, tracked, .. } = self.repository_of(part);

@@ -127,6 +127,13 @@ async fn what_a_build_makes_is_packed_each_time() {
             "mkdir -p dist; cp s/* dist; sed s/k/rewritten/ s/k.js >dist/k.3f9a1c2b7d10.js",
             "dist/a s/a",
         ),
+        (
+            "put s/a s/k.js; printf 'dist\n/s/k.js' >.gitignore",
+            "rm -rf dist; cp -r s dist; gzip -r dist",
+            "dist/a.gz s/a",
+        ),
+        ("put a s/k.js; printf 'dist\n/s/k.js' >.gitignore", "mkdir -p dist; cp a s/* dist", "a dist/a"),
+        ("put obj/app; printf 'obj/*\nbin' >.gitignore", "mkdir -p bin; cp obj/app bin", "bin/app"),
         ("put obj/app; printf 'obj\nbin' >.gitignore", "mkdir -p bin; cp obj/app bin", "bin/app"),
         ("put static/a.css static/key; printf '*\n!*/\n!*.css' >.gitignore", "true", "static/a.css"),
     ] {

@@ -1,12 +1,12 @@
 //! `[dockerfile]`: how an image is built.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
-use super::mounted;
+use super::context;
 use crate::detect::{build_arguments, matches};
 use crate::failure::Failure;
 use crate::terminal::note;
@@ -39,10 +39,12 @@ pub struct Dockerfile {
 impl Dockerfile {
     /// Builds `image` with this machine's Docker. `architecture` is that of the nodes, such as `x86_64`, or empty if it is unknown.
     pub async fn build(&self, dir: &Path, image: &str, architecture: &str) -> Result<(), Failure> {
-        let staged = mounted::context_without_ignored(dir, self)?;
-        let context =
-            staged.as_ref().map(|staged| staged.path().join(mounted::CONTEXT).display().to_string());
-        let options = Dockerfile { context: context.or_else(|| self.context.clone()), ..self.clone() };
+        let mut options = self.clone();
+        let staged = context::without_ignored(dir, self)?;
+        if let Some(staged) = &staged {
+            options.path = Some(self.paths(dir)?.1.display().to_string());
+            options.context = Some(staged.path().join(context::CONTEXT).display().to_string());
+        }
         let docker = options.command(dir, image, architecture)?;
         note(&format!("building the image `{image}` for {}", platform(architecture)));
         let needs =
@@ -50,7 +52,8 @@ impl Dockerfile {
         tools::check(docker, &format!("{}{needs}", self.path.as_deref().unwrap_or(NAME))).await
     }
 
-    pub(super) fn command(&self, dir: &Path, image: &str, architecture: &str) -> Result<Command, Failure> {
+    /// The context and the Dockerfile.
+    pub(super) fn paths(&self, dir: &Path) -> Result<(PathBuf, PathBuf), Failure> {
         let context = self.context.as_ref().map_or_else(|| dir.to_owned(), |context| dir.join(context));
         let context = crate::folder(&context).map_err(|why| mistake("context", &why.to_string()))?;
         let file = match &self.path {
@@ -61,6 +64,11 @@ impl Dockerfile {
         if !file.is_file() {
             return Err(mistake("path", &format!("there is no file {}", file.display())));
         }
+        Ok((context, file))
+    }
+
+    pub(super) fn command(&self, dir: &Path, image: &str, architecture: &str) -> Result<Command, Failure> {
+        let (context, file) = self.paths(dir)?;
         let mut docker = Command::new("docker");
         docker.args(["build", "--quiet", "--platform", &platform(architecture), "--tag", image]);
         docker.arg("--file").arg(file);

@@ -1,9 +1,10 @@
 //! Functions that are container images. A [`Dockerfile`] builds one, `archive` reads what it declares, and `volumes` keeps the
-//! paths that it names. `mounted` keeps ignored files out of the copies of Compose's mounts.
+//! paths that it names. `context` keeps ignored files out of a build.
 
 mod archive;
+mod context;
 mod dockerfile;
-mod mounted;
+pub(crate) mod dockerignore;
 mod volumes;
 
 use std::path::Path;
@@ -56,7 +57,7 @@ pub(crate) async fn build(
     };
     let own_line = if is_implied { file.build.as_deref() } else { None };
     let tagged_before = if own_line.is_some() { tagged_at(image).await } else { None };
-    tools::run_build(dir, file, &built).await?;
+    crate::observe_build(dir, file, &built).await?;
     // A second build would lack the options of the line.
     let is_built = match own_line {
         Some(line) => tags(line, image) || tagged_at(image).await != tagged_before,

@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use muster_api::VolumeSpec;
 use muster_core::volumes::is_database;
 use serde_json::Value;
@@ -14,6 +13,7 @@ use crate::detect::shell::quote;
 use crate::detect::tree::{Tree, is_committed, matches};
 use crate::detect::usage::items;
 use crate::detect::volumes::{CODE, DISPOSABLE};
+use crate::image::dockerignore::{self, Dockerignore};
 use crate::image::volume_name;
 use crate::volumes::{add, covers};
 
@@ -194,12 +194,7 @@ impl<'d> Converter<'_, 'd> {
 
     /// Compose mounts a file whatever `.dockerignore` says, but `COPY` skips it without a word.
     pub(super) fn warn_of_ignored(&mut self, service: &Service<'_>, context: &Path, copies: &[Copied<'_>]) {
-        let rules = docker_rules(context);
-        let is_ignored = |path: &String| {
-            let last =
-                rules.iter().rfind(|(rule, _)| rule.matched_path_or_any_parents(path, false).is_ignore());
-            last.is_some_and(|(_, is_exception)| !is_exception)
-        };
+        let rules = Dockerignore::read(&context.join(dockerignore::NAME));
         let mut files = Vec::new();
         // The rules in a mounted directory are meant for its files.
         for copy in copies.iter().filter(|copy| copy.source != context) {
@@ -216,7 +211,9 @@ impl<'d> Converter<'_, 'd> {
                 }
             }
         }
-        if let Some(path) = files.iter().map(|file| relative(context, file)).find(is_ignored) {
+        if let Some(path) =
+            files.iter().map(|file| relative(context, file)).find(|path| rules.excludes(Path::new(path)))
+        {
             let file = relative(self.dir, &context.join(".dockerignore"));
             self.note(
                 service,
@@ -303,23 +300,6 @@ pub(super) fn has_data(dir: &Path, service: &Service<'_>, mount: &Value) -> bool
         || service.is_built() && matches(&declared, &service.dockerfile_text())
         || has(path, OF_DATABASE) && !has(path, CODE)
         || !matches(READ, target) && !has(path, AUTHORED) && !has_committed(path)
-}
-
-/// Each line of a build's `.dockerignore`, and whether it is an exception. Unlike in Git, every pattern begins at the top.
-fn docker_rules(context: &Path) -> Vec<(Gitignore, bool)> {
-    let text = std::fs::read_to_string(context.join(".dockerignore")).unwrap_or_default();
-    let mut rules = Vec::new();
-    for line in text.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
-        let pattern = line.trim_start_matches('!').trim_start_matches("./").trim_matches('/');
-        let mut builder = GitignoreBuilder::new(".");
-        if !pattern.is_empty()
-            && builder.add_line(None, &format!("/{pattern}")).is_ok()
-            && let Ok(rule) = builder.build()
-        {
-            rules.push((rule, line.starts_with('!')));
-        }
-    }
-    rules
 }
 
 fn has(directory: &Path, pattern: &str) -> bool {
