@@ -61,6 +61,18 @@ impl Receiver {
         self.received.lock().clone()
     }
 
+    /// Returns when the connections that were made before have had their turn.
+    ///
+    /// # Errors
+    /// If the receiver cannot be reached.
+    pub async fn catch_up(&self) -> Result<()> {
+        let address = self.url.split('/').nth(2).context("the URL has no address")?;
+        let mut stream = TcpStream::connect(address).await?;
+        stream.shutdown().await?;
+        stream.read_to_end(&mut Vec::new()).await?;
+        Ok(())
+    }
+
     async fn answer(&self, mut stream: TcpStream) -> Result<()> {
         let mut bytes = Vec::new();
         let (head, length) = loop {

@@ -51,10 +51,10 @@ async fn a_paused_restore_holds_all_work_until_it_is_resumed() {
     let report =
         run(&cluster, "muster-node", &["restore", "--paused", "--archive", backup, "--config", config]);
     assert!(report.contains("muster cluster resume"), "{report}");
+    receiver.catch_up().await.unwrap();
+    let sent_before = receiver.received().len();
     cluster.begin(1).unwrap();
     cluster.await_ready(1).await.unwrap();
-    // Only now, because the receiver reads what the killed node has sent while this test waits.
-    let sent_before = receiver.received().len();
 
     let runs = || async { client.invocations(Some("scheduled"), None, None, None).await.unwrap().len() };
     let runs_before = runs().await;

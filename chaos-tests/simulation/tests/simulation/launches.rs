@@ -111,8 +111,7 @@ fn a_slow_start_is_repeated_only_for_a_queue_that_outlasts_it() {
 fn a_slow_cold_start_launches_two_until_it_is_known_how_long_requests_take() {
     scenario(1, |cluster| {
         cluster.set_startup(5_000);
-        // With so short a window, an instance may be stopped and launched again.
-        for (name, work_ms, launches) in [("short", 100, 2..=2), ("long", 8_000, 5..=12)] {
+        for (name, work_ms, launches) in [("short", 100, 2..=2), ("long", 8_000, 5..=10)] {
             let spec = |min: u32| json!({ "timeout_ms": 60_000, "scaling": { "min": min, "keep_alive_ms": 0, "window_ms": 1_000 } });
             cluster.deploy(name, spec(1));
             cluster.deploy(name, spec(0));

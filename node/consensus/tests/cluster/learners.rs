@@ -177,7 +177,10 @@ async fn a_leader_without_a_quorum_does_not_prolong_leases() {
     cluster.take_down(2).await;
     cluster.take_down(3).await;
     assert!(cluster.node(LEARNER).holds_lease());
-    sleep(SECOND * 3 + AT_ONCE).await;
+    // It responds to check-ins until it resigns.
+    sleep(SECOND * 3 / 2).await;
+    assert!(cluster.node(1).is_leader());
+    sleep(SECOND * 3 / 2 + AT_ONCE).await;
     assert!(!cluster.node(LEARNER).holds_lease());
     assert_eq!(*silent.borrow(), [2, 3].map(NodeId).into());
 }

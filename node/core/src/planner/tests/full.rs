@@ -56,11 +56,12 @@ fn a_new_version_replaces_the_old_one_instance_by_instance() {
         let case = format!("{nodes:?} {count} of {old_mb} MB, then {new_count} of {new_mb}");
         for _ in 0..200 {
             world.tick();
+            // At its maximum, a function has one instance fewer while that moves to another node.
+            let has_moved =
+                reasons(&world, "f").iter().any(|it| it.ends_with("the old one is drained first"));
+            let at_least = if has_moved { new_count as usize - 1 } else { at_least };
             assert!(world.ready("f") >= at_least, "{case}: {}", world.ready("f"));
-            // Afterwards, instances may move to spread them.
-            if of_version(&world, 2) == new_count as usize && world.live("f") == new_count as usize {
-                break;
-            }
+            assert!(!has_moved || of_version(&world, 1) == 0, "{case}");
         }
         assert_eq!((of_version(&world, 1), of_version(&world, 2)), (0, new_count as usize), "{case}");
         let recorded = reasons(&world, "f")
