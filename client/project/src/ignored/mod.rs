@@ -13,9 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 pub(crate) use git::Git;
-pub(crate) use needs::{Needs, pattern_for};
+pub(crate) use needs::{Needs, is_program, pattern_for};
 
 use self::copies::Originals;
+use self::needs::has_extension;
 use crate::FUNCTION_FILE;
 use crate::walk::{IGNORE_FILE, Rules};
 
@@ -23,13 +24,15 @@ const SHOWN_MAX: usize = 12;
 /// Tools such as webpack and `collectstatic` do not rewrite a file there that an earlier run has written.
 const USUAL_OUTPUTS: [&str; 6] = [".next", ".output", "build", "dist", "static", "staticfiles"];
 const USUAL_DEPENDENCIES: [&str; 2] = ["node_modules", "vendor"];
+const COMPILED: [&str; 9] = ["class", "dll", "exe", "jar", "node", "pyc", "so", "war", "wasm"];
 
 /// What is packed although Git ignores it. All paths are relative to the project.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Kept {
     /// Whether directories with the usual names count as `outputs` and `dependencies`.
     pub(crate) has_build: bool,
-    pub(crate) is_site: bool,
+    /// Whether `outputs` with the usual names need files that the build has written.
+    pub(crate) needs_evidence: bool,
     /// The directories of a build's output. One counts if Git ignores all of it. Patterns such as `*.pem` still apply in it.
     pub(crate) outputs: BTreeSet<PathBuf>,
     /// The directories of installed libraries, in which no pattern applies.
@@ -76,7 +79,13 @@ impl Ignored {
             is_whole_output || own_rules.matched(&dir.join(path), is_dir).is_whitelist()
         };
         let mut matches = Judge::ignored_among(dir, &mut git, &mut opens, by_git.keys());
-        matches.retain(|file, _| !kept.has(file) && !made.contains(file));
+        // The usual rules for .NET and Java name such files besides their directories.
+        let is_compiled = |file: &Path| {
+            let is_whole_output =
+                |folder: &Path| kept.outputs.contains(folder) && !has_below(&of_git, folder);
+            has_extension(file, &COMPILED) && file.ancestors().skip(1).any(is_whole_output)
+        };
+        matches.retain(|file, _| !kept.has(file) && !made.contains(file) && !is_compiled(file));
         let mut is_brought_back = |file: &Path| own_rules.matched(&dir.join(file), false).is_whitelist();
         let is_output = git.ignores(dir, true);
         let spared: BTreeSet<_> = files
@@ -92,6 +101,11 @@ impl Ignored {
         files.retain(|file| !matches.contains_key(file));
         let parts = matches.iter().map(|(file, matched)| largest_part(file, matched, files)).collect();
         Ignored { files: matches.into_keys().collect(), parts }
+    }
+
+    pub(crate) fn add(&mut self, part: PathBuf, is_file: bool) {
+        self.files.extend(is_file.then(|| part.clone()));
+        self.parts.insert(part);
     }
 
     pub(crate) fn contains(&self, path: &Path) -> bool {
@@ -140,8 +154,7 @@ impl Kept {
             if !is_among_sources(parent, of_git) && !parent.ancestors().any(is_whole_output) {
                 continue;
             }
-            // Visitors can read all of a static site, so there a name alone is no evidence.
-            let is_plausible = || !self.is_site || made.iter().any(|file| file.starts_with(folder));
+            let is_plausible = || !self.needs_evidence || made.iter().any(|file| file.starts_with(folder));
             if USUAL_OUTPUTS.iter().any(|name| folder.ends_with(name)) && is_plausible() {
                 kept.outputs.insert(folder.to_owned());
             } else if USUAL_DEPENDENCIES.iter().any(|name| folder.ends_with(name)) {

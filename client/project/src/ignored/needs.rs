@@ -51,7 +51,8 @@ impl Needs {
     /// With a `build`, they are its output, even if it has found them up to date.
     pub(crate) fn count_as_built(&self, kept: &mut Kept) {
         kept.has_build = true;
-        kept.is_site = self.is_site;
+        // Visitors can read all of a static site.
+        kept.needs_evidence = self.is_site;
         kept.programs.clone_from(&self.programs);
         let parents = self.programs.iter().flat_map(|program| program.ancestors().skip(1));
         kept.outputs.extend(parents.chain(self.site.as_deref()).map(Path::to_owned));
@@ -126,7 +127,7 @@ fn relative(word: &str) -> Option<PathBuf> {
     (is_inside && !word.is_empty()).then_some(path)
 }
 
-fn is_program(file: &Path) -> bool {
+pub(crate) fn is_program(file: &Path) -> bool {
     let is_executable =
         || File::open(file).and_then(|mut it| platform::mode(&mut it)).is_ok_and(|mode| mode & 0o111 != 0);
     let is_hidden = file.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
@@ -134,6 +135,6 @@ fn is_program(file: &Path) -> bool {
     file.is_file() && (has_extension(file, &CODE) || may_be_binary && is_executable())
 }
 
-fn has_extension(path: &Path, extensions: &[&str]) -> bool {
+pub(super) fn has_extension(path: &Path, extensions: &[&str]) -> bool {
     path.extension().is_some_and(|end| extensions.iter().any(|known| end == *known))
 }

@@ -10,16 +10,18 @@ use tempfile::TempDir;
 
 use super::Dockerfile;
 use super::dockerignore::{self, Dockerignore};
+use super::named::{self, Named};
 use crate::detect::GENERATED_IMAGES;
 use crate::failure::Failure;
-use crate::ignored::{Ignored, Kept};
+use crate::ignored::{Ignored, Kept, is_program};
 use crate::platform;
 use crate::terminal::note;
 use crate::tools::{self, cannot_write};
-use crate::walk::{self, BUILD_DIR};
+use crate::walk::{self, BUILD_DIR, IGNORE_FILE, Rules};
 
 /// In a temporary directory that only its owner may enter.
 pub(super) const CONTEXT: &str = "context";
+const REPOSITORY: &str = ".git";
 
 /// What Docker would get. All paths are relative to `top`.
 struct Context<'a> {
@@ -35,53 +37,34 @@ pub(super) fn without_ignored(dir: &Path, dockerfile: &Dockerfile) -> Result<Opt
     let (context, file) = dockerfile.paths(dir)?;
     let top = if context.starts_with(dir) { dir } else { &context };
     let path = context.strip_prefix(top).expect("it is the context or its parent");
-    let mut words = named_in(&instructions(&file));
+    let own_rules = file.with_added_extension(&dockerignore::NAME[1..]);
+    let rules_file = if own_rules.is_file() { own_rules } else { context.join(dockerignore::NAME) };
+    let rules = Dockerignore::read(&rules_file);
+    let mut named = Named::by(&file);
     let is_generated = file.starts_with(dir.join(GENERATED_IMAGES));
     // A generated one copies only what a Compose service mounts. The base of another may copy anything.
-    let sources =
-        if is_generated { words.iter().map(|word| path.join(word)).collect() } else { vec![path.into()] };
-    words.extend(dockerfile.args.values().map(PathBuf::from));
+    let sources = if is_generated {
+        named.sources.iter().map(|word| path.join(word)).collect()
+    } else {
+        vec![path.into()]
+    };
+    let target_of_link = |source: &PathBuf| {
+        Some(dunce::canonicalize(context.join(source)).ok()?.strip_prefix(&context).ok()?.to_owned())
+    };
+    named.wanted.extend(named.sources.iter().filter_map(target_of_link));
+    named
+        .wanted
+        .extend(dockerfile.args.values().map(String::as_str).chain(rules.exceptions()).map(named::path));
 
-    let own_rules = file.with_added_extension(&dockerignore::NAME[1..]);
-    let rules = if own_rules.is_file() { own_rules } else { context.join(dockerignore::NAME) };
-    let mut whole = Context::list(top, path, &sources, &Dockerignore::read(&rules))?;
-    let Some(message) = whole.take_ignored(&words).message() else { return Ok(None) };
+    let mut whole = Context::list(top, path, &sources, &rules)?;
+    // A mount's service may run what was built on this machine.
+    let kept = Kept { has_build: true, needs_evidence: !is_generated, ..Kept::default() };
+    let Some(message) = whole.take_ignored(&named, kept).message() else { return Ok(None) };
     note(&message);
     let staged = tools::private_dir(&std::env::temp_dir()).map_err(|why| cannot_write(dir, &why))?;
     let to = staged.path().join(CONTEXT);
-    whole.copy(&to).map_err(|why| cannot_write(&to, &why))?;
+    whole.copy(&rules_file, &to).map_err(|why| cannot_write(&to, &why))?;
     Ok(Some(staged))
-}
-
-/// One on each line.
-fn instructions(file: &Path) -> String {
-    let lines = walk::rule_lines(file);
-    let lines =
-        lines.iter().map(|line| line.trim()).filter(|line| !line.starts_with('#') && !line.is_empty());
-    lines.collect::<Vec<_>>().join("\n").replace("\\\n", " ")
-}
-
-/// The sources of `COPY`, `ADD` and mounts, and the words of the command and of the arguments, which may be patterns.
-fn named_in(text: &str) -> Vec<PathBuf> {
-    let mut named = Vec::new();
-    for (instruction, rest) in text.lines().filter_map(|line| line.split_once(char::is_whitespace)) {
-        let mut words = match rest.find('[').and_then(|at| serde_json::from_str(&rest[at..]).ok()) {
-            Some(listed) => listed,
-            None => shlex::split(rest).unwrap_or_default(),
-        };
-        match instruction.to_uppercase().as_str() {
-            "COPY" | "ADD" if !rest.contains("--from=") => drop(words.pop()),
-            "RUN" => words.retain(|word| word.starts_with("--mount=") && !word.contains("from=")),
-            "ARG" | "CMD" | "ENTRYPOINT" => {}
-            _ => continue,
-        }
-        if instruction.eq_ignore_ascii_case("COPY") {
-            named.extend(words.iter().map(|word| word.trim_start_matches('/').to_owned()));
-        } else {
-            named.extend(words.iter().flat_map(|word| word.split([' ', ',', '='])).map(str::to_owned));
-        }
-    }
-    named.iter().map(|word| Path::new(word).iter().filter(|part| *part != ".").collect()).collect()
 }
 
 impl<'a> Context<'a> {
@@ -112,26 +95,40 @@ impl<'a> Context<'a> {
         Ok(Context { top, path, folders, files })
     }
 
-    /// What the Dockerfile names is wanted, and the image may run what was built or installed on this machine.
-    fn take_ignored(&mut self, words: &[PathBuf]) -> Ignored {
-        // A build may ask Git for its version.
-        let repository: Vec<_> =
-            self.files.extract_if(.., |file| file.iter().any(|part| part == ".git")).collect();
-        let mut kept = Kept { has_build: true, ..Kept::default() };
+    fn take_ignored(&mut self, named: &Named, mut kept: Kept) -> Ignored {
+        let is_of_repository = |path: &mut PathBuf| path.iter().any(|part| part == REPOSITORY);
+        let repository: Vec<_> = self.files.extract_if(.., is_of_repository).collect();
         let mut of_git = self.files.clone();
-        Ignored::take_from(self.top, &mut of_git, &kept);
-        for word in words {
+        let ignored = Ignored::take_from(self.top, &mut of_git, &kept);
+        let ignored: Vec<_> = ignored.files.into_iter().collect();
+        let wanted: BTreeSet<_> = named.sources.iter().chain(&named.wanted).collect();
+        for word in wanted.iter().copied().chain(&named.programs).collect::<BTreeSet<_>>() {
+            let mut matched = self.matched_by(word, &ignored);
+            matched.retain(|part| wanted.contains(word) || is_program(&self.top.join(part)));
             // `COPY *.json .` means no ignored file if there are others.
-            if self.matched_by(word, &of_git).is_empty() {
-                let named = self.matched_by(word, &self.files);
-                kept.outputs.extend(named.iter().flat_map(|part| part.ancestors()).map(Path::to_owned));
-                kept.programs.extend(named);
-            } else {
-                kept.outputs.insert(self.path.join(word));
+            if !matched.is_empty() && self.matched_by(word, &of_git).is_empty() {
+                kept.outputs.extend(matched.iter().flat_map(|part| part.ancestors()).map(Path::to_owned));
+                kept.programs.extend(matched);
             }
         }
-        let ignored = Ignored::take_from(self.top, &mut self.files, &kept);
-        self.files.extend(repository);
+        kept.outputs.extend(wanted.iter().map(|word| self.path.join(word)));
+        let mut ignored = Ignored::take_from(self.top, &mut self.files, &kept);
+
+        // Its settings may have a token, and its history every key that was ever committed.
+        let own = self.path.join(REPOSITORY);
+        let is_brought_back =
+            Rules::new(self.top, IGNORE_FILE).matched(&self.top.join(&own), true).is_whitelist();
+        if is_brought_back || wanted.iter().any(|word| word.starts_with(REPOSITORY)) {
+            self.files.extend(repository);
+        } else if named.reads_repository {
+            let (settings, rest): (Vec<_>, _) =
+                repository.into_iter().partition(|file| file.ends_with("config"));
+            self.files.extend(rest);
+            settings.into_iter().for_each(|file| ignored.add(file, true));
+        } else if !repository.is_empty() {
+            self.folders.extract_if(.., is_of_repository).for_each(drop);
+            ignored.add(own, false);
+        }
         ignored
     }
 
@@ -153,11 +150,15 @@ impl<'a> Context<'a> {
     }
 
     /// Directories keep their modes, because a server may run as another user. Files keep their times, for `make`.
-    fn copy(&self, to: &Path) -> io::Result<()> {
+    fn copy(&self, rules: &Path, to: &Path) -> io::Result<()> {
         let target = |entry: &Path| to.join(entry.strip_prefix(self.path).unwrap_or(entry));
         fs::create_dir(to)?;
         self.folders.iter().try_for_each(|folder| fs::create_dir_all(target(folder)))?;
-        for file in &self.files {
+        // Docker fails if it is a link.
+        if rules.is_file() {
+            fs::copy(rules, to.join(dockerignore::NAME))?;
+        }
+        for file in self.files.iter().filter(|file| **file != self.path.join(dockerignore::NAME)) {
             let from = self.top.join(file);
             platform::copy(&from, &target(file))?;
             if !from.is_symlink() {
@@ -180,13 +181,14 @@ mod tests {
     fn staged(path: &str, context: &str, lines: &str, dockerignore: &str) -> Option<String> {
         let dir = crate::tests::folder(&[
             (".dockerignore", dockerignore),
-            (".gitignore", "*.pem\nout\ncreds.json"),
+            (".gitignore", "*.pem\n*.jar\nout\nbuild\ncreds.json"),
+            ("build/key", ""),
             ("creds.json", ""),
             ("html/index.html", ""),
             ("html/key.pem", ""),
             (path, &format!("FROM nginx\n{lines}\n")),
             ("out/app.js", ""),
-            ("out/lib.js", ""),
+            ("out/lib.jar", ""),
             ("package.json", ""),
             ("tls.pem", ""),
         ]);
@@ -203,7 +205,7 @@ mod tests {
         let all = [r#"COPY ["html", "/h"]"#, r#"COPY ["out", "/o"]"#, r#"COPY ["tls.pem", "/t"]"#].join("\n");
         for (context, lines, expected) in [
             ("html", r#"COPY [".", "/h"]"#, Some("index.html")),
-            (".", &all, Some("html/index.html out/app.js out/lib.js tls.pem")),
+            (".", &all, Some("html/index.html out/app.js out/lib.jar tls.pem")),
             ("out", r#"COPY [".", "/o"]"#, None),
         ] {
             let staged = staged("muster-images/web.Dockerfile", context, lines, "");
@@ -214,21 +216,60 @@ mod tests {
     #[test]
     fn a_dockerfile_gets_only_the_ignored_files_that_it_names() {
         let plain = "html/index.html package.json";
-        let with_output = "html/index.html out/app.js out/lib.js package.json";
+        let with_output = "html/index.html out/app.js out/lib.jar package.json";
         let with_key = "html/index.html package.json tls.pem";
         for (lines, dockerignore, expected) in [
             ("COPY . .", "", Some(plain)),
             ("COPY * /www/\nCOPY *.json html /www/", "", Some(plain)),
-            ("# COPY tls.pem /\nCOPY --from=build tls.pem /\nCOPY html tls.pem", "", Some(plain)),
+            ("# COPY tls.pem /\nRUN mkdir out\nCOPY html tls.pem", "", Some(plain)),
+            ("RUN rm tls.pem; cp -n example creds.json\nENV KEY=/run/secrets/tls.pem", "", Some(plain)),
+            ("RUN --mount=type=secret,target=tls.pem true\nCMD [\"--key=/run/tls.pem\"]", "", Some(plain)),
+            ("COPY --from=first /src/out /", "", Some(with_output)),
+            ("RUN unzip out/lib.jar; true", "", Some(with_output)),
+            ("ENV MAIN=out/app.js", "", Some(with_output)),
+            ("COPY . .", "*\n!out/lib.jar", None),
             ("copy --chown=1 \\\n  ./tls.pem /", "", Some(with_key)),
             ("RUN --mount=type=bind,source=tls.pem,target=/t true", "", Some(with_key)),
             ("ARG JS=out/*.js\nCOPY $JS /", "", Some(with_output)),
             ("COPY out/ /o", "", Some(with_output)),
             ("COPY . /app\nCMD [\"node\", \"/app/out/app.js\"]", "", Some(with_output)),
             ("COPY . .", "*\n!html", Some("html/index.html")),
-            ("COPY . .", "**/*.pem\nout\ncreds.json", None),
+            ("COPY . .", "**/*.pem\nout\nbuild\ncreds.json", None),
         ] {
             assert_eq!(staged("Dockerfile", ".", lines, dockerignore).as_deref(), expected, "{lines}");
         }
+    }
+
+    #[test]
+    fn the_repository_stays_out_unless_the_build_asks_for_it() {
+        for (lines, musterignore, expected) in [
+            ("RUN apt-get install git make\nCOPY . .", "", [false, false]),
+            ("COPY . .\nRUN git describe >version", "", [true, false]),
+            ("COPY . .", "!.git", [true, true]),
+            ("COPY .git /", "", [true, true]),
+        ] {
+            let files =
+                [(".git/HEAD", ""), (".git/config", ""), (IGNORE_FILE, musterignore), ("Dockerfile", lines)];
+            let dir = crate::tests::folder(&files);
+            let staged =
+                without_ignored(&crate::folder(dir.path()).unwrap(), &Dockerfile::default()).unwrap();
+            let context = staged.as_ref().map_or(dir.path().to_owned(), |staged| staged.path().join(CONTEXT));
+            assert_eq!(
+                [".git/HEAD", ".git/config"].map(|file| context.join(file).exists()),
+                expected,
+                "{lines}"
+            );
+        }
+    }
+
+    #[test]
+    #[cfg(unix)]
+    fn linked_rules_reach_docker_as_a_file() {
+        let dir = crate::tests::folder(&[(".git/HEAD", ""), (".gitignore", "a"), ("Dockerfile", "")]);
+        platform::link(".gitignore", dir.path().join(dockerignore::NAME)).unwrap();
+        let staged =
+            without_ignored(&crate::folder(dir.path()).unwrap(), &Dockerfile::default()).unwrap().unwrap();
+        let rules = staged.path().join(CONTEXT).join(dockerignore::NAME);
+        assert!(!rules.is_symlink() && fs::read(rules).unwrap() == b"a");
     }
 }

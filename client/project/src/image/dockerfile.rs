@@ -49,7 +49,9 @@ impl Dockerfile {
         note(&format!("building the image `{image}` for {}", platform(architecture)));
         let needs =
             if self.secrets.is_empty() { "" } else { ", whose `secrets` need Docker's BuildKit (buildx)" };
-        tools::check(docker, &format!("{}{needs}", self.path.as_deref().unwrap_or(NAME))).await
+        let lacks =
+            if staged.is_some() { ", which has not got the files that were left out above" } else { "" };
+        tools::check(docker, &format!("{}{needs}{lacks}", self.path.as_deref().unwrap_or(NAME))).await
     }
 
     /// The context and the Dockerfile.

@@ -12,6 +12,7 @@ pub(crate) struct Dockerignore(Vec<Rule>);
 
 struct Rule {
     pattern: Gitignore,
+    text: String,
     is_exception: bool,
 }
 
@@ -20,16 +21,21 @@ impl Dockerignore {
         let mut rules = Vec::new();
         for line in rule_lines(file).iter().map(|line| line.trim()).filter(|line| !line.starts_with('#')) {
             let pattern = line.trim_start_matches('!').trim_start_matches("./").trim_matches('/');
+            let text = pattern.to_owned();
             let pattern = pattern.replace('{', r"\{").replace('}', r"\}");
             let mut builder = GitignoreBuilder::new(".");
             if !pattern.is_empty()
                 && builder.add_line(None, &format!("/{pattern}")).is_ok()
                 && let Ok(pattern) = builder.build()
             {
-                rules.push(Rule { pattern, is_exception: line.starts_with('!') });
+                rules.push(Rule { pattern, text, is_exception: line.starts_with('!') });
             }
         }
         Dockerignore(rules)
+    }
+
+    pub(crate) fn exceptions(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().filter(|rule| rule.is_exception).map(|rule| rule.text.as_str())
     }
 
     /// `path` is relative to the context.

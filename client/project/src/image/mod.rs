@@ -5,6 +5,7 @@ mod archive;
 mod context;
 mod dockerfile;
 pub(crate) mod dockerignore;
+mod named;
 mod volumes;
 
 use std::path::Path;
