@@ -108,6 +108,25 @@ async fn a_new_secret_takes_the_place_of_an_earlier_option() {
 }
 
 #[test]
+async fn a_plain_value_returns_neither_in_a_copy_nor_after_its_variable_or_app_was_removed() {
+    let desk = Desk::new(muster_chaos::Engine::Process).await;
+    desk.up("app", &[("function.toml", &format!("{SAYS_TOKEN}env.TOKEN = 'old'"))]);
+    desk.shell("muster cluster backup backup; printf new | muster secret set token");
+    desk.up("app", &[("function.toml", &format!("{SAYS_TOKEN}secret_env.TOKEN = 'token'"))]);
+    let without = SAYS_TOKEN.replace("TOKEN", "PATH");
+    for (way_back, name) in [
+        ("muster rollback app --to 1", "app"),
+        ("muster restore backup --app app --name copy --yes", "copy"),
+        ("muster delete app --force --yes; muster restore backup --app app --yes", "app"),
+        ("muster delete app --force --yes; muster up app; muster restore backup --app app --yes", "app"),
+    ] {
+        desk.up("app", &[("function.toml", &without)]);
+        let value = desk.shell(&format!("({way_back}) >&2; muster invoke {name} -X GET")).0;
+        assert_eq!(value, "new\n", "{way_back}");
+    }
+}
+
+#[test]
 async fn the_stored_value_of_a_backup_does_not_follow_its_original() {
     let desk = Desk::new(muster_chaos::Engine::Process).await;
     desk.shell("printf old | muster secret set token");

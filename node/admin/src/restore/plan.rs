@@ -84,6 +84,8 @@ impl Plan {
             plan.check_readers(&state, original)?;
             plan.make_copy(wanted)?;
         }
+        let is_deployed = state.functions.get(name.as_str()).is_some();
+        state.keep_secret_variables_of(if is_deployed { name } else { original }, &mut plan.restore.spec);
         // Before that version, a stored `false` was the default.
         plan.restore.spec.close_old_versions |=
             saved.version < SAFE_DEFAULTS_SINCE && state.version >= SAFE_DEFAULTS_SINCE;
@@ -179,7 +181,6 @@ impl Plan {
         let mut withheld = Vec::new();
         if let Some(function) = state.functions.get(name.as_str()) {
             spec.routes.clone_from(&function.current().spec.routes);
-            function.keep_secret_variables(spec);
             withheld = function.restrict(spec);
         } else if !is_copy {
             withheld = state.restrict_as_deleted(name, spec);

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use super::app::SECRET_ENV_MAX;
 use super::helper_guards::{DJANGO, ROUTES};
 use super::{Cors, Function, Functions, PathPrefixes, Program, Qualifier, Settings, Spec, Version, Webhook};
 use crate::ClusterState;
@@ -31,18 +32,19 @@ impl Function {
 
     /// Gives `spec` the variables that are secrets now. Its own value, in `env`, in another secret or in a packed `.env`, was probably
     /// replaced.
-    pub fn keep_secret_variables(&self, spec: &mut Spec) {
-        let Some(working) = self.versions.iter().rev().find(|version| version.has_worked) else { return };
-        let original = |secret: &SecretName| secret.original().unwrap_or_else(|| secret.clone());
+    pub(crate) fn keep_secret_variables(&self, spec: &mut Spec) {
+        let Some(working) = self.worked().next() else { return };
         for (variable, secret) in &working.spec.app.secret_env {
-            let is_kept = match spec.app.secret_env.get(variable) {
-                Some(own) => original(own) != original(secret),
-                None => spec.env.remove(variable).is_some() || !self.came_with_accessory(variable, spec),
-            };
-            if is_kept {
+            if !spec.sets(variable) && !self.came_with_accessory(variable, spec) {
                 spec.app.secret_env.insert(variable.clone(), secret.clone());
             }
         }
+        spec.follow_secrets(|variable| self.last_with(variable)?.app.secret_env.get(variable));
+    }
+
+    /// A variable that was removed counts as what it was last.
+    fn last_with(&self, variable: &str) -> Option<&Spec> {
+        self.worked().map(|version| &*version.spec).find(|spec| spec.sets(variable))
     }
 
     /// Whether a secret variable was added together with an accessory that `spec` lacks, and so probably leads there.
@@ -82,6 +84,20 @@ impl ClusterState {
         spec.restrict_to_all(self.former_access.get(name.as_str()).map(|(_, last)| &**last))
     }
 
+    /// As `Function::keep_secret_variables`, for the function with this name and the deleted ones before it.
+    pub fn keep_secret_variables_of(&self, name: &FunctionName, spec: &mut Spec) {
+        if let Some(function) = self.functions.get(name.as_str()) {
+            function.keep_secret_variables(spec);
+        }
+        spec.follow_secrets(|variable| self.secret_of(name, variable));
+    }
+
+    fn secret_of(&self, name: &FunctionName, variable: &str) -> Option<&SecretName> {
+        let present = self.functions.get(name.as_str()).and_then(|function| function.last_with(variable));
+        let last = present.or_else(|| self.former_access.get(name.as_str()).map(|(_, last)| &**last))?;
+        last.app.secret_env.get(variable)
+    }
+
     /// Before a function is deleted. The volume of a database outlives it, so the names of its secrets are kept too.
     pub(crate) fn keep_access(&mut self, name: &FunctionName) {
         let Some(function) = self.functions.get(name.as_str()) else { return };
@@ -90,7 +106,16 @@ impl ClusterState {
         let owner = self.as_owner(&function.owner);
         let passwords =
             if last.is_database() { last.revealed_secrets().cloned().collect() } else { Default::default() };
-        let kept = Spec { secrets: passwords, ..last.into_access() };
+        let mut kept = Spec { secrets: passwords, ..last.into_access() };
+        let former = self.former_access.get(name.as_str()).map(|(_, last)| last);
+        let specs = function.worked().map(|version| &version.spec).chain(former);
+        let variables = specs.flat_map(|spec| spec.app.secret_env.keys());
+        let secrets = variables.filter_map(|it| Some((it.clone(), self.secret_of(name, it)?.clone())));
+        for (variable, secret) in secrets {
+            if kept.app.secret_env.len() < SECRET_ENV_MAX {
+                kept.app.secret_env.insert(variable, secret);
+            }
+        }
         self.former_access.insert(name.as_str(), &owner, Arc::new(kept), self.clock);
     }
 }
@@ -110,6 +135,23 @@ impl Spec {
     /// Whether it admits some request without a key.
     pub(crate) fn is_open(&self) -> bool {
         self.public || self.webhook.is_some() || !self.traffic.public_paths.is_empty()
+    }
+
+    fn sets(&self, variable: &str) -> bool {
+        self.env.contains_key(variable) || self.app.secret_env.contains_key(variable)
+    }
+
+    /// Takes each of its variables from the secret that `present` names for it. A restore's copy of that secret stays.
+    fn follow_secrets<'s>(&mut self, present: impl Fn(&str) -> Option<&'s SecretName>) {
+        let original = |secret: &SecretName| secret.original().unwrap_or_else(|| secret.clone());
+        for variable in self.env.keys().chain(self.app.secret_env.keys()).cloned().collect::<Vec<_>>() {
+            if let Some(secret) = present(&variable)
+                && self.app.secret_env.get(&variable).map(original) != Some(original(secret))
+            {
+                self.env.remove(&variable);
+                self.app.secret_env.insert(variable, secret.clone());
+            }
+        }
     }
 
     /// Only the settings that [`restrict_to`](Self::restrict_to) reads.

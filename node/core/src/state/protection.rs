@@ -121,7 +121,7 @@ impl ClusterState {
         for (name, secret) in used.chain(left).filter(|(_, secret)| is_exposed(secret)) {
             self.check_app(actor, owner, name).map_err(|refusal| {
                 Rejection::Forbidden(format!(
-                    "`{name}` uses the secret `{secret}`, and {refusal}. Use a secret with another name"
+                    "`{name}` uses or has used the secret `{secret}`, and {refusal}. Use a secret with another name"
                 ))
             })?;
         }
