@@ -3,12 +3,10 @@
 //!
 //! * `rule` reads the variables and chooses a proxy for a URL.
 //! * `proxy` is the value of `HTTP_PROXY`, `HTTPS_PROXY` or `ALL_PROXY`.
-//! * `exception` is an entry of `NO_PROXY`.
 //! * [`redact`] hides the credentials in URLs.
 //! * [`trust`] has the certificate authorities.
 //! * [`retry_after()`] reads the pause that a response asks for.
 
-mod exception;
 mod proxy;
 pub mod redact;
 mod retry_after;
