@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use resolv_conf::{Config, ScopedIp};
 
 use super::RESOLVER;
 
@@ -17,8 +18,7 @@ const PORT: u16 = 53;
 const SERVERS_MAX: usize = 3;
 /// More do not fit into a response of 512 bytes.
 pub(crate) const ADDRESSES_MAX: usize = 30;
-/// The default of `options timeout:`, and its maximum.
-const TIMEOUT_SECS: u64 = 5;
+/// Of `options timeout:`.
 const TIMEOUT_MAX_SECS: u64 = 30;
 
 /// Tells whether the files have changed.
@@ -31,8 +31,7 @@ pub struct HostNames {
     pub(super) timeout: Duration,
     /// Clients try a name in each of these.
     pub(super) domains: Vec<String>,
-    /// The lines of `resolv.conf` that apply to clients.
-    settings: String,
+    config: Config,
     hosts: HashMap<String, Vec<IpAddr>>,
 }
 
@@ -55,25 +54,16 @@ impl HostNames {
 
     pub(super) fn parse(resolv_conf: &str, hosts: &str) -> HostNames {
         let normal = |name: &str| name.trim_end_matches('.').to_ascii_lowercase();
-        let mut names = HostNames { timeout: Duration::from_secs(TIMEOUT_SECS), ..HostNames::default() };
-        for line in resolv_conf.lines() {
-            let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace();
-            match words.next() {
-                Some("nameserver") => names.servers.extend(words.next().and_then(server)),
-                Some(key @ ("search" | "domain" | "options")) => {
-                    if key != "options" {
-                        names.domains = words.map(normal).filter(|domain| !domain.is_empty()).collect();
-                    } else if let Some(secs) =
-                        words.rev().find_map(|word| word.strip_prefix("timeout:")?.parse::<u64>().ok())
-                    {
-                        names.timeout = Duration::from_secs(secs.clamp(1, TIMEOUT_MAX_SECS));
-                    }
-                    names.settings.extend([line, "\n"]);
-                }
-                _ => {}
-            }
-        }
-        names.servers.truncate(SERVERS_MAX);
+        // The C library skips invalid lines too.
+        let (config, _invalid) = Config::parse_with_errors(resolv_conf.as_bytes());
+        let domains = config.get_last_search_or_domain().map(|domain| normal(domain));
+        let mut names = HostNames {
+            servers: config.nameservers.iter().filter_map(server).take(SERVERS_MAX).collect(),
+            timeout: Duration::from_secs(u64::from(config.timeout).clamp(1, TIMEOUT_MAX_SECS)),
+            domains: domains.filter(|domain| !domain.is_empty()).collect(),
+            config,
+            hosts: HashMap::new(),
+        };
         if names.servers.is_empty() {
             names.servers.push((Ipv4Addr::LOCALHOST, PORT).into());
         }
@@ -120,18 +110,18 @@ impl HostNames {
 
     /// The `resolv.conf` of a sandbox. Its only server stands for all of the host, so it gets the time of all.
     pub fn resolv_conf(&self) -> String {
-        let secs = self.query_limit().as_secs().min(TIMEOUT_MAX_SECS);
-        format!("nameserver {RESOLVER}\n{}options timeout:{secs}\n", self.settings)
+        let mut config = self.config.clone();
+        config.nameservers = vec![ScopedIp::V4(RESOLVER)];
+        config.timeout = self.query_limit().as_secs().min(TIMEOUT_MAX_SECS).try_into().expect("it is small");
+        config.to_string()
     }
 }
 
 /// A link-local IPv6 address is followed by its device: `fe80::1%eth0`.
-fn server(text: &str) -> Option<SocketAddr> {
-    let Some((address, device)) = text.split_once('%') else {
-        return Some(SocketAddr::new(text.parse().ok()?, PORT));
-    };
-    let index = device.parse().ok().or_else(|| nix::net::if_::if_nametoindex(device).ok())?;
-    Some(SocketAddrV6::new(address.parse().ok()?, PORT, 0, index).into())
+fn server(address: &ScopedIp) -> Option<SocketAddr> {
+    let ScopedIp::V6(ip, Some(device)) = address else { return Some(SocketAddr::new(address.into(), PORT)) };
+    let index = device.parse().ok().or_else(|| nix::net::if_::if_nametoindex(device.as_str()).ok())?;
+    Some(SocketAddrV6::new(*ip, PORT, 0, index).into())
 }
 
 #[cfg(test)]

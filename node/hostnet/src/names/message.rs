@@ -1,118 +1,76 @@
-//! The header and the question of a DNS message (RFC 1035, section 4.1). Everything else is passed on unread.
+//! The little of a DNS message that matters here. Responses of name servers are passed on unread.
 
 use std::net::IpAddr;
 
-const HEADER_BYTES: usize = 12;
+use hickory_proto::op::{Header, Message, MessageType, Metadata, OpCode, Query as Question, ResponseCode};
+use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
+use hickory_proto::serialize::binary::BinDecodable;
+
 /// What every client accepts.
 const RESPONSE_MAX_BYTES: usize = 512;
-const NAME_MAX_BYTES: usize = 255;
-const LABEL_MAX_BYTES: u8 = 63;
-/// In the header's third byte.
-const IS_RESPONSE: u8 = 0x80;
-const OPERATION: u8 = 0x78;
-const WANTS_RECURSION: u8 = 0x01;
-/// In the fourth.
-const HAS_RECURSION: u8 = 0x80;
-
-const A: u16 = 1;
-const AAAA: u16 = 28;
-const TRANSFERS: [u16; 2] = [251, 252];
-const INTERNET: u16 = 1;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Code {
-    /// Also if the name does not exist.
-    Done = 0,
-    Failure = 2,
-    Refused = 5,
-}
 
 #[derive(Debug)]
-pub(super) struct Query<'a> {
-    /// Up to the end of the first question.
-    head: &'a [u8],
+pub(super) struct Query {
+    metadata: Metadata,
+    question: Question,
     /// In lower case, without the final dot.
     pub(super) name: String,
-    kind: u16,
-    class: u16,
 }
 
-impl<'a> Query<'a> {
-    pub(super) fn parse(message: &'a [u8]) -> Option<Query<'a>> {
-        let number = |at: usize| Some(u16::from_be_bytes(*message.get(at..)?.first_chunk()?));
-        if message.get(2)? & IS_RESPONSE != 0 || number(4)? != 1 {
-            return None;
-        }
-        let mut at = HEADER_BYTES;
-        let mut labels = Vec::new();
-        while let length @ 1.. = *message.get(at)? {
-            if length > LABEL_MAX_BYTES || at > HEADER_BYTES + NAME_MAX_BYTES {
-                return None;
-            }
-            labels.push(String::from_utf8_lossy(message.get(at + 1..=at + usize::from(length))?));
-            at += 1 + usize::from(length);
-        }
-        let kind = number(at + 1)?;
-        let class = number(at + 3)?;
-        Some(Query { head: &message[..at + 5], name: labels.join(".").to_ascii_lowercase(), kind, class })
+impl Query {
+    pub(super) fn parse(message: &[u8]) -> Option<Query> {
+        let Message { metadata, queries, .. } = Message::from_vec(message).ok()?;
+        let [question] = <[Question; 1]>::try_from(queries).ok()?;
+        let name = question.name.to_ascii().trim_end_matches('.').to_ascii_lowercase();
+        (metadata.message_type == MessageType::Query).then_some(Query { metadata, question, name })
     }
 
     pub(super) fn is_lookup(&self) -> bool {
-        self.head[2] & OPERATION == 0 && self.class == INTERNET && !TRANSFERS.contains(&self.kind)
+        self.metadata.op_code == OpCode::Query
+            && self.question.query_class == DNSClass::IN
+            && !matches!(self.question.query_type, RecordType::AXFR | RecordType::IXFR)
     }
 
     pub(super) fn asks_for_address(&self) -> bool {
-        [A, AAAA].contains(&self.kind)
+        self.question.query_type.is_ip_addr()
     }
 
     /// With those of `addresses` that it asks for, as far as they fit. Clients do not cache them.
-    pub(super) fn response(&self, code: Code, addresses: &[IpAddr]) -> Vec<u8> {
-        let mut response = self.head.to_vec();
-        response[2] = IS_RESPONSE | (response[2] & (OPERATION | WANTS_RECURSION));
-        response[3] = HAS_RECURSION | code as u8;
-        response[6..HEADER_BYTES].fill(0);
-        for address in addresses {
-            let data = match (address, self.kind) {
-                (IpAddr::V4(address), A) => [&[0, 4][..], &address.octets()].concat(),
-                (IpAddr::V6(address), AAAA) => [&[0, 16][..], &address.octets()].concat(),
-                _ => continue,
-            };
-            // A pointer to the question's name, its type and class, and no time to live.
-            let record = [&[0xc0, 12][..], &self.head[self.head.len() - 4..], &[0; 4], &data].concat();
-            if response.len() + record.len() > RESPONSE_MAX_BYTES {
-                break;
-            }
-            response.extend(record);
-            response[7] += 1;
+    pub(super) fn response(&self, code: ResponseCode, addresses: &[IpAddr]) -> Option<Vec<u8>> {
+        let mut response = Message::error_msg(self.metadata.id, self.metadata.op_code, code);
+        response.metadata.recursion_desired = self.metadata.recursion_desired;
+        response.metadata.recursion_available = true;
+        response.add_query(self.question.clone());
+        let records = addresses
+            .iter()
+            .map(|address| Record::from_rdata(self.question.name.clone(), 0, RData::from(*address)));
+        response.add_answers(records.filter(|record| record.record_type() == self.question.query_type));
+        while response.to_vec().ok()?.len() > RESPONSE_MAX_BYTES {
+            response.answers.pop()?;
         }
-        response
+        response.to_vec().ok()
     }
 }
 
-/// A query for the IPv4 addresses of a name.
+/// A query for the IPv4 addresses of a name. Empty if the name is invalid.
 pub(super) fn query(name: &str) -> Vec<u8> {
-    let mut query = vec![0x6d, 0x75, WANTS_RECURSION, 0, 0, 1, 0, 0, 0, 0, 0, 0];
-    for label in name.trim_end_matches('.').split('.') {
-        query.push(u8::try_from(label.len()).unwrap_or(u8::MAX));
-        query.extend(label.bytes());
-    }
-    [&query[..], &[0], &A.to_be_bytes(), &INTERNET.to_be_bytes()].concat()
+    let Ok(name) = Name::from_ascii(name) else { return Vec::new() };
+    let mut query = Message::query();
+    query.metadata.recursion_desired = true;
+    query.add_query(Question::query(name, RecordType::A)).to_vec().unwrap_or_default()
 }
 
 pub(super) fn is_response_to(query: &[u8], message: &[u8]) -> bool {
-    message.len() >= HEADER_BYTES && message[2] & IS_RESPONSE != 0 && query.starts_with(&message[..2])
+    let [Ok(query), Ok(response)] = [query, message].map(Header::from_bytes) else { return false };
+    response.metadata.message_type == MessageType::Response && response.metadata.id == query.metadata.id
 }
 
-pub(super) fn code(response: &[u8]) -> Code {
-    match response.get(3).map(|flags| flags & 0xf) {
-        Some(0 | 3) => Code::Done,
-        Some(5) => Code::Refused,
-        _ => Code::Failure,
-    }
+pub(super) fn code(response: &[u8]) -> ResponseCode {
+    Header::from_bytes(response).map_or(ResponseCode::ServFail, |header| header.metadata.response_code)
 }
 
 pub(super) fn has_records(response: &[u8]) -> bool {
-    response.get(6..8).is_some_and(|count| count != [0, 0])
+    Header::from_bytes(response).is_ok_and(|header| header.counts.answers > 0)
 }
 
 #[cfg(test)]
@@ -124,11 +82,20 @@ mod tests {
         let message = query("Db.Example.");
         let parsed = Query::parse(&message).unwrap();
         assert_eq!(parsed.name, "db.example");
-        let response = parsed.response(Code::Done, &["::1".parse().unwrap(), [10, 0, 0, 5].into()]);
-        let expected = b"mu\x81\x80\0\x01\0\x01\0\0\0\0\x02Db\x07Example\0\0\x01\0\x01\
+        let response =
+            parsed.response(ResponseCode::NoError, &["::1".parse().unwrap(), [10, 0, 0, 5].into()]).unwrap();
+        let expected = b"\x81\x80\0\x01\0\x01\0\0\0\0\x02Db\x07Example\0\0\x01\0\x01\
                          \xc0\x0c\0\x01\0\x01\0\0\0\0\0\x04\x0a\0\0\x05";
-        assert_eq!(response, expected);
+        assert_eq!(&response[2..], expected);
         assert!(is_response_to(&message, &response) && Query::parse(&response).is_none());
+    }
+
+    #[test]
+    fn a_response_has_as_many_addresses_as_fit() {
+        let addresses: Vec<IpAddr> = (0..40).map(|last| [10, 0, 0, last].into()).collect();
+        let response =
+            Query::parse(&query("_db.my_app")).unwrap().response(ResponseCode::NoError, &addresses).unwrap();
+        assert_eq!(Message::from_vec(&response).unwrap().answers.len(), 30);
     }
 
     #[test]
@@ -139,7 +106,7 @@ mod tests {
             let mut message = whole.clone();
             message[at] = byte;
             if let Some(parsed) = Query::parse(&message) {
-                assert!(is_response_to(&message, &parsed.response(Code::Failure, &[])));
+                assert!(is_response_to(&message, &parsed.response(ResponseCode::ServFail, &[]).unwrap()));
             }
         }
     }

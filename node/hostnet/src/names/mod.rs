@@ -13,11 +13,12 @@ use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use hickory_proto::op::ResponseCode;
 use parking_lot::Mutex;
 
 pub(crate) use self::host::ADDRESSES_MAX;
 pub use self::host::HostNames;
-use self::message::{Code, Query};
+use self::message::Query;
 pub use self::resolver::Resolver;
 use self::upstream::Transport;
 use crate::finding::Finding;
@@ -37,15 +38,15 @@ async fn answer(host: &HostNames, pinned: &Pinned, message: &[u8], transport: Tr
     let query = Query::parse(message)?;
     // Servers trust their own host, and might let it change or copy their zones.
     if !query.is_lookup() {
-        return Some(query.response(Code::Refused, &[]));
+        return query.response(ResponseCode::Refused, &[]);
     }
     if let Some(addresses) = host.find(&pinned.lock(), &query.name).or_else(|| host.addresses(&query.name))
         && query.asks_for_address()
     {
-        return Some(query.response(Code::Done, addresses));
+        return query.response(ResponseCode::NoError, addresses);
     }
     let response = upstream::ask(&host.servers, host.timeout, message, transport).await;
-    Some(response.unwrap_or_else(|| query.response(Code::Failure, &[])))
+    response.or_else(|| query.response(ResponseCode::ServFail, &[]))
 }
 
 /// Asks each name server of the host, and looks up `names` as a sandbox would. Each result says what works or what does not.
@@ -58,7 +59,7 @@ pub async fn check(names: &[String]) -> Vec<Result<String, Finding>> {
             .await
             .map(|it| message::code(&it))
         {
-            Some(Code::Refused) => {
+            Some(ResponseCode::Refused) => {
                 Err(Finding::new(format!("the name server {server} refuses this host"), remedy))
             }
             Some(_) => Ok(format!("the name server {server} responds")),
@@ -90,7 +91,7 @@ mod tests {
     use super::*;
 
     /// Responds to each query with this code. `None`: never.
-    async fn server(code: Option<Code>) -> std::net::SocketAddr {
+    async fn server(code: Option<ResponseCode>) -> std::net::SocketAddr {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
         tokio::spawn(async move {
@@ -98,7 +99,7 @@ mod tests {
             while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
                 let Some(code) = code else { continue };
                 let response =
-                    Query::parse(&buffer[..length]).unwrap().response(code, &[[10, 0, 0, 9].into()]);
+                    Query::parse(&buffer[..length]).unwrap().response(code, &[[10, 0, 0, 9].into()]).unwrap();
                 socket.send_to(&response, from).await.unwrap();
             }
         });
@@ -108,15 +109,18 @@ mod tests {
     #[tokio::test]
     async fn the_first_server_that_knows_an_answer_gives_it() {
         let mut host = HostNames::parse("options timeout:1", "10.0.0.5 db");
-        host.servers =
-            vec![server(None).await, server(Some(Code::Refused)).await, server(Some(Code::Done)).await];
+        host.servers = vec![
+            server(None).await,
+            server(Some(ResponseCode::Refused)).await,
+            server(Some(ResponseCode::NoError)).await,
+        ];
         let ask = async |host: &HostNames, name| {
             answer(host, &Pinned::default(), &message::query(name), Transport::Udp).await.unwrap()
         };
         assert!(ask(&host, "api.example").await.ends_with(&[10, 0, 0, 9]));
         assert!(ask(&host, "DB").await.ends_with(&[10, 0, 0, 5]));
         host.servers.clear();
-        assert_eq!(message::code(&ask(&host, "api.example").await), Code::Failure);
+        assert_eq!(message::code(&ask(&host, "api.example").await), ResponseCode::ServFail);
     }
 
     /// Responds once, after a delay.
@@ -127,10 +131,8 @@ mod tests {
     ) -> std::net::SocketAddr {
         let respond = async move |query: Vec<u8>| {
             tokio::time::sleep(Duration::from_millis(delay_ms)).await;
-            let mut response = Query::parse(&query).unwrap().response(Code::Done, address.as_slice());
-            // NXDOMAIN.
-            response[3] |= if address.is_none() { 3 } else { 0 };
-            response
+            let code = if address.is_some() { ResponseCode::NoError } else { ResponseCode::NXDomain };
+            Query::parse(&query).unwrap().response(code, address.as_slice()).unwrap()
         };
         if let Transport::Tcp = transport {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -175,7 +177,7 @@ mod tests {
     #[tokio::test]
     async fn updates_and_zone_transfers_are_refused() {
         let mut host = HostNames::parse("", "");
-        host.servers = vec![server(Some(Code::Done)).await];
+        host.servers = vec![server(Some(ResponseCode::NoError)).await];
         let mut update = message::query("example");
         let mut transfer = message::query("example");
         update[2] = 5 << 3;
@@ -184,7 +186,7 @@ mod tests {
         for query in [update, transfer] {
             assert_eq!(
                 message::code(&answer(&host, &Pinned::default(), &query, Transport::Udp).await.unwrap()),
-                Code::Refused
+                ResponseCode::Refused
             );
         }
     }

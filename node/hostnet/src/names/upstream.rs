@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use hickory_proto::op::ResponseCode::{NXDomain, NoError};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::message::{self, Code};
+use super::message;
 
 /// A server that is down gets only this time, so that not every lookup waits for it.
 const TIMEOUT_WHILE_DOWN: Duration = Duration::from_millis(500);
@@ -49,7 +50,9 @@ pub(super) async fn ask(
         // An earlier server may still respond.
         while let Ok(Some((from, response))) = timeout_at(deadline, asked.next()).await {
             match response.ok() {
-                Some(response) if message::code(&response) == Code::Done => return Some(response),
+                Some(response) if matches!(message::code(&response), NoError | NXDomain) => {
+                    return Some(response);
+                }
                 response => failure = response.or(failure),
             }
             if from == server {
