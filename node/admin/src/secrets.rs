@@ -4,10 +4,12 @@ mod import;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Json;
 use axum::body::Body;
 use axum::extract::{Request, State};
+use backon::{ConstantBuilder, Retryable};
 use http::StatusCode;
 use muster_api as api;
 use muster_core::functions::Version;
@@ -26,7 +28,11 @@ use super::extract::{Caller, Consistency, Params, Path, Read, read_body};
 use super::paging::{Page, PageParams, Paged};
 
 /// How often a large value is sent again if the account sets another large one at the same time.
-const ATTEMPTS_MAX: usize = 5;
+const AT_ONCE: ConstantBuilder = ConstantBuilder::new().with_delay(Duration::ZERO).with_max_times(4);
+
+fn is_stale(error: &ApiError) -> bool {
+    matches!(error, ApiError::Rejected(Rejection::Stale(_)))
+}
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new()
@@ -82,8 +88,7 @@ async fn put_secret(
     let sealed = app.secrets.seal(&owner, &name, &value).await;
     let (key, sealed) = sealed.map_err(|error| ApiError::Unavailable(error.to_string()))?;
     let existed = app.consensus.with_state(|state| state.secrets.get(&owner, &name).is_some());
-    let mut attempts = 1;
-    loop {
+    let store = async || {
         let change = ChangeId(random::id());
         let (first, rest) = sealed.split_at(if sealed.len() > PART_MAX { PART_MAX } else { 0 });
         if !first.is_empty() {
@@ -99,14 +104,9 @@ async fn put_secret(
             continues: !first.is_empty(),
             part: Sealed(Arc::from(rest)),
         };
-        match caller.change(&app, Any::Secrets(set)).await {
-            Err(ApiError::Rejected(Rejection::Stale(_))) if attempts < ATTEMPTS_MAX => attempts += 1,
-            done => {
-                done?;
-                break;
-            }
-        }
-    }
+        caller.change(&app, Any::Secrets(set)).await
+    };
+    store.retry(AT_ONCE).when(is_stale).await?;
     let published = app.consensus.state();
     let secrets = listed(&published.state, &owner);
     let secret = secrets.into_iter().find(|secret| secret.name == name.as_str());

@@ -9,6 +9,7 @@ mod preparation;
 
 use std::time::Duration;
 
+use backon::{ConstantBuilder, Retryable};
 use muster_agent::packages::Packages;
 use muster_blobs::Pace;
 use muster_consensus::Consensus;
@@ -16,12 +17,11 @@ use muster_controller::Controller;
 use muster_identity::secrets::Secrets;
 use muster_jobs::Contents;
 use muster_net::tasks::{Retry, Tasks, every};
-use tokio::time::sleep;
 
 pub(crate) use self::preparation::Preparer;
 
-/// How often a new node tries. A file that was lost with its cluster must not keep it from joining.
-const JOIN_ATTEMPTS: u32 = 3;
+/// A file or a key that was lost with its cluster must not keep a new node from joining, or from voting.
+const THREE_ATTEMPTS: ConstantBuilder = ConstantBuilder::new().with_delay(RETRY.pause()).with_max_times(2);
 const RETRY: Retry = Retry::every(Duration::from_millis(500));
 
 #[derive(Clone, Debug)]
@@ -45,15 +45,12 @@ impl Copies {
         if !replaces && voters >= voters_max {
             return;
         }
-        for attempt in 1..=JOIN_ATTEMPTS {
+        let fetch = async || {
             self.consensus.catch_up(RETRY).await;
-            match self.fetch_missing().await {
-                Ok(()) => return,
-                Err(_) if attempt < JOIN_ATTEMPTS => sleep(RETRY.jittered()).await,
-                Err(problem) => {
-                    tracing::warn!(%problem, "this node joins without some packages, request bodies or keys for secrets")
-                }
-            }
+            self.fetch_missing().await
+        };
+        if let Err(problem) = fetch.retry(THREE_ATTEMPTS).await {
+            tracing::warn!(%problem, "this node joins without some packages, request bodies or keys for secrets");
         }
     }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::Json;
 use axum::body::Body;
 use axum::extract::{Request, State};
+use backon::Retryable;
 use muster_api as api;
 use muster_core::ids::{AccountName, ChangeId, SealingKeyId};
 use muster_core::secrets::{
@@ -14,7 +15,7 @@ use muster_core::{Command as Any, Rejection};
 use muster_problem::ApiError;
 use muster_util::random;
 
-use super::{ATTEMPTS_MAX, check_no_password};
+use super::{AT_ONCE, check_no_password, is_stale};
 use crate::app::App;
 use crate::extract::{Caller, NoParams, Params, read_body};
 use crate::functions::launchable;
@@ -71,13 +72,8 @@ pub(super) async fn import_secrets(
         check_no_password(&app, owner, name, value).await?;
     }
     result.functions = launchable::check_new_values(&app, owner, &values)?;
-    for attempt in 1.. {
-        match store(&app, &caller, &values).await {
-            Err(ApiError::Rejected(Rejection::Stale(_))) if attempt < ATTEMPTS_MAX => {}
-            stored => return stored.map(|()| Json(result)),
-        }
-    }
-    unreachable!("the last attempt returns")
+    (|| store(&app, &caller, &values)).retry(AT_ONCE).when(is_stale).await?;
+    Ok(Json(result))
 }
 
 /// Its errors quote no value.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use backon::Retryable;
 use muster_controller::PREPARE;
 use muster_core::membership::Preparation;
 use muster_net::rpc::Router;
@@ -10,13 +11,11 @@ use muster_net::tasks::Tasks;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
-use super::{Copies, RETRY};
+use super::{Copies, THREE_ATTEMPTS};
 
 /// A result is valid for this many times `controller.down_after_ms`. The leader may wait for another learner for one.
 const VALID_FOR: u32 = 2;
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(2);
-/// After this many attempts a key counts as lost. That must not keep the cluster from ever getting a new voter.
-const KEY_ATTEMPTS: u32 = 3;
 
 /// Clones share the same state.
 #[derive(Clone, Debug)]
@@ -73,14 +72,8 @@ async fn fetch(copies: &Copies) -> anyhow::Result<()> {
         copies.packages.blobs.prepare_to_vote(&copies.packages).await?;
         copies.contents.blobs.prepare_to_vote(&copies.contents).await?;
     }
-    for attempt in 1..=KEY_ATTEMPTS {
-        match copies.secrets.fetch_missing().await {
-            Ok(()) => break,
-            Err(_) if attempt < KEY_ATTEMPTS => sleep(RETRY.jittered()).await,
-            Err(problem) => {
-                tracing::warn!(%problem, "this node may become a voter although no node has sent it a key for secrets")
-            }
-        }
+    if let Err(problem) = (|| copies.secrets.fetch_missing()).retry(THREE_ATTEMPTS).await {
+        tracing::warn!(%problem, "this node may become a voter although no node has sent it a key for secrets");
     }
     Ok(())
 }
