@@ -15,6 +15,7 @@ use serde_json::json;
 use tar::{Builder, Entry, EntryType, Header};
 
 use crate::compression::{decompressed, format_of, peek};
+use crate::tar_reader;
 use crate::tarball::{self, LimitedReader, PackageError, SizeCappedReader, UnpackedSize};
 
 const MANIFEST: &str = "manifest.json";
@@ -400,9 +401,8 @@ fn reduce_config(config: &[u8], layers: usize) -> Result<Vec<u8>, PackageError> 
 fn measure_layer(layer: impl Read, bytes_max: u64) -> Result<Layer, PackageError> {
     let mut plain = SizeCappedReader::new(uncompressed(layer)?, bytes_max);
     let mut unpacked = UnpackedSize::default();
-    tarball::each_entry(&mut plain, |entry| {
-        unpacked.count(entry.size());
-        refuse_sparse(entry)?;
+    tar_reader::read(&mut plain, |entry| {
+        unpacked.count(entry.layout.bytes);
         if unpacked.entries > FILES_MAX {
             return Err(PackageError::TooMuch { max: FILES_MAX, what: "files in an image" });
         }

@@ -5,7 +5,6 @@
 mod files;
 mod from_tar;
 mod from_zip;
-mod sparse;
 mod tidy;
 
 use std::ffi::OsStr;
@@ -83,7 +82,7 @@ fn read(archive: impl Read, size_bytes: u64, scratch: &Path, disk: &Disk) -> io:
     let plain = decompressed(SizeCappedReader::new(archive, bytes_max), WINDOW_LOG_MAX)?;
     let (start, mut plain) = peek(SizeCappedReader::new(plain, bytes_max))?;
     let mut files = Files::new(size_bytes, Staging::new(scratch, disk)?);
-    if from_tar::is_start(&start) {
+    if muster_image::tar_reader::is_start(&start) {
         from_tar::read(&mut plain, &mut files)?;
     } else if from_zip::is_start(&start) {
         from_zip::read(&mut plain, scratch, disk, &mut files)?;

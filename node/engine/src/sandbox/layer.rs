@@ -3,17 +3,20 @@
 //! The archive is not trusted, and the node may be root. So no link is followed, and no set-user-ID bits, attributes, devices
 //! or pipes are kept. All files can be read by everybody, since a sandbox may have only one user.
 
+use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt, lchown, symlink};
 use std::path::{Component, Path, PathBuf};
 
 use muster_image::image_archive::FILES_MAX;
 use muster_image::package::file_time;
-use muster_image::tarball::{PackageError, UNPACKED_BYTES_MAX, UnpackedSize, each_entry};
+use muster_image::tar_reader::{self, Entry};
+use muster_image::tarball::{PackageError, UNPACKED_BYTES_MAX, UnpackedSize};
 use muster_sandbox::IMAGE_USERS;
 use nix::sys::stat::{Mode, SFlag, mknod};
-use tar::{Entry, EntryType, Header};
+use tar::EntryType;
 
 use crate::disk::Disk;
 use crate::package::set_time;
@@ -44,39 +47,40 @@ pub(super) enum Owners {
 }
 
 impl Unpacker<'_> {
-    pub(super) fn unpack(&mut self, tar: impl Read) -> Result<(), PackageError> {
+    pub(super) fn unpack(&mut self, mut tar: impl Read) -> Result<(), PackageError> {
         fs::set_permissions(self.root, Permissions::from_mode(0o755))?;
-        each_entry(tar, |entry| self.entry(entry))?;
+        // Some builders end a layer without a block of zeros.
+        tar_reader::read(&mut tar, |entry| self.entry(entry))?;
         Ok(set_time(self.root, self.time.unwrap_or(0))?)
     }
 
-    fn entry(&mut self, entry: &mut Entry<'_, impl Read>) -> Result<(), PackageError> {
-        use EntryType::{Continuous, Directory, Link, Regular, Symlink};
-        let kind = entry.header().entry_type();
-        if !matches!(kind, Regular | Continuous | Directory | Symlink | Link) {
+    fn entry(&mut self, entry: &mut Entry<'_>) -> Result<(), PackageError> {
+        use EntryType::{Continuous, Directory, GNUSparse, Link, Regular, Symlink};
+        let kind = entry.header.entry_type();
+        if !matches!(kind, Regular | Continuous | GNUSparse | Directory | Symlink | Link) {
             return Ok(());
         }
-        let Some(path) = self.place(&entry.path()?)? else { return Ok(()) };
-        self.count(entry.size())?;
+        let Some(path) = self.place(Path::new(OsStr::from_bytes(&entry.name)))? else { return Ok(()) };
+        self.count(entry.layout.bytes)?;
         if let Some(hidden) = path.file_name().and_then(|name| name.to_str()?.strip_prefix(WHITEOUT)) {
             return Ok(hide(&path, hidden)?);
         }
         match path.symlink_metadata() {
             Ok(found) if found.is_dir() && kind == Directory => {
-                return Ok(self.describe(&path, entry.header())?);
+                return Ok(self.describe(&path, entry)?);
             }
             Ok(found) if found.file_type().is_char_device() && kind == Directory => {
                 // The layer has deleted the folder, and creates it again.
                 fs::remove_file(&path)
                     .and_then(|()| create_folder(&path))
                     .and_then(|()| make_opaque(&path))?;
-                return Ok(self.describe(&path, entry.header())?);
+                return Ok(self.describe(&path, entry)?);
             }
             Ok(found) if found.is_dir() => fs::remove_dir_all(&path)?,
             Ok(_) => fs::remove_file(&path)?,
             Err(_) => {}
         }
-        let target = entry.link_name()?.unwrap_or_default().into_owned();
+        let target = PathBuf::from(OsStr::from_bytes(&entry.target));
         match kind {
             Directory => create_folder(&path)?,
             Symlink => return Ok(symlink(target, path)?),
@@ -87,26 +91,25 @@ impl Unpacker<'_> {
                 };
             }
             _ => {
-                io::copy(entry, &mut File::create_new(&path)?)?;
-                let own = entry.header().mtime().unwrap_or(0).min(u32::MAX.into());
-                set_time(&path, self.time.map_or(own, |default| file_time(entry.header(), default)))?;
+                entry.layout.write(&mut entry.stored, &mut File::create_new(&path)?)?;
+                let own = entry.modified_s.clamp(0, u32::MAX.into()).cast_unsigned();
+                set_time(&path, self.time.map_or(own, |default| file_time(entry.header, default)))?;
             }
         }
-        Ok(self.describe(&path, entry.header())?)
+        Ok(self.describe(&path, entry)?)
     }
 
     /// Sets the mode and the owner of a file or folder that this has just created.
-    fn describe(&self, path: &Path, header: &Header) -> io::Result<()> {
-        let given = header.mode().unwrap_or(0);
-        let mode = match header.entry_type() {
+    fn describe(&self, path: &Path, entry: &Entry<'_>) -> io::Result<()> {
+        let given = entry.mode;
+        let mode = match entry.header.entry_type() {
             EntryType::Directory => 0o755 | given & 0o1022,
             _ if given & 0o111 != 0 => 0o755 | given & 0o022,
             _ => 0o644 | given & 0o022,
         };
         self.set_mode(path, mode)?;
-        let id =
-            |id: io::Result<u64>| u32::try_from(id.ok()?).ok().filter(|id| (1..IMAGE_USERS).contains(id));
-        match (id(header.uid()), id(header.gid())) {
+        let id = |id: u32| (1..IMAGE_USERS).contains(&id).then_some(id);
+        match (id(entry.user), id(entry.group)) {
             (user, group) if self.owners == Owners::Kept && user.or(group).is_some() => {
                 lchown(path, user, group)
             }
@@ -203,4 +206,36 @@ pub(super) fn resolve(layers: &[PathBuf], path: &Path) -> Option<PathBuf> {
         }
     }
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use muster_util::disk::Reserve;
+
+    use super::*;
+
+    #[test]
+    fn a_sparse_file_keeps_its_name_and_content_in_each_format() {
+        for options in ["", "-S", "-H pax --sparse-version=0.0", "-H pax --sparse-version=0.1", "-H pax -S"] {
+            let [source, root] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+            let script = format!(
+                "truncate -s 1M lastlog; echo x >>lastlog; truncate -s 2M lastlog; tar -c {options} lastlog"
+            );
+            let tar = Command::new("sh").args(["-ec", &script]).current_dir(source.path()).output().unwrap();
+            let disk = Disk::new(root.path(), Reserve::default());
+            let mut total = UnpackedSize::default();
+            let mut unpacker = Unpacker {
+                root: root.path(),
+                disk: &disk,
+                total: &mut total,
+                time: None,
+                owners: Owners::Node,
+            };
+            unpacker.unpack(&tar.stdout[..]).unwrap();
+            let [given, unpacked] = [source, root].map(|dir| fs::read(dir.path().join("lastlog")).unwrap());
+            assert!(given == unpacked && total.bytes == 2 << 20, "{options}");
+        }
+    }
 }

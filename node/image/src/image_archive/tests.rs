@@ -135,7 +135,12 @@ fn malicious_archives_are_rejected() {
     let mut sparse_layer = sparse.as_bytes().to_vec();
     sparse_layer.extend([0; 1024]);
     let mut extended = Builder::new(Vec::new());
-    extended.append_pax_extensions([("GNU.sparse.realsize", "1125899906842624".as_bytes())]).unwrap();
+    extended
+        .append_pax_extensions([
+            ("GNU.sparse.realsize", "1125899906842624".as_bytes()),
+            ("GNU.sparse.map", b"0,1"),
+        ])
+        .unwrap();
     append(&mut extended, "f", b"x").unwrap();
     let extended = extended.into_inner().unwrap();
     assert!(rewritten(&extended).unwrap_err().contains("is a sparse file"), "as a package");
@@ -143,8 +148,8 @@ fn malicious_archives_are_rejected() {
     for (why, config, layer, layers) in [
         ("bytes when it is unpacked", &one, &zeros, &["l"][..]),
         ("127 layers", &one, &layer, &many[..]),
-        ("sparse", &one, &sparse_layer, &["l"]),
-        ("sparse", &one, &extended, &["l"]),
+        ("bytes when it is unpacked", &one, &sparse_layer, &["l"]),
+        ("bytes when it is unpacked", &one, &extended, &["l"]),
         ("compressed twice", &one, &gzip(&gzip(&layer)), &["l"]),
         ("compressed twice", &one, &b"BZh91AY&SY".to_vec(), &["l"]),
         ("`m`, which is not a file", &one, &layer, &["m"]),

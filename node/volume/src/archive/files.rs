@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io::{self, Read};
 
+use muster_image::tar_reader::Layout;
+
 use super::SPARSENESS_MAX;
-use super::sparse::Layout;
 use crate::draft::{Draft, Staging};
 use crate::tree::{self, Entry, FoundEntry, Kind, TreeSize, invalid};
 
@@ -86,7 +87,7 @@ impl Files {
         let mut blocks = Vec::new();
         let mut used_bytes = 0;
         let mut block = Vec::new();
-        while let Some(number) = layout.read_block(stored, &mut block)? {
+        while let Some(number) = layout.read_block(stored, tree::BLOCK_BYTES as u64, &mut block)? {
             self.unread_bytes = self.unread_bytes.checked_sub(block.len() as u64).ok_or_else(too_large)?;
             let pages = block.chunks(PAGE_BYTES).filter(|page| !tree::is_zero(page)).count();
             let pages_bytes = (pages * PAGE_BYTES) as u64;

@@ -1,205 +1,54 @@
-//! Reads a tar in the formats of POSIX and GNU.
-//!
-//! The `tar` crate parses only the fixed headers here. Its own reader takes the sparse files of pax for plain ones, and loses
-//! a pax record that has a line break.
+//! Reads the files of a tar.
 
 use std::io::{self, Read};
-use std::str::FromStr;
+use std::mem::take;
 
-use tar::Header;
+use muster_image::tar_reader::{self, EXTENSION_BYTES_MAX, Entry};
 
 use super::files::{Description, Files};
-use super::sparse::Map;
 use crate::tree::{self, invalid};
-
-const BLOCK_BYTES: u64 = 512;
-/// The limit for an extended header, which is read into memory. It may have the map of a large sparse file.
-const EXTENSION_BYTES_MAX: u64 = 8 << 20;
-
-/// What extended headers say about an entry. It overrides the entry's own header.
-#[derive(Default)]
-struct Extensions {
-    path: Option<Vec<u8>>,
-    /// The real path of a sparse file. `path` is then made up.
-    sparse_path: Option<Vec<u8>>,
-    target: Option<Vec<u8>>,
-    stored_bytes: Option<u64>,
-    user: Option<u64>,
-    group: Option<u64>,
-    modified_s: Option<i64>,
-    sparse: Map,
-    /// In an incremental archive, the names in a directory.
-    listing: Vec<u8>,
-}
-
-/// Whether these bytes can begin a tar.
-pub(super) fn is_start(block: &[u8]) -> bool {
-    block.len() as u64 == BLOCK_BYTES && (tree::is_zero(block) || header_of(block).is_some())
-}
 
 /// Reads to the end of the input, so that checksums are verified, and tars that were joined with `cat` are read whole.
 pub(super) fn read(input: &mut impl Read, files: &mut Files) -> io::Result<()> {
-    let mut global = Extensions::default();
-    let mut own = Extensions::default();
     let mut has_ended = false;
-    let mut block = Vec::new();
-    loop {
-        block.clear();
-        if input.by_ref().take(BLOCK_BYTES).read_to_end(&mut block)? as u64 != BLOCK_BYTES {
-            // A tar ends with a block of zeros. Without one, it was cut off.
-            return if has_ended { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
-        }
-        has_ended = tree::is_zero(&block);
-        if has_ended {
-            continue;
-        }
-        let header = header_of(&block).ok_or_else(damaged)?;
-        match header.entry_type().as_byte() {
-            b'g' => global.parse_pax(&read_extension(header, input)?)?,
-            b'x' | b'X' => own.parse_pax(&read_extension(header, input)?)?,
-            b'L' => own.path = Some(until_nul(&read_extension(header, input)?)),
-            b'K' => own.target = Some(until_nul(&read_extension(header, input)?)),
-            // The label of `tar --label`.
-            b'V' => {}
-            _ => read_entry(header, std::mem::take(&mut own), &global, input, files)?,
-        }
+    while tar_reader::read(input, |entry| {
+        has_ended = false;
+        add(entry, files)
+    })? {
+        has_ended = true;
     }
+    // A tar ends with a block of zeros. Without one, it was cut off.
+    if has_ended { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
 }
 
-fn read_entry(
-    header: &Header,
-    mut own: Extensions,
-    global: &Extensions,
-    input: &mut impl Read,
-    files: &mut Files,
-) -> io::Result<()> {
-    let description = describe(header, &own, global);
-    let target = own.target.unwrap_or_else(|| header.link_name_bytes().unwrap_or_default().into_owned());
-    let stored_bytes = own.stored_bytes.or(header.entry_size().ok()).ok_or_else(damaged)?;
-    let kind = header.entry_type().as_byte();
-    if kind == b'S' {
-        own.sparse.read_gnu(header, input)?;
-    }
+fn add(entry: &mut Entry<'_>, files: &mut Files) -> io::Result<()> {
+    let description = Description {
+        name: take(&mut entry.name),
+        mode: entry.mode & tree::PERMISSIONS,
+        user: entry.user,
+        group: entry.group,
+        modified_s: entry.modified_s,
+    };
     // Other programs write `./`.
-    files.is_verbatim |= description.name == b"." && header.as_gnu().is_some();
-    let mut content = input.by_ref().take(stored_bytes);
-    match kind {
+    files.is_verbatim |= description.name == b"." && entry.header.as_gnu().is_some();
+    match entry.header.entry_type().as_byte() {
         b'5' => files.add_directory(description)?,
         b'0' if description.name.ends_with(b"/") => files.add_directory(description)?,
         b'D' => {
-            content.by_ref().take(EXTENSION_BYTES_MAX).read_to_end(&mut own.listing)?;
+            entry.stored.by_ref().take(EXTENSION_BYTES_MAX).read_to_end(&mut entry.listing)?;
             files.add_directory(description)?;
         }
-        b'0' | b'7' | b'S' => {
-            let layout = own.sparse.into_layout(&mut content)?;
-            files.add_file(description, layout, &mut content)?;
-        }
-        b'1' => files.add_hard_link(description.name, &target)?,
-        b'2' => files.add_symlink(description, target)?,
+        b'0' | b'7' | b'S' => files.add_file(description, take(&mut entry.layout), &mut entry.stored)?,
+        b'1' => files.add_hard_link(description.name, &entry.target)?,
+        b'2' => files.add_symlink(description, take(&mut entry.target))?,
         b'3' | b'4' | b'6' => files.note("devices and named pipes were left out"),
         _ => {
             let name = tree::shown(&description.name);
             return Err(invalid(format!("`{name}` is no whole file, directory or link")));
         }
     }
-    if own.listing.split(|byte| *byte == 0).any(|name| name.starts_with(b"N")) {
+    if entry.listing.split(|byte| *byte == 0).any(|name| name.starts_with(b"N")) {
         files.note("warning: the archive is incremental, and lacks some files of its directories");
     }
-    let unread = content.limit();
-    skip(input, unread)?;
-    skip_padding(input, stored_bytes)
-}
-
-/// Malformed fields get defaults.
-fn describe(header: &Header, own: &Extensions, global: &Extensions) -> Description {
-    let id = |id: Option<u64>| id.and_then(|id| u32::try_from(id).ok()).unwrap_or(0);
-    let name = own.sparse_path.as_ref().or(own.path.as_ref()).cloned();
-    let modified_s = header.mtime().map_or(0, u64::cast_signed);
-    Description {
-        name: name.unwrap_or_else(|| header.path_bytes().into_owned()),
-        mode: header.mode().unwrap_or(0o644) & tree::PERMISSIONS,
-        user: id(own.user.or(global.user).or(header.uid().ok())),
-        group: id(own.group.or(global.group).or(header.gid().ok())),
-        modified_s: own.modified_s.or(global.modified_s).unwrap_or(modified_s),
-    }
-}
-
-impl Extensions {
-    /// Each record is `LENGTH KEY=VALUE\n`, and its length includes all of that.
-    fn parse_pax(&mut self, mut text: &[u8]) -> io::Result<()> {
-        while text.first().is_some_and(|byte| *byte != 0) {
-            let (length, _) = split_once(text, b' ')?;
-            let (record, rest) = text.split_at_checked(number(length)?).ok_or_else(damaged)?;
-            let (_, pair) = split_once(record.strip_suffix(b"\n").ok_or_else(damaged)?, b' ')?;
-            let (key, value) = split_once(pair, b'=')?;
-            if !value.is_empty() {
-                self.set(key, value)?;
-            }
-            text = rest;
-        }
-        Ok(())
-    }
-
-    fn set(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        match key {
-            b"path" => self.path = Some(value.to_vec()),
-            b"linkpath" => self.target = Some(value.to_vec()),
-            b"size" => self.stored_bytes = Some(number(value)?),
-            b"uid" => self.user = number(value).ok(),
-            b"gid" => self.group = number(value).ok(),
-            b"mtime" => {
-                let seconds = split_once(value, b'.').map_or(value, |(seconds, _fraction)| seconds);
-                self.modified_s = number(seconds).ok();
-            }
-            b"GNU.dumpdir" => self.listing = value.to_vec(),
-            b"GNU.sparse.name" => self.sparse_path = Some(value.to_vec()),
-            _ => self.sparse.set(key, value)?,
-        }
-        Ok(())
-    }
-}
-
-/// `None` if the checksum is wrong.
-fn header_of(block: &[u8]) -> Option<&Header> {
-    let header = Header::from_byte_slice(block);
-    let mut expected = header.clone();
-    expected.set_cksum();
-    (header.cksum().ok()? == expected.cksum().ok()?).then_some(header)
-}
-
-fn read_extension(header: &Header, input: &mut impl Read) -> io::Result<Vec<u8>> {
-    let bytes = header.entry_size().map_err(|_| damaged())?;
-    if bytes > EXTENSION_BYTES_MAX {
-        return Err(invalid("a header of the tar has more than 8 MiB"));
-    }
-    let mut text = vec![0; usize::try_from(bytes).expect("at most the limit")];
-    input.read_exact(&mut text)?;
-    skip_padding(input, bytes).map(|()| text)
-}
-
-/// Skips to the end of the block, after `bytes` bytes were read.
-pub(super) fn skip_padding(input: &mut impl Read, bytes: u64) -> io::Result<()> {
-    skip(input, bytes.wrapping_neg() % BLOCK_BYTES)
-}
-
-fn skip(input: &mut impl Read, bytes: u64) -> io::Result<()> {
-    let skipped = io::copy(&mut input.by_ref().take(bytes), &mut io::sink())?;
-    if skipped == bytes { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
-}
-
-fn split_once(text: &[u8], separator: u8) -> io::Result<(&[u8], &[u8])> {
-    let at = text.iter().position(|byte| *byte == separator).ok_or_else(damaged)?;
-    Ok((&text[..at], &text[at + 1..]))
-}
-
-fn until_nul(text: &[u8]) -> Vec<u8> {
-    text.iter().copied().take_while(|byte| *byte != 0).collect()
-}
-
-pub(super) fn number<T: FromStr>(digits: &[u8]) -> io::Result<T> {
-    str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok()).ok_or_else(damaged)
-}
-
-pub(super) fn damaged() -> io::Error {
-    invalid("a header of the tar is damaged: make the archive again")
+    Ok(())
 }

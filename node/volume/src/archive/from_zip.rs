@@ -11,8 +11,9 @@ use zip::result::ZipError;
 use zip::unstable::read::ZipIterable;
 use zip::{ExtraField, SUPPORTED_COMPRESSION_METHODS, System, ZipReadOptions};
 
+use muster_image::tar_reader::Layout;
+
 use super::files::{Description, Files, LINK_BYTES_MAX};
-use super::sparse::Layout;
 use crate::tree::{self, invalid};
 
 const LISTED_ENTRY: &[u8] = b"PK\x01\x02";

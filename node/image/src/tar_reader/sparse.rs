@@ -2,13 +2,13 @@
 //! Files"). All store the parts that have data one after another, and differ in where they list them.
 
 use std::collections::VecDeque;
-use std::io::{self, Read, Take};
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom, Take};
 use std::ops::Range;
 
 use tar::{GnuExtSparseHeader, GnuSparseHeader, Header};
 
-use super::from_tar::{damaged, number, skip_padding};
-use crate::tree::{BLOCK_BYTES, invalid};
+use super::{damaged, invalid, number, skip_padding};
 
 /// Bounds the memory for one file: a million parts.
 const NUMBERS_MAX: usize = 2 << 20;
@@ -27,8 +27,9 @@ pub(super) struct Map {
 }
 
 /// The length of a file, and the parts of it that are still to be read. All else is holes.
-pub(super) struct Layout {
-    pub(super) bytes: u64,
+#[derive(Debug, Default)]
+pub struct Layout {
+    pub bytes: u64,
     /// In order, within the file, and none is empty.
     parts: VecDeque<Range<u64>>,
 }
@@ -118,18 +119,27 @@ impl Map {
 }
 
 impl Layout {
-    pub(super) fn whole(bytes: u64) -> Layout {
+    pub fn whole(bytes: u64) -> Layout {
         Layout { bytes, parts: (bytes > 0).then_some(0..bytes).into_iter().collect() }
     }
 
-    /// Reads the next block that is not all holes, and returns its number.
-    pub(super) fn read_block(
+    /// Fills a new file.
+    pub fn write(&self, stored: &mut impl Read, file: &mut File) -> io::Result<()> {
+        for part in &self.parts {
+            file.seek(SeekFrom::Start(part.start))?;
+            io::copy(&mut stored.take(part.end - part.start), file)?;
+        }
+        file.set_len(self.bytes)
+    }
+
+    /// Reads the next block of `size` bytes that is not all holes, and returns its number.
+    pub fn read_block(
         &mut self,
         stored: &mut impl Read,
+        size: u64,
         block: &mut Vec<u8>,
     ) -> io::Result<Option<u64>> {
         let Some(first) = self.parts.front() else { return Ok(None) };
-        let size = BLOCK_BYTES as u64;
         let start = first.start / size * size;
         let end = self.bytes.min(start.saturating_add(size));
         let index = |offset: u64| usize::try_from(offset - start).expect("within a block");
