@@ -21,7 +21,7 @@ provide() { # a name
         qemu) install_packages qemu-system-x86_64:qemu-system-x86 mmdebstrap:mmdebstrap mkfs.ext4:e2fsprogs ip:iproute2 ;;
         root) [ "$(id -u)" -eq 0 ] ;;
         rust-targets) deploy/check-platforms.sh --install ;;
-        sandbox) unshare --mount --net --pid --fork sh -c 'iptables -S || nft list tables' >/dev/null ;;
+        sandbox) unshare --mount --net --pid --fork nft list tables >/dev/null ;;
         shellcheck) install_pinned "$1" || install_packages "$1:$1" ;;
         tun) provide netns && [ -c /dev/net/tun ] && (: <>/dev/net/tun) ;;
         valgrind) install_packages "$1:$1" ;;

@@ -29,8 +29,8 @@ Maintainer: ${DEBFULLNAME:-Muster} <${DEBEMAIL:-root@localhost}>
 Section: net
 Priority: optional
 Installed-Size: $(du -sk "$tree" | cut -f1)
-Depends: nftables | iptables, passwd${glibc:+, libc6 (>= $glibc), libgcc-s1}
-Recommends: ca-certificates, e2fsprogs, nftables
+Depends: nftables, passwd${glibc:+, libc6 (>= $glibc), libgcc-s1}
+Recommends: ca-certificates, e2fsprogs
 Description: self-hosted serverless cluster
  Muster runs functions on a few identical nodes, starts more instances
  under load, and stops them when they are idle.

@@ -120,17 +120,18 @@ fn remove_secrets(cluster: &str) {
 fn remove_firewall(cluster: &str) {
     let Some(end) = cluster.len().checked_sub(13).and_then(|from| cluster.get(from..)) else { return };
     let device = format!("mu{end}");
-    let iptables = |words: &[&str]| {
-        let ran = Command::new("iptables").args(["-w", "5"]).args(words).stderr(Stdio::null()).status();
-        ran.is_ok_and(|status| status.success())
-    };
-    for (parent, suffix) in
-        [("DOCKER-USER", "new"), ("DOCKER-USER", "out"), ("FORWARD", "out"), ("INPUT", "in")]
+    let run = |words: &[&str]| Command::new(words[0]).args(&words[1..]).stderr(Stdio::null()).output();
+    let table = format!("muster-{device}");
+    let _has_none = run(&["nft", "delete", "table", "ip", &table]);
+    let Ok(listed) = run(&["iptables", "-w", "5", "-S", "INPUT"]) else { return };
+    for rule in String::from_utf8_lossy(&listed.stdout)
+        .lines()
+        .filter(|rule| rule.contains(&format!(" -i {device} ")))
     {
-        let chain = format!("{device}-{suffix}");
-        while iptables(&["-D", parent, "-i", &device, "-j", &chain]) {}
-        // The chain may be gone already, or have another parent.
-        let _removed = iptables(&["-F", &chain]) && iptables(&["-X", &chain]);
+        let _gone = run(&["iptables", "-w", "5", "-D"]
+            .into_iter()
+            .chain(rule.split(' ').skip(1))
+            .collect::<Vec<_>>());
     }
 }
 

@@ -110,7 +110,7 @@ pub enum EngineChoice {
     /// Docker for images, and processes for commands, which need `trusted`.
     Both,
     /// Runs images, packages and binaries of the host in Muster's own containers. Needs Linux 5.12. Isolation also
-    /// needs root, cgroups, and `nft` or `iptables`.
+    /// needs root, cgroups, and `nft`.
     #[default]
     Sandbox,
 }

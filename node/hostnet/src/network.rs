@@ -17,7 +17,7 @@ use sha2::{Digest, Sha256};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::finding::Finding;
-use crate::firewall::{self, Firewall, Tool};
+use crate::firewall::{self, Firewall};
 use crate::gate::NAMED_MAX;
 
 /// How long the uplink's MTU is remembered.
@@ -65,8 +65,8 @@ pub struct Network {
     range: Ipv4Net,
     device: String,
     pub firewall: Arc<Firewall>,
-    /// `None` if the rules could not be set.
-    pub tool: Option<Tool>,
+    /// Only a trusted node goes on without them.
+    pub has_rules: bool,
     mtu: Mutex<(u32, Instant)>,
     _watching: AbortOnDropHandle<()>,
 }
@@ -83,13 +83,13 @@ impl Network {
         let device = device(folder);
         let firewall = Arc::new(Firewall::routed(device.clone(), range, is_trial));
         devices::create_host_device(&device, host_address(range), range.prefix_len())?;
-        let (tool, obstacles) = match firewall.install().await {
-            Ok((tool, obstacles)) => (Some(tool), obstacles),
-            Err(why) if is_trusted => (None, vec![firewall::without_rules(&why)]),
+        let (has_rules, obstacles) = match firewall.install().await {
+            Ok(obstacles) => (true, obstacles),
+            Err(why) if is_trusted => (false, vec![firewall::without_rules(&why)]),
             Err(why) => return Err(io::Error::other(why)),
         };
         let mtu = Mutex::new((Uplink::find().mtu, Instant::now()));
-        Ok((Network { range, device, tool, mtu, _watching: firewall.watch(), firewall }, obstacles))
+        Ok((Network { range, device, has_rules, mtu, _watching: firewall.watch(), firewall }, obstacles))
     }
 
     pub fn host_address(&self) -> Ipv4Addr {

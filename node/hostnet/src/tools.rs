@@ -26,10 +26,6 @@ fn find(program: &str) -> Option<PathBuf> {
         .find(|file| file.is_file() && access(file, AccessFlags::X_OK).is_ok())
 }
 
-pub(crate) fn is_installed(program: &str) -> bool {
-    find(program).is_some()
-}
-
 /// Returns the program's output, or why it has failed.
 pub async fn run(program: &str, arguments: &[&str], input: &str) -> Result<String, String> {
     // With a bare name and a changed PATH, the standard library forks, which copies the page tables of the whole node.

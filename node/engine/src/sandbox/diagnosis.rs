@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_hostnet::Finding;
-use muster_hostnet::firewall;
 use muster_hostnet::names;
 use muster_hostnet::network::SandboxNetwork;
 use muster_sandbox::devices::{self, Uplink};
@@ -70,15 +69,11 @@ impl SandboxEngine {
         let outcome = outcome?;
         let mut diagnosis = Diagnosis { start: outcome.proven, ..Diagnosis::default() };
         lookups.into_iter().for_each(|result| diagnosis.add(result));
-        if outcome.tool.is_some() {
+        if outcome.has_rules {
             diagnosis.passed.push(format!("sandboxes get an MTU of {}", Uplink::find().mtu));
             diagnosis.findings.extend(overlaps(range));
             diagnosis.add(match (outcome.blocked.contains(&ANY_HOST), &outcome.uncopied[..]) {
                 (true, _) => Err(blocked(ANY_HOST)),
-                (false, []) if firewall::is_blind() => Err(Finding::new(
-                    "firewalld may block sandboxes, and its rules cannot be read",
-                    "Install nftables",
-                )),
                 (false, []) => Ok("the host's firewall lets sandboxes connect to other hosts".to_owned()),
                 (false, tables) => Err(Finding::new(
                     format!(
@@ -90,7 +85,7 @@ impl SandboxEngine {
             });
         }
         let probe = async |target: &SocketAddr| match off_limits(*target) {
-            Some(finding) if outcome.tool.is_some() => Err(finding),
+            Some(finding) if outcome.has_rules => Err(finding),
             _ if outcome.blocked.contains(target) => Err(blocked(*target)),
             _ => connect(*target).await,
         };

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_hostnet::Finding;
-use muster_hostnet::firewall::Tool;
 use muster_hostnet::names::Resolver;
 use muster_hostnet::network::Network;
 use muster_sandbox::{ExitRecord, Failure, Plan, Setup, Spawner};
@@ -136,9 +135,8 @@ impl SandboxHost {
             let version = if crate::cgroup::is_v2() { 2 } else { 1 };
             facts.push(format!("cgroup v{version} limits memory, CPU and processes"));
         }
-        if let Some(tool) = self.network.as_ref().and_then(|network| network.tool) {
-            let tool = if tool == Tool::Iptables { "iptables" } else { "nftables" };
-            facts.push(format!("sandboxes are isolated with {tool}"));
+        if self.network.as_ref().is_some_and(|network| network.has_rules) {
+            facts.push("sandboxes are isolated with nftables".to_owned());
         }
         Proven { facts, limitations: self.limitations.clone() }
     }

@@ -11,7 +11,7 @@ pub(super) fn without_root() -> Finding {
 pub(super) fn without_firewall(why: &io::Error) -> Finding {
     Finding::new(
         format!("cannot isolate the network of sandboxes: {why}"),
-        "Install nftables or iptables. A container of the node must be privileged",
+        "Install nftables. A container of the node must be privileged",
     )
     .or_trust()
 }

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use muster_hostnet::Finding;
-use muster_hostnet::firewall::{RulesCopy, Tool};
+use muster_hostnet::firewall::RulesCopy;
 use muster_hostnet::tools::{block_on, on_own_thread};
 use muster_sandbox::devices::{self, Uplink};
 use muster_sandbox::{Link, network};
@@ -24,7 +24,7 @@ const CONNECT_LIMIT: Duration = Duration::from_millis(1500);
 pub(super) struct Outcome {
     pub(super) proven: Proven,
     /// `None` if sandboxes share the host's network.
-    pub(super) tool: Option<Tool>,
+    pub(super) has_rules: bool,
     /// The tables of the host's firewall that the trial has lacked.
     pub(super) uncopied: Vec<String>,
     /// The targets to which the firewall does not let sandboxes connect.
@@ -60,8 +60,8 @@ pub(super) async fn sandboxes(
             let reached = reaches(network.new_link(u32::MAX), Some(far), target).await;
             blocked.extend(reached.is_ok_and(|reached| !reached).then_some(target));
         }
-        let tool = host.network.as_ref().and_then(|network| network.tool);
-        Ok::<_, Finding>(Outcome { proven: host.proven(), tool, uncopied, blocked })
+        let has_rules = host.network.as_ref().is_some_and(|network| network.has_rules);
+        Ok::<_, Finding>(Outcome { proven: host.proven(), has_rules, uncopied, blocked })
     };
     apart(trying).await.map_err(failed)?
 }

@@ -1,10 +1,9 @@
 //! What firewall rules block, and what happens if another program removes them, as a reload of the host's firewall does.
 //! Each test changes only the rules of its own devices.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::net::SocketAddr;
-use std::process::{Command, Output};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,36 +14,24 @@ use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use crate::bench::{Bench, NO_GRACE, NODE, get, logs_in, until};
+use crate::bench::{Bench, NO_GRACE, NODE, get, logs_in, sandbox_engine, until};
 use crate::needs::{IPTABLES, NETNS, SANDBOX};
-use crate::stand_in::StandIn;
+use crate::own_host::on_own_host;
+use crate::stand_in::{StandIn, shell};
 
-fn iptables(arguments: &str) -> Output {
-    Command::new("iptables").args(["-w", "5"]).args(arguments.split(' ')).output().unwrap()
-}
-
-fn change(arguments: &str) {
-    let changed = iptables(arguments);
-    assert!(changed.status.success(), "{arguments}: {changed:?}");
-}
-
-/// The rules that name a device, each with its table.
-fn rules_of(device: &str) -> BTreeSet<(&'static str, String)> {
-    let of_table = |table| {
-        let all = String::from_utf8(iptables(&format!("-t {table} -S")).stdout).unwrap();
-        all.lines()
-            .filter(|rule| rule.contains(device))
-            .map(|rule| (table, rule.to_owned()))
-            .collect::<Vec<_>>()
-    };
-    ["filter", "nat"].into_iter().flat_map(of_table).collect()
+/// The rules and ports of a device's table.
+fn rules_of(device: &str) -> String {
+    let table = format!("ip muster-{device}");
+    shell(&format!(
+        "for chain in forward input outgoing postrouting; do nft list chain {table} $chain || true; done; nft list set {table} closed || true"
+    ))
 }
 
 /// Makes each change, and waits until the engine has undone it.
-async fn assert_restored(device: &str, losses: &[String]) {
+async fn assert_restored(device: &str, losses: &[&str]) {
     let before = rules_of(device);
     for loss in losses {
-        change(loss);
+        shell(&format!("nft {}", loss.replace("TABLE", &format!("ip muster-{device}"))));
         assert_ne!(rules_of(device), before, "{loss}");
         // The next loss follows at once, so it may hit the engine before it has finished this repair.
         until(&format!("`{loss}` is undone"), async || (rules_of(device) == before).then_some(())).await;
@@ -69,15 +56,12 @@ async fn assert_link_local_is_blocked(instance: SocketAddr, device: &str) {
     let stand_in = StandIn::link_local();
     let connect = format!("/connect/{}", stand_in.address);
     assert_ne!(get(instance, &connect).await, "connected");
-    // Packets bypass this chain for a moment whenever Docker creates a network.
-    let bypass = format!("DOCKER-USER -d {} -j RETURN", stand_in.address.ip());
-    change(&format!("-I {bypass}"));
-    let reached = get(instance, &connect).await;
-    change(&format!("-D {bypass}"));
-    assert_ne!(reached, "connected");
     // Repeated, because the engine may replace its chain at any time.
     until("the instance connects without the rule", async || {
-        change(&format!("-I {device}-out -d {} -j RETURN", stand_in.address.ip()));
+        shell(&format!(
+            "nft insert rule ip muster-{device} outgoing ip daddr {} return",
+            stand_in.address.ip()
+        ));
         (get(instance, &connect).await == "connected").then_some(())
     })
     .await;
@@ -91,7 +75,7 @@ async fn the_rules_block_link_local_addresses_for_containers() {
     assert_link_local_is_blocked(addr, &device).await;
 }
 
-#[test(needs(SANDBOX, IPTABLES, NETNS))]
+#[test(needs(SANDBOX, NETNS))]
 async fn the_rules_block_link_local_addresses_for_sandboxes() {
     let bench = Bench::sandbox().await;
     let (_, addr) = bench.serving("serve").await;
@@ -103,11 +87,7 @@ async fn the_rules_block_link_local_addresses_for_sandboxes() {
 async fn lost_rules_of_containers_are_restored() {
     let (bench, device) = docker().await;
     bench.serving("serve").await;
-    let rules = rules_of(&device);
-    assert!(rules.iter().filter(|(table, _)| *table == "filter").count() >= 8, "{rules:?}");
-    assert!(rules.iter().any(|(_, rule)| rule.starts_with(&format!("-A {device}-out "))), "{rules:?}");
-    assert_restored(&device, &[format!("-D INPUT -i {device} -j {device}-in"), format!("-F {device}-out")])
-        .await;
+    assert_restored(&device, &["flush chain TABLE input", "delete table TABLE"]).await;
 }
 
 #[test(needs(DOCKER, ROOT))]
@@ -116,13 +96,12 @@ async fn lost_rules_of_containers_are_restored_while_the_node_is_stopped() {
     let (mut bench, device) = docker().await;
     let (launch, _) = bench.serving("serve").await;
     bench.engine.close_ports(["192.0.2.1:9081".to_owned()].into()).await;
-    assert!(rules_of(&device).iter().any(|(_, rule)| rule.contains("--dport 9081")));
+    assert!(rules_of(&device).contains("192.0.2.1 . 9081"));
 
     // The node stops. The engine in its place sets no rules.
     let unfiltered = DockerEngine::connect(None, bench.cluster, NODE, logs_in(&bench.folder().join("other")));
     bench.engine = Arc::new(unfiltered.await.unwrap().without_firewall());
-    assert_restored(&device, &[format!("-D INPUT -i {device} -j {device}-in"), format!("-F {device}-out")])
-        .await;
+    assert_restored(&device, &["flush chain TABLE input", "delete table TABLE"]).await;
 
     let lock = File::open(bench.folder().join("keeper/firewall.lock")).unwrap();
     assert!(lock.try_lock().is_err(), "the keeper still works");
@@ -130,18 +109,36 @@ async fn lost_rules_of_containers_are_restored_while_the_node_is_stopped() {
     until("the keeper exits after the last container", async || lock.try_lock().ok()).await;
 }
 
-#[test(needs(SANDBOX, IPTABLES))]
+#[test(needs(SANDBOX))]
 #[ignore = "left to .ci/full: waits for the firewall's periodic check"]
 async fn lost_rules_of_sandboxes_are_restored() {
     let bench = Bench::sandbox().await;
     let (_, addr) = bench.serving("serve").await;
-    let device = &sandbox_device(addr);
-    let rules = rules_of(device);
-    let losses = ["-A POSTROUTING ", "-A DOCKER-USER -o "].map(|start| {
-        let (table, rule) = rules.iter().find(|(_, rule)| rule.starts_with(start)).expect(start);
-        format!("-t {table} -D {}", &rule[3..])
+    assert_restored(&sandbox_device(addr), &["flush chain TABLE postrouting", "flush chain TABLE forward"])
+        .await;
+}
+
+#[test(needs(SANDBOX, IPTABLES))]
+fn the_chains_of_release_1_2_are_removed() {
+    on_own_host("", async || {
+        let mut bench = Bench::sandbox().await;
+        let (_, addr) = bench.serving("serve").await;
+        let device = sandbox_device(addr);
+        shell(&format!(
+            "iptables -N {device}-in; iptables -A {device}-in -m conntrack --ctdir ORIGINAL -j REJECT
+             iptables -I INPUT -i {device}+ -j {device}-in; iptables -t nat -A POSTROUTING ! -o {device}+ -j MASQUERADE
+             iptables -A INPUT -i other0 -j ACCEPT"
+        ));
+        bench.engine = sandbox_engine(&bench.folder().join("other"), |_| ()).await;
+        bench.engine = sandbox_engine(&bench.folder().join("own"), |_| ()).await;
+        let listener = TcpListener::bind((bench.engine.host_address().await.unwrap(), 0)).await.unwrap();
+        let port = listener.local_addr().unwrap();
+        bench.engine.open_port(port).await;
+        assert_eq!(get(addr, &format!("/connect/{port}")).await, "connected");
+        let left = shell("iptables-save");
+        assert!(!left.contains(&format!("{device}-in")) && !left.contains("MASQUERADE"), "{left}");
+        assert!(left.contains("other0"), "{left}");
     });
-    assert_restored(device, &losses).await;
 }
 
 /// From version 28 on, Docker has its rules in chains of its own.
@@ -157,11 +154,11 @@ async fn containers_stay_apart_without_the_rules_of_docker() {
     let (_, own) = bench.serving("serve").await;
     let (_, other) = bench.serving("serve").await;
     let between = format!("FORWARD -i {device} -o {device}");
-    change(&format!("-D {between} -j DROP"));
+    shell(&format!("iptables -w 5 -D {between} -j DROP"));
     // After a flush, the policy of the chain may accept everything.
-    change(&format!("-A {between} -j ACCEPT"));
+    shell(&format!("iptables -w 5 -A {between} -j ACCEPT"));
     let reached = get(own, &format!("/connect/{other}")).await;
-    change(&format!("-D {between} -j ACCEPT"));
+    shell(&format!("iptables -w 5 -D {between} -j ACCEPT"));
     assert_ne!(reached, "connected");
 }
 
@@ -173,7 +170,7 @@ async fn a_connection_to_the_host_ends_when_the_rules_are_restored() {
     let listener = TcpListener::bind((bench.engine.host_address().await.unwrap(), 0)).await.unwrap();
     let stream = format!("/stream/{}", listener.local_addr().unwrap());
     let accepted = until("the container connects while the rules are missing", async || {
-        change(&format!("-F {device}-in"));
+        shell(&format!("nft flush chain ip muster-{device} input"));
         get(addr, &stream).await;
         timeout(Duration::from_secs(1), listener.accept()).await.ok()
     });

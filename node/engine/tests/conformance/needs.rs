@@ -4,10 +4,8 @@ use muster_testing::{Need, failure_of};
 
 use crate::image::native;
 
-pub(crate) const SANDBOX: Need = Need::new("sandbox", || {
-    let failure = |tool| failure_of(&format!("unshare --mount --net --pid --fork {tool}"));
-    failure("iptables -S").and_then(|_| failure("nft list tables"))
-});
+pub(crate) const SANDBOX: Need =
+    Need::new("sandbox", || failure_of("unshare --mount --net --pid --fork nft list tables"));
 pub(crate) const IPTABLES: Need = Need::new("iptables", || failure_of("unshare --net iptables -S"));
 pub(crate) const NFT: Need = Need::new("nft", || failure_of("unshare --net nft list tables"));
 /// For a [`crate::stand_in::StandIn`].

@@ -1,7 +1,7 @@
 //! A copy of the host's firewall, for trials in another network namespace.
 
+use super::nftables;
 use super::ruleset::Listing;
-use super::{iptables, nftables};
 use crate::tools::run;
 
 #[derive(Clone, Debug, Default)]
@@ -40,7 +40,9 @@ impl RulesCopy {
     /// Loads it into this thread's network namespace. Returns the tables for which that has failed.
     pub async fn load(&self) -> Vec<String> {
         let mut failed = Vec::new();
-        if self.iptables.contains("COMMIT") && iptables::restore(&self.iptables).await.is_err() {
+        if self.iptables.contains("COMMIT")
+            && run("iptables-restore", &["--wait", "5"], &self.iptables).await.is_err()
+        {
             failed.push("iptables".to_owned());
         }
         for (name, text) in &self.nftables {

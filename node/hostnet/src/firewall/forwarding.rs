@@ -8,8 +8,8 @@ use std::fs;
 use muster_sandbox::devices;
 
 use super::iptables::iptables;
-use super::{Tool, nftables};
-use crate::tools::{is_installed, run};
+use super::nftables;
+use crate::tools::run;
 
 const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
 /// The kernel overwrites it whenever forwarding changes.
@@ -33,7 +33,7 @@ fn mark(name: &str) -> Result<(), String> {
 }
 
 /// Also restores what a reload of the firewall or of the kernel's settings has undone.
-pub(super) async fn enable(tool: Tool) -> Result<(), String> {
+pub(super) async fn enable() -> Result<(), String> {
     // In this order, because another node may be turning it on.
     let refuses_redirects = is_zero(REDIRECTS);
     let is_off = is_zero(FORWARDING);
@@ -44,7 +44,7 @@ pub(super) async fn enable(tool: Tool) -> Result<(), String> {
         }
     }
     if devices::exists(WAS_OFF) {
-        guard(tool, is_off).await?;
+        guard(is_off).await?;
     }
     if is_off {
         fs::write(FORWARDING, "1").map_err(|error| format!("{FORWARDING}: {error}"))?;
@@ -53,31 +53,32 @@ pub(super) async fn enable(tool: Tool) -> Result<(), String> {
 }
 
 /// Drops forwarded packets that no container or virtual machine of this host sends or receives.
-async fn guard(tool: Tool, is_first: bool) -> Result<(), String> {
-    match tool {
-        // As Docker does it.
-        Tool::Iptables if iptables("-S FORWARD").await?.starts_with("-P FORWARD ACCEPT") => {
+async fn guard(is_first: bool) -> Result<(), String> {
+    match iptables("-S FORWARD").await {
+        // As Docker does it. Unlike with a table of its own, a VPN that is set up later can accept its packets.
+        Ok(chain) if chain.starts_with("-P FORWARD ACCEPT") => {
             // Later, it may only be in the middle of a reload.
             if is_first {
                 mark(POLICY_ACCEPTED)?;
             }
-            iptables("-P FORWARD DROP").await?;
+            iptables("-P FORWARD DROP").await.map(drop)
         }
-        Tool::Iptables => {}
-        Tool::Nftables => {
-            let name = format!("{}{GUARD}", nftables::PREFIX);
-            if run("nft", &["list", "table", "ip", &name], "").await.is_ok_and(|it| it.contains("oifname")) {
-                return Ok(());
-            }
-            let local = OTHERS.iter().chain(&["mu"]);
-            let rules: String =
-                local.map(|it| format!("iifname \"{it}*\" accept; oifname \"{it}*\" accept; ")).collect();
-            let chain =
-                format!("chain forward {{ type filter hook forward priority 0; policy drop; {rules}}}");
-            nftables::apply(&format!("table ip {name} {{\n{chain}\n}}\n")).await?;
-        }
+        Ok(_) => Ok(()),
+        Err(why) if devices::exists(POLICY_ACCEPTED) => Err(why),
+        Err(_) => guard_without_iptables().await,
     }
-    Ok(())
+}
+
+async fn guard_without_iptables() -> Result<(), String> {
+    let name = format!("{}{GUARD}", nftables::PREFIX);
+    if run("nft", &["list", "table", "ip", &name], "").await.is_ok_and(|it| it.contains("oifname")) {
+        return Ok(());
+    }
+    let local = OTHERS.iter().chain(&["mu"]);
+    let rules: String =
+        local.map(|it| format!("iifname \"{it}*\" accept; oifname \"{it}*\" accept; ")).collect();
+    let chain = format!("chain forward {{ type filter hook forward priority 0; policy drop; {rules}}}");
+    nftables::apply(&format!("table ip {name} {{\n{chain}\n}}\n")).await.map(drop)
 }
 
 /// Whether ufw is active and wants the policy DROP. It may have been enabled after the node.
@@ -114,7 +115,6 @@ pub(super) async fn restore() {
     }
     // An engine that has started meanwhile may have found forwarding still on.
     if has_sandboxes() {
-        let _its_next_check =
-            enable(if is_installed("iptables") { Tool::Iptables } else { Tool::Nftables }).await;
+        let _its_next_check = enable().await;
     }
 }

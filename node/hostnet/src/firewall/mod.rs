@@ -8,8 +8,8 @@
 //!
 //! Only the port at which instances invoke other functions is open, once an instance needs it.
 //!
-//! The rules are set with `iptables` where that works, and otherwise with `nftables`. They name the engine's devices, so
-//! they affect nothing else. They are checked every few seconds, because they are lost when a firewall is reloaded.
+//! The rules are a table of `nftables`. They name the engine's devices, so they
+//! affect nothing else. They are checked every few seconds, because they are lost when a firewall is reloaded.
 //! While the node is stopped, a [`keeper`] checks them.
 //!
 //! A packet must pass every table of the host, so the instances are also admitted to `other_tables`. For sandboxes, the node
@@ -41,12 +41,11 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 pub use self::copy::RulesCopy;
-pub use self::iptables::limit_lookups;
-pub(crate) use self::iptables::restore as iptables_restore;
 pub(crate) use self::nftables::apply as nft_apply;
+pub use self::nftables::limit_lookups;
 use crate::finding::Finding;
 use crate::names::HostNames;
-use crate::tools::{is_installed, run};
+use crate::tools::run;
 
 /// Clouds offer credentials to their machines at one of these addresses.
 const LINK_LOCAL: &str = "169.254.0.0/16";
@@ -64,12 +63,6 @@ const OPENED_AT_ONCE: u32 = 5_000;
 /// Tracked connections of one instance at a time: a 32nd of the connection table of a usual host. A name lookup counts
 /// for 30 seconds.
 const CONNECTIONS_MAX: u32 = 8_192;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tool {
-    Iptables,
-    Nftables,
-}
 
 /// What the rules must say.
 #[derive(Clone, Debug, Default)]
@@ -97,9 +90,7 @@ impl Policy {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The first one that has worked.
-    tool: Option<Tool>,
-    /// The rules as the tool listed them after they were set. `None` before the first attempt, and empty if the last one
+    /// The rules as `nft` listed them after they were set. `None` before the first attempt, and empty if the last one
     /// has left them incomplete.
     installed: Option<BTreeSet<String>>,
     /// What the last attempt has logged.
@@ -136,8 +127,8 @@ impl Firewall {
         }
     }
 
-    /// Sets the rules. Returns the tool that has worked, and the other firewalls that still block instances.
-    pub(crate) async fn install(&self) -> Result<(Tool, Vec<Finding>), String> {
+    /// Sets the rules. Returns the other firewalls that still block instances.
+    pub(crate) async fn install(&self) -> Result<Vec<Finding>, String> {
         let mut state = self.state.lock().await;
         // Another program may have changed the rules at the same moment.
         match self.update(&mut state, true).await {
@@ -205,7 +196,7 @@ impl Firewall {
         let updated = self.update(&mut state, keep).await;
         *self.failure.lock() = updated.as_ref().err().cloned();
         let warnings = match updated {
-            Ok((_, obstacles)) => obstacles.iter().map(Finding::to_string).collect(),
+            Ok(obstacles) => obstacles.iter().map(Finding::to_string).collect(),
             Err(why) => {
                 state.installed = Some(BTreeSet::new());
                 vec![format!(
@@ -221,7 +212,7 @@ impl Firewall {
     }
 
     /// With `keep`, complete rules are left alone, and ports that other nodes have blocked stay blocked.
-    async fn update(&self, state: &mut State, keep: bool) -> Result<(Tool, Vec<Finding>), String> {
+    async fn update(&self, state: &mut State, keep: bool) -> Result<Vec<Finding>, String> {
         let mut policy = self.policy.lock().clone();
         if policy.routed.is_none() {
             let servers = HostNames::current().ipv4_servers();
@@ -232,17 +223,14 @@ impl Firewall {
         }
         let installed = if keep { state.installed.clone() } else { None };
         let installed = installed.unwrap_or_default();
-        let (tool, installed) = match state.tool {
-            Some(Tool::Iptables) => (Tool::Iptables, iptables::update(&policy, installed, keep).await?),
-            Some(Tool::Nftables) => (Tool::Nftables, nftables::update(&policy, installed, keep).await?),
-            None => first_that_works(&policy).await?,
-        };
-        state.tool = Some(tool);
-        state.installed = Some(installed);
-        if policy.routed.is_some() {
-            forwarding::enable(tool).await?;
+        if state.installed.is_none() {
+            iptables::remove(&|device| !devices::exists(device)).await;
         }
-        Ok((tool, other_tables::admit(&policy, tool, self.is_trial).await))
+        state.installed = Some(nftables::update(&policy, installed, keep).await?);
+        if policy.routed.is_some() {
+            forwarding::enable().await?;
+        }
+        Ok(other_tables::admit(&policy, self.is_trial).await)
     }
 
     /// Removes the rules, with the network.
@@ -253,49 +241,26 @@ impl Firewall {
     }
 }
 
-/// Whether this process can read the host's rules with one of the tools, which needs the same rights as setting them.
+/// Whether this process can read the host's rules, which needs the same rights as setting them.
 ///
 /// # Errors
-/// With the failures of both tools.
+/// With the failure of `nft`.
 pub async fn check() -> Result<(), Finding> {
-    let Err(of_nft) = run("nft", &["list", "tables"], "").await else { return Ok(()) };
-    let Err(of_iptables) = iptables::iptables("-S").await else { return Ok(()) };
-    Err(without_rules(&format!("{of_nft}; {of_iptables}")))
+    run("nft", &["list", "tables"], "").await.map(drop).map_err(|why| without_rules(&why))
 }
 
 pub(crate) fn without_rules(why: &str) -> Finding {
     let why: Vec<&str> = why.split_whitespace().collect();
     Finding::new(
         format!("the firewall rules of instances cannot be set: {}", why.join(" ")),
-        "Install nftables or iptables, and run the node as root or with CAP_NET_ADMIN",
+        "Install nftables, and run the node as root or with CAP_NET_ADMIN",
     )
-}
-
-/// Also removes the rules that an earlier run has set with the other tool.
-async fn first_that_works(policy: &Policy) -> Result<(Tool, BTreeSet<String>), String> {
-    let with_iptables = async || iptables::update(policy, BTreeSet::new(), true).await;
-    let failure = match with_iptables().await {
-        Ok(rules) => Ok(rules),
-        Err(_) => with_iptables().await,
-    };
-    let why = match failure {
-        Ok(rules) => {
-            nftables::remove(&policy.device).await;
-            return Ok((Tool::Iptables, rules));
-        }
-        Err(why) => why,
-    };
-    let rules = nftables::update(policy, BTreeSet::new(), true).await;
-    let rules = rules.map_err(|also| format!("{why}; {also}"))?;
-    iptables::remove(&policy.device).await;
-    Ok((Tool::Nftables, rules))
 }
 
 /// Removes all rules for an engine's devices.
 pub(crate) async fn remove(device: &str) {
     other_tables::leave_firewalld(device).await;
     other_tables::remove(|of| of == device).await;
-    iptables::remove(device).await;
     nftables::remove(device).await;
 }
 
@@ -303,18 +268,11 @@ pub(crate) async fn remove(device: &str) {
 /// tables as they were.
 pub async fn restore_host() {
     other_tables::remove(|device| !devices::exists(device)).await;
-    iptables::remove_stale().await;
     nftables::remove_stale().await;
     forwarding::restore().await;
     if !devices::has_engine() {
-        iptables::remove_shared().await;
         nftables::remove_empty_iptables().await;
     }
-}
-
-/// Whether firewalld runs, and its rules cannot be read.
-pub fn is_blind() -> bool {
-    std::path::Path::new("/run/firewalld").exists() && !is_installed("nft")
 }
 
 /// The addresses for `host:port` names.

@@ -1,4 +1,4 @@
-//! The rules for `nft`: one table for each engine. They say the same as those for [`super::iptables`].
+//! Muster's own rules: one table for each engine.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::ruleset::{Chain, Listing, change};
 use super::{CONNECTIONS_MAX, LINK_LOCAL, OPENED_AT_ONCE, OPENED_PER_SEC, Policy, needs_rule};
+use crate::names::{LOOKUPS_AT_ONCE, LOOKUPS_PER_SEC, RESOLVER};
 use crate::tools::run;
 
 /// How the names of Muster's tables begin.
@@ -85,7 +86,11 @@ fn script(policy: &Policy, keep: bool, limited: bool) -> String {
         rules.extend(server.is_link_local().then(|| format!("outgoing {lookup} return")));
     }
     rules.push(format!("outgoing ip daddr {LINK_LOCAL} reject"));
-    rules.push("outgoing oifname \"mu*\" reject".to_owned());
+    // Other instances. Docker drops the packets between its containers too, but does not restore its rule after a reload.
+    rules.push(format!(
+        "outgoing oifname \"mu*\" {}",
+        if policy.routed.is_some() { "reject" } else { "drop" }
+    ));
     if let Some(addresses) = policy.routed {
         let except: String = policy.own_bridges.iter().map(|own| format!("oifname != \"{own}\" ")).collect();
         rules.extend(["docker0", "br-*"].map(|other| format!("outgoing oifname \"{other}\" {except}reject")));
@@ -111,6 +116,20 @@ fn script(policy: &Policy, keep: bool, limited: bool) -> String {
     rules.push(format!("input iifname {devices} ct direction original reject"));
     lines.extend(rules.iter().map(|rule| format!("add rule {table} {rule}")));
     lines.join("\n") + "\n"
+}
+
+/// Limits the name lookups of a container by a rule in its network namespace. dockerd responds to them, with the host's CPU.
+pub async fn limit_lookups(namespace: &str) {
+    let script = format!(
+        "add table ip muster
+         add chain ip muster lookups {{ type filter hook output priority 0; }}
+         flush chain ip muster lookups
+         add rule ip muster lookups ip daddr {RESOLVER} limit rate over {LOOKUPS_PER_SEC}/second burst {LOOKUPS_AT_ONCE} packets drop\n"
+    );
+    static WARNED: std::sync::Once = std::sync::Once::new();
+    if let Err(why) = run("nsenter", &[&format!("--net={namespace}"), "nft", "-f", "-"], &script).await {
+        WARNED.call_once(|| tracing::warn!("the name lookups of containers are not limited: {why}"));
+    }
 }
 
 /// Makes the changes in `script` atomically.

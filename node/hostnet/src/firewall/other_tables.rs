@@ -11,22 +11,18 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::ruleset::{Chain, Listing, Rule, Table, catch_all, change};
-use super::{Policy, Tool, iptables, nftables};
+use super::{Policy, iptables, nftables};
 use crate::finding::Finding;
 use crate::tools::run;
 
 const FIREWALLD: &str = "firewalld";
-const LEGACY: &str = "iptables-legacy";
 
 /// Returns the firewalls that cannot be changed.
-pub(super) async fn admit(policy: &Policy, tool: Tool, is_trial: bool) -> Vec<Finding> {
+pub(super) async fn admit(policy: &Policy, is_trial: bool) -> Vec<Finding> {
     let mut obstacles = Vec::new();
-    if has_legacy_table() {
-        let _not_installed = iptables::admit(LEGACY, policy).await;
-    }
+    // Docker admits the forwarded packets of its containers.
+    let is_covered = iptables::admit(policy).await || policy.routed.is_none();
     let mut chains = filtering_chains().await;
-    // Docker and `iptables::admit` take care of these, unless `iptables` works on the legacy tables.
-    let is_covered = policy.routed.is_none() || (tool == Tool::Iptables && !has_legacy_table());
     chains.retain(|chain| !chain.is_of_iptables() || (!is_covered && chain.name == "FORWARD"));
     for table in chains.iter().map(Chain::table).collect::<BTreeSet<Table>>() {
         let Ok(listing) = table.list().await else { continue };
@@ -60,11 +56,6 @@ fn obstacle(policy: &Policy, Table { family, name }: &Table, why: &str) -> Findi
         format!("Make it accept packets from and to the devices \"{}\"", policy.devices('*'))
     };
     Finding::new(problem, remedy)
-}
-
-fn has_legacy_table() -> bool {
-    let names = std::fs::read_to_string("/proc/thread-self/net/ip_tables_names");
-    names.is_ok_and(|names| names.lines().any(|name| name == "filter"))
 }
 
 /// The chains of other programs that filter the IPv4 packets of instances.
@@ -174,18 +165,12 @@ pub(super) async fn leave_firewalld(device: &str) {
 }
 
 /// Removes the rules that were added for some devices.
-pub(super) async fn remove(is_gone: impl Fn(&str) -> bool) {
+pub(super) async fn remove(is_gone: impl Fn(&str) -> bool + Sync) {
     for table in filtering_chains().await.iter().map(Chain::table).collect::<BTreeSet<Table>>() {
         let rules = table.list().await.unwrap_or_default().rules();
         let own = rules.iter().filter(|rule| device_of(rule).is_some_and(&is_gone));
         let deletions: Vec<Value> = own.map(|rule| delete(&table, rule)).collect();
         let _reloaded = change(deletions).await;
     }
-    if has_legacy_table() {
-        let is_own = |rule: &str| {
-            let mut named = rule.split(' ').filter_map(|word| word.strip_suffix('+'));
-            named.any(|device| devices::is_of_engine(device) && is_gone(device))
-        };
-        iptables::remove_matching(LEGACY, "filter", is_own).await;
-    }
+    iptables::remove(&is_gone).await;
 }

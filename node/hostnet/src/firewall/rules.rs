@@ -1,56 +1,17 @@
 //! Reads rules as `iptables -S` lists them.
 
-use std::collections::BTreeSet;
-
-/// Docker's chain for forwarding rules of other programs, and its parent chain.
-pub(super) const FORWARDED: &str = "DOCKER-USER";
 pub(super) const FORWARD: &str = "FORWARD";
 pub(super) const RECEIVED: &str = "INPUT";
 /// How deep jumps between chains are followed.
 pub(super) const DEPTH_MAX: usize = 8;
 
-/// A rule in an existing chain that must come before all rules that accept packets.
-#[derive(Debug)]
-pub(super) struct Jump {
-    pub(super) parent: &'static str,
-    pub(super) rule: String,
-}
-
-impl Jump {
-    pub(super) fn listed(&self) -> String {
-        format!("-A {} {}", self.parent, self.rule)
-    }
-}
-
 pub(super) struct Rules<'a>(pub(super) &'a str);
 
 impl<'a> Rules<'a> {
-    pub(super) fn has(&self, wanted: &BTreeSet<String>) -> bool {
-        let mut missing: BTreeSet<&str> = wanted.iter().map(String::as_str).collect();
-        self.0.lines().for_each(|rule| {
-            missing.remove(rule);
-        });
-        missing.is_empty()
-    }
-
     /// The rules of a chain, without its name.
     pub(super) fn of(&self, chain: &str) -> Vec<&'a str> {
         let start = format!("-A {chain} ");
         self.0.lines().filter_map(|rule| rule.strip_prefix(&start)).collect()
-    }
-
-    /// Whether a jump exists and no earlier rule can accept its packets. Jumps of other clusters may come first, since
-    /// they affect other packets. Otherwise the clusters would reorder the rules forever.
-    pub(super) fn is_first(&self, jump @ Jump { parent, .. }: &Jump) -> bool {
-        let own = jump.listed();
-        let all = format!("-A {parent} ");
-        // That chain begins with the same jumps.
-        let shared = format!("-A {FORWARD} -j {FORWARDED}");
-        let refuses = |rule: &str| rule.ends_with("-j DROP") || rule.contains("-j REJECT");
-        let mut before =
-            self.0.lines().filter(|rule| rule.starts_with(&all)).take_while(|rule| **rule != own);
-        self.0.lines().any(|rule| rule == own)
-            && before.all(|rule| device_of(rule, parent).is_some() || refuses(rule) || rule == shared)
     }
 
     /// The index of the chain's first rule that refuses every packet, itself or through other chains.
@@ -81,18 +42,6 @@ impl<'a> Rules<'a> {
             |later: &str| ["-j ACCEPT", "-j LOG", "-j MARK"].iter().any(|it| later.contains(it));
         self.is_reached(chain, rule) && reached.skip_while(|it| *it != rule).all(is_harmless)
     }
-
-    /// The devices that have rules of Muster.
-    pub(super) fn devices(&self) -> impl Iterator<Item = &'a str> + use<'a> {
-        self.0.lines().filter_map(|rule| device_of(rule, RECEIVED))
-    }
-
-    /// The rules of a chain for single ports, except those for name servers.
-    pub(super) fn of_ports(&self, chain: &str) -> BTreeSet<&'a str> {
-        let own = format!("-A {chain} ");
-        let is_for_port = |rule: &str| rule.contains(" --dport ") && !rule.contains(" --dport 53 ");
-        self.0.lines().filter(|rule| rule.starts_with(&own) && is_for_port(rule)).collect()
-    }
 }
 
 /// The target of a rule that has no condition but a comment.
@@ -105,58 +54,9 @@ fn unconditional_target(rule: &str) -> Option<&str> {
     rule.strip_prefix("-j ").or_else(|| rule.strip_prefix("-g "))?.split(' ').next()
 }
 
-pub(super) fn chain(device: &str, parent: &str) -> String {
-    format!("{device}-{}", if parent == RECEIVED { "in" } else { "out" })
-}
-
-/// The chain that counts new connections. Unlike the others, a packet must pass it only once.
-pub(super) fn limits(device: &str) -> String {
-    format!("{device}-new")
-}
-
-/// The device, if the rule is a jump of Muster: `-A INPUT -i mu… -j mu…-in`.
-fn device_of<'a>(rule: &'a str, parent: &str) -> Option<&'a str> {
-    let words: Vec<&str> = rule.split(' ').collect();
-    let &["-A", of, "-i", device, "-j", target] = words.as_slice() else { return None };
-    let device = device.trim_end_matches('+');
-    let is_own = target == chain(device, parent) || target == limits(device);
-    (of == parent && device.starts_with("mu") && is_own).then_some(device)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn jumps_of_muster_are_recognized() {
-        for (rule, device) in [
-            ("-A INPUT -i mu0123456789abc -j mu0123456789abc-in", Some("mu0123456789abc")),
-            ("-A INPUT -i mu0 -j ACCEPT", None),
-            ("-A INPUT -i eth0 -j eth0-in", None),
-            ("-P INPUT ACCEPT", None),
-        ] {
-            assert_eq!(device_of(rule, RECEIVED), device, "{rule}");
-        }
-    }
-
-    #[test]
-    fn no_earlier_rule_may_accept_packets() {
-        let own = "-A INPUT -i mu0123456789abc -j mu0123456789abc-in";
-        let other = "-A INPUT -i mu0123456789abd -j mu0123456789abd-in";
-        let received = Jump { parent: RECEIVED, rule: own["-A INPUT ".len()..].to_owned() };
-        for (table, is_first) in [
-            (vec!["-P INPUT ACCEPT", own, "-A INPUT -j ACCEPT"], true),
-            (vec![other, own], true),
-            (vec!["-A INPUT -s 10.0.0.1/32 -j DROP", own], true),
-            (vec!["-A FORWARD -j ACCEPT", own], true),
-            (vec!["-A INPUT -j ACCEPT", own], false),
-            (vec!["-A INPUT -j ufw-before-input", own], false),
-            (vec![other], false),
-            (vec![], false),
-        ] {
-            assert_eq!(Rules(&table.join("\n")).is_first(&received), is_first, "{table:?}");
-        }
-    }
 
     #[test]
     fn the_rule_that_refuses_everything_is_found() {

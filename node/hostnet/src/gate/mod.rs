@@ -30,8 +30,8 @@ pub use self::loopback::Loopback;
 pub use self::relay::{Log, log_to_pipe};
 use self::relay::{Relay, Route};
 use self::rules::Rules;
-use crate::firewall::{Tool, iptables_restore, nft_apply};
-use crate::names::{HostNames, Pinned, Resolver};
+use crate::firewall::nft_apply;
+use crate::names::{Pinned, Resolver};
 use crate::network::Network;
 use crate::reach::Reach;
 use crate::tools::{block_on, in_network};
@@ -45,7 +45,7 @@ pub const RELAY_PORTS: RangeInclusive<u16> = 61_900..=62_155;
 const UNLISTED_MAX: usize = 64;
 
 /// The addresses of names. `services` are those that the sandbox has been given before. They never change their meaning, because
-/// clients cache them. Only sandboxes that an older release has started use the addresses of hosts.
+/// clients cache them.
 pub fn names(reach: &Reach, host: Ipv4Addr, mut services: BTreeMap<Ipv4Addr, String>) -> Names {
     let mut free = (1..=NAMED_MAX).map(|number| Ipv4Addr::from_bits(host.to_bits() + number));
     let mut hosts: Vec<&String> = Vec::new();
@@ -70,7 +70,6 @@ pub struct Gate {
     namespace: File,
     stderr: PathBuf,
     host: Ipv4Addr,
-    tool: Tool,
     relays: BTreeMap<String, Relay>,
     resolved: BTreeMap<String, Recent>,
     pinned: Pinned,
@@ -85,7 +84,6 @@ impl Gate {
             namespace,
             stderr,
             host: network.host_address(),
-            tool: network.tool.unwrap_or(Tool::Nftables),
             relays: BTreeMap::new(),
             resolved: BTreeMap::new(),
             pinned: resolver.map(|resolver| Arc::clone(&resolver.pinned)).unwrap_or_default(),
@@ -125,24 +123,13 @@ impl Gate {
             host: self.host,
             relays: relays.collect(),
             egress: reach.egress.as_deref(),
-            hosts: names
-                .hosts
-                .iter()
-                .map(|(address, name)| (name.as_str(), (*address, self.resolved[name].addresses().collect())))
-                .collect(),
-            name_servers: HostNames::current().ipv4_servers(),
+            hosts: &self.resolved,
         };
-        let script = rules.script(self.tool, false);
+        let script = rules.script();
         if self.installed.as_ref() != Some(&script) {
-            let tool = self.tool;
-            let input = rules.script(self.tool, self.installed.is_none());
-            let setting = async move {
-                match tool {
-                    Tool::Iptables => iptables_restore(&input).await,
-                    Tool::Nftables => nft_apply(&input).await,
-                }
-            };
-            in_network(&self.namespace, || block_on(setting)?.map_err(io::Error::other)).await?;
+            let input = script.clone();
+            in_network(&self.namespace, move || block_on(nft_apply(&input))?.map_err(io::Error::other))
+                .await?;
             self.installed = Some(script);
         }
         let mut pinned = self.pinned.lock();

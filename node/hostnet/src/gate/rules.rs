@@ -1,14 +1,13 @@
 //! The firewall rules in a sandbox's own network namespace.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use muster_core::functions::{EgressRule, EgressTarget};
 
-use crate::firewall::Tool;
+use super::addresses::Recent;
 
-/// The chain for `iptables`, and the table for `nft`.
-const NAME: &str = "muster";
+const TABLE: &str = "ip muster";
 
 pub(super) struct Rules<'a> {
     /// The host's address. Its own firewall decides about connections to it.
@@ -16,79 +15,48 @@ pub(super) struct Rules<'a> {
     /// The address and the port of each service in the sandbox, and the port of its relay.
     pub(super) relays: Vec<(Ipv4Addr, u16, u16)>,
     pub(super) egress: Option<&'a [EgressRule]>,
-    /// For each host name, its address in the sandboxes of an older release, and its real ones.
-    pub(super) hosts: BTreeMap<&'a str, (Ipv4Addr, BTreeSet<Ipv4Addr>)>,
-    /// Sandboxes that an older release has started ask these directly.
-    pub(super) name_servers: Vec<Ipv4Addr>,
+    /// The addresses of each host name in `egress`.
+    pub(super) hosts: &'a BTreeMap<String, Recent>,
 }
 
 impl Rules<'_> {
-    /// Input for the tool that replaces the rules. `with_jumps`: also sends packets to the chains of `iptables`.
-    pub(super) fn script(&self, tool: Tool, with_jumps: bool) -> String {
-        let pick = |iptables, nftables| if tool == Tool::Iptables { iptables } else { nftables };
-        let redirect = |(address, port, relay): &(Ipv4Addr, u16, u16)| {
-            let to = &matches(tool, address, Some(*port))[0];
-            format!("{to} {}{relay}", pick("-j REDIRECT --to-ports ", "redirect to :"))
-        };
-        let mut nat: Vec<String> = self.relays.iter().map(redirect).collect();
-        let mut filter = Vec::new();
-        for EgressRule { to, port } in self.egress.into_iter().flatten() {
+    /// Input for `nft` that replaces the rules.
+    pub(super) fn script(&self) -> String {
+        let redirect =
+            |(address, port, relay): &_| format!("ip daddr {address} tcp dport {port} redirect to :{relay}");
+        let mut script = format!("add table {TABLE}\n");
+        script += &chain("nat", -100, self.relays.iter().map(redirect).collect());
+        if let Some(egress) = self.egress {
+            script += &chain("filter", 0, self.filter(egress));
+        }
+        script
+    }
+
+    fn filter(&self, egress: &[EgressRule]) -> Vec<String> {
+        let mut rules = Vec::new();
+        for EgressRule { to, port } in egress {
             let targets = match to {
                 EgressTarget::Network(address, length) => vec![format!("{address}/{length}")],
-                EgressTarget::Name(name) => {
-                    let (own, real) = &self.hosts[name.as_str()];
-                    if let Some(to) = real.first() {
-                        let rewrite = pick("-j DNAT --to-destination", "dnat to");
-                        nat.extend(
-                            matches(tool, own, *port).iter().map(|rule| format!("{rule} {rewrite} {to}")),
-                        );
-                    }
-                    real.iter().map(Ipv4Addr::to_string).collect()
-                }
+                EgressTarget::Name(name) => self.hosts[name].addresses().map(|it| it.to_string()).collect(),
             };
-            filter.extend(targets.iter().flat_map(|target| matches(tool, target, *port)));
+            let port =
+                port.map(|port| format!("meta l4proto {{ tcp, udp }} th dport {port} ")).unwrap_or_default();
+            rules.extend(targets.iter().map(|target| format!("ip daddr {target} {port}accept")));
         }
-        filter.extend(self.name_servers.iter().flat_map(|server| matches(tool, server, Some(53))));
-        filter.push(pick("-o lo", "oifname \"lo\"").to_owned());
-        filter.push(
-            pick("-m conntrack --ctstate ESTABLISHED,RELATED", "ct state established,related").to_owned(),
-        );
-        filter.extend([matches(tool, "127.0.0.0/8", None), matches(tool, self.host, None)].concat());
-        let accepted = filter.iter().map(|rule| format!("{rule} {}", pick("-j ACCEPT", "accept")));
-        let filter = self
-            .egress
-            .map(|_| ("filter", accepted.chain([pick("-j REJECT", "reject").to_owned()]).collect()));
-        let chain = |(kind, rules): (&str, Vec<String>)| match tool {
-            Tool::Iptables => {
-                let rules: String = rules.iter().map(|rule| format!("-A {NAME} {rule}\n")).collect();
-                let jump = if with_jumps { format!("-A OUTPUT -j {NAME}\n") } else { String::new() };
-                format!("*{kind}\n:{NAME} - [0:0]\n{rules}{jump}COMMIT\n")
-            }
-            Tool::Nftables => {
-                let chain = format!("ip {NAME} {kind}_output");
-                let priority = if kind == "nat" { -100 } else { 0 };
-                let rules: String = rules.iter().map(|rule| format!("add rule {chain} {rule}\n")).collect();
-                format!(
-                    "add table ip {NAME}\nadd chain {chain} {{ type {kind} hook output priority {priority}; }}\n\
-                     flush chain {chain}\n{rules}"
-                )
-            }
-        };
-        filter.into_iter().chain([("nat", nat)]).map(chain).collect()
+        rules.extend([
+            "oifname \"lo\" accept".to_owned(),
+            "ct state established,related accept".to_owned(),
+            format!("ip daddr {{ 127.0.0.0/8, {} }} accept", self.host),
+            "reject".to_owned(),
+        ]);
+        rules
     }
 }
 
-/// The conditions that match packets to an address, and to a port of it if there is one. That for TCP comes first.
-fn matches(tool: Tool, to: impl std::fmt::Display, port: Option<u16>) -> Vec<String> {
-    let protocols = ["tcp", "udp"];
-    match (tool, port) {
-        (Tool::Iptables, Some(port)) => {
-            protocols.map(|by| format!("-d {to} -p {by} --dport {port}")).to_vec()
-        }
-        (Tool::Nftables, Some(port)) => {
-            protocols.map(|by| format!("ip daddr {to} {by} dport {port}")).to_vec()
-        }
-        (Tool::Iptables, None) => vec![format!("-d {to}")],
-        (Tool::Nftables, None) => vec![format!("ip daddr {to}")],
-    }
+fn chain(kind: &str, priority: i32, rules: Vec<String>) -> String {
+    let chain = format!("{TABLE} {kind}_output");
+    let rules: String = rules.iter().map(|rule| format!("add rule {chain} {rule}\n")).collect();
+    format!(
+        "add chain {chain} {{ type {kind} hook output priority {priority}; }}\nflush chain {chain}\n{rules}"
+    )
 }

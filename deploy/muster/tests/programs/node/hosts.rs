@@ -10,7 +10,7 @@ use super::PROGRAM;
 use super::checks::{NAMESPACES, assert_says, run};
 use super::common::configure;
 
-const IPTABLES: Need = Need::new("iptables", || failure_of("unshare --net iptables -S"));
+const NFT: Need = Need::new("nft", || failure_of("unshare --net nft list tables"));
 
 /// A process that keeps namespaces in existence.
 struct Host(Child);
@@ -45,19 +45,20 @@ impl Drop for Host {
     }
 }
 
-#[test(needs(ROOT, NAMESPACES, IPTABLES))]
+#[test(needs(ROOT, NAMESPACES, NFT))]
 fn check_sandbox_changes_nothing() {
     let host = Host::new(&["--net"]);
     host.shell("echo 0 >/proc/sys/net/ipv4/ip_forward");
-    let state =
-        || host.shell("iptables-save | grep -v '^#' || true; cat /proc/sys/net/ipv4/ip_forward; ip link");
+    let state = || {
+        host.shell("nft list ruleset; iptables-save | grep -v '^#' || true; cat /proc/sys/net/ipv4/ip_forward; ip link")
+    };
     let before = state();
     let (code, report) = run(host.command().args([PROGRAM, "check-sandbox"]));
     assert!(code == 0 && report.starts_with("sandboxes work"), "{report}");
     assert_eq!(state(), before);
 }
 
-#[test(needs(ROOT, NAMESPACES, IPTABLES))]
+#[test(needs(ROOT, NAMESPACES, NFT))]
 fn sandboxes_work_in_an_unprivileged_container() {
     for (map, expected) in
         [("0 100000 65536", "sandboxes work"), ("0 100000 1000", "65,536 user and group ids")]
@@ -79,7 +80,7 @@ fn sandboxes_work_in_an_unprivileged_container() {
     }
 }
 
-#[test(needs(ROOT, NAMESPACES, IPTABLES))]
+#[test(needs(ROOT, NAMESPACES, NFT))]
 fn the_ports_of_a_node_are_closed_at_all_its_addresses() {
     let host = Host::new(&["--net"]);
     let dir = tempfile::tempdir().unwrap();
@@ -97,20 +98,18 @@ fn the_ports_of_a_node_are_closed_at_all_its_addresses() {
             .spawn()
             .unwrap(),
     );
-    let is_closed = |address| {
-        let rule = format!("-d {address}/32 -p tcp -m tcp --dport {} -j REJECT", peer.port());
-        host.shell("iptables -S").contains(&rule)
-    };
+    let is_closed =
+        |address| host.shell("nft list ruleset").contains(&format!("{address} . {}", peer.port()));
     holds_blocking(|| is_closed("10.77.1.1"));
     host.shell("ip address add 10.77.2.1/24 dev lan");
     holds_blocking(|| is_closed("10.77.2.1"));
     drop(node);
     let (code, output) = run(host.command().args([PROGRAM, "remove-sandboxes", "--config"]).arg(&file));
     assert_eq!(code, 0, "{output}");
-    assert!(!host.shell("iptables -S").contains("mus"));
+    assert!(!host.shell("nft list ruleset").contains("mus"));
 }
 
-#[test(needs(ROOT, NAMESPACES, IPTABLES))]
+#[test(needs(ROOT, NAMESPACES, NFT))]
 fn doctor_vouches_for_sandboxes_only_while_the_node_starts_them() {
     let host = Host::new(&["--net"]);
     let dir = tempfile::tempdir().unwrap();
@@ -137,11 +136,10 @@ fn doctor_vouches_for_sandboxes_only_while_the_node_starts_them() {
     assert_eq!(code, 0, "{output}");
 }
 
-#[test(needs(ROOT, NAMESPACES, IPTABLES))]
+#[test(needs(ROOT, NAMESPACES, NFT))]
 fn by_default_a_node_takes_instances_only_in_isolated_sandboxes() {
     const NOBODY: &str = "setpriv --reuid=65534 --regid=65534 --clear-groups";
-    let without_tools =
-        "for tool in nft iptables; do mount --bind /bin/false $(command -v $tool) || true; done;";
+    let without_tools = "mount --bind /bin/false $(command -v nft);";
     for (start, settings, logged) in [
         ("exec", "", "sandboxes are isolated with"),
         (&format!("chown -R 65534 .; exec {NOBODY}"), "", "takes no instances: sandboxes are not isolated"),
