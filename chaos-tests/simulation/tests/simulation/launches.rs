@@ -116,6 +116,8 @@ fn a_slow_cold_start_launches_two_until_it_is_known_how_long_requests_take() {
             cluster.deploy(name, spec(1));
             cluster.deploy(name, spec(0));
             cluster.until("none is left", |cluster| cluster.live(name) == 0);
+            // With that short window, instances would stop in a lull of the burst, and be launched again.
+            cluster.deploy(name, json!({ "timeout_ms": 60_000 }));
             let before = cluster.reasons(name, "launch").len();
             let responses = cluster.burst(&[1; 10], request(&format!("{name}?work_ms={work_ms}")));
             assert_eq!(statuses(&responses), [(200, 10)].into());
