@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use muster_client::{Client, Consistency, Options};
 use muster_core::version::FLOOR;
 
@@ -11,11 +13,20 @@ use super::failure::Failure;
 /// For the commands that would get a wrong result from such a cluster, where the others get an error.
 pub(super) async fn check(context: &Context) -> Result<(), Failure> {
     let options = Options { wait_and_retry: false, ..context.options.clone() };
-    let client = Client::with_options(&context.urls, context.key.clone(), options)
-        .map_err(|error| Failure::Usage(error.to_string()))?
-        .with_consistency(Consistency::Local);
-    // The command reports a failed request itself, and says what it wanted to do.
-    let Ok(platform) = client.platform(&BTreeMap::new()).await else { return Ok(()) };
+    let ask = async |url| {
+        let client = Client::with_options([url], context.key.clone(), options.clone()).map_err(drop)?;
+        client.with_consistency(Consistency::Local).platform(&BTreeMap::new()).await.map_err(drop)
+    };
+    // All at once, so that a node that hangs does not delay the command twice.
+    let mut responses: FuturesUnordered<_> = context.urls.iter().map(ask).collect();
+    let platform = loop {
+        match responses.next().await {
+            Some(Ok(platform)) => break platform,
+            Some(Err(())) => {}
+            // The command reports a failed request itself, and says what it wanted to do.
+            None => return Ok(()),
+        }
+    };
     if platform.cluster_version >= Some(FLOOR.0) {
         return Ok(());
     }
