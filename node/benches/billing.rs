@@ -139,6 +139,7 @@ impl World {
                 encrypted: None,
                 maker: None,
                 successor: None,
+                session_of: None,
                 person: None,
             };
             by_name.insert(name.clone(), Account { keys: OrdMap::unit(id, stored), ..user.clone() });

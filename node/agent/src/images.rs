@@ -144,7 +144,7 @@ impl Images {
             let account = same.map_or(caller, |current| &current.source_by);
             (
                 wanted(state, function.map(|f| &f.owner), &spec.source, account, None),
-                current.is_some_and(|c| *c.spec == *spec),
+                current.is_some_and(|c| c.spec.is_same(spec)),
             )
         });
         let Some(wanted) = wanted else { return ImageLookup::default() };

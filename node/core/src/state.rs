@@ -401,6 +401,9 @@ impl ClusterState {
                 }
                 if before < *to && *to == version::SAFE_DEFAULTS_SINCE {
                     self.functions.close_all_old_versions();
+                    self.functions.type_all_parents();
+                    self.accounts.type_sessions();
+                    self.instances.split_reasons();
                     self.pin_chosen_roles();
                     self.remember_all_protected_secrets(None);
                 }

@@ -66,7 +66,8 @@ pub const SUPPORTED: Range = Range { oldest: Version(1), newest: Version(20) };
 pub const FLOOR: Version = Version(19);
 
 /// From this version on, earlier versions of functions are closed, a rollback opens nothing, roles follow the identity provider,
-/// jobs name their senders, and a deleted app keeps its host names and protected secrets.
+/// jobs name their senders, and a deleted app keeps its host names and protected secrets. The raise to it also gives parents,
+/// sessions and the reasons of decisions one shape each.
 pub const SAFE_DEFAULTS_SINCE: Version = Version(20);
 
 /// An entry that raises the cluster to this version or a later one leaves at most one audit record. Earlier releases record each

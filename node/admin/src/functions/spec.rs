@@ -66,6 +66,7 @@ fn app_from_api(spec: &api::FunctionSpec) -> Result<functions::App, InvalidSpec>
         commit: spec.commit.clone(),
         stop_grace: spec.stop_grace_ms.map(Millis),
         purpose,
+        parent: None,
         secret_env: secret_env.collect::<Result<_, InvalidSpec>>()?,
         release: spec.release.clone(),
         release_timeout: spec.release_timeout_ms.map(Millis),
@@ -383,7 +384,7 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> api::Function
         hosting,
         traffic,
         app,
-    } = spec.clone();
+    } = spec.spelled_out();
     let functions::Background {
         events_to,
         concurrency: jobs,
@@ -420,6 +421,7 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> api::Function
         accessories,
         accessory_of,
         tenants,
+        parent: _,
     } = *app;
     let accessories = accessories.into_iter().map(|(key, accessory)| (key, accessories::to_api(accessory)));
     let workers = workers.into_iter().map(|(key, worker)| {

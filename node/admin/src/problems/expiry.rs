@@ -146,6 +146,7 @@ mod tests {
                 last_used_at: used.map(day),
                 encrypted: None,
                 maker: None,
+                session_of: None,
                 person: None,
                 successor,
             };

@@ -6,7 +6,7 @@ use std::mem::take;
 use muster_api as api;
 use muster_consensus::DecodedBackup;
 use muster_core::accounts::Action;
-use muster_core::functions::{self, Destination, Function, Purpose, Restore, RestoredVolume, Route, Spec};
+use muster_core::functions::{self, ChildKind, Destination, Function, Restore, RestoredVolume, Route, Spec};
 use muster_core::ids::{AccountName, ChangeId, FunctionName, TenantId};
 use muster_core::version::SAFE_DEFAULTS_SINCE;
 use muster_core::volumes::{Content, Durability, Volume, VolumeSpec};
@@ -131,7 +131,7 @@ impl Plan {
     /// Removes what would let a copy get the requests of its original, or repeat its work.
     fn make_copy(&mut self, Wanted { original, name, with_workers, .. }: &Wanted) -> Result<(), ApiError> {
         let spec = &mut self.restore.spec;
-        if spec.purpose().is_some() {
+        if spec.is_generated() {
             return Err(ApiError::Conflict(format!(
                 "a copy of `{original}` would take the messages of the original: restore it without `--name`"
             )));
@@ -271,12 +271,11 @@ impl Plan {
         self.report.restored.extend(schedules.map(|schedule| format!("schedule `{}`", schedule.name)));
         for (other, function) in saved.functions.iter() {
             let spec = &function.current().spec;
-            let is_companion = match spec.purpose() {
-                Some(Purpose::Connector { .. }) => spec.background.events_to.as_ref() == Some(original),
-                Some(Purpose::Worker(app)) => app == *original && saved.functions.app_of(other).is_none(),
-                None => false,
-            };
-            if is_companion {
+            let is_connector =
+                spec.connector_source().is_some() && spec.background.events_to.as_ref() == Some(original);
+            let is_separate_worker = spec.parent_as(&ChildKind::Worker).as_ref() == Some(original)
+                && saved.functions.app_of(other).is_none();
+            if is_connector || is_separate_worker {
                 self.report
                     .omitted
                     .push(format!("`{other}`, a function of its own: restore it with --app {other}"));

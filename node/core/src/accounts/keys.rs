@@ -41,6 +41,9 @@ pub struct Key {
     /// The key that a rotation has made in its place.
     #[serde(with = "Since::<17>")]
     pub successor: Option<KeyId>,
+    /// Read it with [`Key::parent`].
+    #[serde(with = "Since::<20>")]
+    pub session_of: Option<KeyId>,
 }
 
 impl Key {
@@ -55,6 +58,7 @@ impl Key {
             encrypted: None,
             maker: None,
             person: None,
+            session_of: None,
             successor: None,
         }
     }

@@ -1,15 +1,16 @@
 //! Sessions: tokens that stand in for an API key or a sign-in for some hours, such as in the dashboard's cookie.
 //!
-//! A session is stored as a key that expires, with a reserved name that says which key it stands for. So it works at every
-//! cluster version, and a node of an earlier release takes it for a key.
+//! A session is kept among the keys, and expires. The command that creates it gives it a reserved name, which says which key it
+//! stands for. From cluster version 20 on, the state keeps that in [`Key::session_of`] instead.
 
 use std::cmp::Reverse;
+use std::sync::Arc;
 
 use super::{Account, Accounts, Command, Key, KeyHash, NO_KEY, Unauthenticated};
 use crate::ids::{AccountName, KeyId};
 use crate::rejection::Rejection;
 use crate::units::{Millis, Timestamp};
-use crate::version::Version;
+use crate::version::{SAFE_DEFAULTS_SINCE, Version};
 
 /// A working day.
 pub const SESSION_LIFETIME: Millis = Millis::from_secs(12 * 3600);
@@ -66,7 +67,14 @@ impl Key {
     /// If this is a session: the key that it stands for, or [`NO_KEY`].
     pub fn parent(&self) -> Option<KeyId> {
         self.expires_at?;
-        session_parent(self.name.as_deref()?)
+        self.session_of.or_else(|| session_parent(self.name.as_deref()?))
+    }
+
+    fn type_session(&mut self) {
+        self.session_of = self.parent();
+        if self.session_of.is_some() {
+            self.name = None;
+        }
     }
 
     /// Whether it counts towards the account's keys at a cluster version.
@@ -114,9 +122,12 @@ impl Accounts {
         &mut self,
         owner: &AccountName,
         id: KeyId,
-        session: Key,
+        mut session: Key,
         version: Version,
     ) -> Result<bool, Rejection> {
+        if version >= SAFE_DEFAULTS_SINCE {
+            session.type_session();
+        }
         let account = self.get(owner.as_str()).ok_or(Rejection::KeyRevoked)?;
         let is_key = |id| account.keys.get(&id).is_some_and(|key| key.parent().is_none());
         if session.parent().is_some_and(|parent| parent != NO_KEY && !is_key(parent)) {
@@ -129,6 +140,16 @@ impl Accounts {
         self.create_key(owner, id, session, version)?;
         self.remove_keys(owner, &displaced)?;
         Ok(is_full)
+    }
+
+    /// Replaces the reserved names of all sessions by [`Key::session_of`].
+    pub(crate) fn type_sessions(&mut self) {
+        for name in self.by_name.clone().keys() {
+            let account = Arc::make_mut(self.by_name.get_mut(name).expect("it was just listed"));
+            for id in account.keys.clone().keys() {
+                account.keys[id].type_session();
+            }
+        }
     }
 
     /// Removes the sessions of a key that was revoked.

@@ -96,6 +96,21 @@ fn a_session_ends_with_its_key_at_every_cluster_version() {
 }
 
 #[test]
+fn sessions_from_before_and_after_the_raise_have_one_shape() {
+    let mut world = World::new(19);
+    world.session(10, KEY).unwrap();
+    world.session(11, NO_KEY).unwrap();
+    world.apply(crate::Command::Version(crate::version::Command::Raise { to: SAFE_DEFAULTS_SINCE })).unwrap();
+    world.session(12, KEY).unwrap();
+    let keys = world.state.accounts.get("alice").unwrap().keys.values();
+    let shapes: Vec<_> = keys.map(|key| (key.session_of, key.name.is_some())).collect();
+    assert_eq!(shapes, [None, Some(KEY), Some(NO_KEY), Some(KEY)].map(|parent| (parent, false)));
+    assert!([10, 11, 12].iter().all(|id| world.accepts(*id, END.0 - 1) && !world.accepts(*id, END.0)));
+    world.change(Command::RevokeKey { account: alice(), id: KEY }).unwrap();
+    assert_eq!([10, 11, 12].map(|id| world.accepts(id, 0)), [false, true, false]);
+}
+
+#[test]
 fn a_session_cannot_be_extended_or_outlive_a_revocation() {
     let mut world = World::new(7);
     world.session(10, KEY).unwrap();

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::workers::derive_part;
 use super::{
-    App, Container, EngineKind, Functions, Hosting, InvalidSpec, Program, Protocol, ScalingPolicy, Source,
-    Spec, TCP_CONCURRENCY, check, within,
+    App, ChildKind, Container, EngineKind, Functions, Hosting, InvalidSpec, Program, Protocol, ScalingPolicy,
+    Source, Spec, TCP_CONCURRENCY, check, within,
 };
 use crate::ids::{FunctionName, PackageDigest};
 use crate::secrets::SecretName;
@@ -136,10 +136,14 @@ impl Spec {
             .chain(accessories.flat_map(|it| it.secrets.iter().chain(it.secret_env.values())))
     }
 
+    pub fn is_accessory(&self) -> bool {
+        self.parent().is_some_and(|parent| parent.kind == ChildKind::Accessory)
+    }
+
     /// Whether its instances may connect to accessories.
     pub fn reaches_accessories(&self) -> bool {
         !self.app.accessories.is_empty()
-            || self.app.accessory_of.is_some()
+            || self.is_accessory()
             || self.annotations.contains_key(REACHES_ACCESSORIES)
     }
 
@@ -175,6 +179,6 @@ impl Spec {
 
 impl Functions {
     pub fn is_accessory(&self, name: &FunctionName) -> bool {
-        self.by_name.get(name).is_some_and(|function| function.current().spec.app.accessory_of.is_some())
+        self.by_name.get(name).is_some_and(|function| function.current().spec.is_accessory())
     }
 }

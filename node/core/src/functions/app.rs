@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AccessorySpec, Command, InvalidSpec, Payer, Protocol, Purpose, Spec, SpecEdit, TIMEOUT_MAX, WorkerSpec,
-    check, within,
+    AccessorySpec, Command, InvalidSpec, Parent, Payer, Protocol, Purpose, Spec, SpecEdit, TIMEOUT_MAX,
+    WorkerSpec, check, within,
 };
 use crate::ids::FunctionName;
 use crate::layout::Since;
@@ -32,7 +32,7 @@ pub struct App {
     /// A shell command that must succeed before a new version gets requests.
     pub release: Option<String>,
     pub release_timeout: Option<Millis>,
-    /// Read it with [`Spec::purpose`].
+    /// Read it with [`Spec::connector_source`] and [`Spec::parent`].
     #[serde(with = "Since::<11>")]
     pub purpose: Option<Purpose>,
     /// By the ends of their names.
@@ -47,12 +47,15 @@ pub struct App {
     /// By the ends of their names, which are also their host names.
     #[serde(with = "Since::<19>")]
     pub accessories: BTreeMap<String, AccessorySpec>,
-    /// Only the state sets it, in the specs that it derives.
+    /// Spells out a [`Parent`]. Only the state sets it, in the specs that it derives.
     #[serde(with = "Since::<19>")]
     pub accessory_of: Option<FunctionName>,
     /// What is in effect is [`Function::tenancy`](super::Function::tenancy).
     #[serde(with = "Since::<19>")]
     pub tenants: Option<Tenancy>,
+    /// Read it with [`Spec::parent`].
+    #[serde(with = "Since::<20>")]
+    pub parent: Option<Parent>,
 }
 
 impl App {
@@ -66,7 +69,7 @@ impl App {
         let purpose = self.purpose.iter().flat_map(Purpose::texts);
         let accessories = self.accessories.iter().flat_map(|(key, accessory)| accessory.texts().chain([key]));
         let own = self.secret_env.keys().chain(&self.release).chain(&self.commit);
-        own.chain(purpose).chain(workers).chain(accessories)
+        own.chain(purpose).chain(self.parent.iter().flat_map(Parent::texts)).chain(workers).chain(accessories)
     }
 }
 

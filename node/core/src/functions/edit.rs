@@ -65,6 +65,7 @@ impl Function {
 
     fn amend(&mut self, spec: &Spec) -> Result<(), Rejection> {
         spec.validate().map_err(Rejection::Invalid)?;
+        let spec = &spec.spelled_out();
         let current = self.versions.last_mut().expect("a function has at least one version");
         let Background { retry, max_age, on_success, on_failure, .. } = (*spec.background).clone();
         let background =
@@ -81,7 +82,7 @@ impl Function {
                 max: spec.scaling.max,
                 ..current.spec.scaling.clone()
             },
-            ..Spec::clone(&current.spec)
+            ..current.spec.spelled_out()
         };
         let problem = "without a new version, only `labels`, `annotations`, `rate`, `public`, `cors`, `retry`, `on_success`, \
                        `on_failure`, `background.max_age_ms`, `scaling.min` and `scaling.max` can change";

@@ -1,8 +1,8 @@
-//! The environments and previews of an app. Each is a function of its own, whose annotations name the app.
+//! The environments and previews of an app. Each is a function of its own, whose [parent](super::Parent) is the app.
 //!
-//! Anyone can write annotations, so they count only between functions of one owner. They give no rights.
+//! The claim counts only between functions of one owner, and gives no rights.
 
-use super::{Functions, Purpose, Spec};
+use super::{ChildKind, Functions, Spec};
 use crate::ids::FunctionName;
 use crate::version::Version;
 
@@ -27,21 +27,13 @@ impl Environment {
 }
 
 impl Spec {
-    /// What the annotations say. [`Functions::environment`] decides whether it counts.
+    /// [`Functions::environment`] decides whether it counts.
     pub(crate) fn claimed_environment(&self) -> Option<Environment> {
-        let annotation = |key: &str| self.annotations.get(key);
-        let app = annotation(Environment::APP).or(annotation(Environment::PREVIEW_OF))?.parse().ok()?;
-        // A worker that the CLI has deployed has the annotations of its function.
-        if matches!(self.purpose(), Some(Purpose::Worker(_))) {
-            return None;
-        }
-        Some(Environment { app, name: annotation(Environment::NAME).cloned() })
-    }
-
-    /// Makes it the spec of a function that is no environment or preview.
-    pub fn detach_from_app(&mut self) {
-        for key in [Environment::APP, Environment::NAME, Environment::PREVIEW_OF] {
-            self.annotations.remove(key);
+        let parent = self.parent()?.into_owned();
+        match parent.kind {
+            ChildKind::Environment(name) => Some(Environment { app: parent.app, name: Some(name) }),
+            ChildKind::Preview(_) => Some(Environment { app: parent.app, name: None }),
+            ChildKind::Worker | ChildKind::Accessory => None,
         }
     }
 }

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::accessories::REACHES_ACCESSORIES;
 use super::{
-    App, Background, Container, Deployment, Function, Functions, Hosting, InvalidSpec, Program, Protocol,
-    Purpose, PutOutcome, ScalingPolicy, Source, Spec, Version, check, within,
+    App, Background, ChildKind, Container, Deployment, Function, Functions, Hosting, InvalidSpec, Program,
+    Protocol, PutOutcome, ScalingPolicy, Source, Spec, Version, check, within,
 };
 use crate::accounts::Limits;
 use crate::calls::Schedule;
@@ -45,16 +45,13 @@ impl Spec {
 
     /// The app whose worker or accessory it claims to be. [`Functions::app_of`] decides whether that counts.
     pub(crate) fn followed_app(&self) -> Option<FunctionName> {
-        match self.purpose() {
-            Some(Purpose::Worker(app)) => Some(app),
-            _ => self.app.accessory_of.clone(),
-        }
+        let parent = self.parent()?;
+        matches!(parent.kind, ChildKind::Worker | ChildKind::Accessory).then(|| parent.app.clone())
     }
 
     /// The app's code, environment and access, and nothing that concerns requests.
     fn of_worker(&self, app: &FunctionName, worker: &WorkerSpec) -> Spec {
         let words = worker.command.clone();
-        let purpose = Purpose::Worker(app.clone());
         let (program, container) = match &self.source.program {
             Program::Command(_) => (Program::Command(words), Container::default()),
             image => (image.clone(), Container { args: Some(words), ..(*self.container).clone() }),
@@ -64,7 +61,7 @@ impl Spec {
         if !self.app.accessories.is_empty() {
             annotations.insert(REACHES_ACCESSORIES.to_owned(), String::new());
         }
-        Spec {
+        let mut spec = Spec {
             protocol: Protocol::None,
             container: Box::new(container),
             env: self.env.clone(),
@@ -83,22 +80,23 @@ impl Spec {
                 skips_probe: false,
                 ..(*self.hosting).clone()
             }),
-            labels: self.labels.clone().into_iter().chain(purpose.labels()).collect(),
+            labels: self.labels.clone(),
             annotations,
             app: Box::new(App {
                 secret_env: self.app.secret_env.clone(),
-                purpose: Some(purpose),
                 commit: self.app.commit.clone(),
                 stop_grace: worker.stop_grace.or(self.app.stop_grace),
                 ..App::default()
             }),
             ..Spec::new(Source { program, package: self.source.package })
-        }
+        };
+        spec.mark_as_worker(app);
+        spec
     }
 
     pub(super) fn validate_workers(&self) -> Result<(), InvalidSpec> {
         within("workers", self.app.workers.len() as u64, 0, WORKERS_MAX)?;
-        check(self.app.workers.is_empty() || self.purpose().is_none(), "workers", "are only for an app")?;
+        check(self.app.workers.is_empty() || !self.is_generated(), "workers", "are only for an app")?;
         self.app.workers.iter().try_for_each(|(key, worker)| {
             let invalid = FunctionName::new(key).err().map(|why| why.to_string());
             check(invalid.is_none(), "workers", &invalid.unwrap_or_default())?;
@@ -111,7 +109,7 @@ impl Spec {
     fn has_parts(&self) -> bool {
         !self.app.workers.is_empty()
             || !self.app.accessories.is_empty()
-            || self.app.accessory_of.is_some()
+            || self.is_accessory()
             || self.app.tenants.is_some()
             || self.background.schedules.iter().any(|it| it.command.is_some())
     }

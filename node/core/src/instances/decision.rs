@@ -105,6 +105,13 @@ impl Decisions {
         self.kept.iter().map(|(number, (at, decision))| (*number, *at, decision))
     }
 
+    pub(super) fn split_reasons(&mut self) {
+        for number in self.kept.clone().keys() {
+            let (_, decision) = self.kept.get_mut(number).expect("it was just listed");
+            decision.reason.split(decision.action);
+        }
+    }
+
     pub(crate) fn record(&mut self, decision: &Decision, owner: &AccountName, now: Timestamp) {
         if self.kept.values().any(|(_, kept)| kept.id == decision.id) {
             return;

@@ -405,6 +405,10 @@ impl Instances {
         &self.decisions
     }
 
+    pub(crate) fn split_reasons(&mut self) {
+        self.decisions.split_reasons();
+    }
+
     pub(crate) fn place(&mut self, id: InstanceId, mut instance: Instance) -> Generation {
         self.last_generation = Generation(self.last_generation.0 + 1);
         instance.generation = self.last_generation;

@@ -2,6 +2,8 @@
 
 mod flat;
 
+use std::borrow::Cow;
+
 use serde::{Deserialize, Serialize};
 
 use super::DecidedAction;
@@ -80,16 +82,23 @@ impl StoredReason {
         clearance: Option<Clearance>,
         may_know: impl Fn(&FunctionName) -> bool,
     ) -> String {
-        match self.parts.as_slice() {
-            [] => flat::shown(self.reason.text(), action, clearance, may_know),
-            parts => join(parts, clearance.is_some(), may_know),
-        }
+        join(&self.parts(action), clearance.is_some(), may_know)
     }
 
     pub(crate) fn is_backlog(&self) -> bool {
-        match self.parts.first() {
-            None => flat::is_backlog(self.reason.text()),
-            Some(first) => matches!(first, ReasonPart::Backlog(_)),
+        matches!(self.parts(DecidedAction::Hold).first(), Some(ReasonPart::Backlog(_)))
+    }
+
+    /// Stores a reason of release 1.0 in parts.
+    pub(super) fn split(&mut self, action: DecidedAction) {
+        self.parts = self.parts(action).into_owned();
+        self.reason = Private::EMPTY;
+    }
+
+    fn parts(&self, action: DecidedAction) -> Cow<'_, [ReasonPart]> {
+        match self.parts.as_slice() {
+            [] => flat::split(self.reason.text(), action).into(),
+            parts => parts.into(),
         }
     }
 

@@ -6,9 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::workers::Part;
 use super::{ClusterState, CommandResult};
-use crate::functions::{AccessorySpec, Function, Release, Spec, Version};
+use crate::functions::{AccessorySpec, ChildKind, Function, Release, Spec, Version};
 use crate::ids::{ChangeId, FunctionName, VolumeId};
 use crate::rejection::Rejection;
 use crate::volumes::Volume;
@@ -120,9 +119,10 @@ impl ClusterState {
         spec: Option<&Spec>,
     ) -> Result<(), Rejection> {
         let present = self.functions.get(name.as_str()).map(|function| &*function.current().spec);
-        let app = present.into_iter().chain(spec).find_map(|spec| spec.app.accessory_of.as_ref());
+        let app = present.into_iter().chain(spec).find_map(|spec| spec.parent_as(&ChildKind::Accessory));
+        let is_restart = spec.zip(present).is_some_and(|(spec, present)| spec.is_same(present));
         match app {
-            Some(app) if spec != present => Err(Rejection::Conflict(format!(
+            Some(app) if !is_restart => Err(Rejection::Conflict(format!(
                 "`{name}` is an accessory of `{app}`, and follows that app: change its `accessories` instead"
             ))),
             _ => Ok(()),
@@ -168,7 +168,7 @@ impl ClusterState {
         if let Some(known) = &known {
             // New code of the app is no reason to restart a server that works.
             let present = known.current();
-            let is_unchanged = *present.spec == accessory.derive(app, &present.spec.source);
+            let is_unchanged = present.spec.is_same(&accessory.derive(app, &present.spec.source));
             let works = present.has_worked && !known.health.is_crash_loop();
             if self.is_accessory_of(name, app)
                 && (is_unchanged && works || version.number != function.current().number)
@@ -177,7 +177,7 @@ impl ClusterState {
             }
         }
         let spec = accessory.derive(app, &version.spec.source);
-        self.check_part_name(Part::Accessory, app, name, owner, &version.by)?;
+        self.check_part_name(&ChildKind::Accessory, app, name, owner, &version.by)?;
         self.check_name_is_free(name, owner)?;
         self.check_package(app, version)?;
         // An accessory that returns, as in a rollback, gets its data back.
@@ -196,7 +196,7 @@ impl ClusterState {
         if !accessory.runs_code_of_app() {
             // Going back must not move a database to whatever its tag means by now.
             let earlier = known.as_ref().map_or(&[][..], |known| known.versions());
-            let goes_back = version.restores.is_some() || earlier.iter().any(|it| *it.spec == spec);
+            let goes_back = version.restores.is_some() || earlier.iter().any(|it| it.spec.is_same(&spec));
             let pinned =
                 earlier.iter().rfind(|it| goes_back && it.has_worked && it.spec.source == spec.source);
             origin.image = pinned.and_then(|it| it.image);

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::ClusterState;
 use crate::calls::{AttemptResult, Call, CallKind, NextStep, Phase, Retry};
 use crate::connectors::{Feed, Room};
-use crate::functions::{Purpose, Qualifier};
+use crate::functions::Qualifier;
 use crate::ids::{AccountName, FunctionName, InstanceId};
 use crate::units::{Millis, Timestamp};
 
@@ -18,20 +18,13 @@ impl ClusterState {
     pub fn is_connector(&self, name: &FunctionName) -> bool {
         self.functions
             .get(name.as_str())
-            .is_some_and(|found| matches!(found.current().spec.purpose(), Some(Purpose::Connector { .. })))
+            .is_some_and(|found| found.current().spec.connector_source().is_some())
     }
 
     /// The URLs that the kept versions of a connector read.
     pub fn connector_sources(&self, name: &FunctionName) -> BTreeSet<String> {
         let Some(function) = self.functions.get(name.as_str()) else { return BTreeSet::new() };
-        function
-            .versions()
-            .iter()
-            .filter_map(|version| match version.spec.purpose()? {
-                Purpose::Connector { from, .. } => Some(from),
-                Purpose::Worker(_) => None,
-            })
-            .collect()
+        function.versions().iter().filter_map(|version| version.spec.connector_source()).collect()
     }
 
     /// An earlier instance of the same function that has been ready and has not ended.

@@ -59,7 +59,7 @@ impl ClusterState {
                 let by_admin = self.accounts.is_admin(owner);
                 // A restart keeps the image of an accessory.
                 let known = self.functions.get(name.as_str()).map(|function| function.current());
-                let accessory = known.filter(|current| current.spec.app.accessory_of.is_some());
+                let accessory = known.filter(|current| current.spec.is_accessory());
                 let image = accessory.map_or(*image, |current| current.image);
                 let deployment = Deployment { change: *change, image, restart: *restart, by_admin };
                 self.put_function(name, spec, owner, deployment)

@@ -152,7 +152,7 @@ impl ClusterState {
         let Command::Functions(functions::Command::Put { name, spec, restart: false, .. }) = command else {
             return false;
         };
-        self.functions.get(name.as_str()).is_some_and(|function| *function.current().spec == *spec)
+        self.functions.get(name.as_str()).is_some_and(|function| function.current().spec.is_same(spec))
     }
 
     /// Another account may have taken a free name with an earlier ticket, which the mark does not show.

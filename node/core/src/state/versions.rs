@@ -153,6 +153,9 @@ impl ClusterState {
 
     /// `before`: the packages that the function needed before.
     pub(super) fn after_new_version(&mut self, name: &FunctionName, before: &[PackageDigest]) {
+        if self.version >= SAFE_DEFAULTS_SINCE {
+            self.functions.type_parents(name);
+        }
         // This needs no cluster version: earlier releases panic wherever it drops a version.
         self.functions.drop_lost_versions(name, |version| {
             version.spec.packages().any(|package| self.packages.get(package).is_none())

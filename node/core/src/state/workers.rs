@@ -2,16 +2,9 @@
 
 use super::{ClusterState, CommandResult};
 use crate::accounts::{self, Action};
-use crate::functions::{Command, Function, Purpose, Spec, Version};
+use crate::functions::{ChildKind, Command, Function, Spec, Version};
 use crate::ids::{AccountName, FunctionName};
 use crate::rejection::Rejection;
-
-/// A function that the state derives from an app.
-#[derive(Clone, Copy)]
-pub(super) enum Part {
-    Worker,
-    Accessory,
-}
 
 impl ClusterState {
     /// Refuses a spec whose workers could not be deployed now, a new function with the name of an app's worker, and a change of
@@ -26,14 +19,14 @@ impl ClusterState {
         let function = self.functions.get(name.as_str());
         if let Some(app) = self.functions.app_that_declares(name)
             && function.is_none()
-            && !(is_worker_of(spec, &app) && self.allows(caller, Action::Manage, &app))
+            && !(is_child_of(spec, &app, &ChildKind::Worker) && self.allows(caller, Action::Manage, &app))
         {
             return Err(Rejection::Conflict(format!("`{name}` is a worker of `{app}`: choose another name")));
         }
         let owner = function.map_or(caller, |function| &function.owner);
         let mut added = 0;
         for (worker, _) in spec.workers(name).map_err(Rejection::Invalid)? {
-            self.check_part_name(Part::Worker, name, &worker, owner, caller)?;
+            self.check_part_name(&ChildKind::Worker, name, &worker, owner, caller)?;
             added += u64::from(self.functions.get(worker.as_str()).is_none_or(|it| it.owner != *owner));
         }
         let wanted = self.functions.owned(owner).functions + u64::from(function.is_none()) + added;
@@ -44,16 +37,14 @@ impl ClusterState {
     /// The CLI of release 1.0 deploys workers itself, so one may belong to an account that only manages the app.
     pub(super) fn check_part_name(
         &self,
-        part: Part,
+        part: &ChildKind,
         app: &FunctionName,
         name: &FunctionName,
         owner: &AccountName,
         by: &AccountName,
     ) -> Result<(), Rejection> {
-        let (field, kind) = match part {
-            Part::Worker => ("workers", "worker"),
-            Part::Accessory => ("accessories", "accessory"),
-        };
+        let (field, kind) =
+            if *part == ChildKind::Worker { ("workers", "worker") } else { ("accessories", "accessory") };
         let Some(known) = self.functions.get(name.as_str()) else {
             return match self.functions.app_that_declares(name).filter(|other| other != app) {
                 Some(other) => {
@@ -66,11 +57,7 @@ impl ClusterState {
             };
         };
         let may_replace = known.owner == *owner || self.allows(by, Action::Manage, name);
-        let is_part = match part {
-            Part::Worker => is_worker_of(&known.current().spec, app),
-            Part::Accessory => known.current().spec.app.accessory_of.as_ref() == Some(app),
-        };
-        if may_replace && is_part {
+        if may_replace && is_child_of(&known.current().spec, app, part) {
             Ok(())
         } else {
             Err(Rejection::Conflict(format!(
@@ -102,7 +89,7 @@ impl ClusterState {
         name: &FunctionName,
         spec: &Spec,
     ) -> Result<(), Rejection> {
-        self.check_part_name(Part::Worker, app, name, owner, &version.by)?;
+        self.check_part_name(&ChildKind::Worker, app, name, owner, &version.by)?;
         self.check_package(app, version)?;
         // Its earlier versions must not get the secrets of the app's owner.
         if self.functions.get(name.as_str()).is_some_and(|known| known.owner != *owner) {
@@ -174,6 +161,6 @@ impl ClusterState {
     }
 }
 
-fn is_worker_of(spec: &Spec, app: &FunctionName) -> bool {
-    matches!(spec.purpose(), Some(Purpose::Worker(of)) if of == *app)
+fn is_child_of(spec: &Spec, app: &FunctionName, kind: &ChildKind) -> bool {
+    spec.parent_as(kind).as_ref() == Some(app)
 }

@@ -58,7 +58,7 @@ impl Spec {
         check(self.background.schedules.is_empty(), "schedules", unnamed)?;
         check(self.background.events.is_empty(), "events", unnamed)?;
         check(self.webhook.is_none(), "webhook", unnamed)?;
-        check(self.purpose().is_none(), "tenants", "are not for a connector")?;
+        check(!self.is_generated(), "tenants", "are not for a connector")?;
         check(self.traffic.affinity.is_none(), "affinity", "a tenant has one instance: leave this out")?;
         let problem = "a host without a quorum cannot know that a tenant has no other instance";
         check(!self.serve_without_quorum, "serve_without_quorum", problem)?;

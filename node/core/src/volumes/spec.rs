@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::functions::{InvalidSpec, Purpose, Spec, check, within};
+use crate::functions::{ChildKind, InvalidSpec, Spec, check, within};
 use crate::ids::{FunctionName, VolumeName};
 use crate::layout::Since;
 
@@ -116,10 +116,7 @@ impl Spec {
 
     /// The function whose volumes the function `own` gets.
     pub fn app_of_volumes(&self, own: &FunctionName) -> FunctionName {
-        match self.purpose() {
-            Some(Purpose::Worker(app)) => app,
-            _ => own.clone(),
-        }
+        self.parent_as(&ChildKind::Worker).unwrap_or_else(|| own.clone())
     }
 
     pub(crate) fn validate_volumes(&self) -> Result<(), InvalidSpec> {

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_core::accounts::{self, Action, Limits, Pattern, Role};
 use muster_core::functions::{
-    self, AccessorySpec, Container, EngineKind, Function, ImageDigest, PinnedImage, Program, Release,
-    ScalingPolicy, Spec, Transfer,
+    self, AccessorySpec, ChildKind, Container, EngineKind, Environment, Function, ImageDigest, PinnedImage,
+    Program, Release, ScalingPolicy, Spec, Transfer, WorkerSpec,
 };
 use muster_core::ids::{
     ChangeId, FunctionName, Generation, Incarnation, InstanceId, KeyId, NodeId, PackageDigest, SealingKeyId,
@@ -18,7 +18,7 @@ use muster_core::secrets::{self, Sealed};
 use muster_core::teams::MemberRole;
 use muster_core::units::Millis;
 use muster_core::volumes::{Failover, VolumeSpec};
-use muster_core::{Actor, Command, CommandResult, Reply};
+use muster_core::{Actor, Command, CommandResult, Reply, version};
 use proptest::prelude::*;
 
 use crate::world::{World, account, without_usage};
@@ -192,6 +192,58 @@ fn serving(db: AccessorySpec) -> World {
     deploy(&mut world, app(1, Some(db)));
     assert!(prove(&mut world, "f-db") && prove(&mut world, "f"));
     world
+}
+
+#[test]
+fn the_raise_gives_each_child_a_parent_and_restarts_nothing() {
+    let mut world = without_usage();
+    for raise in version::raises(world.state.version, version::FLOOR) {
+        run(&mut world, raise).unwrap();
+    }
+    let developer = accounts::Command::SetRole { name: account("owner"), role: Role::Developer };
+    run(&mut world, Command::Accounts(developer)).unwrap();
+    let mut production = Spec { close_old_versions: true, ..app(1, Some(database(1))) };
+    let worker = WorkerSpec { command: vec!["work".into()], count: 1, memory_mb: None, stop_grace: None };
+    production.app.workers.insert("mail".into(), worker);
+    let annotations = [(Environment::APP, "f"), (Environment::NAME, "staging")];
+    let annotations = annotations.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    let staging = Spec { annotations, close_old_versions: true, ..app(1, None) };
+    deploy(&mut world, production.clone());
+    assert!(prove(&mut world, "f-db") && prove(&mut world, "f"));
+    put(&mut world, "staging", "owner", staging.clone()).unwrap();
+    let shown = |world: &World| {
+        ["f", "f-db", "f-mail", "staging"].map(|it| {
+            let current = function(world, it).current();
+            let functions = &world.state.functions;
+            (
+                current.number,
+                current.spec.spelled_out(),
+                functions.app_of(&name(it)),
+                functions.environment(&name(it)),
+            )
+        })
+    };
+    let before = shown(&world);
+
+    let mut world = world.upgraded();
+    put(&mut world, "later", "owner", staging.clone()).unwrap();
+    let environment = || ChildKind::Environment("staging".into());
+    for (child, kind) in [
+        ("f-db", ChildKind::Accessory),
+        ("f-mail", ChildKind::Worker),
+        ("staging", environment()),
+        ("later", environment()),
+    ] {
+        let spec = &function(&world, child).current().spec;
+        assert_eq!(spec.app.parent, Some(functions::Parent { app: name("f"), kind }));
+        assert!(spec.app.purpose.is_none() && spec.app.accessory_of.is_none(), "{child}");
+        assert!(!spec.annotations.contains_key(Environment::APP), "{child}");
+    }
+    deploy(&mut world, production);
+    put(&mut world, "staging", "owner", staging).unwrap();
+    assert_eq!(shown(&world), before);
+    assert_eq!(world.state.worker_problem(&name("f"), function(&world, "f")), None);
+    assert_eq!(decoded(&bytes(&world.state)), world.state);
 }
 
 #[test]

@@ -1,41 +1,30 @@
-//! Reads the reasons that were stored as one string, before [`PARTS_SINCE`](super::PARTS_SINCE).
-//!
-//! Until a cluster has that version, the planner's wording must stay what these functions find, because nodes of earlier
-//! releases search for it too.
+//! Splits the reasons that were stored as one string, before [`PARTS_SINCE`](super::PARTS_SINCE).
 
-use super::ANOTHER_FUNCTION;
-use crate::ids::FunctionName;
+use super::{ANOTHER_FUNCTION, ReasonPart};
+use crate::functions::Callee;
 use crate::instances::DecidedAction;
-use crate::private::{Clearance, HIDDEN};
 
-pub(super) fn shown(
-    text: &str,
-    action: DecidedAction,
-    clearance: Option<Clearance>,
-    may_know: impl Fn(&FunctionName) -> bool,
-) -> String {
-    let is_known = |callee: &str| {
-        FunctionName::new(callee.split_once(':').map_or(callee, |(name, _)| name))
-            .is_ok_and(|name| may_know(&name))
-    };
-    match action {
-        DecidedAction::Hold if clearance.is_none() => without_quote(text),
-        DecidedAction::Launch { .. } | DecidedAction::Drain { .. } => match other_function(text) {
-            Some(callee) if !is_known(callee) => text.replace(&format!("`{callee}`"), ANOTHER_FUNCTION),
-            _ => text.to_owned(),
-        },
-        _ => text.to_owned(),
+pub(super) fn split(text: &str, action: DecidedAction) -> Vec<ReasonPart> {
+    match (action, other_function(text)) {
+        (DecidedAction::Hold, _) => of_hold(text),
+        (DecidedAction::Launch { .. } | DecidedAction::Drain { .. }, Some(other)) => {
+            let name = callee(other).map_or(ReasonPart::Text(ANOTHER_FUNCTION.into()), ReasonPart::Function);
+            let quoted = format!("`{other}`");
+            let parts = text.split(&quoted).flat_map(|words| [name.clone(), ReasonPart::Text(words.into())]);
+            parts.skip(1).collect()
+        }
+        _ => vec![ReasonPart::Text(text.into())],
     }
 }
 
-pub(super) fn is_backlog(text: &str) -> bool {
-    text.starts_with("a launch waits for the engine")
-}
-
 /// A hold quotes a failure after the word "failed" and the next colon.
-fn without_quote(text: &str) -> String {
-    let colon = text.find("failed").and_then(|at| Some(at + text[at..].find(':')?));
-    colon.map_or_else(|| text.to_owned(), |colon| format!("{}: {HIDDEN}", &text[..colon]))
+fn of_hold(text: &str) -> Vec<ReasonPart> {
+    let is_backlog = text.starts_with("a launch waits for the engine");
+    let public = if is_backlog { ReasonPart::Backlog } else { ReasonPart::Text };
+    let Some(colon) = text.find("failed").and_then(|at| Some(at + text[at..].find(':')?)) else {
+        return vec![public(text.into())];
+    };
+    vec![public(format!("{}: ", &text[..colon])), ReasonPart::Quote(text[colon + 1..].trim_start().into())]
 }
 
 /// The function that took or gave the room of an instance.
@@ -44,10 +33,23 @@ fn other_function(text: &str) -> Option<&str> {
     taker.or_else(|| text.split_once("` gave the room")?.0.rsplit('`').next())
 }
 
+fn callee(text: &str) -> Option<Callee> {
+    let mut words = text.split(':');
+    let function = words.next()?.parse().ok()?;
+    Some(Callee { function, version: words.next().and_then(|number| number.parse().ok()), tenant: None })
+}
+
 #[cfg(test)]
 mod tests {
+    use super::super::join;
     use super::*;
-    use crate::private::Private;
+    use crate::private::{HIDDEN, Private};
+
+    fn without_quote(text: &str) -> String {
+        let parts = split(text, DecidedAction::Hold);
+        assert_eq!(join(&parts, true, |_| true), text);
+        join(&parts, false, |_| true)
+    }
 
     #[test]
     fn holds_of_all_releases_lose_their_quote() {

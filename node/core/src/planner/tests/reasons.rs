@@ -3,7 +3,7 @@
 use super::world::World;
 use crate::layout;
 use crate::units::Millis;
-use crate::version::Version;
+use crate::version::{SUPPORTED, Version, raises};
 
 /// The owner reads each of the `private` texts, and an outsider reads none.
 fn check(private: &[&str], scenario: fn(&mut World)) {
@@ -13,13 +13,19 @@ fn check(private: &[&str], scenario: fn(&mut World)) {
         world.images.insert(1, "image");
         world.ticks(Millis::from_secs(3));
         scenario(&mut world);
-        ["owner", "outsider"].map(|reader| {
-            let reasons = world.state.instances.decisions().iter().map(|(at, decision)| {
-                assert_eq!(layout::needed_for(decision), Version(needed));
-                world.state.reason_for(Some(&reader.parse().unwrap()), at, decision) + "\n"
-            });
-            reasons.collect::<String>()
-        })
+        let read = |world: &World, needed| {
+            ["owner", "outsider"].map(|reader| {
+                let reasons = world.state.instances.decisions().iter().map(|(at, decision)| {
+                    assert_eq!(layout::needed_for(decision), Version(needed));
+                    world.state.reason_for(Some(&reader.parse().unwrap()), at, decision) + "\n"
+                });
+                reasons.collect::<String>()
+            })
+        };
+        let before = read(&world, needed);
+        world.apply(raises(Version(version), SUPPORTED.newest).collect());
+        assert_eq!(read(&world, 11), before, "after the raise");
+        before
     });
     assert_eq!(old, new);
     let [whole, public] = new;
