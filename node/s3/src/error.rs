@@ -3,6 +3,8 @@
 use std::thread::sleep;
 use std::time::Duration;
 
+use backon::BlockingRetryable;
+
 /// The pauses between the attempts of a request.
 const PAUSES_MS: [u64; 5] = [100, 400, 1_500, 3_000, 5_000];
 
@@ -35,14 +37,9 @@ impl Error {
     }
 }
 
-pub(crate) fn retry<T>(mut attempt: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
-    for pause_ms in PAUSES_MS {
-        match attempt() {
-            Err(error) if error.is_transient() => sleep(Duration::from_millis(pause_ms)),
-            outcome => return outcome,
-        }
-    }
-    attempt()
+pub(crate) fn retry<T>(attempt: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
+    let pauses = PAUSES_MS.into_iter().map(Duration::from_millis);
+    attempt.retry(pauses).sleep(sleep).when(Error::is_transient).call()
 }
 
 /// What to do about an error code of S3.

@@ -2,6 +2,9 @@
 //!
 //! Requests block their thread while a Tokio runtime does the work, so async tasks must not make them.
 //!
+//! The crate `object_store` would give up a download after ten breaks, however far each attempt gets. It would also fail a whole
+//! listing because of one key with `//`, and send no `Content-MD5`.
+//!
 //! **Invariant.** Credentials come only from variables, never from a metadata service. No error has a secret or a signed URL.
 
 mod bucket;

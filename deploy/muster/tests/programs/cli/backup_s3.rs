@@ -347,14 +347,16 @@ fn a_download_continues_where_it_broke_off() {
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
     let server = std::thread::spawn(move || {
         let object = backup(1, 1_000, Flaw::None);
-        for status in [200, 206] {
+        // Each attempt gets further, so their number has no limit.
+        for attempt in 0..=12 {
+            let status = if attempt == 0 { 200 } else { 206 };
             let (mut stream, _) = listener.accept().unwrap();
             let lines = BufReader::new(&stream).lines().map(Result::unwrap);
             let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
             let range = head.iter().find_map(|line| line.strip_prefix("range: bytes=")?.strip_suffix('-'));
             let rest = &object[range.map_or(0, |offset| offset.parse::<usize>().unwrap())..];
             let head = format!("HTTP/1.1 {status} OK\r\ncontent-length: {}\r\n\r\n", rest.len());
-            let sent = if status == 200 { &rest[..500] } else { rest };
+            let sent = if attempt < 12 { &rest[..50] } else { rest };
             stream.write_all(&[head.as_bytes(), sent].concat()).unwrap();
         }
     });
