@@ -4,7 +4,8 @@
 //! client and does the `auth`entication with the operator's [`credentials`]. It finds the [`manifest`] and fetches each
 //! [`blob`]. Later pulls get what it has left in the [`Downloads`], and obey the [`Throttles`] that it has met.
 //!
-//! Resuming and throttling need status codes, `Retry-After`, HEAD and `Range`, which the crate `oci-client` hides.
+//! The crate `oci-client` hides `Retry-After`, and reads a manifest of any size into memory, so a tenant's registry could exhaust
+//! a node.
 //!
 //! **Invariant.** This crate knows no accounts and unpacks nothing. The caller checks that an image may be pulled.
 

@@ -3,6 +3,9 @@
 //! [`spans`] and [`output`] each fill a queue. [`export`] sends it in batches, as [`otlp`] or in one of the [`log_formats`].
 //! [`config`] completes the file with the [`variables`] of OpenTelemetry, of which most are for one signal's [`exporter`].
 //!
+//! OpenTelemetry's SDK has one resource for each provider, where each function needs its own. It also ignores the variables for
+//! certificates and for turning exports off.
+//!
 //! **Invariant.** A receiver that is slow or down delays no invocation. What cannot be sent is dropped and counted.
 
 mod config;
