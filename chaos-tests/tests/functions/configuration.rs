@@ -35,6 +35,24 @@ async fn processes_get_secret_variables() {
     imported_secrets_are_variables(Engine::Process).await;
 }
 
+#[test]
+async fn a_malformed_dotenv_is_never_packed_with_a_secret() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.shell("printf stored | muster secret set word");
+    let file = "command = ['cat', 'app.env.js']\nprotocol = 'stdio'\nsecret_env.WORD = 'word'";
+    let script = "export default {\n  WORD: process.env.WORD,\n}";
+    desk.write("a", &[("function.toml", file), ("app.env.js", script)]);
+    for write in [
+        r"printf 'WORD=sesame\n' | iconv -t UTF-16LE",
+        r"{ echo A=1; printf 'WORD=sesame\r\n' | iconv -t UTF-16; }",
+        r"printf '# gr\374n\nWORD=sesame\n'",
+        r"printf 'export WORD=sesame\nA=\42open\n'",
+    ] {
+        refuses(&desk, &format!("{write} >a/.env; muster up a"), "without the secret `WORD`");
+    }
+    assert_eq!(desk.up("a", &[(".env", "WORD=\nnot an assignment")]).0.trim(), script);
+}
+
 #[test(needs(SANDBOX))]
 async fn sandboxes_get_secret_variables() {
     imported_secrets_are_variables(Engine::Sandbox).await;

@@ -1,10 +1,12 @@
 //! Keeps the credentials of package indexes out of a package. They are needed only to install.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
 use super::Files;
 use super::tools::{self, cannot_write};
+use crate::dotenv::{self, Dotenv};
 use crate::failure::Failure;
 use crate::function_file::FunctionFile;
 use crate::terminal::note;
@@ -56,8 +58,8 @@ pub(super) fn remove_variables(files: &mut Files, file: &FunctionFile) -> Result
         let of_accessories = file.spec.accessories.values().flat_map(|accessory| accessory.secret_env.keys());
         let names = file.spec.secret_env.keys().chain(&file.withheld).chain(of_others).chain(of_accessories);
         let names = names.cloned().collect();
-        let read = is_dotenv.then(|| crate::dotenv::Dotenv::read(&files.dir.join(&path)).ok());
-        match read.flatten().and_then(|dotenv| dotenv.without(&names)) {
+        let cleaned = if is_dotenv { without_variables(&files.dir.join(&path), &names)? } else { None };
+        match cleaned {
             None => files.own.push(path),
             Some(text) => {
                 note(&format!(
@@ -69,6 +71,27 @@ pub(super) fn remove_variables(files: &mut Files, file: &FunctionFile) -> Result
         }
     }
     Ok(())
+}
+
+/// `None` if the file sets none of the variables. One that cannot be read, but seems to set one, is refused.
+fn without_variables(file: &Path, names: &BTreeSet<String>) -> Result<Option<String>, Failure> {
+    let failure = match Dotenv::read(file) {
+        Ok(dotenv) => return Ok(dotenv.without(names)),
+        Err(failure) => failure,
+    };
+    let text = ascii_of(file).unwrap_or_default();
+    match text.lines().filter_map(dotenv::assigned_name).find(|name| names.contains(*name)) {
+        None => Ok(None),
+        Some(name) => Err(Failure::Usage(format!(
+            "{failure}\n  so it cannot be packed without the secret `{name}`: correct the file, or list it in .musterignore"
+        ))),
+    }
+}
+
+/// The ASCII characters of a file in any encoding, or in several.
+fn ascii_of(file: &Path) -> Option<String> {
+    let bytes = fs::read(file).ok()?.into_iter().filter(|byte| (1..0x80).contains(byte));
+    Some(bytes.map(char::from).collect::<String>().replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// For a copy of one of a project's files in `dir`.
@@ -94,7 +117,8 @@ fn cleaned(dir: &Path, path: &Path) -> Option<String> {
     if !has_requirements && !FILES.contains(&name) {
         return None;
     }
-    let text = tools::read_lines(&dir.join(path)).ok()?;
+    let file = dir.join(path);
+    let text = tools::read_lines(&file).ok().or_else(|| ascii_of(&file))?;
     let is_secret = |line: &&str| {
         name.starts_with('.') && SECRET_SETTINGS.iter().any(|part| line.to_lowercase().contains(part))
     };
@@ -129,6 +153,7 @@ mod tests {
             ("requirements/a.txt", "-i https://a:b@c@h.example/x\nd", Some("-i https://h.example/x\nd")),
             ("uv.lock", "git = 'https://token@h.example/a@v1'", Some("git = 'https://h.example/a@v1'")),
             ("a/.npmrc", "//h.example/:_authToken=b\nfund=false\n", Some("fund=false\n")),
+            (".npmrc", "fund=false\n_\0a\0u\0t\0h\0=\0b\0\r\0\n\0", Some("fund=false\n")),
             ("package.json", r#"["https://h.example/@a/b", "git+ssh://git@h.example", "password"]"#, None),
             ("settings.py", "URL = 'https://a:b@h.example'", None),
         ] {

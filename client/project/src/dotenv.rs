@@ -180,6 +180,12 @@ impl Dotenv {
     }
 }
 
+/// The variable to which a line gives a value, whatever else is wrong with the line.
+pub(crate) fn assigned_name(line: &str) -> Option<&str> {
+    let (name, rest) = name_of(line)?;
+    (!rest.strip_prefix('=')?.trim().is_empty()).then_some(name)
+}
+
 /// The name with which an assignment begins, and what follows it.
 fn name_of(text: &str) -> Option<(&str, &str)> {
     let text = text.trim_start_matches(BLANK);

@@ -25,7 +25,7 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
     let (text, encoding, has_errors) = UTF_8.decode(bytes);
     match text.split('\n').position(|line| line.contains('\0') || has_errors && line.contains('\u{fffd}')) {
         Some(before) => Err(invalid(&format!("line {} is not valid {} text", before + 1, encoding.name()))),
-        None => Ok(text.replace("\r\n", "\n")),
+        None => Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n")),
     }
 }
 
@@ -55,7 +55,7 @@ mod tests {
                 let plain = text.replace('\n', line_end);
                 let marked = format!("\u{feff}{plain}");
                 let wide = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect();
-                for bytes in [plain.into_bytes(), marked.clone().into_bytes(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)] {
+                for bytes in [plain.into_bytes(), format!("\u{feff}{marked}").into_bytes(), marked.clone().into_bytes(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)] {
                     prop_assert_eq!(&decode(&bytes).unwrap(), &text);
                 }
             }
