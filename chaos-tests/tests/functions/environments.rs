@@ -52,7 +52,8 @@ async fn an_app_and_its_environments_have_one_owner() {
     // The second transfer finds the same secrets at the account that had them before.
     for owner in ["ann", "shop"] {
         let said = desk.by("root", &format!("muster owner till {owner}")).1;
-        assert!(said.contains("so does `pr`") && said.contains("`own` stays with `dan`"), "{said}");
+        let (moved, left) = said.split_once("`own` stays with `dan`").expect(&said);
+        assert!(moved.contains("so does `pr`") && !left.contains("so does"), "{said}");
         assert_eq!(show(&desk, "till-staging")["owner"], owner);
     }
     desk.by("root", "muster owner own shop");

@@ -75,16 +75,19 @@ fn app_of(function: &Function) -> Option<&str> {
 /// Says which environments and previews have moved with `name`, and which have not. `moving`: as they were before the transfer.
 fn report_environments(name: &str, account: &str, moving: &[Function], after: &[Function]) {
     let transferred = moving.iter().find(|function| function.name == name);
-    for Function { name: other, owner, spec, .. } in after.iter().filter(|function| function.name != name) {
+    let others = after.iter().filter(|function| function.name != name);
+    let (with_account, elsewhere): (Vec<_>, Vec<_>) = others.partition(|function| function.owner == account);
+    for Function { name: other, .. } in with_account {
+        if moving.iter().any(|function| function.name == *other) {
+            note(&format!("  so does `{other}`"));
+        }
+    }
+    for Function { name: other, owner, spec, .. } in elsewhere {
         let named = spec.annotations.get(Environment::APP).or(spec.annotations.get(Environment::PREVIEW_OF));
         // An environment from the CLI of release 1.1 has only its name to show for it.
         let seems_part =
             transferred.is_some_and(|app| app.owner == *owner) && other.starts_with(&format!("{name}-"));
-        if owner == account {
-            if moving.iter().any(|function| function.name == *other) {
-                note(&format!("  so does `{other}`"));
-            }
-        } else if transferred.and_then(app_of) == Some(other.as_str()) {
+        if transferred.and_then(app_of) == Some(other.as_str()) {
             note(&format!(
                 "warning: its app `{other}` stays with `{owner}`, so `{name}` is no longer a part of it"
             ));
