@@ -1,5 +1,6 @@
 //! Chooses the proxy for a URL.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use hyper_util::client::proxy::matcher::Matcher;
@@ -17,8 +18,8 @@ const ALL_HOSTS: &str = "*,0.0.0.0/0,::/0";
 pub struct Rule {
     http: Choice,
     https: Choice,
-    /// It intercepts the hosts that `NO_PROXY` does not list.
-    unlisted: Arc<Matcher>,
+    /// Each intercepts the hosts that `NO_PROXY` does not list for a port, or with `None` for all ports.
+    unlisted: Arc<BTreeMap<Option<u16>, Matcher>>,
     /// Why entries of `NO_PROXY` are ignored.
     ignored: Vec<String>,
 }
@@ -39,20 +40,19 @@ impl Rule {
         let http = choice("http_proxy", "HTTP_PROXY");
         let https = choice("https_proxy", "HTTPS_PROXY");
         let (name, list) = first(&["no_proxy", "NO_PROXY"]).unwrap_or_default();
-        let mut listed = vec![THIS_HOST];
+        let mut listed = BTreeMap::from([(None, vec![THIS_HOST])]);
         let mut ignored = Vec::new();
         for entry in list.split(',').flat_map(str::split_whitespace) {
-            match entry.strip_prefix("*.").unwrap_or(entry) {
-                "*" => listed.push(ALL_HOSTS),
-                // A single colon is that of a port or a scheme.
-                hosts if hosts.contains(['*', '[']) || hosts.matches(':').count() == 1 => ignored.push(format!(
-                    "`{entry}` in {name} is ignored. Write a domain, an address or a network without a port, such as \
-                     `example.com` or `10.0.0.0/8`"
+            match parse_entry(entry) {
+                Some((hosts, port)) => listed.entry(port).or_default().push(hosts),
+                None => ignored.push(format!(
+                    "`{entry}` in {name} is ignored. Write a domain, an address or a network, such as `example.com:8080` or \
+                     `10.0.0.0/8`"
                 )),
-                hosts => listed.push(hosts),
             }
         }
-        let unlisted = Matcher::builder().all("any-proxy").no(listed.join(",")).build();
+        let matcher = |hosts: Vec<&str>| Matcher::builder().all("any-proxy").no(hosts.join(",")).build();
+        let unlisted = listed.into_iter().map(|(port, hosts)| (port, matcher(hosts))).collect();
         Rule { http, https, unlisted: Arc::new(unlisted), ignored }
     }
 
@@ -103,7 +103,25 @@ impl Rule {
             "https" => self.https.as_ref()?,
             _ => return None,
         };
-        self.unlisted.intercept(&url.origin().ascii_serialization().parse().ok()?).map(|_| choice)
+        let host = format!("http://{}", url.host_str()?.trim_end_matches('.')).parse().ok()?;
+        let mut matchers =
+            [None, url.port_or_known_default()].into_iter().filter_map(|port| self.unlisted.get(&port));
+        matchers.all(|matcher| matcher.intercept(&host).is_some()).then_some(choice)
+    }
+}
+
+/// The hosts of an entry of `NO_PROXY` as the matcher takes them, and its port.
+fn parse_entry(entry: &str) -> Option<(&str, Option<u16>)> {
+    // An IPv6 address has several colons, and a port only after brackets.
+    let (hosts, port) = match entry.rsplit_once(':') {
+        Some((hosts, port)) if hosts.ends_with(']') || !hosts.contains(':') => {
+            (hosts, Some(port.parse().ok()?))
+        }
+        _ => (entry, None),
+    };
+    match hosts.strip_prefix("*.").unwrap_or(hosts).trim_matches(['[', ']']).trim_end_matches('.') {
+        "*" => Some((ALL_HOSTS, port)),
+        hosts => (!hosts.contains('*')).then_some((hosts, port)),
     }
 }
 
@@ -146,7 +164,7 @@ mod tests {
     fn this_host_and_exceptions_are_reached_directly() {
         for (no_proxy, url, direct) in [
             ("", "http://localhost:1", true),
-            ("", "http://App.LocalHost", true),
+            ("", "http://App.LocalHost.", true),
             ("", "https://127.8.9.1", true),
             ("", "http://[::1]", true),
             ("", "http://[::ffff:127.0.0.1]", true),
@@ -154,7 +172,14 @@ mod tests {
             ("", "http://notlocalhost", false),
             ("", "http://10.0.0.1", false),
             ("a.test,*", "http://10.0.0.1", true),
-            ("A.test", "http://a.TEST", true),
+            ("*:81", "http://a.test", false),
+            ("A.test", "http://a.TEST.", true),
+            ("a.test.", "http://b.a.test", true),
+            ("a.test:443", "https://a.test", true),
+            ("a.test:443", "http://a.test", false),
+            ("10.0.0.1:80", "http://10.0.0.1:81", false),
+            ("[fd00::1]:81", "http://[fd00::1]:81", true),
+            ("[fd00::1]:81", "http://[fd00::1]", false),
             ("a.test", "http://b.a.test", true),
             ("a.test", "http://ba.test", false),
             (".a.test", "http://a.test", true),
@@ -179,7 +204,7 @@ mod tests {
         assert_eq!(socks.explain("http://localhost", "failed"), "failed");
 
         let entries = rule(&[("HTTP_PROXY", "me:secret@a:1"), ("no_proxy", "10.*,b,[::2]:1,c:81,http://d")]);
-        assert_eq!(entries.faults().len(), 4, "{:?}", entries.faults());
+        assert_eq!(entries.faults().len(), 2, "{:?}", entries.faults());
         assert!(entries.faults()[0].starts_with("`10.*` in no_proxy is ignored"));
         let explained = entries.explain("http://a.test", "failed");
         assert_eq!(explained, "through the proxy http://a:1 (HTTP_PROXY): failed");
