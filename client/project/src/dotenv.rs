@@ -39,11 +39,10 @@ impl Dotenv {
         crate::file::read(path, |text| Dotenv::parse(text).map_err(|mistake| format!(", {mistake}")))
     }
 
-    /// The file without these variables, and without comments, which often hold earlier values. `None` if it sets none of them.
-    pub fn without(&self, names: &BTreeSet<String>) -> Option<String> {
+    /// The file without these variables, and without comments, which often hold earlier values.
+    pub fn without(&self, names: &BTreeSet<String>) -> String {
         let kept = self.assignments.iter().filter(|(name, _)| !names.contains(name));
-        let has_some = self.variables.iter().any(|(name, value)| names.contains(name) && !value.is_empty());
-        has_some.then(|| kept.flat_map(|(_, text)| [text.as_str(), "\n"]).collect())
+        kept.flat_map(|(_, text)| [text.as_str(), "\n"]).collect()
     }
 
     fn parse(text: &str) -> Result<Dotenv, Remark> {
@@ -178,12 +177,6 @@ impl Dotenv {
         }
         Err("the value is longer than 64 KiB")
     }
-}
-
-/// The variable to which a line gives a value, whatever else is wrong with the line.
-pub(crate) fn assigned_name(line: &str) -> Option<&str> {
-    let (name, rest) = name_of(line)?;
-    (!rest.strip_prefix('=')?.trim().is_empty()).then_some(name)
 }
 
 /// The name with which an assignment begins, and what follows it.

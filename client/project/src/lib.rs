@@ -4,8 +4,8 @@
 //! `detect` writes a missing [`function_file`]. `python`, `node` and `compiled` run the `tools` of each language for the nodes'
 //! `platform`, if their `inputs` have changed. `files` has an `entry` for what `walk` lists, unless it is `ignored`. [`layer`] checks
 //! their `sizes` and packs the dependencies apart, a large [`package`] in `parts`. `warnings` names what is probably a mistake.
-//! `interpreters` chooses Python and Node, and `credentials` keeps the logins of indexes out of the package. `site` checks what a
-//! static site would publish. A function that is an [`image`] is built by Docker instead. [`compose`] reads Compose files.
+//! `interpreters` chooses Python and Node. `credentials` and `secret_variables` keep logins and secrets out of the package. `site`
+//! checks what a static site would publish. A function that is an [`image`] is built by Docker instead. [`compose`] reads Compose files.
 
 pub mod chosen_name;
 mod commands;
@@ -38,6 +38,7 @@ pub mod redact;
 mod revision;
 mod ruby;
 mod rustflags;
+mod secret_variables;
 pub mod similar;
 mod site;
 mod sizes;
@@ -177,7 +178,7 @@ async fn run_tools(
 async fn build_package(dir: &Path, file: &mut FunctionFile, target: &Target) -> Result<Files, Failure> {
     let (built, interpreter) = run_tools(dir, file, target).await?;
     let mut files = list_package(dir, file, built)?;
-    credentials::remove_variables(&mut files, file)?;
+    secret_variables::remove(&mut files, file)?;
     php::add_empty_dotenv(&mut files, &file.spec)?;
     python::add_bytecode(&mut files, &interpreter).await?;
     Ok(files)

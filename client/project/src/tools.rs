@@ -153,6 +153,12 @@ pub(super) fn read_lines(path: &Path) -> Result<String, Failure> {
     Ok(text.replace('\r', "\n"))
 }
 
+/// The ASCII characters of a file in any encoding, or in several.
+pub(super) fn ascii_of(path: &Path) -> Option<String> {
+    let bytes = fs::read(path).ok()?.into_iter().filter(|byte| (1..0x80).contains(byte));
+    Some(bytes.map(char::from).collect::<String>().replace("\r\n", "\n").replace('\r', "\n"))
+}
+
 /// A temporary folder for files with credentials.
 pub(super) fn private_dir(parent: &Path) -> io::Result<TempDir> {
     let dir = TempDir::new_in(parent)?;
