@@ -2,6 +2,8 @@
 
 The logic of both clients is written once, as coroutines. Those that use only blocking connections never suspend, so `complete` runs them
 without an event loop. Failures are httpx's exceptions, with and without a proxy.
+
+Only connections through a proxy use httpx, because it takes about six times the CPU for each call.
 """
 
 import asyncio
