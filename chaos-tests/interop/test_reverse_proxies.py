@@ -4,6 +4,7 @@ import base64
 import contextlib
 import json
 import os
+import random
 import re
 import socket
 import ssl
@@ -176,11 +177,13 @@ def test_top_shows_all_nodes(front):
 
 def test_an_upload_works_or_the_error_names_the_setting(front, tmp_path):
     (tmp_path / "function.toml").write_text('name = "large"\ncommand = ["wc", "-c"]\nprotocol = "stdio"\ncpu_millis = 100\n')
-    (tmp_path / "data").write_bytes(os.urandom(3 << 20))
+    # The content decides where a package is cut. With these seeds, each is new and nginx gets a piece above its limit of 1 MiB.
+    (tmp_path / "data").write_bytes(random.Random(f"{front.server} {front.is_default}").randbytes(3 << 20))
     results = [front.cli("up", tmp_path), front.cli("invoke", "large", "-d", f"@{tmp_path}/data")]
     if front.server == "nginx" and front.is_default:
         results.append(front.cli("invoke", "large", "--async", "-d", f"@{tmp_path}/data"))
-        assert all(done.returncode == 1 and "`client_max_body_size` in nginx" in done.stderr for done in results), results
+        for done in results:
+            assert done.returncode == 1 and "`client_max_body_size` in nginx" in done.stderr, done.stderr
     else:
         assert [done.returncode for done in results] == [0, 0] and int(results[1].stdout) == 3 << 20, results
         front.cluster.api("DELETE", "/v1/functions/large?force=true")
