@@ -642,7 +642,8 @@ impl Consensus {
 
 impl Leadership for Consensus {
     fn is_leader(&self) -> bool {
-        Consensus::is_leader(self)
+        // Until an entry of its own term is applied, its state may lack what an earlier leader has committed.
+        self.replica.leading_term().is_some_and(|term| term == self.state().applied_term())
     }
 
     fn changes(&self) -> watch::Receiver<u64> {

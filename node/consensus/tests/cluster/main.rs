@@ -16,6 +16,7 @@ use harness::{Cluster, account, create, scenario, write_until};
 use muster_consensus::{Consensus, TransferError};
 use muster_core::Rejection;
 use muster_core::ids::NodeId;
+use muster_net::tasks::Leadership;
 use muster_testing::wait::{done, holds, until};
 
 async fn every_node_accepts_writes_and_reads_its_own_writes() {
@@ -35,6 +36,27 @@ async fn every_node_accepts_writes_and_reads_its_own_writes() {
     cluster.stop().await;
 }
 scenario!(every_node_accepts_writes_and_reads_its_own_writes);
+
+async fn a_new_leader_begins_its_rounds_with_all_that_was_committed() {
+    let mut cluster = Cluster::start(3).await;
+    let first = cluster.leader().await;
+    cluster.created(cluster.node(first), "last").await;
+    let committed = cluster.node(first).last_index();
+    cluster.take_down(first).await;
+    let successor = async {
+        loop {
+            if let Some(node) = cluster.nodes().find(|node| Leadership::is_leader(*node)) {
+                return node;
+            }
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    let successor = done(successor).await;
+    assert!(successor.with_state(|state| state.accounts.get("last").is_some()));
+    assert!(successor.state().applied_index() > committed, "it has applied an entry of its own");
+    cluster.stop().await;
+}
+scenario!(a_new_leader_begins_its_rounds_with_all_that_was_committed);
 
 async fn a_rejected_command_is_an_answer_and_not_an_error() {
     let cluster = Cluster::start(3).await;

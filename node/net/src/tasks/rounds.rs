@@ -25,7 +25,7 @@ pub enum Next {
 
 /// What [`while_leader`] needs to know of the replicated log.
 pub trait Leadership {
-    /// Whether this node believes that it leads.
+    /// Whether this node believes that it leads, and has applied all that earlier leaders have committed.
     fn is_leader(&self) -> bool;
 
     /// Changes whenever an entry was applied.
