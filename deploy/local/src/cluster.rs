@@ -503,11 +503,19 @@ impl Cluster {
 ///
 /// This includes a child that a node has forked just before its exit. Until its `exec`, it holds the node's ports and store.
 async fn kill_nodes_with(configs: &[PathBuf]) -> Result<usize, Error> {
-    let mut nodes = Process::all();
-    nodes.retain(|node| {
-        node.was_started_as(NODE_PROGRAM) && configs.iter().any(|config| node.was_started_with(config))
-    });
-    kill(&nodes).await.map(|()| nodes.len())
+    let mut killed = 0;
+    // A node may fork between the search and its end.
+    loop {
+        let mut nodes = Process::all();
+        nodes.retain(|node| {
+            node.was_started_as(NODE_PROGRAM) && configs.iter().any(|config| node.was_started_with(config))
+        });
+        if nodes.is_empty() {
+            return Ok(killed);
+        }
+        kill(&nodes).await?;
+        killed += nodes.len();
+    }
 }
 
 async fn kill(nodes: &[Process]) -> Result<(), Error> {
