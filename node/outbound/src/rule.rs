@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use hyper_util::client::proxy::matcher::Matcher;
-use url::Url;
+use url::{Host, Url};
 
 use crate::Proxy;
 
 /// A proxy would take these for itself.
-const THIS_HOST: &str = "localhost,127.0.0.0/8,0.0.0.0,::1,::,::ffff:127.0.0.0/104";
+const THIS_HOST: &str = "localhost,127.0.0.0/8,0.0.0.0,::1,::";
 /// For the matcher, `*` means only names.
 const ALL_HOSTS: &str = "*,0.0.0.0/0,::/0";
 
@@ -40,7 +40,7 @@ impl Rule {
         let http = choice("http_proxy", "HTTP_PROXY");
         let https = choice("https_proxy", "HTTPS_PROXY");
         let (name, list) = first(&["no_proxy", "NO_PROXY"]).unwrap_or_default();
-        let mut listed = BTreeMap::from([(None, vec![THIS_HOST])]);
+        let mut listed = BTreeMap::from([(None, vec![THIS_HOST.to_owned()])]);
         let mut ignored = Vec::new();
         for entry in list.split(',').flat_map(str::split_whitespace) {
             match parse_entry(entry) {
@@ -51,7 +51,7 @@ impl Rule {
                 )),
             }
         }
-        let matcher = |hosts: Vec<&str>| Matcher::builder().all("any-proxy").no(hosts.join(",")).build();
+        let matcher = |hosts: Vec<String>| Matcher::builder().all("any-proxy").no(hosts.join(",")).build();
         let unlisted = listed.into_iter().map(|(port, hosts)| (port, matcher(hosts))).collect();
         Rule { http, https, unlisted: Arc::new(unlisted), ignored }
     }
@@ -103,15 +103,24 @@ impl Rule {
             "https" => self.https.as_ref()?,
             _ => return None,
         };
-        let host = format!("http://{}", url.host_str()?.trim_end_matches('.')).parse().ok()?;
+        let host = format!("http://{}", canonical(url.host()?)).parse().ok()?;
         let mut matchers =
             [None, url.port_or_known_default()].into_iter().filter_map(|port| self.unlisted.get(&port));
         matchers.all(|matcher| matcher.intercept(&host).is_some()).then_some(choice)
     }
 }
 
+/// The matcher knows only one spelling of each host.
+fn canonical(host: Host<&str>) -> Host<&str> {
+    match host {
+        Host::Domain(name) => Host::Domain(name.trim_end_matches('.')),
+        Host::Ipv6(address) => address.to_ipv4_mapped().map_or(host, Host::Ipv4),
+        Host::Ipv4(_) => host,
+    }
+}
+
 /// The hosts of an entry of `NO_PROXY` as the matcher takes them, and its port.
-fn parse_entry(entry: &str) -> Option<(&str, Option<u16>)> {
+fn parse_entry(entry: &str) -> Option<(String, Option<u16>)> {
     // An IPv6 address has several colons, and a port only after brackets.
     let (hosts, port) = match entry.rsplit_once(':') {
         Some((hosts, port)) if hosts.ends_with(']') || !hosts.contains(':') => {
@@ -120,8 +129,10 @@ fn parse_entry(entry: &str) -> Option<(&str, Option<u16>)> {
         _ => (entry, None),
     };
     match hosts.strip_prefix("*.").unwrap_or(hosts).trim_matches(['[', ']']).trim_end_matches('.') {
-        "*" => Some((ALL_HOSTS, port)),
-        hosts => (!hosts.contains('*')).then_some((hosts, port)),
+        "*" => Some((ALL_HOSTS.to_owned(), port)),
+        hosts if hosts.contains('*') => None,
+        hosts if hosts.is_ascii() => Some((hosts.to_owned(), port)),
+        international => Some((Host::parse(international).ok()?.to_string(), port)),
     }
 }
 
@@ -186,6 +197,8 @@ mod tests {
             ("*.a.test", "http://c.b.a.test", true),
             ("b.test , c.test a.test,", "http://a.test", true),
             ("10.0.0.1", "http://10.0.0.1:81", true),
+            ("10.0.0.0/8", "http://[::ffff:10.0.0.1]", true),
+            (".büro.test", "http://a.xn--bro-hoa.test", true),
             ("0.0.1", "http://10.0.0.1", false),
             ("10.1.2.3/8", "http://10.200.0.1", true),
             ("10.0.0.0/8", "http://11.0.0.1", false),
