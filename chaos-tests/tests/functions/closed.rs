@@ -3,9 +3,11 @@
 use http::Method;
 use muster_chaos::Engine;
 use muster_chaos::cluster::send;
+use muster_testing::ROOT;
 use serde_json::json;
 
 use super::projects::{Desk, PYTHON};
+use crate::needs::SANDBOX;
 
 const OPEN: &str = "public = true";
 
@@ -120,6 +122,38 @@ async fn no_way_back_reopens_a_closed_app() {
         desk.shell(&format!("muster promote {app} --from staging --allow open"));
         assert_eq!(desk.for_anyone(app).await.as_deref(), Some("flawed"), "{app}: asked for");
         desk.shell(&format!("muster delete {app} --force --yes; muster delete {app}-staging --force --yes"));
+    }
+}
+
+#[test(slow, needs(ROOT, SANDBOX))]
+async fn no_way_back_widens_egress() {
+    let desk = Desk::new(Engine::Sandbox).await;
+    let client = desk.cluster.client();
+    let narrow = Some("10.1.0.0/16:443");
+    let wide = "egress = ['10.0.0.0/8']";
+    let failing = "egress = []\nrelease = 'exit 1'";
+    // The settings in the file, the command, and the `egress` that the app then has.
+    for (step, (settings, way, expected)) in [
+        ("", "muster up a; muster up a --environment staging; muster cluster backup open.backup", None),
+        (failing, "! muster up a; muster rollback a --to 1", None),
+        (wide, "muster up a", Some("10.0.0.0/8")),
+        ("egress = ['10.1.0.0/16:443']", "muster up a", narrow),
+        ("", "muster rollback a", narrow),
+        ("", "muster rollback a --to 1", narrow),
+        (failing, "! muster up a; muster rollback a --to 1", narrow),
+        ("", "muster promote a --from staging", narrow),
+        ("", "muster restore open.backup --app a --yes", narrow),
+        ("", "muster delete a --force --yes; muster restore open.backup --app a --yes", narrow),
+        (wide, "muster promote a --from staging", Some("10.0.0.0/8")),
+        ("", "muster promote a --from staging --allow open", None),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        desk.write_edition("a", &step.to_string(), settings);
+        desk.shell(way);
+        let egress = client.function("a").await.unwrap().spec.egress;
+        assert_eq!(egress.map(|rules| rules.join(" ")).as_deref(), expected, "step {step}: {way}");
     }
 }
 

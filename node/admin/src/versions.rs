@@ -182,17 +182,24 @@ pub(super) async fn keep_access(
 ) -> Result<Option<String>, ApiError> {
     app.consensus.linearize().await?;
     let state = app.consensus.cluster_state();
-    let keys = match state.functions.get(name.as_str()) {
+    let function = state.functions.get(name.as_str());
+    let own_egress = spec.hosting.egress.clone();
+    let mut keys = match function {
         Some(function) => function.restrict(spec),
         None => state.restrict_as_deleted(name, spec),
     };
+    // New code may need the new destinations that the project's file lists. Those of a deleted function may be another owner's.
+    if own_egress.is_some() || function.is_none() {
+        spec.hosting.egress = own_egress;
+        keys.retain(|key| *key != "egress");
+    }
     Ok(withheld(&keys))
 }
 
 fn withheld(keys: &[&str]) -> Option<String> {
     (!keys.is_empty()).then(|| {
         format!(
-            "it admits nobody who was refused before, so these differ from its spec: `{}`",
+            "it opens nothing that was closed before, so these differ from its spec: `{}`",
             keys.join("`, `")
         )
     })

@@ -186,9 +186,7 @@ impl Plan {
             withheld = state.restrict_as_deleted(name, spec);
         }
         for key in withheld {
-            self.report
-                .omitted
-                .push(format!("`{key}`, because `{name}` must admit nobody who is refused now"));
+            self.report.omitted.push(format!("`{key}`, because what is closed in `{name}` now stays closed"));
         }
         for route in saved_routes {
             let is_same = |known: &Route| known.host == route.host && known.prefix == route.prefix;

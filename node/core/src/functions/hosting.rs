@@ -1,15 +1,13 @@
 //! The part of a spec that says what instances need of their host, and what they may reach from it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
-use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{EngineKind, InvalidSpec, check, within};
+use super::{EgressRule, EngineKind, InvalidSpec, check, within};
 use crate::layout::Since;
 use crate::nodes::LABELS_MAX;
-use crate::services::{self, is_host_name, parse_port};
+use crate::services;
 use crate::volumes::{SHARED_LABEL, VolumeSpec};
 
 /// Services of one function.
@@ -74,62 +72,5 @@ impl Hosting {
     pub fn is_placed_at(&self, labels: &BTreeMap<String, String>) -> bool {
         self.placement.iter().all(|(name, value)| labels.get(name) == Some(value))
             && (labels.contains_key(SHARED_LABEL) || !self.volumes.iter().any(|volume| volume.shared))
-    }
-}
-
-/// An entry of `egress`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EgressRule {
-    pub to: EgressTarget,
-    /// `None`: all ports.
-    pub port: Option<u16>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum EgressTarget {
-    /// In lower case.
-    Name(String),
-    /// With the length of its prefix.
-    Network(Ipv4Addr, u8),
-}
-
-impl FromStr for EgressRule {
-    type Err = ();
-
-    fn from_str(text: &str) -> Result<Self, ()> {
-        let (to, port) = match text.split_once(':') {
-            Some((to, port)) => (to, Some(parse_port(port).ok_or(())?)),
-            None => (text, None),
-        };
-        if is_host_name(to) {
-            return Ok(EgressRule { to: EgressTarget::Name(to.to_ascii_lowercase()), port });
-        }
-        let (address, length) = to.split_once('/').unwrap_or((to, "32"));
-        let length = length.parse().ok().filter(|length| *length <= 32).ok_or(())?;
-        Ok(EgressRule { to: EgressTarget::Network(address.parse().map_err(drop)?, length), port })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn egress_rules_name_hosts_and_networks() {
-        let network = |address: [u8; 4], length| EgressTarget::Network(address.into(), length);
-        for (text, to, port) in [
-            ("API.example.com:443", EgressTarget::Name("api.example.com".into()), Some(443)),
-            ("mail", EgressTarget::Name("mail".into()), None),
-            ("10.1.0.0/16", network([10, 1, 0, 0], 16), None),
-            ("0.0.0.0/0:443", network([0; 4], 0), Some(443)),
-            ("10.0.0.7:5432", network([10, 0, 0, 7], 32), Some(5432)),
-        ] {
-            assert_eq!(text.parse(), Ok(EgressRule { to, port }));
-        }
-        for text in
-            ["", "*.example.com", "https://a.example", "10.0.0.0/33", "10.0.0", "a:0", "::1", "a\n-j ACCEPT"]
-        {
-            assert_eq!(text.parse::<EgressRule>(), Err(()), "{text}");
-        }
     }
 }

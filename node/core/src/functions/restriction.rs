@@ -1,5 +1,5 @@
 //! Access belongs to an app, not to its versions. So code that comes from elsewhere, in a rollback, a restore or a promotion, admits
-//! only the callers that both its own spec and the app admit.
+//! only the callers that both its own spec and the app admit, and reaches only the destinations that both reach.
 
 use std::sync::Arc;
 
@@ -27,7 +27,11 @@ impl Function {
     pub fn restrict(&self, spec: &mut Spec) -> Vec<&'static str> {
         // The current spec comes last, so that its webhook's secret stays.
         let versions = self.version_behind_failure().into_iter().chain([self.current()]);
-        spec.restrict_to_all(versions.map(|version| &*version.spec))
+        let mut keys = spec.restrict_to_all(versions.map(|version| &*version.spec));
+        // The `egress` of a failed deployment has never applied, and may be why it failed.
+        let serving = self.version_behind_failure().unwrap_or(self.current());
+        keys.extend(spec.confine_to(&serving.spec).then_some("egress"));
+        keys
     }
 
     /// Gives `spec` the variables that are secrets now. Its own value, in `env`, in another secret or in a packed `.env`, was probably
@@ -81,7 +85,10 @@ impl Function {
 impl ClusterState {
     /// As [`Function::restrict`], for the last deleted function with this name.
     pub fn restrict_as_deleted(&self, name: &FunctionName, spec: &mut Spec) -> Vec<&'static str> {
-        spec.restrict_to_all(self.former_access.get(name.as_str()).map(|(_, last)| &**last))
+        let Some((_, last)) = self.former_access.get(name.as_str()) else { return Vec::new() };
+        let mut keys = spec.restrict_to_all([&**last]);
+        keys.extend(spec.confine_to(last).then_some("egress"));
+        keys
     }
 
     /// As `Function::keep_secret_variables`, for the function with this name and the deleted ones before it.
@@ -154,7 +161,7 @@ impl Spec {
         }
     }
 
-    /// Only the settings that [`restrict_to`](Self::restrict_to) reads.
+    /// Only the settings that [`restrict_to`](Self::restrict_to) and [`confine_to`](Self::confine_to) read.
     fn into_access(self) -> Spec {
         let mut access = Spec::new(Program::Command(Vec::new()).into());
         access.public = self.public;
@@ -165,6 +172,7 @@ impl Spec {
         access.close_old_versions = self.close_old_versions;
         access.serve_without_quorum = self.serve_without_quorum;
         access.rate = self.rate;
+        access.hosting.egress = self.hosting.egress;
         access.env = self.env;
         access.env.retain(|variable, _| [ROUTES, DJANGO].contains(&variable.as_str()));
         access
