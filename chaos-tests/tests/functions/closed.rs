@@ -132,19 +132,30 @@ async fn no_way_back_widens_egress() {
     let narrow = Some("10.1.0.0/16:443");
     let wide = "egress = ['10.0.0.0/8']";
     let failing = "egress = []\nrelease = 'exit 1'";
+    let same = "egress = ['10.1.0.0/16:443']";
+    let pending = "release = 'sleep 600'";
+    let interrupted = "muster up a >&2 & timeout 60 sh -c 'until muster functions a -o json | grep -q \"sleep 600\"; do sleep 0.1; done'; \
+                       kill $!; muster rollback a --to 1";
     // The settings in the file, the command, and the `egress` that the app then has.
     for (step, (settings, way, expected)) in [
         ("", "muster up a; muster up a --environment staging; muster cluster backup open.backup", None),
         (failing, "! muster up a; muster rollback a --to 1", None),
         (wide, "muster up a", Some("10.0.0.0/8")),
-        ("egress = ['10.1.0.0/16:443']", "muster up a", narrow),
+        (same, "muster up a", narrow),
         ("", "muster rollback a", narrow),
         ("", "muster rollback a --to 1", narrow),
         (failing, "! muster up a; muster rollback a --to 1", narrow),
-        ("", "muster promote a --from staging", narrow),
+        (pending, interrupted, narrow),
+        ("", "! muster promote a --from staging", narrow),
+        (wide, "! muster promote a --from staging", narrow),
+        (same, "muster promote a --from staging", narrow),
         ("", "muster restore open.backup --app a --yes", narrow),
-        ("", "muster delete a --force --yes; muster restore open.backup --app a --yes", narrow),
-        (wide, "muster promote a --from staging", Some("10.0.0.0/8")),
+        ("", "muster restore open.backup --app a --name copy --yes", narrow),
+        (
+            failing,
+            "! muster up a; muster delete a --force --yes; muster restore open.backup --app a --yes",
+            narrow,
+        ),
         ("", "muster promote a --from staging --allow open", None),
     ]
     .into_iter()
@@ -155,6 +166,7 @@ async fn no_way_back_widens_egress() {
         let egress = client.function("a").await.unwrap().spec.egress;
         assert_eq!(egress.map(|rules| rules.join(" ")).as_deref(), expected, "step {step}: {way}");
     }
+    assert_eq!(client.function("copy").await.unwrap().spec.egress.unwrap(), ["10.1.0.0/16:443"]);
 }
 
 #[test(needs(PYTHON))]

@@ -182,16 +182,15 @@ pub(super) async fn keep_access(
 ) -> Result<Option<String>, ApiError> {
     app.consensus.linearize().await?;
     let state = app.consensus.cluster_state();
-    let function = state.functions.get(name.as_str());
-    let own_egress = spec.hosting.egress.clone();
-    let mut keys = match function {
+    let keys = match state.functions.get(name.as_str()) {
         Some(function) => function.restrict(spec),
         None => state.restrict_as_deleted(name, spec),
     };
-    // New code may need the new destinations that the project's file lists. Those of a deleted function may be another owner's.
-    if own_egress.is_some() || function.is_none() {
-        spec.hosting.egress = own_egress;
-        keys.retain(|key| *key != "egress");
+    // New code may need its new destinations, and would fail only when it calls them.
+    if keys.contains(&"egress") {
+        return Err(ApiError::Conflict(format!(
+            "this would let `{name}` reach destinations that its `egress` refuses now: if you want that, promote it with `--allow open`"
+        )));
     }
     Ok(withheld(&keys))
 }
@@ -199,7 +198,7 @@ pub(super) async fn keep_access(
 fn withheld(keys: &[&str]) -> Option<String> {
     (!keys.is_empty()).then(|| {
         format!(
-            "it opens nothing that was closed before, so these differ from its spec: `{}`",
+            "it opens nothing that was closed before, so these differ from its spec until you deploy them: `{}`",
             keys.join("`, `")
         )
     })

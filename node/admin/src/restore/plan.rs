@@ -83,6 +83,11 @@ impl Plan {
             check_name_of_copy(&state, wanted)?;
             plan.check_readers(&state, original)?;
             plan.make_copy(wanted)?;
+            if state.confine_as(original, &mut plan.restore.spec) {
+                plan.report
+                    .omitted
+                    .push(format!("the destinations that the `egress` of `{original}` refuses now"));
+            }
         }
         let is_deployed = state.functions.get(name.as_str()).is_some();
         state.keep_secret_variables_of(if is_deployed { name } else { original }, &mut plan.restore.spec);

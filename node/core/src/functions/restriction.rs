@@ -28,10 +28,13 @@ impl Function {
         // The current spec comes last, so that its webhook's secret stays.
         let versions = self.version_behind_failure().into_iter().chain([self.current()]);
         let mut keys = spec.restrict_to_all(versions.map(|version| &*version.spec));
-        // The `egress` of a failed deployment has never applied, and may be why it failed.
-        let serving = self.version_behind_failure().unwrap_or(self.current());
-        keys.extend(spec.confine_to(&serving.spec).then_some("egress"));
+        keys.extend(spec.confine_to(self.confining_spec()).then_some("egress"));
         keys
+    }
+
+    /// The `egress` of a deployment that is pending or has failed has never applied, and may be why it does not work.
+    fn confining_spec(&self) -> &Spec {
+        &self.in_service().unwrap_or(self.current()).spec
     }
 
     /// Gives `spec` the variables that are secrets now. Its own value, in `env`, in another secret or in a packed `.env`, was probably
@@ -91,6 +94,13 @@ impl ClusterState {
         keys
     }
 
+    /// Gives a copy no destination that its original, or the last deleted one, does not reach. Returns whether that has changed it.
+    pub fn confine_as(&self, original: &FunctionName, copy: &mut Spec) -> bool {
+        let present = self.functions.get(original.as_str()).map(|function| function.confining_spec());
+        let last = present.or_else(|| self.former_access.get(original.as_str()).map(|(_, last)| &**last));
+        last.is_some_and(|last| copy.confine_to(last))
+    }
+
     /// As `Function::keep_secret_variables`, for the function with this name and the deleted ones before it.
     pub fn keep_secret_variables_of(&self, name: &FunctionName, spec: &mut Spec) {
         if let Some(function) = self.functions.get(name.as_str()) {
@@ -110,6 +120,7 @@ impl ClusterState {
         let Some(function) = self.functions.get(name.as_str()) else { return };
         let mut last = Spec::clone(&function.current().spec);
         function.restrict(&mut last);
+        last.hosting.egress.clone_from(&function.confining_spec().hosting.egress);
         let owner = self.as_owner(&function.owner);
         let passwords =
             if last.is_database() { last.revealed_secrets().cloned().collect() } else { Default::default() };

@@ -132,17 +132,6 @@ fn repeated_rollbacks_go_further_back_although_they_keep_the_app_closed() {
     }
 }
 
-#[test]
-fn a_rollback_keeps_the_egress_of_the_serving_version() {
-    let mut world = without_usage().upgraded();
-    let mut confined = Spec { memory_mb: 200, ..spec(&world) };
-    confined.hosting.egress = Some(vec!["a.test:443".to_owned()]);
-    deploy(&mut world, confined.clone()).unwrap();
-    roll_back(&mut world, Some(1)).unwrap();
-    assert_ne!(spec(&world).memory_mb, confined.memory_mb);
-    assert_eq!(spec(&world).hosting.egress, confined.hosting.egress);
-}
-
 pub(crate) fn before_the_upgrade() -> World {
     let mut world = without_usage();
     for raise in version::raises(world.state.version, SAFE_DEFAULTS_SINCE.previous()) {
