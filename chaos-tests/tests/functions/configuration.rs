@@ -53,6 +53,17 @@ async fn a_malformed_dotenv_is_never_packed_with_a_secret() {
     assert_eq!(desk.up("a", &[(".env", "WORD=\nnot an assignment")]).0.trim(), script);
 }
 
+#[test]
+async fn no_secret_is_packed_behind_a_link_or_for_another_environment() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.shell("printf stored | muster secret set word");
+    let file = "command = ['cat', '.env', 'conf/live', 'staging/.env']\nprotocol = 'stdio'\nsecret_env.WORD = 'word'\n\
+                [environments.staging]\nsecret_env.OTHER = 'word'";
+    desk.write("a", &[("conf/live", "WORD=sesame\nA=1"), ("staging/.env", "OTHER=sesame\nB=2")]);
+    desk.shell("ln -s conf/live a/.env");
+    assert_eq!(desk.up("a", &[("function.toml", file)]).0.trim(), "A=1\nA=1\nB=2");
+}
+
 #[test(needs(SANDBOX))]
 async fn sandboxes_get_secret_variables() {
     imported_secrets_are_variables(Engine::Sandbox).await;

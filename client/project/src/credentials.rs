@@ -5,29 +5,15 @@ use std::path::Path;
 
 use super::Files;
 use super::tools::{self, cannot_write};
+use crate::detect::regex;
 use crate::failure::Failure;
 use crate::terminal::note;
 
-/// The files of package managers, besides those with requirements.
-const FILES: [&str; 17] = [
-    ".npmrc",
-    ".pypirc",
-    ".yarnrc",
-    ".yarnrc.yml",
-    "Pipfile",
-    "Pipfile.lock",
-    "npm-shrinkwrap.json",
-    "package-lock.json",
-    "package.json",
-    "pip.conf",
-    "pip.ini",
-    "pnpm-lock.yaml",
-    "poetry.lock",
-    "pyproject.toml",
-    "uv.lock",
-    "uv.toml",
-    "yarn.lock",
-];
+/// The manifests and lock files of package managers, besides those with requirements. In lower case.
+const MANIFESTS: &str = "npm-shrinkwrap.json package-lock.json package.json pdm.lock pip.conf pip.ini pipfile pipfile.lock \
+                         pnpm-lock.yaml poetry.lock pylock.toml pyproject.toml setup.cfg uv.lock uv.toml yarn.lock";
+/// How the names of their files of settings begin.
+const SETTINGS: [&str; 4] = [".npmrc", ".pypirc", ".yarnrc", "pdm.toml"];
 /// Parts of the names of secret settings, in lower case.
 const SECRET_SETTINGS: [&str; 5] = ["_auth", "password", "npmauthtoken", "npmauthident", "private key"];
 
@@ -61,20 +47,23 @@ pub(super) fn remove_from(file: &Path) -> Result<(), Failure> {
 
 /// `None` if the file can be packed as it is.
 fn cleaned(dir: &Path, path: &Path) -> Option<String> {
-    let name = path.file_name()?.to_str()?;
-    let has_requirements =
-        ["requirements", "constraints"].iter().any(|word| path.to_string_lossy().contains(word))
-            && path.extension().is_some_and(|end| end == "txt" || end == "in");
-    if !has_requirements && !FILES.contains(&name) {
+    let whole = path.to_string_lossy().to_lowercase();
+    let name = path.file_name()?.to_string_lossy().to_lowercase();
+    let has_requirements = ["requirements", "constraints", "reqs"].iter().any(|word| whole.contains(word))
+        && [".txt", ".in", ".lock", ".pip"].iter().any(|end| name.ends_with(end));
+    let has_settings = SETTINGS.iter().any(|start| name.starts_with(start));
+    if !has_requirements && !has_settings && !MANIFESTS.split(' ').any(|manifest| manifest == name) {
         return None;
     }
     let file = dir.join(path);
     let text = tools::read_lines(&file).ok().or_else(|| tools::ascii_of(&file))?;
-    let kept = if name.starts_with('.') { without_secret_settings(&text) } else { text.clone() };
+    let kept = if has_settings { without_secret_settings(&text) } else { text.clone() };
+    // Poetry exports the login of an index without TLS in this option too.
+    let kept = regex(r"(--trusted-host[ =]+)\S*@").replace_all(&kept, "$1");
     Some(without_logins(&kept)).filter(|clean| *clean != text)
 }
 
-/// In YAML, a value may go on in the lines that are indented further.
+/// A value may go on in the lines that are indented further.
 fn without_secret_settings(text: &str) -> String {
     let mut kept = String::new();
     let mut secret_indent = None;
@@ -84,7 +73,10 @@ fn without_secret_settings(text: &str) -> String {
             continue;
         }
         let is_secret = SECRET_SETTINGS.iter().any(|part| line.to_lowercase().contains(part));
-        let goes_on = line.trim_end().ends_with([':', '>', '|', '-', '+']);
+        let goes_on = line
+            .split(" #")
+            .next()
+            .is_some_and(|code| code.trim_end().ends_with([':', '=', '>', '|', '-', '+']));
         secret_indent = (is_secret && goes_on).then_some(indent);
         if !is_secret {
             kept += line;
@@ -122,6 +114,15 @@ mod tests {
             ("a/.npmrc", "//h.example/:_authToken=b\nfund=false\n", Some("fund=false\n")),
             (".npmrc", "fund=false\n_\0a\0u\0t\0h\0=\0b\0\r\0\n\0", Some("fund=false\n")),
             (".yarnrc.yml", "a:\n  npmAuthToken: >-\n    b\n  c: d\n", Some("a:\n  c: d\n")),
+            (".yarnrc.yml", "npmAuthToken: # ci\n  b\nc: d\n", Some("c: d\n")),
+            (".pypirc", "[own]\npassword =\n  b\n", Some("[own]\n")),
+            (".npmrc.bak", "_auth=b\nfund=false\n", Some("fund=false\n")),
+            (
+                "Requirements.lock",
+                "--trusted-host a:b@h.example:81\nd",
+                Some("--trusted-host h.example:81\nd"),
+            ),
+            ("pdm.lock", "url = 'https://a:b@h.example'", Some("url = 'https://h.example'")),
             ("package.json", r#"["https://h.example/@a/b", "git+ssh://git@h.example", "password"]"#, None),
             ("settings.py", "URL = 'https://a:b@h.example'", None),
         ] {

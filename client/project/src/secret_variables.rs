@@ -1,25 +1,50 @@
 //! Packs `.env` files without the variables that the function gets as secrets, because nodes store packages unencrypted.
 
-use std::collections::BTreeSet;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 
 use super::{Files, tools};
+use crate::detect::matches;
 use crate::dotenv::Dotenv;
 use crate::failure::Failure;
 use crate::function_file::FunctionFile;
 use crate::terminal::note;
 
-/// The files of direnv, Flask and Wrangler.
-const OTHER_NAMES: [&str; 3] = [".envrc", ".flaskenv", ".dev.vars"];
-/// The extensions of code and of templates. What looks like a value there is an expression or a placeholder.
-const WITHOUT_VALUES: &str = "bash cjs dist example j2 js md mjs php ps1 py rb sample sh template tpl ts";
+/// With those of direnv and Flask.
+const WORDS: [&str; 3] = ["env", "envrc", "flaskenv"];
+const SCRIPTS: &str = "bash ps1 sh";
+/// The extensions of other code and of templates.
+const CODE: &str = "cjs cts erb go j2 jinja js jsx map md mjs mts php py rb rs template tmpl tpl ts tsx";
+const EXAMPLES: &str = "dist example sample schema";
+
+/// What a file's name says about it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Variables,
+    Script,
+    /// What looks like a value may be an expression.
+    Code,
+    /// An example, or a file that may have nothing to do with variables.
+    Uncertain,
+}
 
 pub(super) fn remove(files: &mut Files, file: &FunctionFile) -> Result<(), Failure> {
+    let mut kinds: BTreeMap<PathBuf, (Kind, BTreeSet<String>)> = BTreeMap::new();
+    for path in &files.own {
+        let Some(kind) = kind_of(path) else { continue };
+        // The target of a link may have any name.
+        let target = dunce::canonicalize(files.dir.join(path)).unwrap_or_default();
+        for packed in [path.as_path()].into_iter().chain(target.strip_prefix(&files.dir)) {
+            kinds
+                .entry(packed.to_owned())
+                .or_insert((kind, BTreeSet::new()))
+                .1
+                .extend(secrets_in(path, file));
+        }
+    }
     for path in std::mem::take(&mut files.own) {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let text =
-            if is_dotenv(&name) { cleaned(&files.dir.join(&path), &secrets_in(&name, file))? } else { None };
-        match text {
+        let clean = |(kind, secrets): &(Kind, _)| cleaned(&files.dir.join(&path), *kind, secrets);
+        match kinds.get(&path).map_or(Ok(None), clean)? {
             None => files.own.push(path),
             Some(text) => {
                 note(&format!(
@@ -33,15 +58,38 @@ pub(super) fn remove(files: &mut Files, file: &FunctionFile) -> Result<(), Failu
     Ok(())
 }
 
-fn is_dotenv(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
-    let is_env = |part: &str| part.split(['-', '_', '~']).next() == Some("env");
-    name.split('.').skip(1).any(is_env) || OTHER_NAMES.contains(&name.as_str())
+/// `None` if it is not named like a file of variables.
+fn kind_of(path: &Path) -> Option<Kind> {
+    let name = path.file_name()?.to_string_lossy().to_ascii_lowercase();
+    let words = |text: &str| -> Vec<String> {
+        text.split(|letter: char| !letter.is_ascii_alphanumeric()).map(str::to_owned).collect()
+    };
+    let is_certain = name.split('.').skip(1).any(|part| WORDS.contains(&words(part)[0].as_str()))
+        || name.starts_with(".dev.vars")
+        || path.iter().any(|folder| folder == ".envs");
+    let extension = name.rsplit('.').next()?;
+    let is_among = |list: &str, word: &str| list.split(' ').any(|listed| listed == word);
+    if !is_certain {
+        let has_format = [SCRIPTS, CODE, "ini toml yaml yml"].iter().any(|list| is_among(list, extension));
+        return (name.split('.').next() == Some("env") && !has_format).then_some(Kind::Uncertain);
+    }
+    Some(if is_among(CODE, extension) {
+        Kind::Code
+    } else if words(&name).iter().any(|word| is_among(EXAMPLES, word)) {
+        Kind::Uncertain
+    } else if is_among(SCRIPTS, extension) {
+        Kind::Script
+    } else {
+        Kind::Variables
+    })
 }
 
-/// A file such as `.env.staging` is also in the packages of production and of previews.
-fn secrets_in(name: &str, file: &FunctionFile) -> BTreeSet<String> {
-    let of_others = name.split('.').flat_map(|part| file.secret_variables_of(part));
+/// A file such as `.env.staging` or `staging/.env` is also in the packages of production and of previews.
+fn secrets_in(path: &Path, file: &FunctionFile) -> BTreeSet<String> {
+    let path = path.to_string_lossy();
+    let parts =
+        path.split(['.', '/', '\\']).flat_map(|part| [part].into_iter().chain(part.split(['-', '_'])));
+    let of_others = parts.flat_map(|part| file.secret_variables_of(part));
     let of_accessories = file.spec.accessories.values().flat_map(|accessory| accessory.secret_env.keys());
     file.spec
         .secret_env
@@ -54,49 +102,58 @@ fn secrets_in(name: &str, file: &FunctionFile) -> BTreeSet<String> {
 }
 
 /// `None` if the file can be packed as it is. Fails if one of the `secrets` seems to have a value that cannot be removed.
-fn cleaned(path: &Path, secrets: &BTreeSet<String>) -> Result<Option<String>, Failure> {
-    let has_values = !WITHOUT_VALUES.split(' ').any(|end| path.extension().is_some_and(|own| own == end));
-    let suspects: Vec<&String> = if has_values { secrets.iter().collect() } else { Vec::new() };
+fn cleaned(path: &Path, kind: Kind, secrets: &BTreeSet<String>) -> Result<Option<String>, Failure> {
     let raw = tools::ascii_of(path).unwrap_or_default();
-    let refusal = |cause: &dyn std::fmt::Display, name: &str| {
-        Failure::Usage(format!(
+    let refuse = |cause: String, name: Option<&String>| match name {
+        Some(name) if matches!(kind, Kind::Variables | Kind::Script) => Err(Failure::Usage(format!(
             "{cause}\n  so it cannot be packed without the secret `{name}`: correct the file, or list it in .musterignore"
-        ))
+        ))),
+        _ => Ok(()),
     };
-    let dotenv = match Dotenv::read(path) {
+    let is_code = matches!(kind, Kind::Script | Kind::Code);
+    let dotenv = Dotenv::read(path).map_err(|cause| cause.to_string()).and_then(|dotenv| {
+        // A copy with only the assignments would lack the commands.
+        let has_commands = is_code && !dotenv.warnings.is_empty();
+        if has_commands { Err(format!("{} has more than assignments", path.display())) } else { Ok(dotenv) }
+    });
+    let dotenv = match dotenv {
         Ok(dotenv) => dotenv,
-        // Lines may have run together, so the name need not begin a word.
-        Err(cause) => match suspects.iter().find(|name| before_values(&raw, name).next().is_some()) {
-            Some(name) => return Err(refusal(&cause, name)),
-            None => return Ok(None),
-        },
+        Err(cause) => {
+            // Lines may have run together, so the name need not begin a word.
+            let has_value = |name: &&String| before_values(&raw, name).any(|before| !before.ends_with('_'));
+            return refuse(cause, secrets.iter().find(has_value)).map(|()| None);
+        }
     };
-    let is_set = |name: &String| dotenv.variables.get(name).is_some_and(|value| !value.is_empty());
-    if !secrets.iter().any(is_set) && !suspects.iter().any(|name| gives_value(&raw, name)) {
+    let is_set =
+        |name: &String| !is_code && dotenv.variables.get(name).is_some_and(|value| !value.is_empty());
+    if !secrets.iter().any(|name| is_set(name) || gives_value(&raw, name)) {
         return Ok(None);
     }
     let text = dotenv.without(secrets);
-    match suspects.iter().find(|name| gives_value(&text, name)) {
-        Some(name) => Err(refusal(&format!("{}: a value contains another assignment", path.display()), name)),
-        None => Ok(Some(text)),
-    }
+    let cause = format!("{}: a value contains another assignment", path.display());
+    refuse(cause, secrets.iter().find(|name| gives_value(&text, name))).map(|()| Some(text))
 }
 
 /// Whether the text gives the variable a value, in the syntax of any tool, and even in a comment.
 fn gives_value(text: &str, name: &str) -> bool {
-    before_values(text, name)
-        .any(|before| !before.ends_with(|last: char| last.is_alphanumeric() || "_.-?&;".contains(last)))
+    before_values(text, name).any(|before| {
+        // `>>` appends to the last value of a file without a final line break.
+        let is_in_value = before.rsplit('\n').next().is_some_and(|line| line.contains('='));
+        let is_in_name =
+            !is_in_value && before.ends_with(|last: char| last.is_alphanumeric() || ".-".contains(last));
+        !is_in_name && !before.ends_with(['_', '?', '&', ';'])
+    })
 }
 
 /// The text before each `NAME=value` or `NAME: value`. An empty value and a substitution do not count.
 fn before_values<'a>(text: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
-    const PADDING: [char; 5] = [' ', '\t', '"', '\'', '`'];
+    const PADDING: [char; 4] = [' ', '\t', '"', '\''];
+    const NO_VALUE: &str = r#"\A($|[\n#`]|\$[{(]|\{[{%]|<%|\$\w+($|[\s"']))"#;
     text.match_indices(name).filter_map(move |(at, _)| {
-        let rest = text[at + name.len()..].trim_start_matches(PADDING);
-        let value = rest.strip_prefix('=').or(rest.strip_prefix(": "))?.trim_start_matches(PADDING);
-        let is_none =
-            value.is_empty() || ["\n", "#", "${", "$("].iter().any(|start| value.starts_with(start));
-        (!is_none).then_some(&text[..at])
+        let (before, rest) = text.split_at(at);
+        let value = rest[name.len()..].trim_start_matches(PADDING).strip_prefix(['=', ':'])?;
+        let is_reference = before.ends_with('$') || before.ends_with("${");
+        (!is_reference && !matches(NO_VALUE, value.trim_start_matches(PADDING))).then_some(before)
     })
 }
 
@@ -126,10 +183,29 @@ mod tests {
             (".env.example", b"Copy this file\nWORD=changeme\n", None),
             ("settings.env.py", b"import os\nWORD = os.environ['WORD']\n", None),
             ("environment", b"WORD=sesame\n", None),
+            (".env copy", b"WORD=sesame\nA=1", Some("A=1\n")),
+            ("#.env#", b"WORD=$sesame\nA=1", Some("A=1\n")),
+            (".dev.vars.production", b"WORD=sesame\nA=1", Some("A=1\n")),
+            (".envs/.django", b"WORD=sesame\nA=1", Some("A=1\n")),
+            ("env.production", b"WORD=sesame\nA=1", Some("A=1\n")),
+            ("prod.env.sh", b"export WORD=sesame\nexport A=1", Some("export A=1\n")),
+            (".env", b"A=1WORD=sesame\n", REFUSED),
+            (".env", b"A=\"open\nWORD=$2b$10$sesame\n", REFUSED),
+            (".env.json", br#"{"WORD":"sesame"}"#, REFUSED),
+            (".env.ps1", b"$env:WORD=\"sesame\"\n", REFUSED),
+            ("run.env.sh", b"export WORD=sesame\nmigrate\n", REFUSED),
+            ("run.env.sh", b"export WORD=$1\nmigrate\n", None),
+            (".envrc", b"use nix\nWORD=`pass word`\nMY_WORD=1\nB=${WORD:0:4}\n", None),
+            (".env.tmpl", b"WORD={{ word }}\n", None),
+            ("example.env", b"Copy this file\nWORD=changeme\n", None),
+            ("app.env.tsx", b"export default {WORD: process.env.WORD}\n", None),
+            ("env.yml", b"app:\n  WORD: word\n", None),
         ] {
             let path = dir.path().join(name);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(&path, content).unwrap();
-            let found = if is_dotenv(name) { cleaned(&path, &["WORD".to_owned()].into()) } else { Ok(None) };
+            let found = kind_of(name.as_ref())
+                .map_or(Ok(None), |kind| cleaned(&path, kind, &["WORD".to_owned()].into()));
             let found = found.unwrap_or_else(|refusal| {
                 assert!(!refusal.to_string().contains("sesame"), "{refusal}");
                 REFUSED.map(str::to_owned)
