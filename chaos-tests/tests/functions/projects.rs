@@ -200,6 +200,26 @@ async fn an_npm_project_runs_its_scripts_with_development_dependencies() {
     assert_eq!(desk.up("a", &[("source", "2")]).0, "2,2,false");
 }
 
+#[test(slow, needs(Need::program("node"), Need::program("npm")))]
+async fn a_local_npm_dependency_brings_its_build_and_no_ignored_file() {
+    let desk = Desk::new(Engine::Process).await;
+    let files = [
+        (
+            "function.toml",
+            "command = ['sh', '-c', 'cd node_modules/lib; find . -type f | sort']\nprotocol = 'stdio'",
+        ),
+        (".gitignore", "*.pem\nout\n"),
+        ("package.json", r#"{"dependencies": {"lib": "file:my lib"}}"#),
+        ("my lib/package.json", r#"{"name": "lib", "version": "1.0.0", "main": "out/index.js"}"#),
+        ("my lib/out/index.js", ""),
+        ("my lib/out/data.json", ""),
+        ("my lib/key.pem", "key"),
+        ("my lib/.env", "WORD=sesame"),
+    ];
+    assert_eq!(desk.up("a", &files).0.trim(), "./out/data.json\n./out/index.js\n./package.json");
+    desk.shell("test -f 'a/my lib/key.pem' -a -f 'a/my lib/.env'");
+}
+
 #[test(needs(SANDBOX))]
 async fn a_sandbox_has_a_locale_and_a_usable_tmp() {
     let desk = Desk::new(Engine::Sandbox).await;

@@ -22,9 +22,10 @@ const DEPENDENCIES: [&str; 4] =
 /// Folders that building a local dependency creates in it.
 const BUILT: [&str; 4] = ["build", "dist", "node_modules", ".egg-info"];
 
-/// Changes whenever `settings` or one of the files does, or one in the folders.
+/// Changes whenever `settings` or one of the files does, or one in the folders. Another release may pack less of an installation.
 pub(super) fn hash(settings: &str, inputs: &BTreeSet<PathBuf>) -> Result<Vec<u8>, Failure> {
     let mut hash = Sha256::new_with_prefix(Sha256::digest(settings));
+    hash.update(env!("CARGO_PKG_VERSION"));
     let mut add = |name: &Path, file: &Path| {
         let text =
             fs::read(file).map_err(|why| Failure::Usage(format!("cannot read {}: {why}", file.display())))?;

@@ -1,6 +1,7 @@
 //! Installs the dependencies of a `package.json` with npm, Yarn or pnpm.
 
 mod foreign;
+mod local;
 mod member;
 
 use std::collections::BTreeMap;
@@ -250,6 +251,7 @@ async fn install_modules(
                 check(installer.for_package(*step, &copy, &npm), PACKAGE).await?;
             }
         }
+        local::clean_copies(&copy)?;
         remove_logins(&copy.join(MODULES))?;
         // Without dependencies, the managers create no folder.
         fs::create_dir_all(copy.join(MODULES)).map_err(cannot)?;

@@ -8,13 +8,12 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::super::detect::regex;
 use super::super::document::{self, entries, text, texts};
 use super::super::inputs::{self, NpmInputs};
 use super::super::tools::{self, Built, cannot_write, check};
 use super::super::workspace::Workspace;
 use super::super::{credentials, platform, walk};
-use super::{Installer, LIFECYCLE, MODULES, Manager, PACKAGE, Step, is_manifest, read_package};
+use super::{Installer, LIFECYCLE, MODULES, Manager, PACKAGE, Step, is_manifest, local, read_package};
 use crate::failure::Failure;
 use crate::ignored::{Ignored, Kept};
 use crate::terminal::note;
@@ -85,6 +84,7 @@ pub(super) async fn install(
         }
         sources.iter().try_for_each(|path| credentials::remove_in(&tree, path))?;
         npm.names().try_for_each(|name| credentials::remove_in(&tree, Path::new(name)))?;
+        local::clean_copies(&tree)?;
         super::remove_logins(&tree.join(MODULES))?;
         fs::create_dir(&modules).and_then(|()| fs::rename(&tree, modules.join(TREE))).map_err(cannot)?;
         for level in member.ancestors() {
@@ -110,16 +110,9 @@ fn leave_out_ignored(
     sources: &mut Vec<PathBuf>,
 ) -> Result<(), Failure> {
     let mut kept = Kept { has_build: true, ..Kept::default() };
-    let quoted = regex(r#""(?:\./)?([^"]+)""#);
     for member in needed {
-        let package = read_package(member)?;
-        let exported: String =
-            ["bin", "exports", "main", "module"].map(|key| package[key].to_string()).concat();
-        let member = member.strip_prefix(root).expect("a member is in its workspace");
-        for path in quoted.captures_iter(&exported).map(|found| member.join(&found[1])) {
-            kept.outputs.extend(path.ancestors().skip(1).map(Path::to_owned));
-            kept.programs.insert(path);
-        }
+        let at = member.strip_prefix(root).expect("a member is in its workspace");
+        local::keep_exports(member, at, &mut kept)?;
     }
     let is_of_member = |path: &PathBuf| needed.iter().any(|member| root.join(path).starts_with(member));
     kept.programs.extend(sources.iter().filter(|path| is_manifest(path) || !is_of_member(path)).cloned());
