@@ -142,6 +142,7 @@ async fn no_way_back_widens_egress() {
         (failing, "! muster up a; muster rollback a --to 1", None),
         (wide, "muster up a", Some("10.0.0.0/8")),
         (same, "muster up a", narrow),
+        ("", "muster versions delete a 5 --yes 2>&1 | grep 'wider `egress`'", narrow),
         ("", "muster rollback a", narrow),
         ("", "muster rollback a --to 1", narrow),
         (failing, "! muster up a; muster rollback a --to 1", narrow),
@@ -151,6 +152,8 @@ async fn no_way_back_widens_egress() {
         (same, "muster promote a --from staging", narrow),
         ("", "muster restore open.backup --app a --yes", narrow),
         ("", "muster restore open.backup --app a --name copy --yes", narrow),
+        // This also ends the pending release, for which the next one would wait.
+        ("", "muster delete a --force --yes; muster restore open.backup --app a --yes", narrow),
         (
             failing,
             "! muster up a; muster delete a --force --yes; muster restore open.backup --app a --yes",

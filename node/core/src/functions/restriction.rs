@@ -37,6 +37,14 @@ impl Function {
         &self.in_service().unwrap_or(self.current()).spec
     }
 
+    /// The version that would be in service in `after`, if it reaches a destination that this function does not.
+    pub(crate) fn wider_successor(&self, after: &Function) -> Option<u64> {
+        let successor = after.in_service()?;
+        let is_earlier = successor.number < self.in_service()?.number;
+        (is_earlier && Spec::clone(&successor.spec).confine_to(self.confining_spec()))
+            .then_some(successor.number)
+    }
+
     /// Gives `spec` the variables that are secrets now. Its own value, in `env`, in another secret or in a packed `.env`, was probably
     /// replaced.
     pub(crate) fn keep_secret_variables(&self, spec: &mut Spec) {

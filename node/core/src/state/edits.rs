@@ -4,6 +4,7 @@ use super::{ClusterState, CommandResult, Reply};
 use crate::functions::{Deployment, Edit, Function, Functions, PutOutcome, Qualifier, SpecEdit};
 use crate::ids::{AccountName, ChangeId, FunctionName};
 use crate::rejection::{Rejection, ResourceKind};
+use crate::version::SAFE_DEFAULTS_SINCE;
 
 impl ClusterState {
     pub(super) fn edit_function(
@@ -53,6 +54,14 @@ impl ClusterState {
         let limits = self.limits_of(&self.existing_function(name)?.owner);
         let mut functions = self.functions.clone();
         functions.delete_version(name, version, change, &limits, self.clock)?;
+        if self.version >= SAFE_DEFAULTS_SINCE
+            && let Some(after) = functions.get(name.as_str())
+            && let Some(wider) = self.existing_function(name)?.wider_successor(after)
+        {
+            return Err(Rejection::Conflict(format!(
+                "version {wider} of `{name}` could then serve, and it has a wider `egress`: delete that version first"
+            )));
+        }
         let reply = self.adopt(name, functions).unwrap_or(Reply::Done);
         self.settle_workers(name);
         Ok(reply)
