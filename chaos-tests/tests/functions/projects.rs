@@ -203,21 +203,24 @@ async fn an_npm_project_runs_its_scripts_with_development_dependencies() {
 #[test(slow, needs(Need::program("node"), Need::program("npm")))]
 async fn a_local_npm_dependency_brings_its_build_and_no_ignored_file() {
     let desk = Desk::new(Engine::Process).await;
+    let file = "command = ['sh', '-c', 'cd node_modules/lib; find . -type f | sort; cat dist/*']\nprotocol = 'stdio'\n\
+                build = 'mkdir -p \"my lib/dist\"; cp source \"my lib/dist/index.js\"'";
     let files = [
-        (
-            "function.toml",
-            "command = ['sh', '-c', 'cd node_modules/lib; find . -type f | sort']\nprotocol = 'stdio'",
-        ),
-        (".gitignore", "*.pem\nout\n"),
+        ("function.toml", file),
+        (".gitignore", "*.pem\ndist\ngenerated\n"),
+        (".musterignore", "notes"),
         ("package.json", r#"{"dependencies": {"lib": "file:my lib"}}"#),
-        ("my lib/package.json", r#"{"name": "lib", "version": "1.0.0", "main": "out/index.js"}"#),
-        ("my lib/out/index.js", ""),
-        ("my lib/out/data.json", ""),
+        ("source", "first"),
+        ("my lib/package.json", r#"{"name": "lib", "version": "1.0.0", "main": "dist"}"#),
+        ("my lib/generated/client.js", ""),
         ("my lib/key.pem", "key"),
-        ("my lib/.env", "WORD=sesame"),
+        ("my lib/notes", ""),
+        ("my lib/.env.local", "WORD=sesame"),
     ];
-    assert_eq!(desk.up("a", &files).0.trim(), "./out/data.json\n./out/index.js\n./package.json");
-    desk.shell("test -f 'a/my lib/key.pem' -a -f 'a/my lib/.env'");
+    let packed = "./dist/index.js\n./generated/client.js\n./package.json\n";
+    assert_eq!(desk.up("a", &files).0.trim(), format!("{packed}first"));
+    assert_eq!(desk.up("a", &[("source", "second")]).0.trim(), format!("{packed}second"));
+    desk.shell("test -f 'a/my lib/key.pem' -a -f 'a/my lib/.env.local'");
 }
 
 #[test(needs(SANDBOX))]

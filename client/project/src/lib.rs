@@ -165,11 +165,14 @@ async fn run_tools(
     let mut built = Built::default();
     let words = Words::of(dir, file);
     let interpreter = python::install(dir, file, &words, target, &mut built).await?;
-    node::install(dir, file, &words, target, &mut built).await?;
+    let node_after_build = node::install(dir, file, &words, target, &mut built).await?;
     ruby::install(dir, &file.spec, target, &mut built).await?;
     php::install(dir, &file.spec, &mut built).await?;
     detect::helpers::add(&file.spec, &mut built)?;
     observe_build(dir, file, &built).await?;
+    if let Some(rest) = node_after_build {
+        rest.install(dir, target, &mut built).await?;
+    }
     compiled::build(dir, target, &mut built).await?;
     built.describe_environment()?;
     Ok((built, interpreter))

@@ -137,17 +137,28 @@ impl Manager {
     }
 }
 
+/// An installation that waits for the `build` command, which may build the local dependencies that it copies.
+pub(super) struct AfterBuild {
+    major: Option<u64>,
+}
+
+impl AfterBuild {
+    pub(super) async fn install(self, dir: &Path, target: &Target, built: &mut Built) -> Result<(), Failure> {
+        install_modules(dir, target, self.major, false, built).await.map(drop)
+    }
+}
+
 pub(super) async fn install(
     dir: &Path,
     file: &FunctionFile,
     words: &Words,
     target: &Target,
     built: &mut Built,
-) -> Result<(), Failure> {
+) -> Result<Option<AfterBuild>, Failure> {
     let has_package = dir.join(PACKAGE).is_file();
     let setting = file.interpreters.node.as_deref();
     if setting == Some(UNUSED) || !has_package && setting.is_none() && !words.has("node") {
-        return Ok(());
+        return Ok(None);
     }
     let chosen = interpreters::choose(Language::Node, dir, setting, target).await?;
     match &chosen.packed {
@@ -165,7 +176,7 @@ pub(super) async fn install(
     if has_package {
         install_modules(dir, target, chosen.version.first().copied(), file.build.is_some(), built).await
     } else {
-        Ok(())
+        Ok(None)
     }
 }
 
@@ -176,7 +187,7 @@ async fn install_modules(
     major: Option<u64>,
     has_build: bool,
     built: &mut Built,
-) -> Result<(), Failure> {
+) -> Result<Option<AfterBuild>, Failure> {
     let build = built.lock(dir).await?;
     let workspace = workspace(dir)?;
     let root = &workspace.root;
@@ -190,14 +201,6 @@ async fn install_modules(
         local_major: local_version.first().copied(),
         variables: built.for_build.variables(|name| std::env::var(name).ok()),
     };
-    if let Some(lock) = unused_lock {
-        let why = if npm.has_local {
-            "the project has local dependencies"
-        } else {
-            "its package manager is not installed"
-        };
-        note(&format!("warning: npm may choose other versions than {lock}; it is used because {why}"));
-    }
     let mut sources = walk::sources(root, &[MODULES])?;
     let nested: Vec<_> = workspace
         .members
@@ -208,12 +211,29 @@ async fn install_modules(
     npm.inputs.extend(sources.iter().filter(|path| is_manifest(path)).map(|path| root.join(path)));
     if has_build {
         installer.install_for_build(root, &build.join("node-dev"), &npm).await?;
+        if npm.has_local && root == dir {
+            return Ok(Some(AfterBuild { major }));
+        }
+    }
+    if let Some(lock) = unused_lock {
+        let why = if npm.has_local {
+            "the project has local dependencies"
+        } else {
+            "its package manager is not installed"
+        };
+        note(&format!("warning: npm may choose other versions than {lock}; it is used because {why}"));
+    }
+    let libraries =
+        npm.inputs.iter().filter(|input| input.is_dir()).filter_map(|it| dunce::canonicalize(it).ok());
+    for library in libraries.collect::<Vec<_>>() {
+        let (files, _) = local::packed_files(root, &library)?;
+        npm.inputs.extend(files.iter().map(|file| library.join(file)).filter(|file| file.is_file()));
     }
     built.programs.push((MODULES, ".bin"));
     if root != dir {
         let programs = [dir, root].map(|level| level.join(MODULES).join(".bin"));
         built.for_build.paths.entry("PATH".to_owned()).or_default().extend(programs);
-        return member::install(dir, &workspace, &installer, &npm, built).await;
+        return member::install(dir, &workspace, &installer, &npm, built).await.map(|()| None);
     }
     built.left_out.extend(nested);
 
@@ -251,7 +271,7 @@ async fn install_modules(
                 check(installer.for_package(*step, &copy, &npm), PACKAGE).await?;
             }
         }
-        local::clean_copies(&copy)?;
+        local::clean_copies(dir, &copy)?;
         remove_logins(&copy.join(MODULES))?;
         // Without dependencies, the managers create no folder.
         fs::create_dir_all(copy.join(MODULES)).map_err(cannot)?;
@@ -275,7 +295,7 @@ async fn install_modules(
         built.files.extend(generated.into_iter().map(|path| (path.clone(), copy.join(path))));
     }
     built.add_dependencies(MODULES, copy.join(MODULES));
-    Ok(())
+    Ok(None)
 }
 
 /// The package manager that installs a project's dependencies. Another one may not find them.

@@ -13,8 +13,9 @@ use crate::terminal::note;
 /// With those of direnv and Flask.
 const WORDS: [&str; 3] = ["env", "envrc", "flaskenv"];
 const SCRIPTS: &str = "bash ps1 sh";
-/// The extensions of other code and of templates.
-const CODE: &str = "cjs cts erb go j2 jinja js jsx map md mjs mts php py rb rs template tmpl tpl ts tsx";
+/// The extensions of other code and of templates. What looks like a value there is an expression or a placeholder.
+const CODE: &str =
+    "cjs cs cts dart erb go j2 java jinja js jsx map md mjs mts php py rb rs template tmpl tpl ts tsx";
 const EXAMPLES: &str = "dist example sample schema";
 
 /// What a file's name says about it.
@@ -22,8 +23,6 @@ const EXAMPLES: &str = "dist example sample schema";
 enum Kind {
     Variables,
     Script,
-    /// What looks like a value may be an expression.
-    Code,
     /// An example, or a file that may have nothing to do with variables.
     Uncertain,
 }
@@ -58,6 +57,12 @@ pub(super) fn remove(files: &mut Files, file: &FunctionFile) -> Result<(), Failu
     Ok(())
 }
 
+/// Whether it is a `.env` or a variant such as `.env.local`.
+pub(super) fn is_dotenv(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".env"))
+        && kind_of(path) == Some(Kind::Variables)
+}
+
 /// `None` if it is not named like a file of variables.
 fn kind_of(path: &Path) -> Option<Kind> {
     let name = path.file_name()?.to_string_lossy().to_ascii_lowercase();
@@ -69,13 +74,14 @@ fn kind_of(path: &Path) -> Option<Kind> {
         || path.iter().any(|folder| folder == ".envs");
     let extension = name.rsplit('.').next()?;
     let is_among = |list: &str, word: &str| list.split(' ').any(|listed| listed == word);
+    if is_among(CODE, extension) {
+        return None;
+    }
     if !is_certain {
-        let has_format = [SCRIPTS, CODE, "ini toml yaml yml"].iter().any(|list| is_among(list, extension));
+        let has_format = [SCRIPTS, "ini toml yaml yml"].iter().any(|list| is_among(list, extension));
         return (name.split('.').next() == Some("env") && !has_format).then_some(Kind::Uncertain);
     }
-    Some(if is_among(CODE, extension) {
-        Kind::Code
-    } else if words(&name).iter().any(|word| is_among(EXAMPLES, word)) {
+    Some(if words(&name).iter().any(|word| is_among(EXAMPLES, word)) {
         Kind::Uncertain
     } else if is_among(SCRIPTS, extension) {
         Kind::Script
@@ -105,15 +111,14 @@ fn secrets_in(path: &Path, file: &FunctionFile) -> BTreeSet<String> {
 fn cleaned(path: &Path, kind: Kind, secrets: &BTreeSet<String>) -> Result<Option<String>, Failure> {
     let raw = tools::ascii_of(path).unwrap_or_default();
     let refuse = |cause: String, name: Option<&String>| match name {
-        Some(name) if matches!(kind, Kind::Variables | Kind::Script) => Err(Failure::Usage(format!(
+        Some(name) if kind != Kind::Uncertain => Err(Failure::Usage(format!(
             "{cause}\n  so it cannot be packed without the secret `{name}`: correct the file, or list it in .musterignore"
         ))),
         _ => Ok(()),
     };
-    let is_code = matches!(kind, Kind::Script | Kind::Code);
     let dotenv = Dotenv::read(path).map_err(|cause| cause.to_string()).and_then(|dotenv| {
         // A copy with only the assignments would lack the commands.
-        let has_commands = is_code && !dotenv.warnings.is_empty();
+        let has_commands = kind == Kind::Script && (raw.starts_with("#!") || !dotenv.warnings.is_empty());
         if has_commands { Err(format!("{} has more than assignments", path.display())) } else { Ok(dotenv) }
     });
     let dotenv = match dotenv {
@@ -124,8 +129,7 @@ fn cleaned(path: &Path, kind: Kind, secrets: &BTreeSet<String>) -> Result<Option
             return refuse(cause, secrets.iter().find(has_value)).map(|()| None);
         }
     };
-    let is_set =
-        |name: &String| !is_code && dotenv.variables.get(name).is_some_and(|value| !value.is_empty());
+    let is_set = |name: &String| dotenv.variables.get(name).is_some_and(|value| !value.is_empty());
     if !secrets.iter().any(|name| is_set(name) || gives_value(&raw, name)) {
         return Ok(None);
     }
@@ -148,12 +152,13 @@ fn gives_value(text: &str, name: &str) -> bool {
 /// The text before each `NAME=value` or `NAME: value`. An empty value and a substitution do not count.
 fn before_values<'a>(text: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
     const PADDING: [char; 4] = [' ', '\t', '"', '\''];
-    const NO_VALUE: &str = r#"\A($|[\n#`]|\$[{(]|\{[{%]|<%|\$\w+($|[\s"']))"#;
+    /// Nothing, a command, a template's expression, or a variable. A `$` within a word may belong to a password.
+    const NO_VALUE: &str = r#"\A[ \t]*($|[#`]|""|''|.*(\$[{(]|\{[{%]|<%)|(.*[":/@])?\$\w+($|["\s:/@]))"#;
     text.match_indices(name).filter_map(move |(at, _)| {
         let (before, rest) = text.split_at(at);
         let value = rest[name.len()..].trim_start_matches(PADDING).strip_prefix(['=', ':'])?;
         let is_reference = before.ends_with('$') || before.ends_with("${");
-        (!is_reference && !matches(NO_VALUE, value.trim_start_matches(PADDING))).then_some(before)
+        (!is_reference && !matches(NO_VALUE, value)).then_some(before)
     })
 }
 
@@ -196,6 +201,11 @@ mod tests {
             ("run.env.sh", b"export WORD=sesame\nmigrate\n", REFUSED),
             ("run.env.sh", b"export WORD=$1\nmigrate\n", None),
             (".envrc", b"use nix\nWORD=`pass word`\nMY_WORD=1\nB=${WORD:0:4}\n", None),
+            (".envrc", b"use nix\nexport WORD=\"\n-----BEGIN sesame\"\n", REFUSED),
+            (".envrc", b"use nix\nexport WORD='$sesame'\n", REFUSED),
+            ("set.env.sh", b"set -e\nWORD=\"pg://$USER:$PASS@db\"\n", None),
+            ("compose.env.yml", b"a:\n  - WORD=pg://${USER}@db\n", None),
+            ("app.env.j2", b"WORD=op://vault/word\n", None),
             (".env.tmpl", b"WORD={{ word }}\n", None),
             ("example.env", b"Copy this file\nWORD=changeme\n", None),
             ("app.env.tsx", b"export default {WORD: process.env.WORD}\n", None),

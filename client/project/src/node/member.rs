@@ -12,7 +12,7 @@ use super::super::document::{self, entries, text, texts};
 use super::super::inputs::{self, NpmInputs};
 use super::super::tools::{self, Built, cannot_write, check};
 use super::super::workspace::Workspace;
-use super::super::{credentials, platform, walk};
+use super::super::{credentials, platform, secret_variables, walk};
 use super::{Installer, LIFECYCLE, MODULES, Manager, PACKAGE, Step, is_manifest, local, read_package};
 use crate::failure::Failure;
 use crate::ignored::{Ignored, Kept};
@@ -46,8 +46,9 @@ pub(super) async fn install(
     needed.extend(has_scripts(&package).then(|| dir.to_owned()));
     let runs_scripts = needed.iter().any(|dir| read_package(dir).is_ok_and(|package| has_scripts(&package)));
     let mut sources = walk::sources(root, &[MODULES])?;
-    let is_needed =
-        |path: &Path| needed.iter().any(|dir| root.join(path).starts_with(dir)) && !path.ends_with(".env");
+    let is_needed = |path: &Path| {
+        needed.iter().any(|dir| root.join(path).starts_with(dir)) && !secret_variables::is_dotenv(path)
+    };
     sources.retain(|path| {
         let is_shared = is_manifest(path)
             || path.starts_with(".yarn/releases")
@@ -84,7 +85,7 @@ pub(super) async fn install(
         }
         sources.iter().try_for_each(|path| credentials::remove_in(&tree, path))?;
         npm.names().try_for_each(|name| credentials::remove_in(&tree, Path::new(name)))?;
-        local::clean_copies(&tree)?;
+        local::clean_copies(root, &tree)?;
         super::remove_logins(&tree.join(MODULES))?;
         fs::create_dir(&modules).and_then(|()| fs::rename(&tree, modules.join(TREE))).map_err(cannot)?;
         for level in member.ancestors() {
