@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
 # Makes a tar below CACHE_DIR unless it is there, and prints its path. It stands in for the base image of the node's Dockerfile,
-# and has the packages that the Dockerfile would download. Its Debian is this host's, so that binaries from this host run in it.
+# and has the packages that the Dockerfile would download.
 set -euo pipefail
 [ $# -eq 1 ] || { echo "usage: base-image.sh CACHE_DIR" >&2; exit 2; }
 here=$(dirname "$0")
 
-suite=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
-packages=$(sed -n 's/^ARG PACKAGES="\(.*\)"$/\1/p' "$here/../../deploy/container/Dockerfile")
+dockerfile=$here/../../deploy/container/Dockerfile
+suite=$(sed -n 's/^ARG BASE=debian:\(.*\)-slim$/\1/p' "$dockerfile")
+packages=$(sed -n 's/^ARG PACKAGES="\(.*\)"$/\1/p' "$dockerfile")
 tar=$1/base.$suite-$(date +%Y-%m)-$(cat "$0" - <<<"$packages" | sha256sum | cut -c1-8).tar
 if [ ! -f "$tar" ]; then
     mkdir -p "$1"
