@@ -116,6 +116,14 @@ async fn no_way_back_reopens_a_closed_app() {
         let expected = matches!(closing, Closing::Nothing).then_some("flawed");
         assert_eq!(desk.for_anyone(app).await.as_deref(), expected, "{app}: restored after its deletion");
 
+        desk.shell(&format!("muster delete {app} --force --yes; {}", failing.replace("APP", app)));
+        desk.shell(&format!("muster restore {app}.backup --app {app} --yes"));
+        assert_eq!(
+            desk.for_anyone(app).await.as_deref(),
+            expected,
+            "{app}: restored over a failed successor"
+        );
+
         desk.shell(&format!("muster delete {app} --force --yes; muster promote {app} --from staging"));
         assert_eq!(desk.for_anyone(app).await.as_deref(), expected, "{app}: promoted after its deletion");
 
@@ -133,6 +141,7 @@ async fn no_way_back_widens_egress() {
     let wide = "egress = ['10.0.0.0/8']";
     let failing = "egress = []\nrelease = 'exit 1'";
     let same = "egress = ['10.1.0.0/16:443']";
+    let refused = "! muster promote a --from staging 2>said; grep -e '--allow open' said";
     let pending = "release = 'sleep 600'";
     let interrupted = "muster up a >&2 & timeout 60 sh -c 'until muster functions a -o json | grep -q \"sleep 600\"; do sleep 0.1; done'; \
                        kill $!; muster rollback a --to 1";
@@ -147,8 +156,8 @@ async fn no_way_back_widens_egress() {
         ("", "muster rollback a --to 1", narrow),
         (failing, "! muster up a; muster rollback a --to 1", narrow),
         (pending, interrupted, narrow),
-        ("", "! muster promote a --from staging", narrow),
-        (wide, "! muster promote a --from staging", narrow),
+        ("", refused, narrow),
+        (wide, refused, narrow),
         (same, "muster promote a --from staging", narrow),
         ("", "muster restore open.backup --app a --yes", narrow),
         ("", "muster restore open.backup --app a --name copy --yes", narrow),
@@ -159,7 +168,18 @@ async fn no_way_back_widens_egress() {
             "! muster up a; muster delete a --force --yes; muster restore open.backup --app a --yes",
             narrow,
         ),
+        ("release = 'exit 1'", "muster delete a --force --yes; ! muster up a", None),
+        ("", "muster restore open.backup --app a --name second --yes", None),
+        ("", refused, None),
+        ("", "muster restore open.backup --app a --yes", narrow),
+        (
+            "release = 'exit 1'",
+            "muster delete a --force --yes; ! muster up a; muster delete a --force --yes; muster restore open.backup --app a --yes",
+            narrow,
+        ),
         ("", "muster promote a --from staging --allow open", None),
+        (same, "muster up a", narrow),
+        ("", "muster delete a --force --yes; muster up a; muster restore open.backup --app a --yes", None),
     ]
     .into_iter()
     .enumerate()
@@ -169,7 +189,9 @@ async fn no_way_back_widens_egress() {
         let egress = client.function("a").await.unwrap().spec.egress;
         assert_eq!(egress.map(|rules| rules.join(" ")).as_deref(), expected, "step {step}: {way}");
     }
-    assert_eq!(client.function("copy").await.unwrap().spec.egress.unwrap(), ["10.1.0.0/16:443"]);
+    for copy in ["copy", "second"] {
+        assert_eq!(client.function(copy).await.unwrap().spec.egress.unwrap(), ["10.1.0.0/16:443"]);
+    }
 }
 
 #[test(needs(PYTHON))]

@@ -181,11 +181,7 @@ pub(super) async fn keep_access(
     spec: &mut Spec,
 ) -> Result<Option<String>, ApiError> {
     app.consensus.linearize().await?;
-    let state = app.consensus.cluster_state();
-    let keys = match state.functions.get(name.as_str()) {
-        Some(function) => function.restrict(spec),
-        None => state.restrict_as_deleted(name, spec),
-    };
+    let keys = app.consensus.cluster_state().restrict(name, spec);
     // New code may need its new destinations, and would fail only when it calls them.
     if keys.contains(&"egress") {
         return Err(ApiError::Conflict(format!(

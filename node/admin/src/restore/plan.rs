@@ -183,13 +183,9 @@ impl Plan {
     fn choose_access(&mut self, app: &App, state: &ClusterState, is_copy: bool) {
         let Restore { name, spec, by, .. } = &mut self.restore;
         let saved_routes = take(&mut spec.routes);
-        let mut withheld = Vec::new();
-        if let Some(function) = state.functions.get(name.as_str()) {
-            spec.routes.clone_from(&function.current().spec.routes);
-            withheld = function.restrict(spec);
-        } else if !is_copy {
-            withheld = state.restrict_as_deleted(name, spec);
-        }
+        let present = state.functions.get(name.as_str());
+        spec.routes = present.map(|function| function.current().spec.routes.clone()).unwrap_or_default();
+        let withheld = if is_copy && present.is_none() { Vec::new() } else { state.restrict(name, spec) };
         for key in withheld {
             self.report.omitted.push(format!("`{key}`, because what is closed in `{name}` now stays closed"));
         }

@@ -37,6 +37,11 @@ impl Function {
         &self.in_service().unwrap_or(self.current()).spec
     }
 
+    /// Whether a version has served, or is in service and has not failed to start.
+    fn has_succeeded(&self) -> bool {
+        self.in_service().is_some_and(|version| version.has_worked || self.health.consecutive_failures == 0)
+    }
+
     /// The version that would be in service in `after`, if it reaches a destination that this function does not.
     pub(crate) fn wider_successor(&self, after: &Function) -> Option<u64> {
         let successor = after.in_service()?;
@@ -94,19 +99,36 @@ impl Function {
 }
 
 impl ClusterState {
-    /// As [`Function::restrict`], for the last deleted function with this name.
-    pub fn restrict_as_deleted(&self, name: &FunctionName, spec: &mut Spec) -> Vec<&'static str> {
-        let Some((_, last)) = self.former_access.get(name.as_str()) else { return Vec::new() };
-        let mut keys = spec.restrict_to_all([&**last]);
-        keys.extend(spec.confine_to(last).then_some("egress"));
+    /// As [`Function::restrict`], for the function with this name and a deleted one that it has not replaced.
+    pub fn restrict(&self, name: &FunctionName, spec: &mut Spec) -> Vec<&'static str> {
+        let mut keys = Vec::new();
+        if let Some(last) = self.unreplaced_access(name) {
+            keys = spec.restrict_to_all([last]);
+            keys.extend(spec.confine_to(last).then_some("egress"));
+        }
+        if let Some(function) = self.functions.get(name.as_str()) {
+            let own = function.restrict(spec);
+            keys.retain(|key| !own.contains(key));
+            keys.extend(own);
+        }
         keys
     }
 
-    /// Gives a copy no destination that its original, or the last deleted one, does not reach. Returns whether that has changed it.
+    /// Gives a copy no destination that its original does not reach, or did not. Returns whether that has changed it.
     pub fn confine_as(&self, original: &FunctionName, copy: &mut Spec) -> bool {
         let present = self.functions.get(original.as_str()).map(|function| function.confining_spec());
-        let last = present.or_else(|| self.former_access.get(original.as_str()).map(|(_, last)| &**last));
-        last.is_some_and(|last| copy.confine_to(last))
+        let mut is_changed = false;
+        for spec in self.unreplaced_access(original).into_iter().chain(present) {
+            is_changed |= copy.confine_to(spec);
+        }
+        is_changed
+    }
+
+    /// That of the last deleted function with this name. It counts until a deployment succeeds, because one that fails opens nothing.
+    fn unreplaced_access(&self, name: &FunctionName) -> Option<&Spec> {
+        let (_, last) = self.former_access.get(name.as_str())?;
+        let is_replaced = self.functions.get(name.as_str()).is_some_and(|function| function.has_succeeded());
+        (!is_replaced).then_some(last)
     }
 
     /// As `Function::keep_secret_variables`, for the function with this name and the deleted ones before it.
@@ -127,8 +149,8 @@ impl ClusterState {
     pub(crate) fn keep_access(&mut self, name: &FunctionName) {
         let Some(function) = self.functions.get(name.as_str()) else { return };
         let mut last = Spec::clone(&function.current().spec);
-        function.restrict(&mut last);
         last.hosting.egress.clone_from(&function.confining_spec().hosting.egress);
+        self.restrict(name, &mut last);
         let owner = self.as_owner(&function.owner);
         let passwords =
             if last.is_database() { last.revealed_secrets().cloned().collect() } else { Default::default() };

@@ -90,7 +90,7 @@ impl ClusterState {
         }
         if self.version >= SAFE_DEFAULTS_SINCE {
             let spec = Arc::make_mut(&mut old.spec);
-            function.restrict(spec);
+            self.restrict(name, spec);
             function.keep_secret_variables(spec);
             self.drop_restored_values(name, spec);
             self.keep_restored_passwords(name, spec);
