@@ -48,9 +48,11 @@ pub async fn run(program: &str, arguments: &[&str], input: &str) -> Result<Strin
     let ran = timeout(RUN_DEADLINE, running).await.map_err(|_| format!("{program} took too long"))?;
     let ran = ran.map_err(|error| format!("{program}: {error}"))?;
     if ran.status.success() {
-        Ok(String::from_utf8_lossy(&ran.stdout).into_owned())
-    } else {
-        Err(format!("{program}: {}", String::from_utf8_lossy(&ran.stderr).trim()))
+        return Ok(String::from_utf8_lossy(&ran.stdout).into_owned());
+    }
+    match String::from_utf8_lossy(&ran.stderr).trim() {
+        "" => Err(format!("{program} ended with {}", ran.status)),
+        reason => Err(format!("{program}: {reason}")),
     }
 }
 
@@ -79,4 +81,19 @@ pub(crate) async fn in_network<T: Send + 'static>(
 /// Runs a future on this thread, which must have no runtime. Threads that it starts inherit this one's namespaces.
 pub fn block_on<T>(work: impl Future<Output = T>) -> io::Result<T> {
     Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_failure_has_a_reason() {
+        assert_eq!(run("sh", &["-c", "cat"], "fine").await.unwrap(), "fine");
+        assert_eq!(run("sh", &["-c", "echo no >&2; false"], "").await.unwrap_err(), "sh: no");
+        assert_eq!(
+            run("sh", &["-c", "kill -9 $$"], "").await.unwrap_err(),
+            "sh ended with signal: 9 (SIGKILL)"
+        );
+    }
 }
