@@ -13,9 +13,8 @@ use crate::terminal::note;
 /// With those of direnv and Flask.
 const WORDS: [&str; 3] = ["env", "envrc", "flaskenv"];
 const SCRIPTS: &str = "bash ps1 sh";
-/// The extensions of other code and of templates. What looks like a value there is an expression or a placeholder.
-const CODE: &str =
-    "cjs cs cts dart erb go j2 java jinja js jsx map md mjs mts php py rb rs template tmpl tpl ts tsx";
+const CODE: &str = "cjs cs cts dart go java js jsx map md mjs mts php py rb rs ts tsx";
+const TEMPLATES: &str = "erb j2 jinja template tmpl tpl";
 const EXAMPLES: &str = "dist example sample schema";
 
 /// What a file's name says about it.
@@ -23,6 +22,10 @@ const EXAMPLES: &str = "dist example sample schema";
 enum Kind {
     Variables,
     Script,
+    /// Only a string counts as a value.
+    Code,
+    /// What looks like a value may be a placeholder.
+    Template,
     /// An example, or a file that may have nothing to do with variables.
     Uncertain,
 }
@@ -74,17 +77,19 @@ fn kind_of(path: &Path) -> Option<Kind> {
         || path.iter().any(|folder| folder == ".envs");
     let extension = name.rsplit('.').next()?;
     let is_among = |list: &str, word: &str| list.split(' ').any(|listed| listed == word);
-    if is_among(CODE, extension) {
-        return None;
-    }
     if !is_certain {
-        let has_format = [SCRIPTS, "ini toml yaml yml"].iter().any(|list| is_among(list, extension));
+        let has_format =
+            [SCRIPTS, CODE, TEMPLATES, "ini toml yaml yml"].iter().any(|list| is_among(list, extension));
         return (name.split('.').next() == Some("env") && !has_format).then_some(Kind::Uncertain);
     }
-    Some(if words(&name).iter().any(|word| is_among(EXAMPLES, word)) {
-        Kind::Uncertain
+    Some(if is_among(TEMPLATES, extension) {
+        Kind::Template
+    } else if words(&name).iter().any(|word| is_among(EXAMPLES, word)) {
+        return (!is_among(CODE, extension)).then_some(Kind::Uncertain);
     } else if is_among(SCRIPTS, extension) {
         Kind::Script
+    } else if is_among(CODE, extension) {
+        Kind::Code
     } else {
         Kind::Variables
     })
@@ -118,29 +123,45 @@ fn cleaned(path: &Path, kind: Kind, secrets: &BTreeSet<String>) -> Result<Option
     };
     let dotenv = Dotenv::read(path).map_err(|cause| cause.to_string()).and_then(|dotenv| {
         // A copy with only the assignments would lack the commands.
-        let has_commands = kind == Kind::Script && (raw.starts_with("#!") || !dotenv.warnings.is_empty());
+        let is_only_assignments = dotenv.warnings.is_empty();
+        let has_commands = match kind {
+            Kind::Script => raw.starts_with("#!") || !is_only_assignments,
+            Kind::Code | Kind::Template => !is_only_assignments,
+            Kind::Variables | Kind::Uncertain => false,
+        };
         if has_commands { Err(format!("{} has more than assignments", path.display())) } else { Ok(dotenv) }
     });
     let dotenv = match dotenv {
         Ok(dotenv) => dotenv,
+        // Such as the set-up of tests, or a schema.
+        Err(_) if kind == Kind::Code => return Ok(None),
         Err(cause) => {
             // Lines may have run together, so the name need not begin a word.
-            let has_value = |name: &&String| before_values(&raw, name).any(|before| !before.ends_with('_'));
+            let has_value =
+                |name: &&String| before_values(&raw, name, kind).any(|before| !before.ends_with('_'));
             return refuse(cause, secrets.iter().find(has_value)).map(|()| None);
         }
     };
-    let is_set = |name: &String| dotenv.variables.get(name).is_some_and(|value| !value.is_empty());
-    if !secrets.iter().any(|name| is_set(name) || gives_value(&raw, name)) {
+    let has_expressions = matches!(kind, Kind::Code | Kind::Template);
+    let is_set =
+        |name: &String| !has_expressions && dotenv.variables.get(name).is_some_and(|value| !value.is_empty());
+    let given: BTreeSet<String> =
+        secrets.iter().filter(|name| is_set(name) || gives_value(&raw, name, kind)).cloned().collect();
+    if given.is_empty() {
         return Ok(None);
     }
-    let text = dotenv.without(secrets);
+    if kind == Kind::Code {
+        let cause = format!("{} is code, which would fail without an assignment", path.display());
+        return refuse(cause, given.first()).map(|()| None);
+    }
+    let text = dotenv.without(if has_expressions { &given } else { secrets });
     let cause = format!("{}: a value contains another assignment", path.display());
-    refuse(cause, secrets.iter().find(|name| gives_value(&text, name))).map(|()| Some(text))
+    refuse(cause, secrets.iter().find(|name| gives_value(&text, name, kind))).map(|()| Some(text))
 }
 
 /// Whether the text gives the variable a value, in the syntax of any tool, and even in a comment.
-fn gives_value(text: &str, name: &str) -> bool {
-    before_values(text, name).any(|before| {
+fn gives_value(text: &str, name: &str, kind: Kind) -> bool {
+    before_values(text, name, kind).any(|before| {
         // `>>` appends to the last value of a file without a final line break.
         let is_in_value = before.rsplit('\n').next().is_some_and(|line| line.contains('='));
         let is_in_name =
@@ -150,16 +171,30 @@ fn gives_value(text: &str, name: &str) -> bool {
 }
 
 /// The text before each `NAME=value` or `NAME: value`. An empty value and a substitution do not count.
-fn before_values<'a>(text: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
+fn before_values<'a>(text: &'a str, name: &'a str, kind: Kind) -> impl Iterator<Item = &'a str> {
     const PADDING: [char; 4] = [' ', '\t', '"', '\''];
-    /// Nothing, a command, a template's expression, or a variable. A `$` within a word may belong to a password.
-    const NO_VALUE: &str = r#"\A[ \t]*($|[#`]|""|''|.*(\$[{(]|\{[{%]|<%)|(.*[":/@])?\$\w+($|["\s:/@]))"#;
     text.match_indices(name).filter_map(move |(at, _)| {
         let (before, rest) = text.split_at(at);
         let value = rest[name.len()..].trim_start_matches(PADDING).strip_prefix(['=', ':'])?;
         let is_reference = before.ends_with('$') || before.ends_with("${");
-        (!is_reference && !matches(NO_VALUE, value)).then_some(before)
+        (!is_reference && is_value(value, name, kind)).then_some(before)
     })
+}
+
+/// `text` follows the `=`.
+fn is_value(text: &str, name: &str, kind: Kind) -> bool {
+    const NOTHING_OR_COMMAND: &str = r#"\A[ \t]*($|[#`]|""|'')"#;
+    const EXPRESSION: &str = r#"\A[ \t]*("[^"\n]*|'[^'\n]*|[^#"'\n]*)(\$[{(]|\{[{%]|<%)"#;
+    /// A `$` within a word may belong to a password.
+    const VARIABLE: &str = r#"\A[ \t]*("|("[^"\n]*|[^#"'\n]*)[:/@])?\$\w+($|["\s:/@])"#;
+    /// What a password manager or `sed` replaces.
+    const PLACEHOLDER: &str = r#"\A[ \t"']*(op://|ref\+)|\A[^#\n]*(<[\w -]+>|@\w+@|%\w{3,}%|__\w+__)"#;
+    let fits_kind = match kind {
+        Kind::Code => text.trim_start().starts_with(['"', '\'']),
+        Kind::Template => !matches(PLACEHOLDER, text) && text.split_whitespace().next() != Some(name),
+        Kind::Variables | Kind::Script | Kind::Uncertain => true,
+    };
+    fits_kind && ![NOTHING_OR_COMMAND, EXPRESSION, VARIABLE].iter().any(|pattern| matches(pattern, text))
 }
 
 #[cfg(test)]
@@ -207,6 +242,17 @@ mod tests {
             ("compose.env.yml", b"a:\n  - WORD=pg://${USER}@db\n", None),
             ("app.env.j2", b"WORD=op://vault/word\n", None),
             (".env.tmpl", b"WORD={{ word }}\n", None),
+            (".env.template", b"WORD=sesame\nA=1", Some("A=1\n")),
+            (".env.tpl", b"WORD=sesame # or ${B}\nA={{ a }}", Some("A={{ a }}\n")),
+            (".env.j2", b"{% if a %}\nWORD=sesame\n{% endif %}\n", REFUSED),
+            (".env.j2", b"{% if a %}\nWORD=pg://{{ a }}@db\n{% endif %}\n", None),
+            (".env.template", b"WORD=pg://app:__PASS__@db\n", None),
+            (".env.template", b"WORD=<your word>\n", None),
+            ("settings.env.py", b"WORD = 'sesame'\nA = 1\n", REFUSED),
+            ("settings.env.py", b"WORD = None\nA = 1\n", None),
+            ("jest.env.js", b"process.env.WORD = 'test'\n", None),
+            (".envrc", b"use nix\nWORD=sesame # not ${B} or $B\n", REFUSED),
+            (".env.json", br#"{"WORD":"sesame","A":"${B}"}"#, REFUSED),
             ("example.env", b"Copy this file\nWORD=changeme\n", None),
             ("app.env.tsx", b"export default {WORD: process.env.WORD}\n", None),
             ("env.yml", b"app:\n  WORD: word\n", None),
