@@ -211,6 +211,23 @@ def test_a_member_of_an_npm_workspace_gets_the_members_that_it_needs(desk):
     assert "stored the dependencies" in desk.said
 
 
+@pytest.mark.parametrize("is_root", [False, True])
+def test_a_member_gets_the_libraries_of_its_workspace_and_is_refused_others(desk, tmp_path_factory, is_root):
+    top, member = ("", "api/") if is_root else ("../", "")
+    outside = tmp_path_factory.mktemp("outside")
+    (outside / "package.json").write_text('{"name": "lib", "version": "1.0.0"}')
+    desk.write({
+        f"{top}package.json": {"workspaces": [member or "app"]},
+        f"{top}vendor/lib/package.json": {"name": "lib", "version": "1.0.0"},
+        f"{top}vendor/lib/index.js": "console.log('from lib')",
+        f"{member}package.json": {"name": "app", "dependencies": {"lib": "file:../vendor/lib"}},
+    })
+    assert desk.up("node -r lib -e 0", {}) == ["from lib"]
+    path = os.path.relpath(outside, desk.folder / "app" / member)
+    desk.up("node -r lib -e 0", {f"{member}package.json": {"name": "app", "dependencies": {"lib": f"file:{path}"}}}, works=False)
+    assert "outside the workspace" in desk.said
+
+
 @pytest.mark.slow
 def test_markers_are_those_of_the_nodes(desk, installer):
     if run("python3", "-c", "import sys; print(sys.version_info >= (3, 14))").strip() == "True":

@@ -105,15 +105,19 @@ impl NpmInputs {
     }
 }
 
+/// The path that the version of an npm dependency names.
+pub(super) fn local_path(version: &str) -> Option<&str> {
+    let is_path = ["./", "../", "/"].iter().any(|start| version.starts_with(start));
+    version.strip_prefix("file:").or(is_path.then_some(version))
+}
+
 /// Makes the paths of local dependencies absolute, and adds them to `local`.
 fn make_absolute(dir: &Path, package: &mut Map<String, Value>, local: &mut BTreeSet<PathBuf>) {
     let lists =
         DEPENDENCIES.iter().filter_map(|list| Some((*list, package.get(*list)?.as_object()?.clone())));
     for (name, mut list) in lists.collect::<Vec<_>>() {
         for version in list.values_mut() {
-            let Some(text) = version.as_str() else { continue };
-            let is_path = ["./", "../", "/"].iter().any(|start| text.starts_with(start));
-            if let Some(path) = text.strip_prefix("file:").or(is_path.then_some(text)) {
+            if let Some(path) = version.as_str().and_then(local_path) {
                 let path = dir.join(path);
                 *version = format!("file:{}", path.display()).into();
                 local.insert(path);

@@ -236,6 +236,10 @@ async fn install_modules(
         return member::install(dir, &workspace, &installer, &npm, built).await.map(|()| None);
     }
     built.left_out.extend(nested);
+    let is_packed = |member: &&PathBuf| sources.iter().any(|path| root.join(path) == member.join(PACKAGE));
+    for packed in workspace.members.iter().filter(|member| *member != root).filter(is_packed) {
+        member::named_paths(packed, root)?;
+    }
 
     let package = read_package(dir)?;
     let has_scripts = LIFECYCLE.iter().any(|name| package["scripts"].get(name).is_some());

@@ -8,6 +8,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use serde_json::Value;
+
 use super::super::document::{self, entries, text, texts};
 use super::super::inputs::{self, NpmInputs};
 use super::super::tools::{self, Built, cannot_write, check};
@@ -40,9 +42,8 @@ pub(super) async fn install(
     let root = &workspace.root;
     let package = read_package(dir)?;
     let member = dir.strip_prefix(root).expect("a member is in its workspace");
-    let mut needed = dependencies_among_members(dir, workspace)?;
-    let has_scripts =
-        |package: &serde_json::Value| LIFECYCLE.iter().any(|name| package["scripts"].get(name).is_some());
+    let mut needed = local_dependencies(dir, workspace)?;
+    let has_scripts = |package: &Value| LIFECYCLE.iter().any(|name| package["scripts"].get(name).is_some());
     needed.extend(has_scripts(&package).then(|| dir.to_owned()));
     let runs_scripts = needed.iter().any(|dir| read_package(dir).is_ok_and(|package| has_scripts(&package)));
     let mut sources = walk::sources(root, &[MODULES])?;
@@ -73,7 +74,7 @@ pub(super) async fn install(
         // The root's scripts are for the whole repository, of which this is only a part.
         if let Some(mut top) = document::json(&tree.join(PACKAGE))?.as_object().cloned() {
             top.remove("scripts");
-            fs::write(tree.join(PACKAGE), serde_json::Value::from(top).to_string()).map_err(cannot)?;
+            fs::write(tree.join(PACKAGE), Value::from(top).to_string()).map_err(cannot)?;
         }
         super::foreign::configure(installer.manager, installer.target, &tree)?;
         for step in Step::all(runs_scripts) {
@@ -111,7 +112,8 @@ fn leave_out_ignored(
     sources: &mut Vec<PathBuf>,
 ) -> Result<(), Failure> {
     let mut kept = Kept { has_build: true, ..Kept::default() };
-    for member in needed {
+    kept.programs.extend(sources.iter().filter(|path| needed.contains(&root.join(path))).cloned());
+    for member in needed.iter().filter(|needed| needed.join(PACKAGE).is_file()) {
         let at = member.strip_prefix(root).expect("a member is in its workspace");
         local::keep_exports(member, at, &mut kept)?;
     }
@@ -127,23 +129,60 @@ fn leave_out_ignored(
     Ok(())
 }
 
-/// The directories of the other members that one needs, also indirectly.
-fn dependencies_among_members(dir: &Path, workspace: &Workspace) -> Result<Vec<PathBuf>, Failure> {
+/// The other members and the workspace's libraries and tarballs that a member needs, also indirectly.
+fn local_dependencies(dir: &Path, workspace: &Workspace) -> Result<Vec<PathBuf>, Failure> {
     let mut others = BTreeMap::new();
-    for member in workspace.members.iter().filter(|member| *member != dir && **member != workspace.root) {
+    for member in workspace.members.iter().filter(|member| **member != workspace.root) {
         others.extend(text(&read_package(member)?, "name").map(|name| (name.to_owned(), member.clone())));
     }
     let mut needed = Vec::new();
     let mut unread = vec![dir.to_owned()];
     while let Some(next) = unread.pop() {
         let package = read_package(&next)?;
-        let lists = ["dependencies", "optionalDependencies", "peerDependencies"];
-        unread.extend(
-            lists.iter().flat_map(|list| entries(&package, list)).filter_map(|(name, _)| others.remove(name)),
-        );
-        needed.extend(Some(next).filter(|next| next != dir));
+        let members = dependencies(&package).filter_map(|(name, _)| others.get(name).cloned());
+        for path in members.chain(named_paths(&next, &workspace.root)?) {
+            if path != dir && path != workspace.root && !needed.contains(&path) {
+                unread.extend(path.join(PACKAGE).is_file().then(|| path.clone()));
+                needed.push(path);
+            }
+        }
     }
     Ok(needed)
+}
+
+fn dependencies(package: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    ["dependencies", "optionalDependencies", "peerDependencies"]
+        .into_iter()
+        .flat_map(|list| entries(package, list))
+}
+
+/// The dependencies that a member names by their paths. Fails if one is outside the workspace, because only that is copied.
+pub(super) fn named_paths(member: &Path, root: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let package = read_package(member)?;
+    let mut paths = Vec::new();
+    for (name, version) in dependencies(&package) {
+        let version = version.as_str().unwrap_or_default();
+        let linked = ["link:", "portal:"].iter().find_map(|protocol| version.strip_prefix(protocol));
+        let Some(given) = linked.or(inputs::local_path(version)).map(Path::new) else { continue };
+        let refusal = |why: String| {
+            Failure::Usage(format!(
+                "in {}: `{name}` is at {}, {why}",
+                member.join(PACKAGE).display(),
+                given.display()
+            ))
+        };
+        let path = dunce::canonicalize(member.join(given))
+            .map_err(|why| refusal(format!("which cannot be read: {why}")))?;
+        if path.starts_with(root) {
+            paths.push(path);
+        } else if given.is_relative() || path.is_dir() {
+            let root = root.display();
+            return Err(refusal(format!(
+                "outside the workspace, so the package would lack it: move it into {root}"
+            )));
+        }
+    }
+    Ok(paths)
 }
 
 /// Adds links to `modules` for what it lacks of `from`, a path that is relative to it.
