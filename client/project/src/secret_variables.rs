@@ -121,38 +121,36 @@ fn cleaned(path: &Path, kind: Kind, secrets: &BTreeSet<String>) -> Result<Option
         ))),
         _ => Ok(()),
     };
+    if kind == Kind::Code {
+        let cause = format!("{} is code, which would fail without an assignment", path.display());
+        return refuse(cause, secrets.iter().find(|name| gives_value(&raw, name, kind))).map(|()| None);
+    }
     let dotenv = Dotenv::read(path).map_err(|cause| cause.to_string()).and_then(|dotenv| {
         // A copy with only the assignments would lack the commands.
-        let is_only_assignments = dotenv.warnings.is_empty();
-        let has_commands = match kind {
-            Kind::Script => raw.starts_with("#!") || !is_only_assignments,
-            Kind::Code | Kind::Template => !is_only_assignments,
-            Kind::Variables | Kind::Uncertain => false,
-        };
+        let has_commands = kind == Kind::Script && (raw.starts_with("#!") || !dotenv.warnings.is_empty());
         if has_commands { Err(format!("{} has more than assignments", path.display())) } else { Ok(dotenv) }
     });
     let dotenv = match dotenv {
         Ok(dotenv) => dotenv,
-        // Such as the set-up of tests, or a schema.
-        Err(_) if kind == Kind::Code => return Ok(None),
         Err(cause) => {
+            let cause = if kind == Kind::Template {
+                format!("{} has more than assignments", path.display())
+            } else {
+                cause
+            };
             // Lines may have run together, so the name need not begin a word.
             let has_value =
                 |name: &&String| before_values(&raw, name, kind).any(|before| !before.ends_with('_'));
             return refuse(cause, secrets.iter().find(has_value)).map(|()| None);
         }
     };
-    let has_expressions = matches!(kind, Kind::Code | Kind::Template);
+    let has_expressions = kind == Kind::Template;
     let is_set =
         |name: &String| !has_expressions && dotenv.variables.get(name).is_some_and(|value| !value.is_empty());
     let given: BTreeSet<String> =
         secrets.iter().filter(|name| is_set(name) || gives_value(&raw, name, kind)).cloned().collect();
     if given.is_empty() {
         return Ok(None);
-    }
-    if kind == Kind::Code {
-        let cause = format!("{} is code, which would fail without an assignment", path.display());
-        return refuse(cause, given.first()).map(|()| None);
     }
     let text = dotenv.without(if has_expressions { &given } else { secrets });
     let cause = format!("{}: a value contains another assignment", path.display());
@@ -184,14 +182,24 @@ fn before_values<'a>(text: &'a str, name: &'a str, kind: Kind) -> impl Iterator<
 /// `text` follows the `=`.
 fn is_value(text: &str, name: &str, kind: Kind) -> bool {
     const NOTHING_OR_COMMAND: &str = r#"\A[ \t]*($|[#`]|""|'')"#;
-    const EXPRESSION: &str = r#"\A[ \t]*("[^"\n]*|'[^'\n]*|[^#"'\n]*)(\$[{(]|\{[{%]|<%)"#;
+    const EXPRESSION: &str = r#"\A[ \t]*("[^"\n]*|'[^'\n]*|[^#"'\n]*)(\$[{(]|\{\{|<%=)|\A[ \t"']*[{<]%"#;
+    /// A URL with a password, whatever else it has.
+    const LOGIN: &str = r#"\A[^#\s]*://[^\s:/@]*:[^\s$@{<%_][^\s$@{]*@"#;
+    /// Also after a type, in a PHP array, or in parentheses.
+    const STRING: &str = r#"\A(>|[\w \[\]|]+=)?[\s(]*["'][^"']"#;
     /// A `$` within a word may belong to a password.
     const VARIABLE: &str = r#"\A[ \t]*("|("[^"\n]*|[^#"'\n]*)[:/@])?\$\w+($|["\s:/@])"#;
     /// What a password manager or `sed` replaces.
     const PLACEHOLDER: &str = r#"\A[ \t"']*(op://|ref\+)|\A[^#\n]*(<[\w -]+>|@\w+@|%\w{3,}%|__\w+__)"#;
+    if matches(LOGIN, text.trim_start()) {
+        return true;
+    }
+    let is_own_name =
+        text.split(|letter: char| !letter.is_alphanumeric() && letter != '_').find(|word| !word.is_empty())
+            == Some(name);
     let fits_kind = match kind {
-        Kind::Code => text.trim_start().starts_with(['"', '\'']),
-        Kind::Template => !matches(PLACEHOLDER, text) && text.split_whitespace().next() != Some(name),
+        Kind::Code => matches(STRING, text) && !is_own_name,
+        Kind::Template => !matches(PLACEHOLDER, text) && !is_own_name,
         Kind::Variables | Kind::Script | Kind::Uncertain => true,
     };
     fits_kind && ![NOTHING_OR_COMMAND, EXPRESSION, VARIABLE].iter().any(|pattern| matches(pattern, text))
@@ -250,6 +258,11 @@ mod tests {
             (".env.template", b"WORD=<your word>\n", None),
             ("settings.env.py", b"WORD = 'sesame'\nA = 1\n", REFUSED),
             ("settings.env.py", b"WORD = None\nA = 1\n", None),
+            ("settings.env.py", b"import os\nWORD: str = (\n'sesame')\n", REFUSED),
+            (".env.local.php", b"<?php return [\n'WORD' => 'sesame',\n];\n", REFUSED),
+            ("app.env.ts", b"enum Keys { WORD = 'WORD' }\ntype A = { WORD: string }\n", None),
+            (".env.template", b"WORD=pg://app:sesame@${HOST}/db\nA=1", Some("A=1\n")),
+            (".env.j2", b"{% if a %}WORD=sesame{% endif %}\n", REFUSED),
             ("jest.env.js", b"process.env.WORD = 'test'\n", None),
             (".envrc", b"use nix\nWORD=sesame # not ${B} or $B\n", REFUSED),
             (".env.json", br#"{"WORD":"sesame","A":"${B}"}"#, REFUSED),
