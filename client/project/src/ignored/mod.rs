@@ -23,7 +23,6 @@ use crate::walk::{IGNORE_FILE, Rules};
 const SHOWN_MAX: usize = 12;
 /// Tools such as webpack and `collectstatic` do not rewrite a file there that an earlier run has written.
 const USUAL_OUTPUTS: [&str; 6] = [".next", ".output", "build", "dist", "static", "staticfiles"];
-const USUAL_DEPENDENCIES: [&str; 2] = ["node_modules", "vendor"];
 const COMPILED: [&str; 9] = ["class", "dll", "exe", "jar", "node", "pyc", "so", "war", "wasm"];
 
 /// What is packed although Git ignores it. All paths are relative to the project.
@@ -157,7 +156,7 @@ impl Kept {
             let is_plausible = || !self.needs_evidence || made.iter().any(|file| file.starts_with(folder));
             if USUAL_OUTPUTS.iter().any(|name| folder.ends_with(name)) && is_plausible() {
                 kept.outputs.insert(folder.to_owned());
-            } else if USUAL_DEPENDENCIES.iter().any(|name| folder.ends_with(name)) {
+            } else if has_installed_libraries(folder, of_git) {
                 kept.dependencies.insert(folder.to_owned());
             }
         }
@@ -173,6 +172,15 @@ impl Kept {
         self.programs.contains(file)
             || file.ancestors().skip(1).any(|folder| self.dependencies.contains(folder))
     }
+}
+
+/// A `vendor` directory may also have libraries that are the project's own sources, with their keys.
+fn has_installed_libraries(folder: &Path, of_git: &[PathBuf]) -> bool {
+    let is_marker =
+        |file: &Path| file.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+    let has_sources = || of_git.iter().any(|file| file.starts_with(folder) && !is_marker(file));
+    let is_vendored = folder.ancestors().take(2).any(|level| level.ends_with("vendor"));
+    folder.ends_with("node_modules") || is_vendored && !has_sources()
 }
 
 impl<'a> Judge<'a> {

@@ -177,8 +177,9 @@ pub(super) fn named_paths(member: &Path, root: &Path) -> Result<Vec<PathBuf>, Fa
             paths.push(path);
         } else if given.is_relative() || path.is_dir() {
             let root = root.display();
+            let path = path.display();
             return Err(refusal(format!(
-                "outside the workspace, so the package would lack it: move it into {root}"
+                "which leads to {path}, outside the workspace, so the package would lack it: move it into {root}"
             )));
         }
     }
@@ -209,6 +210,8 @@ mod tests {
         let root = crate::tests::folder(&[
             (".gitignore", "lib\n*.pem\nyarn.lock"),
             ("ui/key.pem", ""),
+            ("vendor/own/key.pem", ""),
+            ("vendor/own/package.json", "{}"),
             ("ui/lib/button.js", ""),
             ("ui/lib/index.js", ""),
             ("ui/package.json", r#"{"exports": {".": "./lib/index.js"}}"#),
@@ -216,10 +219,23 @@ mod tests {
         ]);
         let root = root.path();
         let mut sources = walk::sources(root, &[".gitignore"]).unwrap();
-        leave_out_ignored(root, &root.join("app"), &[root.join("ui")], &mut sources).unwrap();
+        leave_out_ignored(
+            root,
+            &root.join("app"),
+            &["ui", "vendor/own"].map(|needed| root.join(needed)),
+            &mut sources,
+        )
+        .unwrap();
         assert_eq!(
             sources,
-            ["ui/lib/button.js", "ui/lib/index.js", "ui/package.json", "yarn.lock"].map(PathBuf::from)
+            [
+                "ui/lib/button.js",
+                "ui/lib/index.js",
+                "ui/package.json",
+                "vendor/own/package.json",
+                "yarn.lock"
+            ]
+            .map(PathBuf::from)
         );
     }
 }
