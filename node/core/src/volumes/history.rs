@@ -6,13 +6,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::PackageDigest;
 use crate::units::{Millis, Timestamp};
-use crate::version::Version;
+use crate::version::{SAFE_DEFAULTS_SINCE, Version};
 
 /// From this cluster version on, a tight budget leaves a spread of ages. Earlier ones drop the oldest snapshot first.
 const SPREAD_SINCE: Version = Version(19);
 const NEWEST_KEPT: usize = 5;
 /// Of each cause that is not routine.
 const MARKED_KEPT: usize = 4;
+/// Of the last week: a deployment every ten minutes, day and night.
+const RELEASES_KEPT: usize = 1_000;
 const HOUR: Millis = Millis::from_secs(3_600);
 const DAY: Millis = Millis(24 * HOUR.0);
 const WEEK: Millis = Millis(7 * DAY.0);
@@ -149,6 +151,7 @@ impl History {
         if version >= SPREAD_SINCE {
             kept.extend([DAY, WEEK].into_iter().filter_map(|span| self.first_replaced_within(span, at)));
         }
+        kept.extend(self.before_recent_releases(at, version));
         while let Some(place) = self.0.iter().position(|snapshot| !kept.contains(&snapshot.number)) {
             self.remove(place);
         }
@@ -167,15 +170,16 @@ impl History {
     }
 
     /// Keeps what a tenant may cost: of the routine snapshots, the newest two and the last one of an earlier day, and of those
-    /// before a release, the last two.
-    pub(super) fn thin_for_tenant(&mut self) {
+    /// before a release, the last two and those of the last week.
+    pub(super) fn thin_for_tenant(&mut self, version: Version) {
         let Some(&Snapshot { number: latest, at, .. }) = self.latest() else { return };
         let routine =
             || self.iter().rev().filter(|it| !it.cause.is_marked() && it.cause != Cause::Replicated);
         let earlier_day = routine().find(|it| it.at.0 / DAY.0 < at.0 / DAY.0);
         let releases = self.iter().rev().filter(|it| it.cause == Cause::Release).take(2);
         let kept = routine().take(2).chain(earlier_day).chain(releases);
-        let kept: BTreeSet<u64> = kept.map(|it| it.number).chain([latest]).collect();
+        let mut kept: BTreeSet<u64> = kept.map(|it| it.number).chain([latest]).collect();
+        kept.extend(self.before_recent_releases(at, version));
         let is_spare = |it: &Snapshot| {
             !kept.contains(&it.number) && (!it.cause.is_marked() || it.cause == Cause::Release)
         };
@@ -197,6 +201,13 @@ impl History {
         // Without this weight, no recent snapshot would stay in a budget of three.
         let weight = if place + 2 == self.0.len() { 4 } else { 1 };
         gap * gap / age * weight
+    }
+
+    /// The damage of a migration may show only after many more deployments.
+    fn before_recent_releases(&self, now: Timestamp, version: Version) -> impl Iterator<Item = u64> {
+        let kept = if version >= SAFE_DEFAULTS_SINCE { RELEASES_KEPT } else { 0 };
+        let recent = self.iter().filter(move |it| it.cause == Cause::Release && now.since(it.at) <= WEEK);
+        recent.take(kept).map(|snapshot| snapshot.number)
     }
 
     /// Someone who tries one backup after another must be able to return to the files from before the first.
@@ -342,6 +353,23 @@ mod tests {
         }
         assert!(firsts.iter().all(|number| history.get(*number).is_some()), "{history:?}");
         assert!(history.get(firsts[1] + 1).is_none(), "{history:?}");
+    }
+
+    #[test]
+    fn a_snapshot_from_before_a_release_stays_for_a_week() {
+        for is_tenant in [false, true] {
+            let mut history = History::default();
+            let mut release_at = |hour: u64| {
+                history.add(Cause::Release, content(100), Timestamp(hour * HOUR.0), 200, SAFE_DEFAULTS_SINCE);
+                if is_tenant {
+                    history.thin_for_tenant(SAFE_DEFAULTS_SINCE);
+                }
+                history.iter().map(|snapshot| snapshot.at.0 / HOUR.0).collect::<Vec<_>>()
+            };
+            for hour in 0..200_u64 {
+                assert_eq!(release_at(hour), (hour.saturating_sub(168)..=hour).collect::<Vec<_>>());
+            }
+        }
     }
 
     #[test]

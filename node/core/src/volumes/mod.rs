@@ -337,7 +337,7 @@ impl Volume {
         let budget_bytes = 2 * self.size_bytes();
         self.history.add(cause, content, at, budget_bytes, version);
         if self.tenant.is_some() {
-            self.history.thin_for_tenant();
+            self.history.thin_for_tenant(version);
         }
     }
 
