@@ -9,6 +9,7 @@ mod cloning;
 mod closed;
 mod commands;
 mod configuration;
+mod consequences;
 mod declared;
 mod departures;
 mod environments;

@@ -1,11 +1,13 @@
 //! The client: its nodes, its timeouts, and how a typed request becomes an HTTP call.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use http::{Method, StatusCode};
+use muster_api::Consequence;
 use reqwest::Url;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -43,6 +45,7 @@ pub struct Client {
     pub(crate) transport: Arc<Transport>,
     consistency: Consistency,
     pub(crate) ticket: Option<HeaderValue>,
+    allowed: BTreeSet<Consequence>,
 }
 
 /// How fresh the result of a read must be.
@@ -105,7 +108,7 @@ impl Client {
     ) -> Result<Self, Error> {
         let nodes = urls.into_iter().map(|url| parse_node(url.as_ref())).collect::<Result<_, _>>()?;
         let transport = Arc::new(Transport::new(nodes, key, options)?);
-        Ok(Client { transport, consistency: Consistency::default(), ticket: None })
+        Ok(Client { transport, consistency: Consistency::default(), ticket: None, allowed: BTreeSet::new() })
     }
 
     /// The same client with another consistency for reads.
@@ -221,8 +224,13 @@ impl Client {
     pub(crate) async fn delete(&self, segments: &[&str], query: &[(&str, &str)]) -> Result<(), Error> {
         let path = route(segments, query)?;
         let mut maybe_executed = false;
-        let call =
-            self.ticketed(admin(&self.transport, Method::DELETE, path, Body::empty(), RetryRule::Harmless));
+        let call = self.with_conditions(admin(
+            &self.transport,
+            Method::DELETE,
+            path,
+            Body::empty(),
+            RetryRule::Harmless,
+        ));
         match self.transport.send_tracked(&call, &mut maybe_executed).await {
             Ok(_) => Ok(()),
             // An earlier attempt deleted it, but its response was lost.
@@ -244,10 +252,21 @@ impl Client {
         body: Body,
         repeat: RetryRule,
     ) -> Result<Response, Error> {
-        self.transport.send(&self.ticketed(admin(&self.transport, method, path, body, repeat))).await
+        self.transport.send(&self.with_conditions(admin(&self.transport, method, path, body, repeat))).await
     }
 
-    fn ticketed(&self, mut call: Call) -> Call {
+    /// The same client, whose changes may also have these consequences. With others, they fail with `consequence_not_allowed`.
+    #[must_use]
+    pub fn allowing(mut self, consequences: impl IntoIterator<Item = Consequence>) -> Self {
+        self.allowed.extend(consequences);
+        self
+    }
+
+    fn with_conditions(&self, mut call: Call) -> Call {
+        if !self.allowed.is_empty() && !call.method.is_safe() {
+            let separator = if call.path.contains('?') { '&' } else { '?' };
+            call.path = format!("{}{separator}allow={}", call.path, Consequence::list(&self.allowed));
+        }
         if let Some(ticket) = &self.ticket {
             call.headers.insert(muster_api::headers::TICKET, ticket.clone());
         }

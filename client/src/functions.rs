@@ -1,7 +1,7 @@
 //! Functions, their instances, and the leader's scaling decisions.
 
 use http::{Method, StatusCode};
-use muster_api::{Decision, Function, FunctionSpec, ImageInspection, Instance};
+use muster_api::{Consequence, Decision, Function, FunctionSpec, ImageInspection, Instance};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -76,7 +76,17 @@ impl Client {
         name: &str,
         change: impl FnOnce(&mut FunctionSpec),
     ) -> Result<Function, Error> {
-        Ok(self.put_spec(name, &[], &self.changed_spec(name, change).await?).await?.1)
+        let spec = self.changed_spec(name, change).await?;
+        let put = match self.put_spec(name, &[], &spec).await {
+            // The spec is the owner's own, so nothing is replaced by accident.
+            Err(Error::Problem { problem, .. })
+                if problem.subject.consequences.contains(&Consequence::Replace) =>
+            {
+                self.clone().allowing([Consequence::Replace]).put_spec(name, &[], &spec).await
+            }
+            put => put,
+        };
+        Ok(put?.1)
     }
 
     async fn changed_spec(&self, name: &str, change: impl FnOnce(&mut FunctionSpec)) -> Result<Value, Error> {

@@ -7,7 +7,7 @@ use http::StatusCode;
 use http::header::HeaderMap;
 use muster_api::{ImportedSecrets, Secret};
 
-use crate::client::route;
+use crate::client::{given, json, route};
 use crate::transport::{Call, RetryRule};
 use crate::{Body, Client, Error};
 
@@ -52,8 +52,14 @@ impl Client {
     }
 
     /// Sets all of these secrets, or none. A function gets one new version, and none if its secrets have these values already.
-    pub async fn import_secrets(&self, values: &BTreeMap<String, String>) -> Result<ImportedSecrets, Error> {
-        self.patch(&["v1", "secrets"], values).await
+    /// Replacing a secret that is in use must be [allowed](Self::allowing), unless it is that of `function`.
+    pub async fn import_secrets(
+        &self,
+        values: &BTreeMap<String, String>,
+        function: Option<&str>,
+    ) -> Result<ImportedSecrets, Error> {
+        let path = route(&["v1", "secrets"], &given([("function", function)]))?;
+        self.call(Method::PATCH, path, json(values)?, RetryRule::Harmless).await?.json()
     }
 
     /// Deletes a secret. Without `force`, the cluster refuses that while functions use it.

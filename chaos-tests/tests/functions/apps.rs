@@ -171,10 +171,8 @@ async fn a_rollback_names_the_volume_that_it_leaves_behind() {
     for (file, edition) in [(WEB, "one"), (&with_volume, "two"), (&with_volume, "three")] {
         desk.up("shop", &[("function.toml", file), ("edition", edition)]);
     }
-    let warns = |to: u64| {
-        desk.shell(&format!("muster rollback shop --to {to}")).1.contains("not get the volume `data`")
-    };
-    assert_eq!([warns(2), warns(1)], [false, true]);
+    desk.shell("muster rollback shop --to 2");
+    assert!(desk.shell("! muster rollback shop --to 1").1.contains("the files in its volume `data` behind"));
 }
 
 #[test]

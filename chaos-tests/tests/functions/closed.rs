@@ -143,7 +143,7 @@ async fn no_way_back_widens_egress() {
     let same = "egress = ['10.1.0.0/16:443']";
     let refused = "! muster promote a --from staging 2>said; grep -e '--allow open' said";
     let pending = "release = 'sleep 600'";
-    let interrupted = "muster up a >&2 & timeout 60 sh -c 'until muster functions a -o json | grep -q \"sleep 600\"; do sleep 0.1; done'; \
+    let interrupted = "muster up a --allow open >&2 & timeout 60 sh -c 'until muster functions a -o json | grep -q \"sleep 600\"; do sleep 0.1; done'; \
                        kill $!; muster rollback a --to 1";
     // The settings in the file, the command, and the `egress` that the app then has.
     for (step, (settings, way, expected)) in [

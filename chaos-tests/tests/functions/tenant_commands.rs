@@ -165,7 +165,7 @@ async fn a_tenants_files_are_exported_imported_restored_and_deleted() {
     let edited = client.function("notes").await.unwrap().spec;
     assert_eq!(edited.setting("tenants.from"), Some("header".into()), "a released type keeps `tenants`");
     desk.write_script("notes", "sh", DATA);
-    assert!(run("muster up notes").1.contains("has no `[tenants]`"));
+    assert!(run("! muster up notes").1.contains("would lose `[tenants]`"));
 }
 
 #[test]

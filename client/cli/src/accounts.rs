@@ -7,7 +7,7 @@ use muster_client::api::{Account, CreateKey, Grant, Role};
 use muster_client::{Client, Error, List};
 
 use super::completion;
-use super::confirm::Confirmation;
+use super::consent::Consent;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::grants::{self, ActionName, action_name};
@@ -93,7 +93,7 @@ enum Command {
         #[arg(add = completion::accounts())]
         name: String,
         #[command(flatten)]
-        confirmation: Confirmation,
+        consent: Consent,
     },
 }
 
@@ -151,9 +151,10 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         Command::Link(arguments) => links::link(context, arguments).await,
         Command::Unlink { name } => links::unlink(context, &name).await,
         Command::Links => links::list(context).await,
-        Command::Delete { name, confirmation } => {
-            confirmation.require(&format!("delete account `{name}` with its keys and grants"))?;
-            client.delete_account(&name).await.changing(format_args!("delete account `{name}`"))?;
+        Command::Delete { name, consent } => {
+            consent.confirmation.require(&format!("delete account `{name}` with its keys and grants"))?;
+            let deleted = consent.send(client, async |client| client.delete_account(&name).await).await;
+            deleted.changing(format_args!("delete account `{name}`"))?;
             note(&format!("account `{name}` deleted"));
             Ok(())
         }

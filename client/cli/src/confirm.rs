@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal, Write};
 use super::failure::Failure;
 
 /// The `--yes` option of commands that ask for confirmation.
-#[derive(clap::Args, Default)]
+#[derive(clap::Args, Clone, Default)]
 pub(super) struct Confirmation {
     /// Do not ask for confirmation, as in a script
     #[arg(long, short)]
@@ -24,20 +24,22 @@ impl Confirmation {
 
     /// Asks only on a terminal. For actions that can be undone.
     pub(super) fn ask(&self, what: &str) -> Result<(), Failure> {
-        if self.yes || !is_interactive() {
-            return Ok(());
-        }
-        let mut stderr = io::stderr();
-        write!(stderr, "{}? [y/N] ", super::output::message(what))?;
-        stderr.flush()?;
-        let mut answer = String::new();
-        io::stdin().read_line(&mut answer)?;
-        if matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
-            Ok(())
-        } else {
-            Err(Failure::failed("nothing was changed"))
-        }
+        if !self.can_ask() || agrees(what)? { Ok(()) } else { Err(Failure::failed("nothing was changed")) }
     }
+
+    pub(super) fn can_ask(&self) -> bool {
+        !self.yes && is_interactive()
+    }
+}
+
+/// Asks the person at the terminal whether to do `what`.
+pub(super) fn agrees(what: &str) -> Result<bool, Failure> {
+    let mut stderr = io::stderr();
+    write!(stderr, "{}? [y/N] ", super::output::message(what))?;
+    stderr.flush()?;
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }
 
 fn is_interactive() -> bool {

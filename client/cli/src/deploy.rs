@@ -12,10 +12,11 @@ use muster_client::api::{Function, FunctionSpec, ImageFacts};
 use muster_core::functions::ImageRef;
 use muster_core::unsaved::WARNING;
 
-use super::confirm::Confirmation;
+use super::consent::Consent;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
+use super::ownership::Owners;
 use super::project::package::PackageFile;
 use super::up::accessories::{self, Images};
 use super::up::keep::Keep;
@@ -60,7 +61,9 @@ pub(super) struct Arguments {
     #[command(flatten)]
     keep: Keep,
     #[command(flatten)]
-    confirmation: Confirmation,
+    owners: Owners,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
@@ -87,19 +90,23 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let given = image::Given::of(&file);
     image::complete(&context.client, name, &mut file.spec, given, facts, before.as_ref()).await?;
     let client = &context.client;
-    let Arguments { keep, restart, confirmation, .. } = &arguments;
+    let Arguments { keep, restart, consent, .. } = &arguments;
     let prepared = accessories::prepare(client, path.parent().unwrap_or(&path), &file, Images::Keep).await?;
     file.spec.accessories = prepared.accessories;
     for package in prepared.packages {
         packages::upload(client, package).await?;
     }
     let mut kept = keep.choose(client, before.as_ref(), &file.spec).await?;
-    let notice = volumes::before(client, before.as_ref(), &file.spec, &kept, *restart, confirmation).await?;
+    let notice =
+        volumes::before(client, before.as_ref(), &file.spec, &kept, *restart, &consent.confirmation).await?;
     kept.apply(client, name, &path, None, &mut file.spec).await?;
-    super::unknown::warn_of_reset(&context.client, before.as_ref(), &file.spec);
+    super::unknown::warn_of_reset(client);
     let mut options = PutOptions::default();
     options.restart = *restart;
-    let put = client.replace_function(name, &file.spec, &options).await;
+    let putting = client.clone().allowing(arguments.owners.allowed(before.as_ref()));
+    let put = consent
+        .send(&putting, async |client| client.replace_function(name, &file.spec, &options).await)
+        .await;
     if let Err(error) = &put
         && let Some(field) = error.problem().and_then(|problem| problem.subject.field.as_ref())
         && let Some(place) = file.location_of(field)

@@ -18,6 +18,7 @@ mod cluster;
 mod completion;
 mod confirm;
 mod connect;
+mod consent;
 mod context;
 mod correct;
 mod credit;

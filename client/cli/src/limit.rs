@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use clap::ValueEnum;
-use muster_client::api::{Account, AccountLimits, AtEnd, Budget, BudgetPeriod, Limits};
+use muster_client::api::{Account, AccountLimits, AtEnd, Budget, BudgetPeriod, Consequence, Limits};
 use serde_json::json;
 
 use super::context::Context;
@@ -86,7 +86,8 @@ impl Verb {
             Verb::List { account } => list(context, account.as_deref()).await,
             Verb::Show { account } => run(context, Arguments { account, ..Arguments::default() }).await,
             Verb::Delete { account } => {
-                let reset = context.client.set_limits(&account, &Limits::default()).await;
+                let client = context.client.clone().allowing([Consequence::Money]);
+                let reset = client.set_limits(&account, &Limits::default()).await;
                 reset.changing(format_args!("delete the limits of account `{account}`"))?;
                 note(&format!("account `{account}` has the default limits"));
                 Ok(())
@@ -149,6 +150,8 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let limits = if wanted == present.set {
         present
     } else {
+        let removes_budget = present.set.budget.is_some() && wanted.budget.is_none();
+        let client = client.clone().allowing(removes_budget.then_some(Consequence::Money));
         let set = client.update_limits(account, |limits| *limits = wanted).await;
         set.changing(format_args!("set the limits of account `{account}`"))?
     };

@@ -4,7 +4,7 @@ use muster_client::api::{CallState, Function};
 use muster_core::functions::Environment;
 
 use super::completion;
-use super::confirm::Confirmation;
+use super::consent::Consent;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
@@ -25,12 +25,12 @@ pub(super) struct Arguments {
     #[arg(long)]
     use_existing_secrets: bool,
     #[command(flatten)]
-    confirmation: Confirmation,
+    consent: Consent,
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let client = &context.client;
-    let Arguments { name, account, use_existing_secrets, confirmation } = arguments;
+    let Arguments { name, account, use_existing_secrets, consent } = arguments;
     let functions = async || client.functions().await.unwrap_or_default();
     let mut moving = functions().await;
     moving.retain(|it| it.owner != account && (it.name == name || app_of(it) == Some(name.as_str())));
@@ -39,12 +39,14 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         let notice = Notice::give_for_app(client, function, &Kept::default()).await?;
         notice
             .and(Notice::give_for_accessories(client, &parts).await)
-            .confirm(&confirmation, "transfer it")?;
+            .confirm(&consent.confirmation, "transfer it")?;
     }
     let callers = async || client.function_uses(&name).await.unwrap_or_default();
     // Only for the warnings. The transfer itself says why it is refused.
     let before = callers().await;
-    let changed = client.set_owner(&name, &account, use_existing_secrets).await;
+    let changed = consent
+        .send(client, async |client| client.set_owner(&name, &account, use_existing_secrets).await)
+        .await;
     changed.changing(format_args!("transfer function `{name}` to account `{account}`"))?;
     note(&format!("function `{name}` now belongs to account `{account}`"));
     report_environments(&name, &account, &moving, &functions().await);

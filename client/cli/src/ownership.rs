@@ -1,11 +1,11 @@
-//! Names are shared by all accounts, so a file may name a stranger's function by accident. Its owner would lose the function,
-//! and could read the new code and environment.
+//! Names are shared by all accounts, so a file may name a stranger's function by accident, which the cluster refuses.
 
 use muster_client::Client;
-use muster_client::api::{Account, Action, Function, Role};
+use muster_client::api::{Change, Consequence, DryRun, Function};
 
 use super::completion;
-use super::failure::{ErrorContext, Failure};
+use super::consent::Consent;
+use super::failure::Failure;
 
 /// The `--owner` option of commands that deploy.
 #[derive(clap::Args)]
@@ -16,46 +16,30 @@ pub(super) struct Owners {
 }
 
 impl Owners {
-    /// Refuses to replace the function of another account, unless someone has chosen that.
+    /// What the option allows for the function that is deployed now.
+    pub(super) fn allowed(&self, function: Option<&Function>) -> Option<Consequence> {
+        self.accepted.contains(&function?.owner).then_some(Consequence::Replace)
+    }
+
+    /// Lets the cluster refuse before anything is built or stored. Returns what the deployment may then allow.
     pub(super) async fn check(
         &self,
         client: &Client,
-        caller: &str,
-        function: &Function,
-    ) -> Result<(), Failure> {
-        let Function { name, owner, .. } = function;
-        if owner == caller || self.accepted.contains(owner) {
-            return Ok(());
+        consent: &Consent,
+        function: Option<&Function>,
+    ) -> Result<Option<Consequence>, Failure> {
+        let Some(Function { name, spec, .. }) = function else { return Ok(None) };
+        if self.allowed(function).is_some() || consent.allowed().contains(&Consequence::Replace) {
+            return Ok(Some(Consequence::Replace));
         }
-        if is_shared(client, caller, function).await.doing(format_args!("check the owner of `{name}`"))? {
-            return Ok(());
-        }
-        let is_member =
-            client.caller().await.is_ok_and(|caller| caller.teams.iter().any(|own| own.team == *owner));
-        let hint = if is_member {
-            format!("to deploy it as your team, add `--as {owner}`")
-        } else {
-            format!(
-                "choose another name. If you mean to replace that account's function, and to let it read your code and \
-                 environment, add `--owner {owner}`"
-            )
-        };
-        Err(Failure::failed(format!(
-            "nothing was changed: function `{name}` belongs to the account `{owner}`\n  {hint}"
-        )))
+        // The new spec is not known yet, and any other one gets the same verdict.
+        let mut spec = Box::new(spec.clone());
+        spec.idempotent = !spec.idempotent;
+        let run = DryRun { changes: vec![Change::PutFunction { name: name.clone(), spec }] };
+        // If the caller may not deploy, the deployment itself says why.
+        let effects = client.dry_run(&run).await.map(|result| result.effects).unwrap_or_default();
+        let mut harms = effects.iter().flat_map(|effect| &effect.harms);
+        let Some(harm) = harms.find(|harm| harm.consequence == Consequence::Replace) else { return Ok(None) };
+        consent.require(&[harm]).map(|()| Some(Consequence::Replace))
     }
-}
-
-/// Admins share their functions. Others share one whose exact name they are granted, or that they have deployed for this owner before.
-async fn is_shared(client: &Client, caller: &str, function: &Function) -> Result<bool, muster_client::Error> {
-    let Account { role, grants, created_at, .. } = client.account(caller).await?;
-    if role == Role::Admin {
-        return Ok(client.account(&function.owner).await?.role == Role::Admin);
-    }
-    if grants.iter().any(|grant| grant.pattern == function.name && grant.actions.contains(&Action::Manage)) {
-        return Ok(client.function_uses(&function.name).await?.managed_by_name);
-    }
-    // The oldest version may be from before a transfer, and a deleted account may have had the caller's name.
-    let versions = client.versions(&function.name).await?;
-    Ok(versions.iter().rev().skip(1).any(|version| version.by == caller && version.created_at >= created_at))
 }

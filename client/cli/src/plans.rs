@@ -11,6 +11,7 @@ use muster_client::api::{FunctionPrices, Model, NamedPlan, Plan};
 use serde::Deserialize;
 use toml::de::{DeTable, DeValue};
 
+use super::consent::Consent;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::file;
@@ -42,6 +43,8 @@ enum Command {
         /// TOML file with the plan; `-` reads standard input
         #[arg(value_name = "FILE")]
         file: PathBuf,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Give an account a plan
     Assign {
@@ -88,9 +91,9 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             let plan = client.plan(&name).await.doing(format_args!("show plan `{name}`"))?;
             output.show(&plan, || as_file(&plan))
         }
-        Command::Set { file: path } => {
+        Command::Set { file: path, consent } => {
             let (name, plan) = file::read(&path, parse)?;
-            let set = client.put_plan(&name, &plan).await;
+            let set = consent.send(client, async |client| client.put_plan(&name, &plan).await).await;
             let plan = set.changing(format_args!("set plan `{name}`"))?;
             for (function, prices) in &plan.plan.functions {
                 let found = match client.function(function).await {

@@ -3,7 +3,7 @@
 use muster_client::api::ScheduleStatus;
 
 use super::changes::changes;
-use super::confirm::Confirmation;
+use super::consent::Consent;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
@@ -21,17 +21,18 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "VERSION")]
     to: Option<u64>,
     #[command(flatten)]
-    confirmation: Confirmation,
+    consent: Consent,
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
-    let Arguments { name, to, confirmation } = arguments;
+    let Arguments { name, to, consent } = arguments;
     let doing = format!("roll back function `{name}`");
     let deployed = context.client.function(&name).await.doing(&doing)?;
     let notice = Notice::give_for_app(&context.client, &deployed, &Kept::default()).await?;
-    notice.confirm(&confirmation, "roll back")?;
+    notice.confirm(&consent.confirmation, "roll back")?;
     let before = deployed.spec;
-    let function = context.client.roll_back(&name, to).await.changing(&doing)?;
+    let rolled_back = consent.send(&context.client, async |client| client.roll_back(&name, to).await).await;
+    let function = rolled_back.changing(&doing)?;
     let restored =
         function.restores.map_or("an earlier version".to_owned(), |number| format!("version {number}"));
     note(&format!("function `{name}` goes back: version {} is a copy of {restored}", function.version));
@@ -39,7 +40,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     if !changes.is_empty() {
         note(&format!("  changed: {}", changes.join(", ")));
     }
-    super::up::volumes::warn_of_dropped(&name, &before, &function.spec);
+    super::up::guarantees::note_weaker(&name, &before, &function.spec);
     let routes = function.spec.routes.iter().map(|route| format!("{}{}", route.host, route.path));
     if !function.spec.routes.is_empty() {
         note(&format!("  routes: {}", routes.into_iter().collect::<Vec<_>>().join(", ")));

@@ -1,6 +1,5 @@
 //! Warnings about what a newer cluster has sent and this version does not know.
 
-use muster_client::api::{Function, FunctionSpec};
 use muster_client::{Client, Unknown};
 
 use super::output::note;
@@ -18,12 +17,8 @@ pub(super) fn warn(client: &Client) {
     }
 }
 
-/// Call this between reading a function and replacing its spec by a function file, which cannot have these settings. It also
-/// names the known settings whose loss opens something.
-pub(super) fn warn_of_reset(client: &Client, before: Option<&Function>, spec: &FunctionSpec) {
-    if before.is_some_and(|before| before.spec.allowed_paths.is_some()) && spec.allowed_paths.is_none() {
-        note("warning: this deployment resets `allowed_paths`, so callers may request every path");
-    }
+/// Call this between reading a function and replacing its spec by a function file, which cannot have these settings.
+pub(super) fn warn_of_reset(client: &Client) {
     for unknown in client.take_unknown() {
         if let Unknown::Field { path } | Unknown::Value { path, .. } = unknown
             && let Some(setting) = path.strip_prefix("spec.")

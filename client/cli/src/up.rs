@@ -29,7 +29,7 @@ use muster_client::{Client, Error};
 use muster_core::ids::FunctionName;
 use serde::Serialize;
 
-use super::confirm::Confirmation;
+use super::consent::Consent;
 use super::context::Context;
 use super::deploy::image;
 use super::failure::{ErrorContext, Failure};
@@ -81,13 +81,10 @@ struct Options {
     #[command(flatten)]
     clone_data: clone::CloneData,
     #[command(flatten)]
-    confirmation: Confirmation,
+    consent: Consent,
     /// The environment whose code is deployed, instead of the directory's.
     #[arg(skip)]
     promoted_from: Option<String>,
-    /// Whether the function must admit nobody whom it refuses now.
-    #[arg(skip)]
-    keeps_access: bool,
 }
 
 struct Files {
@@ -151,8 +148,10 @@ pub(super) async fn deploy(
     context: &Context,
     dir: &Path,
     owners: &Owners,
+    consent: &Consent,
 ) -> Result<DeployedFunction, Failure> {
-    deploy_with(context, &project::locate(&project::folder(dir)?)?, owners, &Options::default()).await
+    let options = Options { consent: consent.clone(), ..Options::default() };
+    deploy_with(context, &project::locate(&project::folder(dir)?)?, owners, &options).await
 }
 
 async fn deploy_with(
@@ -162,7 +161,8 @@ async fn deploy_with(
     options: &Options,
 ) -> Result<DeployedFunction, Failure> {
     let client = &context.client;
-    let Options { environment, preview, keep, confirmation, .. } = options;
+    let Options { environment, preview, keep, consent, .. } = options;
+    let confirmation = &consent.confirmation;
     if let Some(name) = &preview.name {
         FunctionName::new(name).map_err(|why| Failure::Usage(format!("--name: {why}")))?;
     }
@@ -173,7 +173,8 @@ async fn deploy_with(
     options.adapt(context, &ticket, &app_name, &mut file, targets.app.as_ref()).await?;
     let nodes = platform_for(client, &file.spec.placement).await?;
     targets.find_workers(client, &file).await;
-    targets.check_owners(&ticket, owners).await?;
+    let is_foreign = |app: &&Function| Some(&app.owner) != ticket.account.as_ref();
+    let replaces = owners.check(client, consent, targets.app.as_ref().filter(is_foreign)).await?;
     let images = source.as_ref().map_or(Images::Build, |source| Images::Promote(&source.name));
     let prepared = accessories::prepare(client, dir, &file, images).await?;
     file.spec.accessories = prepared.accessories;
@@ -190,13 +191,14 @@ async fn deploy_with(
     let notice = volumes::before(client, targets.app.as_ref(), &spec, &kept, false, confirmation).await?;
     kept.apply(client, &name, &dir.join(function_file::NAME), environment.as_deref(), &mut spec).await?;
     random_secrets::create_missing(&ticket, dir, &app_name, &spec, targets.app.as_ref()).await?;
-    super::unknown::warn_of_reset(client, targets.app.as_ref(), &spec);
+    super::unknown::warn_of_reset(client);
     let mut put = match &cloning {
         Some(cloning) => cloning.begin(client).await?,
         None => PutOptions::default(),
     };
-    put.keep_access = options.keeps_access;
-    let version = targets.put(&ticket, &name, &spec, put, notice).await?;
+    put.keep_access = options.promoted_from.is_some();
+    let putting = ticket.client.clone().allowing(replaces);
+    let version = targets.put(&putting, consent, &name, &spec, put, notice).await?;
     kept.save()?;
     if let Some(cloning) = &cloning {
         cloning.finish(client, &name, &spec).await?;
@@ -213,7 +215,7 @@ async fn deploy_with(
         started.push((targets.version_of(&found), worker, found.spec));
     }
     let workers: Vec<String> = started.iter().map(|(_, worker, _)| worker.clone()).collect();
-    workers::remove_others(&ticket.client, &app, &workers).await?;
+    workers::remove_others(&ticket.client, consent, &app, &workers).await?;
     let deployed = DeployedFunction {
         url: format!("{}/function/{name}", client.node()),
         app_url: app.url.map(|url| address::as_reached(client, url)),

@@ -49,8 +49,9 @@ async fn get_limits(
 #[utoipa::path(
     put,
     path = "/v1/accounts/{name}/limits",
+    params(super::allowed::AllowParam),
     request_body(content = api::Limits, description = "All limits of the account."),
-    responses((status = 200, description = "The limits.", body = api::AccountLimits), (status = 404))
+    responses((status = 200, description = "The limits.", body = api::AccountLimits), (status = 404), (status = 409))
 )]
 async fn set_limits(
     State(app): State<App>,

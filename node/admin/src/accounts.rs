@@ -152,6 +152,7 @@ async fn change_account(
 #[utoipa::path(
     delete,
     path = "/v1/accounts/{name}",
+    params(super::allowed::AllowParam),
     responses((status = 204, description = "The account is deleted."), (status = 404), (status = 409))
 )]
 async fn delete_account(

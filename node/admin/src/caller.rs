@@ -11,10 +11,12 @@ use http::HeaderMap;
 use http::request::Parts;
 use muster_api::ErrorCode;
 use muster_core::accounts::{Action, NO_KEY, Right, Role, Unauthenticated, parse_key};
+use muster_core::consequences::Allowed;
 use muster_core::ids::{AccountName, FunctionName, KeyId};
 use muster_core::private::Clearance;
 use muster_core::teams::MemberRole;
 use muster_core::units::Millis;
+use muster_core::version::SAFE_DEFAULTS_SINCE;
 use muster_core::{Actor, ClusterState, Command, Rejection, Reply, mutant};
 use muster_gateway::{Refusal, no_api_key};
 use muster_problem::ApiError;
@@ -36,6 +38,8 @@ pub(crate) struct Caller {
     /// The address of the client, for the audit log. `None` in a simulation.
     pub(super) address: Option<IpAddr>,
     ticket: Option<muster_core::tickets::Ticket>,
+    /// The consequences that the request has named.
+    pub(super) allowed: Allowed,
     /// `None` for an identity provider's token, which may expire long before an upload ends.
     shown_key: Option<ShownKey>,
 }
@@ -57,6 +61,7 @@ impl Caller {
             member_role,
             address: None,
             ticket: None,
+            allowed: Allowed::default(),
             shown_key: None,
         })
     }
@@ -80,9 +85,13 @@ impl Caller {
             Caller::new(state, state.actor(&self.actor().caller(), Some(team)).ok()?).ok()
         });
         match acting {
-            Some(acting) => {
-                Caller { address: self.address, ticket: self.ticket, shown_key: self.shown_key, ..acting }
-            }
+            Some(acting) => Caller {
+                address: self.address,
+                ticket: self.ticket,
+                allowed: self.allowed,
+                shown_key: self.shown_key,
+                ..acting
+            },
             None => self,
         }
     }
@@ -135,10 +144,7 @@ impl Caller {
         }
         crate::app_hosts::check_routes(app, &command).await?;
         let takes_away = command.takes_rights_away();
-        let answer = app
-            .consensus
-            .propose(command.by_actor(&self.actor(), self.address).with_ticket(self.ticket))
-            .await?;
+        let answer = app.consensus.propose(self.request(app, command)?).await?;
         // Once a revocation is acknowledged, no node may admit the revoked key or grant. "Not found" also acknowledges
         // one: the client may have missed the answer to its first request.
         let acknowledged = match &answer {
@@ -149,6 +155,24 @@ impl Caller {
             app.consensus.wait_for_revocations().await;
         }
         Ok(answer?)
+    }
+
+    /// The command with all that the state machine checks when it applies it.
+    fn request(&self, app: &App, command: Command) -> Result<Command, Rejection> {
+        let actor = self.actor();
+        let request = |command: Command| command.by_actor(&actor, self.address).with_ticket(self.ticket);
+        if !command.may_harm() {
+            return Ok(request(command));
+        }
+        let state = app.consensus.cluster_state();
+        if state.version >= SAFE_DEFAULTS_SINCE {
+            return Ok(request(command).allowing(self.allowed.clone()));
+        }
+        // During the upgrade, the log has no room for the consequences.
+        if let Ok(after) = crate::rehearsal::rehearse(app, vec![request(command.clone())]) {
+            self.allowed.check(state.harms(&command, &after, &actor, self.ticket.is_some()))?;
+        }
+        Ok(request(command))
     }
 
     /// Refuses an account that has used up its changes per minute. The same is checked when a command is applied; this
@@ -257,6 +281,7 @@ impl FromRequestParts<App> for Caller {
         app.gateway.key_uses().note(key);
         caller.address = parts.extensions.get::<ClientAddress>().map(|client| client.0);
         caller.ticket = super::tickets::of(&parts.headers)?;
+        caller.allowed = super::allowed::of(parts.uri.query().unwrap_or_default())?;
         Ok(caller)
     }
 }

@@ -119,11 +119,12 @@ pub(crate) fn parse_query<T: DeserializeOwned>(query: &str) -> Result<T, ApiErro
 const SWITCHES: [&str; 8] =
     ["all", "follow", "force", "packages", "restart", "session", "use_existing_secrets", "with_workers"];
 
-/// The query without parameters that have no value, and with one spelling for switches.
+/// The query without `allow` and the parameters that have no value, and with one spelling for switches.
 fn plain_query(query: &str) -> String {
     let plain = |pair: &str| {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         match (SWITCHES.contains(&name), value) {
+            _ if name == super::allowed::PARAMETER => None,
             (true, "" | "1") => Some(format!("{name}=true")),
             (true, "0") => Some(format!("{name}=false")),
             (false, "") => None,

@@ -58,6 +58,7 @@ async fn get_function_settings(
 #[utoipa::path(
     patch,
     path = "/v1/functions/{name}/settings",
+    params(super::allowed::AllowParam),
     request_body(content = api::EditFunction, description = "The changes."),
     responses(
         (status = 200, description = "The settings after the edit.", body = api::FunctionSettings),

@@ -9,6 +9,7 @@ use axum::extract::State;
 use http::StatusCode;
 use muster_api::{self as api};
 use muster_core::accounts::{Action, Right};
+use muster_core::consequences::Consequence;
 use muster_core::functions::{Command, Function, PutOutcome, Spec};
 use muster_core::ids::{AccountName, ChangeId, FunctionName};
 use muster_core::instances::{DecidedAction, Phase};
@@ -53,6 +54,7 @@ struct PutParams {
     #[param(default = false)]
     replace_data: bool,
     /// Admit nobody whom the function refuses now, whatever the spec says, as in a rollback. `warning` names the settings that differ.
+    /// It has no effect with `allow=open`.
     #[param(default = false)]
     keep_access: bool,
 }
@@ -64,7 +66,7 @@ struct PutParams {
 #[utoipa::path(
     put,
     path = "/v1/functions/{name}",
-    params(PutParams),
+    params(PutParams, super::allowed::AllowParam),
     request_body(content = api::FunctionSpec, description = "The whole spec. An omitted field gets its default."),
     responses(
         (status = 200, description = "The function was updated, or is unchanged.", body = api::Function),
@@ -89,8 +91,9 @@ async fn put_function(
     must_pass_protection(&app, &caller, &name).await?;
     // Before the image is looked up: that may take seconds and ask a registry.
     caller.must_have_changes_left(&app)?;
+    let keeps_access = params.keep_access && !caller.allowed.0.contains(&Consequence::Open);
     let withheld =
-        if params.keep_access { super::versions::keep_access(&app, &name, &mut spec).await? } else { None };
+        if keeps_access { super::versions::keep_access(&app, &name, &mut spec).await? } else { None };
     let deploying = async {
         app.disk.room_for_change()?;
         launchable::check_secret_env(&app, &name, &spec, &caller.account).await?;
@@ -297,7 +300,7 @@ struct DeleteParams {
 #[utoipa::path(
     delete,
     path = "/v1/functions/{name}",
-    params(DeleteParams),
+    params(DeleteParams, super::allowed::AllowParam),
     responses((status = 204, description = "The function is deleted."), (status = 404), (status = 409))
 )]
 async fn delete_function(

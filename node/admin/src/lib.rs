@@ -7,6 +7,7 @@
 mod account_limits;
 mod accounts;
 mod aliases;
+mod allowed;
 mod app;
 mod app_hosts;
 mod applied;

@@ -82,6 +82,7 @@ async fn get_plan(
 #[utoipa::path(
     put,
     path = "/v1/plans/{name}",
+    params(super::allowed::AllowParam),
     request_body = api::Plan,
     responses(
         (status = 200, description = "The plan existed.", body = api::NamedPlan),

@@ -39,7 +39,7 @@ struct TransferParams {
 #[utoipa::path(
     put,
     path = "/v1/functions/{name}/owner",
-    params(TransferParams),
+    params(TransferParams, super::allowed::AllowParam),
     request_body(content = api::ChangeOwner, description = "The new owner."),
     responses((status = 200, description = "The function.", body = api::Function), (status = 404), (status = 409))
 )]

@@ -64,14 +64,7 @@ fn uses_of(state: &ClusterState, caller: &Caller, name: &FunctionName) -> api::U
             Err(_) => uses.hidden += 1,
         }
     }
-    let mut grants =
-        state.accounts.get(caller.account.as_str()).into_iter().flat_map(|own| own.grants.iter());
-    uses.managed_by_name = grants.any(|(pattern, actions)| {
-        pattern.as_str() == name.as_str()
-            && actions.contains(Action::Manage)
-            && !state.is_grant_shared(&caller.account, name)
-            && state.grant_covers(&caller.account, pattern, name)
-    });
+    uses.managed_by_name = state.is_managed_by_name(&caller.account, name);
     uses
 }
 

@@ -6,6 +6,7 @@ use axum::Json;
 use axum::extract::State;
 use http::StatusCode;
 use muster_api as api;
+use muster_core::consequences::{Consequence, Harms};
 use muster_core::functions::{Command, Function, Qualifier, Spec, Version};
 use muster_core::ids::{ChangeId, FunctionName};
 use muster_core::private::Clearance;
@@ -91,6 +92,7 @@ async fn delete_version(
 #[utoipa::path(
     post,
     path = "/v1/functions/{name}/rollback",
+    params(super::allowed::AllowParam),
     request_body(content = api::Rollback, description = "The version to restore."),
     responses(
         (status = 200, description = "The function with its new version.", body = api::Function),
@@ -184,9 +186,8 @@ pub(super) async fn keep_access(
     let keys = app.consensus.cluster_state().restrict(name, spec);
     // New code may need its new destinations, and would fail only when it calls them.
     if keys.contains(&"egress") {
-        return Err(ApiError::Conflict(format!(
-            "this would let `{name}` reach destinations that its `egress` refuses now: if you want that, promote it with `--allow open`"
-        )));
+        let what = format!("`{name}` would reach destinations that its `egress` refuses now");
+        return Err(Rejection::NotAllowed(Harms(vec![Consequence::Open.because(what)])).into());
     }
     Ok(withheld(&keys))
 }

@@ -108,6 +108,9 @@ pub struct Effect {
     pub after: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused: Option<RefusedChange>,
+    /// What the real request must allow.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub harms: Vec<crate::Harm>,
 }
 
 /// The error that the request would return.

@@ -78,6 +78,8 @@ error_codes! {
     409 Stale "stale" "The resource has changed since it was read. Read it again.",
     409 LimitReached "limit_reached" "The change would exceed a limit of the cluster.",
     409 AccountLimitReached "account_limit_reached" "The change would exceed a limit of the account.",
+    409 ConsequenceNotAllowed "consequence_not_allowed"
+        "The change has a consequence that `allow` does not name. `consequences` lists all that it has.",
     409 UpgradePending "upgrade_pending" "Some nodes do not support the feature yet.",
     409 InvocationInProgress "invocation_in_progress"
         "An invocation with the same idempotency key has not ended.",

@@ -6,7 +6,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
 use serde::{Deserialize, Serialize};
 
-use crate::ErrorCode;
+use crate::{Consequence, ErrorCode};
 
 pub const PROBLEM_JSON: &str = "application/problem+json";
 
@@ -78,6 +78,9 @@ pub struct ProblemSubject {
     /// The path of a field, such as `scaling.max`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub field: Option<String>,
+    /// What the request must allow.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub consequences: Vec<Consequence>,
 }
 
 impl Problem {

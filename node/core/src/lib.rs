@@ -33,6 +33,7 @@ pub mod calls;
 pub mod certificates;
 pub mod clock;
 pub mod connectors;
+pub mod consequences;
 mod error_text;
 pub mod functions;
 pub mod handover;

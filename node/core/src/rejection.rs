@@ -78,6 +78,9 @@ pub enum Rejection {
     Forbidden(String),
     #[error("function `{function}` has no version {version}: it has {}", list(kept))]
     NoVersion { function: FunctionName, version: u64, kept: Vec<u64> },
+    /// The request has not named all of its consequences.
+    #[error("{0}")]
+    NotAllowed(crate::consequences::Harms),
 }
 
 fn list(numbers: &[u64]) -> String {

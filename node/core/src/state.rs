@@ -33,6 +33,7 @@ mod edits;
 mod facts;
 mod functions;
 mod grants;
+mod harms;
 mod idle_histogram;
 mod instances;
 mod ledger;
@@ -183,6 +184,9 @@ pub enum Command {
         /// The account whose rights the caller uses, if that is not its own.
         #[serde(with = "Since::<17>")]
         acting: Option<AccountName>,
+        /// `None`: its consequences are not checked.
+        #[serde(with = "Since::<20>")]
+        allowed: Option<crate::consequences::Allowed>,
     },
     Secrets(crate::secrets::Command),
     Calls(crate::calls::Command),
@@ -443,8 +447,8 @@ impl ClusterState {
             Command::Teams(command) => self.teams_command(command),
             Command::Tenants(command) => self.tenants_command(command),
             Command::Notifications(command) => self.notifications_command(command),
-            Command::By { caller, command, from: _, ticket, acting } => {
-                self.execute_by(&self.actor(caller, acting.as_ref())?, *ticket, command)
+            Command::By { caller, command, from: _, ticket, acting, allowed } => {
+                self.execute_by(&self.actor(caller, acting.as_ref())?, *ticket, allowed.as_ref(), command)
             }
         }
     }

@@ -5,18 +5,22 @@ import { Refusal, bodyOf } from "./poll.js";
 
 const NOTICE_MS = 6000;
 
-async function send(form) {
+// `allow`: the consequences to which the person has agreed.
+async function send(form, allow) {
   const button = form.querySelector("button");
   form.querySelector("[role=alert]")?.remove();
   button.disabled = true;
   try {
-    const response = await fetch(form.getAttribute("action"), { method: "POST", body: new URLSearchParams(new FormData(form)) });
+    const body = new URLSearchParams(new FormData(form));
+    if (allow) body.set("allow", allow);
+    const response = await fetch(form.getAttribute("action"), { method: "POST", body });
     const text = await bodyOf(response);
     delete form.dataset.dirty;
     if (!response.redirected) document.querySelector("main").replaceWith(parse(text).querySelector("main"));
     else if (response.url === location.href.split("#")[0]) location.reload();
     else location.assign(response.url);
   } catch (error) {
+    if (error.allow && confirm(`${error.message}\n\nGo on anyway?`)) return await send(form, error.allow);
     const reason = error instanceof Refusal ? error.message : "The node did not respond. The change may or may not have been made.";
     const alert = html("p", { class: "wide banner bad", role: "alert" }, reason);
     form.append(alert);
@@ -29,7 +33,7 @@ async function send(form) {
 addEventListener("submit", (event) => {
   const question = event.target.closest("[data-question]")?.dataset.question;
   if (question && !confirm(question)) event.preventDefault();
-  else if (event.target.matches(".fields")) {
+  else if (event.target.matches(".fields, [action$='/rollback']")) {
     event.preventDefault();
     send(event.target);
   }

@@ -16,8 +16,12 @@ export async function bodyOf(response) {
   if (new URL(response.url).pathname === "/ui/sign-in") throw new SignedOut("Your session has ended.");
   const text = await response.text();
   if (response.ok) return text;
-  const reason = parse(text).getElementById("failure")?.textContent;
-  if (reason) throw new Refusal(reason[0].toUpperCase() + reason.slice(1).replace(/\.?$/, "."));
+  const failure = parse(text).getElementById("failure");
+  const reason = failure?.textContent;
+  if (reason) {
+    const refusal = new Refusal(reason[0].toUpperCase() + reason.slice(1).replace(/\.?$/, "."));
+    throw Object.assign(refusal, { allow: failure.dataset.allow });
+  }
   // A proxy that has lost the node responds with a page of its own.
   throw new (response.status >= 500 ? Error : Refusal)(`The response was ${response.status}.`);
 }

@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Redirect};
 use http::{Response, StatusCode};
 use maud::html;
-use muster_api::ErrorCode;
+use muster_api::{Consequence, ErrorCode};
 use muster_in_process::Refusal;
 
 use crate::frame::frame;
@@ -107,9 +107,11 @@ impl IntoResponse for Failure {
             }
             Failure::Problem(refusal) => refusal,
         };
+        let needed = (!refusal.subject.consequences.is_empty())
+            .then(|| Consequence::list(&refusal.subject.consequences));
         let page = html! {
             h1 { (refusal.title) }
-            p #failure { (refusal.detail) }
+            p #failure data-allow=[needed] { (refusal.detail) }
             p { a href="/ui/" { "To the dashboard" } }
         };
         refusal.respond_with(frame(&refusal.title, None, page))

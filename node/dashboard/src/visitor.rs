@@ -40,6 +40,8 @@ pub(crate) struct Visitor {
     /// Whether a program has sent the key with this request.
     is_program: bool,
     pub(crate) is_https: bool,
+    /// The consequences to which the person has agreed, as in the API's `allow`.
+    allow: String,
 }
 
 impl Visitor {
@@ -49,6 +51,7 @@ impl Visitor {
         let bearer = if key.is_empty() { None } else { HeaderValue::try_from(format!("Bearer {key}")).ok() };
         client.credentials.extend(bearer.map(|bearer| (AUTHORIZATION, bearer)));
         Visitor {
+            allow: String::new(),
             client,
             key,
             caller: Caller::default(),
@@ -211,11 +214,19 @@ impl Visitor {
     }
 
     pub(crate) async fn send_body(&self, method: Method, path: &str, body: Body) -> Result<Bytes, Failure> {
-        read(self.client.send(method, path, body).await?).await
+        read(self.client.send(method, &self.allowing(path), body).await?).await
     }
 
     pub(crate) async fn delete(&self, path: &str) -> Result<(), Failure> {
-        Ok(self.client.delete(path).await?)
+        Ok(self.client.delete(&self.allowing(path)).await?)
+    }
+
+    fn allowing(&self, path: &str) -> String {
+        if self.allow.is_empty() {
+            return path.to_owned();
+        }
+        let separator = if path.contains('?') { '&' } else { '?' };
+        format!("{path}{separator}allow={}", muster_in_process::encode(&self.allow))
     }
 
     /// A response whose body is not read yet.
@@ -284,6 +295,8 @@ pub(crate) struct VerifiedForm<T = Fields> {
 struct FormWithToken<T> {
     #[serde(default)]
     token: String,
+    #[serde(default)]
+    allow: String,
     #[serde(flatten)]
     fields: T,
 }
@@ -295,10 +308,10 @@ impl<T: DeserializeOwned> FromRequest<Dashboard> for VerifiedForm<T> {
         let (mut parts, body) = request.into_parts();
         let visitor = Visitor::from_request_parts(&mut parts, dashboard).await?;
         let form = Form::<FormWithToken<T>>::from_request(Request::from_parts(parts, body), dashboard).await;
-        let Form(FormWithToken { token, fields }) =
+        let Form(FormWithToken { token, allow, fields }) =
             form.map_err(|error| Failure::bad_request(error.body_text()))?;
         visitor.must_have_token(Some(&token))?;
-        Ok(VerifiedForm { visitor, fields })
+        Ok(VerifiedForm { visitor: Visitor { allow, ..visitor }, fields })
     }
 }
 

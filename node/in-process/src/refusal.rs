@@ -3,7 +3,7 @@
 use axum::response::{IntoResponse, Response};
 use http::header::RETRY_AFTER;
 use http::{HeaderValue, StatusCode};
-use muster_api::{ErrorCode, InvocationState, Problem};
+use muster_api::{ErrorCode, InvocationState, Problem, ProblemSubject};
 
 use crate::read_bytes;
 
@@ -19,6 +19,7 @@ pub struct Refusal {
     pub detail: String,
     pub invocation_state: Option<InvocationState>,
     pub retry_after: Option<HeaderValue>,
+    pub subject: Box<ProblemSubject>,
 }
 
 impl Refusal {
@@ -27,7 +28,15 @@ impl Refusal {
         let status = code.status();
         let detail = detail.to_string();
         let title = status.canonical_reason().unwrap_or_default().to_owned();
-        Refusal { status, code, title, detail, invocation_state: None, retry_after: None }
+        Refusal {
+            status,
+            code,
+            title,
+            detail,
+            invocation_state: None,
+            retry_after: None,
+            subject: Box::default(),
+        }
     }
 
     pub fn invalid(detail: impl ToString) -> Self {
@@ -55,9 +64,15 @@ impl Refusal {
         let code = ErrorCode::from_headers(response.headers()).unwrap_or(ErrorCode::general(status.as_u16()));
         let body = read_bytes(response, PROBLEM_MAX_BYTES).await.unwrap_or_default();
         match serde_json::from_slice(&body) {
-            Ok(Problem { title, detail, invocation_state, .. }) => {
-                Refusal { status, code, title, detail, invocation_state, retry_after }
-            }
+            Ok(Problem { title, detail, invocation_state, subject, .. }) => Refusal {
+                status,
+                code,
+                title,
+                detail,
+                invocation_state,
+                retry_after,
+                subject: Box::new(subject),
+            },
             Err(_) if body.is_empty() => Refusal::new(code, status).with_status(status),
             Err(_) => Refusal::new(code, String::from_utf8_lossy(&body)).with_status(status),
         }

@@ -9,6 +9,7 @@ use muster_api::{ErrorCode, Problem, ProblemSubject};
 use muster_consensus::{ProposeError, ReadError};
 use muster_core::Rejection;
 use muster_core::accounts::Unauthenticated;
+use muster_core::consequences::Consequence;
 use muster_core::ids::InvalidId;
 use muster_core::rejection::ResourceKind;
 use muster_gateway::Refusal;
@@ -161,6 +162,10 @@ impl ApiError {
                 subject.with_account(name)
             }
             ApiError::Rejected(Rejection::Invalid(invalid)) => subject.with_field(invalid.field),
+            ApiError::Rejected(Rejection::NotAllowed(harms)) => ProblemSubject {
+                consequences: harms.consequences().into_iter().map(consequence_to_api).collect(),
+                ..subject
+            },
             _ => subject,
         }
     }
@@ -176,6 +181,7 @@ impl ApiError {
             (408, _) => "Request body too slow",
             (409, ErrorCode::LimitReached | ErrorCode::AccountLimitReached) => "Limit reached",
             (409, ErrorCode::UpgradePending) => "Upgrade not finished",
+            (409, ErrorCode::ConsequenceNotAllowed) => "Consequence not allowed",
             (413, ErrorCode::ChangeTooLarge) => "Change too large",
             (413, _) => "Request body too large",
             (415, _) => "Unsupported format",
@@ -222,6 +228,16 @@ fn code_of(rejection: &Rejection) -> ErrorCode {
         Rejection::KeyRevoked => ErrorCode::InvalidKey,
         Rejection::Forbidden(_) => ErrorCode::Forbidden,
         Rejection::NoCapacity(_) => ErrorCode::NoCapacity,
+        Rejection::NotAllowed(_) => ErrorCode::ConsequenceNotAllowed,
+    }
+}
+
+pub fn consequence_to_api(consequence: Consequence) -> muster_api::Consequence {
+    match consequence {
+        Consequence::Open => muster_api::Consequence::Open,
+        Consequence::Erase => muster_api::Consequence::Erase,
+        Consequence::Replace => muster_api::Consequence::Replace,
+        Consequence::Money => muster_api::Consequence::Money,
     }
 }
 

@@ -23,6 +23,7 @@ pub(super) async fn all(context: &Context, steps: &mut [Step]) -> Result<(), Fai
             }
             continue;
         }
+        step.harms = own.iter().flat_map(|effect| effect.harms.clone()).collect();
         let shown: Vec<_> = own.iter().filter(|effect| effect.before != effect.after).collect();
         step.views =
             shown.first().zip(shown.last()).map(|(first, last)| (first.before.clone(), last.after.clone()));

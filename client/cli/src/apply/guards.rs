@@ -12,10 +12,6 @@ use super::{Present, Run, routes};
 use crate::failure::{ErrorContext, Failure};
 
 pub(super) async fn check(run: &Run<'_>, present: &Present, steps: &[Step]) -> Result<(), Failure> {
-    let changed = steps.iter().filter(|step| step.file.is_some() && step.has_effect());
-    for function in changed.filter_map(|step| present.function(step)) {
-        run.arguments.owners.check(&run.context.client, &run.caller, function).await?;
-    }
     check_deletions(run, present, steps, "nothing was changed").await
 }
 

@@ -2,7 +2,7 @@
 //!
 //! [`directory`] reads the files. [`steps`] turns them into requests, in the [`order`] of their dependencies, [`prune`] adds
 //! the deletions, and [`routes`] the moves of host names. A node tries all requests on a copy of its state ([`check`]), [`drift`]
-//! adds what was set outside the specs, and [`diff`] shows the result. Unless the [`guards`] object, [`perform`] sends them.
+//! adds what was set outside the specs, and [`diff`] shows the result. Unless the [`guards`] or the [`harms`] object, [`perform`] sends them.
 //!
 //! **Invariant.** Nothing is uploaded or changed before every file is read, every project is built, and the node has accepted
 //! every request in the dry run.
@@ -13,6 +13,7 @@ mod diff;
 mod directory;
 mod drift;
 mod guards;
+mod harms;
 mod order;
 mod perform;
 mod present;
@@ -26,7 +27,7 @@ use std::path::PathBuf;
 
 use muster_client::Client;
 
-use super::confirm::Confirmation;
+use super::consent::Consent;
 use super::context::Context;
 use super::failure::Failure;
 use super::output::note;
@@ -65,7 +66,7 @@ pub(super) struct Arguments {
     #[command(flatten)]
     owners: Owners,
     #[command(flatten)]
-    confirmation: Confirmation,
+    consent: Consent,
 }
 
 /// What is fixed once the projects are built.
@@ -86,14 +87,17 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let mut builds = Builds::of(context, &directory).await?;
     let run = Run { context, arguments, directory, caller, ticket };
     let (mut present, mut steps) = run.prepare(&mut builds).await?;
+    let mut allowed = run.arguments.consent.allowed();
     let Some(ticket) = &run.ticket else {
         report::show(context, &steps, true)?;
         guards::check(&run, &present, &steps).await?;
+        harms::check(&run.arguments, &present, &steps, &mut allowed)?;
         warn_of_losses(&context.client, &present, &steps).await;
         note("this was a dry run: nothing was changed");
         return Ok(());
     };
     guards::check(&run, &present, &steps).await?;
+    harms::check(&run.arguments, &present, &steps, &mut allowed)?;
     // Only a valid run stops the earlier ones. These may have changed something until now, so it looks again.
     match perform::claim(ticket, &steps).await {
         // The later run has the same files.
@@ -103,11 +107,12 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             claimed?;
             (present, steps) = run.prepare(&mut builds).await?;
             guards::check(&run, &present, &steps).await?;
+            harms::check(&run.arguments, &present, &steps, &mut allowed)?;
         }
     }
     report::show(context, &steps, false)?;
     let notice = warn_of_losses(&context.client, &present, &steps).await;
-    notice.confirm(&run.arguments.confirmation, "apply the changes")?;
+    notice.confirm(&run.arguments.consent.confirmation, "apply the changes")?;
     let performed = perform::all(&run, ticket, &present, &steps, builds).await;
     // A later run may have pruned what this one waits for.
     if performed.as_ref().is_err_and(|failure| failure.has_status(404))
@@ -126,7 +131,7 @@ async fn warn_of_losses(client: &Client, present: &Present, steps: &[Step]) -> N
     for step in steps.iter().filter(|step| step.has_effect()) {
         let Some(function) = present.function(step) else { continue };
         if let Some(spec) = step.spec() {
-            super::up::guarantees::warn_of_weaker(&function.name, &function.spec, spec);
+            super::up::guarantees::note_weaker(&function.name, &function.spec, spec);
         }
         restarted.extend(accessories::differing(&function.name, &function.spec, step.spec()));
         names.push(function.name.clone());

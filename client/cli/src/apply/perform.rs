@@ -163,9 +163,11 @@ async fn hand_over(context: &Context, client: &Client, step: &Step) -> Result<Fu
 
 async fn send_all(client: &Client, step: &Step, changes: &[Change]) -> Result<Option<Function>, Failure> {
     let verb = if step.deletes() { "delete" } else { "apply" };
+    // The run has checked that these are allowed.
+    let client = client.clone().allowing(step.harms.iter().map(|harm| harm.consequence));
     let mut deployed = None;
     for change in changes {
-        deployed = patiently(|| send(client, change)).await.changing(format_args!("{verb} {step}"))?;
+        deployed = patiently(|| send(&client, change)).await.changing(format_args!("{verb} {step}"))?;
     }
     Ok(deployed)
 }

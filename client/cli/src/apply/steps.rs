@@ -53,6 +53,8 @@ pub(super) struct Step {
     pub(super) note: Option<String>,
     /// Whether the function's release has failed. Deploying the same spec runs it again.
     pub(super) retries_release: bool,
+    /// What its requests must allow.
+    pub(super) harms: Vec<muster_client::api::Harm>,
     spec: Option<FunctionSpec>,
     uploads: bool,
 }

@@ -18,11 +18,11 @@ pub(super) use connector::{Connector, FILE};
 pub(super) use project::is_connector;
 
 use super::confirm::Confirmation;
+use super::consent::Consent;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
 use super::ownership::Owners;
-use super::ticket::Ticket;
 use super::{completion, up};
 use connector::{Settings, own_secret};
 
@@ -83,6 +83,8 @@ pub(super) struct Arguments {
     memory_mb: Option<u32>,
     #[command(flatten)]
     owners: Owners,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 #[derive(Subcommand)]
@@ -128,7 +130,8 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
                 placement: arguments.placement.into_iter().collect(),
                 memory_mb: arguments.memory_mb,
             };
-            deploy(context, &Connector::new(name, settings).map_err(Failure::Usage)?, &arguments.owners).await
+            let connector = Connector::new(name, settings).map_err(Failure::Usage)?;
+            deploy(context, &connector, &arguments.owners, &arguments.consent).await
         }
         _ => {
             Err(Failure::Usage("`list`, `show` and `delete` take no NAME before them, --from or --to".into()))
@@ -136,7 +139,12 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     }
 }
 
-async fn deploy(context: &Context, connector: &Connector, owners: &Owners) -> Result<(), Failure> {
+async fn deploy(
+    context: &Context,
+    connector: &Connector,
+    owners: &Owners,
+    consent: &Consent,
+) -> Result<(), Failure> {
     let client = &context.client;
     let name = connector.name();
     let target = connector.target();
@@ -146,9 +154,7 @@ async fn deploy(context: &Context, connector: &Connector, owners: &Owners) -> Re
         Err(error) if error.status() == Some(404) => {}
         found => {
             let found = found.doing(format_args!("look up connector `{name}`"))?;
-            if let Some(caller) = Ticket::take(client, false).await?.account {
-                owners.check(client, &caller, &found).await?;
-            }
+            owners.check(client, consent, Some(&found)).await?;
         }
     }
     match client.function(target).await {
@@ -168,7 +174,7 @@ async fn deploy(context: &Context, connector: &Connector, owners: &Owners) -> Re
         note(&format!("the password is in the secret `{secret}`"));
     }
     let project = connector.write_project()?;
-    up::deploy(context, project.path(), owners).await?;
+    up::deploy(context, project.path(), owners, consent).await?;
     let status = after_handover(context, name).await?;
     status.check()?;
     if let Some(messages) = connector.source.serial_messages() {

@@ -1,16 +1,15 @@
 //! `muster secret import`: a secret for each variable of a `.env` file.
 
 use std::collections::BTreeMap;
-use std::io::{IsTerminal, stdin};
 use std::path::PathBuf;
 
 use muster_client::Client;
-use muster_client::api::Secret;
+use muster_client::api::Consequence;
 use muster_core::functions::check_secret_variable;
 use muster_core::secrets::SecretName;
 use muster_project::dotenv::Dotenv;
 
-use crate::confirm::Confirmation;
+use crate::consent::Consent;
 use crate::context::Context;
 use crate::failure::{ErrorContext, Failure};
 use crate::output::note;
@@ -25,11 +24,11 @@ pub(super) struct Arguments {
     /// Put this before each secret's name, such as `shop.`, because all functions of an account share its secrets
     #[arg(long, value_name = "PREFIX")]
     prefix: Option<String>,
-    /// Replace secrets even if they seem to belong to another app
+    /// The same as --allow replace: replace secrets even if only other apps use them
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    confirmation: Confirmation,
+    consent: Consent,
 }
 
 /// The name of the secret for each variable.
@@ -44,11 +43,10 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let secrets: Vec<_> = names.values().map(String::as_str).collect();
     super::namesakes::check(context, &secrets).await?;
     let present = context.client.secrets().await.doing("list the secrets")?;
-    arguments.check(&names, &present)?;
     let notice = super::warn_of_replacement(&context.client, &present, &secrets).await;
-    notice.confirm(&arguments.confirmation, "import the secrets")?;
+    notice.confirm(&arguments.consent.confirmation, "import the secrets")?;
     let values = names.iter().map(|(variable, name)| (name.clone(), file.variables[*variable].clone()));
-    store(&context.client, &values.collect()).await?;
+    store(&context.client, &arguments, &values.collect()).await?;
     note(
         "to pass them as variables, add this to the end of function.toml, and move any other `secret_env` into it:",
     );
@@ -56,8 +54,17 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     context.output.show(&table, || toml::to_string(&table).expect("strings can be written as TOML"))
 }
 
-async fn store(client: &Client, values: &BTreeMap<String, String>) -> Result<(), Failure> {
-    let imported = patiently(|| client.import_secrets(values)).await.changing("import the secrets")?;
+async fn store(
+    client: &Client,
+    arguments: &Arguments,
+    values: &BTreeMap<String, String>,
+) -> Result<(), Failure> {
+    let app = function_file::read(&arguments.file.with_file_name(function_file::NAME), true).ok();
+    let by_prefix = arguments.prefix.as_ref().map(|prefix| prefix.trim_end_matches(['.', '-', '_']));
+    let app = app.as_ref().map(|app| app.name.as_str()).or(by_prefix);
+    let client = client.clone().allowing(arguments.force.then_some(Consequence::Replace));
+    let import = async |client: &Client| patiently(|| client.import_secrets(values, app)).await;
+    let imported = arguments.consent.send(&client, import).await.changing("import the secrets")?;
     for (what, names) in [("created", &imported.created), ("replaced", &imported.replaced)] {
         names.iter().for_each(|name| note(&format!("secret `{name}` {what}")));
     }
@@ -99,23 +106,5 @@ impl Arguments {
             return Err(Failure::Usage(format!("{} has no value to import", file::shown(&self.file))));
         }
         Ok(names)
-    }
-
-    fn check(&self, names: &Names<'_>, present: &[Secret]) -> Result<(), Failure> {
-        let replaced = present.iter().filter(|secret| names.values().any(|name| *name == secret.name));
-        // Many apps have a `DATABASE_URL`, and a replaced value is lost. A script without a project is taken to rotate its secrets.
-        let app = function_file::read(&self.file.with_file_name(function_file::NAME), true).ok();
-        let is_of_other = |secret: &Secret| match &app {
-            _ if self.force || secret.functions.is_empty() => false,
-            Some(app) => !secret.functions.contains(&app.name),
-            None => stdin().is_terminal(),
-        };
-        match replaced.into_iter().find(|secret| is_of_other(secret)) {
-            Some(Secret { name, functions, .. }) => Err(Failure::failed(format!(
-                "nothing was stored: the secret `{name}` is used by {}\n  keep the apps apart with --prefix, or replace it with --force",
-                functions.join(", ")
-            ))),
-            None => Ok(()),
-        }
     }
 }

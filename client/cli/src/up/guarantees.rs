@@ -1,11 +1,11 @@
-//! Says how a new version keeps tenants apart, or keeps data, less well than the present one.
+//! Says how the settings of a new version keep data less well than those of the present one.
 
 use muster_client::api::{FunctionSpec, VolumeSpec};
 
 use crate::human::duration;
 use crate::output::note;
 
-pub(crate) fn warn_of_weaker(name: &str, old: &FunctionSpec, new: &FunctionSpec) {
+pub(crate) fn note_weaker(name: &str, old: &FunctionSpec, new: &FunctionSpec) {
     for change in weaker(old, new) {
         note(&format!("warning: the new version of `{name}` {change}"));
     }
@@ -20,12 +20,6 @@ fn earlier_expiry(old: &FunctionSpec, new: &FunctionSpec) -> Option<u64> {
 
 fn weaker(old: &FunctionSpec, new: &FunctionSpec) -> Vec<String> {
     let mut changes = Vec::new();
-    if old.tenants.is_some() && new.tenants.is_none() {
-        changes.push("has no `[tenants]`, so all callers share its instances and its own volumes".to_owned());
-    }
-    if old.tenants.is_none() && new.tenants.is_some() && old.has_local_volumes() {
-        changes.push("has `[tenants]`, and they do not get the present files of its volumes".to_owned());
-    }
     if let Some(idle) = earlier_expiry(old, new) {
         changes.push(format!("deletes the tenants that are unused for {}, with their files", duration(idle)));
     }
@@ -61,9 +55,7 @@ mod tests {
         const REPLICATED: &str = "volumes = [{ name = 'a', path = 'a', durability = 'replicated' }]";
         let of_db = |volumes: &str| format!("[accessories.db]\n{volumes}");
         for (old, new, want) in [
-            (KEPT, "", Some("has no `[tenants]`")),
             ("", HOUR, None),
-            (PLAIN, KEPT, Some("do not get the present files")),
             (KEPT, DAY, Some("deletes the tenants")),
             (DAY, HOUR, Some("deletes the tenants")),
             (HOUR, DAY, None),

@@ -6,7 +6,7 @@ use muster_client::Client;
 use muster_client::api::FunctionSpec;
 
 use super::{Options, Packed, commit};
-use crate::confirm::Confirmation;
+use crate::consent::Consent;
 use crate::context::Context;
 use crate::deploy::image;
 use crate::failure::{ErrorContext, Failure};
@@ -16,7 +16,8 @@ use crate::ownership::Owners;
 
 /// Deploy the package that an environment runs to production, without building it again
 ///
-/// The settings are those of production in the directory's `function.toml`, but the promotion admits nobody who is refused now.
+/// The settings are those of production in the directory's `function.toml`, but the promotion admits nobody who is refused now,
+/// unless `--allow open` is given.
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  muster up shop --environment staging\n  muster promote shop --from staging"
@@ -31,34 +32,18 @@ pub(crate) struct Arguments {
     /// Deploy to this environment instead of production
     #[arg(long, value_name = "ENVIRONMENT")]
     to: Option<String>,
-    /// Let the promotion have this consequence
-    #[arg(long, value_name = "CONSEQUENCE", value_delimiter = ',')]
-    allow: Vec<Consequence>,
     #[command(flatten)]
     owners: Owners,
     #[command(flatten)]
-    confirmation: Confirmation,
-}
-
-#[derive(Clone, Copy, PartialEq, clap::ValueEnum)]
-enum Consequence {
-    /// Admit the callers that the file admits, even those who are refused now
-    Open,
+    consent: Consent,
 }
 
 pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
-    let Arguments { dir, from, to, allow, owners, confirmation } = arguments;
+    let Arguments { dir, from, to, owners, consent } = arguments;
     if to.as_ref() == Some(&from) {
         return Err(Failure::Usage("--from and --to name the same environment".into()));
     }
-    let keeps_access = !allow.contains(&Consequence::Open);
-    let options = Options {
-        environment: to,
-        promoted_from: Some(from),
-        keeps_access,
-        confirmation,
-        ..Options::default()
-    };
+    let options = Options { environment: to, promoted_from: Some(from), consent, ..Options::default() };
     super::deploy_and_report(context, &dir, &owners, &options).await
 }
 

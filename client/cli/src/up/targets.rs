@@ -5,11 +5,10 @@ use muster_client::{Client, PutOptions};
 
 use super::unsaved::Notice;
 use super::{chosen_name, workers};
+use crate::consent::Consent;
 use crate::failure::{ErrorContext, Failure};
 use crate::function_file::FunctionFile;
 use crate::output::note;
-use crate::ownership::Owners;
-use crate::ticket::Ticket;
 
 /// As they were before the build. The ticket protects them from then on.
 pub(super) struct Targets {
@@ -70,24 +69,18 @@ impl Targets {
         }
     }
 
-    pub(super) async fn check_owners(&self, ticket: &Ticket, owners: &Owners) -> Result<(), Failure> {
-        let Some(caller) = &ticket.account else { return Ok(()) };
-        for function in self.present() {
-            owners.check(&ticket.client, caller, function).await?;
-        }
-        Ok(())
-    }
-
     pub(super) async fn put(
         &self,
-        ticket: &Ticket,
+        client: &Client,
+        consent: &Consent,
         name: &str,
         spec: &FunctionSpec,
         mut options: PutOptions,
         notice: Notice,
     ) -> Result<Version, Failure> {
         options.if_version = self.is_free.then_some(0);
-        let put = ticket.client.replace_function(name, spec, &options).await;
+        let put =
+            consent.send(client, async |client| client.replace_function(name, spec, &options).await).await;
         let (_, function) = put.changing(format_args!("deploy function `{name}`"))?;
         if let Some(warning) = notice.rest_of(&function) {
             note(&format!("warning: {warning}"));

@@ -1,11 +1,11 @@
 //! Says what a deployment means for an app's files.
 
 use muster_client::Client;
-use muster_client::api::{Function, FunctionSpec, VolumeSpec};
+use muster_client::api::{Function, FunctionSpec};
 
 use super::keep::Kept;
 use super::unsaved::Notice;
-use super::{accessories, guarantees, workers};
+use super::{accessories, guarantees};
 use crate::confirm::Confirmation;
 use crate::failure::Failure;
 use crate::output::note;
@@ -24,28 +24,10 @@ pub(crate) async fn before(
     if is_same && !restarts && kept.is_empty() {
         return Ok(Notice::default());
     }
-    warn_of_dropped(&deployed.name, &deployed.spec, spec);
+    guarantees::note_weaker(&deployed.name, &deployed.spec, spec);
     let replaced = accessories::differing(&deployed.name, &deployed.spec, Some(spec));
     let notice = Notice::give_for_app(client, deployed, kept).await?;
     notice.and(Notice::give_for_accessories(client, &replaced).await).confirm(confirmation, "deploy")
-}
-
-pub(crate) fn warn_of_dropped(name: &str, old: &FunctionSpec, new: &FunctionSpec) {
-    guarantees::warn_of_weaker(name, old, new);
-    warn_of_missing(name, &old.volumes, &new.volumes);
-    for (key, accessory) in &old.accessories {
-        let volumes = new.accessories.get(key).map(|new| new.volumes.as_slice());
-        warn_of_missing(&workers::name_of(name, key), &accessory.volumes, volumes.unwrap_or_default());
-    }
-}
-
-fn warn_of_missing(name: &str, old: &[VolumeSpec], new: &[VolumeSpec]) {
-    for left in old.iter().filter(|old| new.iter().all(|new| new.name != old.name)) {
-        note(&format!(
-            "warning: the new version does not get the volume `{0}`, which keeps its files until `muster volume delete {name}/{0}`",
-            left.name
-        ));
-    }
 }
 
 pub(crate) fn after_failure(name: &str, spec: &FunctionSpec, kept: &Kept) {

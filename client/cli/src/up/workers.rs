@@ -5,6 +5,7 @@ use muster_client::api::{Function, FunctionSpec};
 use muster_core::functions::Purpose;
 use muster_core::ids::FunctionName;
 
+use crate::consent::Consent;
 use crate::failure::{ErrorContext, Failure};
 use crate::output::note;
 use crate::purpose;
@@ -35,11 +36,17 @@ pub(crate) async fn deployed(client: &Client, app: &str) -> Result<Vec<Function>
 }
 
 /// Deletes the workers that are not `wanted`, which would go on running old code.
-pub(super) async fn remove_others(client: &Client, app: &Function, wanted: &[String]) -> Result<(), Failure> {
+pub(super) async fn remove_others(
+    client: &Client,
+    consent: &Consent,
+    app: &Function,
+    wanted: &[String],
+) -> Result<(), Failure> {
     let all = deployed(client, &app.name).await?;
     for Function { name, owner, .. } in all.iter().filter(|worker| !wanted.contains(&worker.name)) {
         if *owner == app.owner {
-            client.delete_function(name, true).await.changing(format_args!("delete worker `{name}`"))?;
+            let deleted = consent.send(client, async |client| client.delete_function(name, true).await).await;
+            deleted.changing(format_args!("delete worker `{name}`"))?;
             note(&format!("worker `{name}` deleted, because this deployment does not have it"));
         } else {
             note(&format!(

@@ -9,7 +9,7 @@ use axum::response::IntoResponse;
 use muster_api as api;
 use muster_core::tickets::Subject;
 use muster_core::{ClusterState, Command, Rejection};
-use muster_problem::ApiError;
+use muster_problem::{ApiError, consequence_to_api};
 use serde_json::json;
 
 use super::request::Change;
@@ -44,7 +44,12 @@ pub(super) fn of(app: &App, caller: &Caller, changes: Vec<Change>) -> Result<Vec
                 Some(_) if is_whole => [&old, &state].map(|state| resource.view(caller, state)),
                 Some(abridged) => abridged,
             };
-            Ok(api::Effect { before, after, refused: None })
+            let harms = old.harms(&command, &state, &caller.actor(), true).into_iter();
+            let harms = harms.map(|harm| api::Harm {
+                consequence: consequence_to_api(harm.consequence),
+                detail: harm.what,
+            });
+            Ok(api::Effect { before, after, refused: None, harms: harms.collect() })
         });
         body.extend((sequence > 1).then_some(b','));
         serde_json::to_writer(&mut body, &effect.unwrap_or_else(refusal)).expect("an effect is JSON");

@@ -7,6 +7,7 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use backon::Retryable;
 use muster_api as api;
+use muster_core::consequences::{Consequence, Harm};
 use muster_core::ids::{AccountName, ChangeId, SealingKeyId};
 use muster_core::secrets::{
     Command, IMPORT_BYTES_MAX, IMPORT_SECRETS_MAX, PART_MAX, Sealed, SecretName, VALUE_MAX,
@@ -14,16 +15,25 @@ use muster_core::secrets::{
 use muster_core::{Command as Any, Rejection};
 use muster_problem::ApiError;
 use muster_util::random;
+use serde::Deserialize;
 
 use super::{AT_ONCE, check_no_password, is_stale};
 use crate::app::App;
-use crate::extract::{Caller, NoParams, Params, read_body};
+use crate::extract::{Caller, Params, read_body};
 use crate::functions::launchable;
 
 /// With room for names and escapes.
 const BODY_MAX: usize = 4 * IMPORT_BYTES_MAX;
 
 type Values = BTreeMap<SecretName, Vec<u8>>;
+
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields, default)]
+#[into_params(parameter_in = Query)]
+pub(super) struct ImportParams {
+    /// The function that the values are meant for. Replacing a secret that only others use needs `allow=replace`.
+    function: Option<String>,
+}
 
 /// Sets several secrets of the caller's account: all of them, or none.
 ///
@@ -32,13 +42,14 @@ type Values = BTreeMap<SecretName, Vec<u8>>;
 #[utoipa::path(
     patch,
     path = "/v1/secrets",
+    params(ImportParams, crate::allowed::AllowParam),
     request_body(content = BTreeMap<String, String>, description = "The values by name: at most 256, with 256 KiB together."),
     responses((status = 200, description = "What has changed.", body = api::ImportedSecrets), (status = 409), (status = 507))
 )]
 pub(super) async fn import_secrets(
     State(app): State<App>,
     caller: Caller,
-    _: Params<NoParams>,
+    Params(params): Params<ImportParams>,
     request: Request<Body>,
 ) -> Result<Json<api::ImportedSecrets>, ApiError> {
     caller.must_have_changes_left(&app)?;
@@ -71,9 +82,30 @@ pub(super) async fn import_secrets(
     for (name, value) in &values {
         check_no_password(&app, owner, name, value).await?;
     }
+    caller.allowed.check(of_other_apps(&app, owner, &values, params.function.as_ref()))?;
     result.functions = launchable::check_new_values(&app, owner, &values)?;
     (|| store(&app, &caller, &values)).retry(AT_ONCE).when(is_stale).await?;
     Ok(Json(result))
+}
+
+/// Many apps have a `DATABASE_URL`, and a value that is replaced is lost.
+fn of_other_apps(app: &App, owner: &AccountName, values: &Values, meant: Option<&String>) -> Vec<Harm> {
+    let mut by_users: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for api::Secret { name, functions, .. } in super::listed(&app.consensus.cluster_state(), owner) {
+        let is_replaced = name.parse().is_ok_and(|name: SecretName| values.contains_key(&name));
+        let is_of_others = !functions.is_empty() && meant.is_none_or(|meant| !functions.contains(meant));
+        if is_replaced && is_of_others {
+            by_users.entry(functions).or_default().push(name);
+        }
+    }
+    let harm = |(users, names): (Vec<String>, Vec<String>)| {
+        Consequence::Replace.because(format!(
+            "`{}` is used by {}, and would get another value: a prefix for each app keeps their secrets apart",
+            names.join("`, `"),
+            users.join(", ")
+        ))
+    };
+    by_users.into_iter().map(harm).collect()
 }
 
 /// Its errors quote no value.

@@ -146,7 +146,8 @@ fn changed<T: Clone + PartialEq>(
 /// Returns the version that has the spec.
 async fn save(call: &Call, before: &View, edit: EditFunction) -> Result<u64, Refusal> {
     let body = serde_json::to_vec(&edit).map_err(Refusal::internal)?;
-    let path = function_path(&before.function.name, "/settings");
+    // An edit drops only what the caller's operation names, such as the reserved concurrency.
+    let path = function_path(&before.function.name, "/settings?allow=open");
     let saved = call.client.send(Method::PATCH, &path, body).await?;
     read::<FunctionSettings>(saved).await.map(|saved| saved.version)
 }

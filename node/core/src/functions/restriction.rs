@@ -33,7 +33,7 @@ impl Function {
     }
 
     /// The `egress` of a deployment that is pending or has failed has never applied, and may be why it does not work.
-    fn confining_spec(&self) -> &Spec {
+    pub(crate) fn confining_spec(&self) -> &Spec {
         &self.in_service().unwrap_or(self.current()).spec
     }
 
@@ -183,6 +183,14 @@ impl Spec {
     /// Whether it admits some request without a key.
     pub(crate) fn is_open(&self) -> bool {
         self.public || self.webhook.is_some() || !self.traffic.public_paths.is_empty()
+    }
+
+    /// Whether it admits anyone to a path at which `earlier` requires a signature.
+    pub(crate) fn admits_unsigned(&self, earlier: &Spec) -> bool {
+        let Some(webhook) = &earlier.webhook else { return false };
+        let signed = PathPrefixes(webhook.signed_paths());
+        let mut paths = signed.0.iter().chain(&self.traffic.public_paths.0);
+        paths.any(|path| signed.covers(path) && self.is_open_at(path) && !earlier.is_open_at(path))
     }
 
     fn sets(&self, variable: &str) -> bool {

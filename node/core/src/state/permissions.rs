@@ -8,6 +8,7 @@ use super::facts::Permission;
 use super::{Actor, ClusterState, Command, CommandResult};
 use crate::accounts::{self, Action, Caller, Limits, Pattern, Right};
 use crate::audit::CONCERNS_SINCE;
+use crate::consequences::Allowed;
 use crate::functions::Author;
 use crate::ids::{AccountName, FunctionName};
 use crate::rejection::Rejection;
@@ -28,7 +29,7 @@ impl Command {
     /// Like [`by`](Self::by), with the address of the client.
     #[must_use]
     pub fn by_client(self, caller: Caller, from: Option<IpAddr>) -> Command {
-        Command::By { caller, command: Box::new(self), from, ticket: None, acting: None }
+        Command::By { caller, command: Box::new(self), from, ticket: None, acting: None, allowed: None }
     }
 
     /// Like [`by_client`](Self::by_client), for a caller that may be acting as another account.
@@ -36,7 +37,7 @@ impl Command {
     pub fn by_actor(self, actor: &Actor, from: Option<IpAddr>) -> Command {
         let caller = actor.caller();
         let acting = actor.acting().cloned();
-        Command::By { caller, command: Box::new(self), from, ticket: None, acting }
+        Command::By { caller, command: Box::new(self), from, ticket: None, acting, allowed: None }
     }
 
     /// The least role that a member needs to make this change as its team.
@@ -174,6 +175,7 @@ impl ClusterState {
         &mut self,
         actor: &Actor,
         ticket: Option<Ticket>,
+        allowed: Option<&Allowed>,
         command: &Command,
     ) -> CommandResult {
         self.check_rights(actor, command)?;
@@ -194,7 +196,7 @@ impl ClusterState {
                 if self.version >= TEAMS_SINCE && !self.accounts.is_admin(&actor.caller().account) =>
             {
                 let before = self.clone();
-                let reply = self.execute_in_order(actor, ticket, command)?;
+                let reply = self.execute_allowed(actor, ticket, allowed, command)?;
                 match command {
                     Command::Accounts(change) => self.tie_to_actor(actor, change, &before),
                     Command::Teams(teams::Command::Put { team, .. }) => {
@@ -209,7 +211,7 @@ impl ClusterState {
             }
             command => {
                 let before = self.functions.clone();
-                let reply = self.execute_in_order(actor, ticket, command)?;
+                let reply = self.execute_allowed(actor, ticket, allowed, command)?;
                 if self.version >= CONCERNS_SINCE && !self.functions.is_clone_of(&before) {
                     let author = Arc::new(self.author(actor));
                     self.functions.set_author_since(&before, &author);

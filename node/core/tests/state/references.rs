@@ -154,6 +154,7 @@ fn take(world: &mut World, step: Step) -> bool {
 fn take_with_key_of(world: &mut World, step: Step, person: Option<usize>) -> bool {
     let state = &world.state;
     let acting = |by: usize, command| Command::By {
+        allowed: None,
         caller: Caller { account: team(person.unwrap_or(by)), key: NO_KEY },
         command: Box::new(command),
         from: None,

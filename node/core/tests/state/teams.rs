@@ -97,7 +97,7 @@ fn run(world: &mut World, by: &str, line: &str) -> CommandResult {
     let command = Box::new(change(world, line));
     world.try_apply(
         world.state.clock.0 + 1000,
-        Command::By { caller, command, from: None, ticket: None, acting },
+        Command::By { caller, command, from: None, ticket: None, acting, allowed: None },
     )
 }
 

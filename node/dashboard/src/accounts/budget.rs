@@ -70,6 +70,7 @@ pub(super) async fn set(
         amount => (json!({ "amount": amount, "at_end": fields.text("at_end") }), "The budget is set."),
     };
     body["budget"] = budget;
-    visitor.send(Method::PUT, &path, body).await?;
+    // An empty field says outright that the budget goes.
+    visitor.send(Method::PUT, &format!("{path}?allow=money"), body).await?;
     Ok(done(&visitor, &path_of(&account), notice))
 }

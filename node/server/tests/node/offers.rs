@@ -108,7 +108,7 @@ async fn deploy(root: &Person, is_protected: bool) {
     production["workers"] = json!({"mail": {"command": ["/bin/false"]}});
     production["schedules"] = json!([{"name": "yearly", "cron": "@yearly"}]);
     production["env"] = json!({"NOTE": MARKUP});
-    root.api("PUT", "/v1/functions/shop", production).await;
+    root.api("PUT", "/v1/functions/shop?allow=replace", production).await;
     let weights = BTreeMap::from([(without_volume["version"].to_string(), 1)]);
     team.api("PUT", "/v1/functions/shop/aliases/live", json!({"weights": weights})).await;
     let mut staging = plain;

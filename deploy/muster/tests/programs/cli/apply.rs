@@ -58,7 +58,8 @@ fn the_cluster_follows_the_files() {
     live.write("c/echo/run.sh", "echo two");
     live.write("c/billing/team.toml", &PLAN.replace("0.20", "0.3"));
     live.write("c/dave.toml", "name = 'dave'\nrole = 'invoker'\ngrants.shop = ['invoke']");
-    let diff = live.ok("apply c --wait");
+    live.fails("apply c --wait", 1, "would lose its budget of 50");
+    let diff = live.ok("apply c --wait --allow money");
     for line in [
         "~ role = \"user\" -> \"invoker\"",
         "- limits.memory_mb = 2048",

@@ -195,10 +195,11 @@ fn a_file_that_drops_a_worker_or_opens_paths_says_so() {
     live.ok("apply d");
     assert_eq!(live.json("functions a-w")["spec"]["worker_of"], "a");
     assert!(live.ok("functions a").lines().any(|line| line.contains("Public paths") && line.contains("/up")));
-    assert!(!live.ok("apply d").contains('!') && !live.run("deploy d/a.toml").stderr.contains("resets"));
+    assert!(!live.ok("apply d").contains('!'));
+    live.ok("deploy d/a.toml");
     live.write("d/a.toml", plain);
-    let warnings = live.run("deploy d/a.toml").stderr;
-    assert!(warnings.contains("resets `allowed_paths`"));
+    live.fails("deploy d/a.toml", 1, "would lose `allowed_paths`");
+    live.ok("deploy d/a.toml --allow open");
     assert!(live.run("functions a-w").status == 1 && !live.ok("apply d").contains("a-w"));
     // As the CLI of release 1.0 has deployed it.
     live.write("w.toml", "name = 'a-w'\ncommand = ['sleep', '600']\nprotocol = 'none'\nworker_of = 'a'");

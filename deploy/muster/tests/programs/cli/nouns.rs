@@ -125,7 +125,7 @@ fn an_owner_sees_its_grants_and_keeps_its_host_name() {
     }
     live.fails("grants list root --key-file dev.key", 1, "may not read the account");
 
-    live.ok("deploy shop.toml");
+    live.ok("deploy shop.toml --owner dev");
     as_owner("rollback shop");
     assert!(as_owner("domains").contains("shop.test"));
     live.ok("domains delete shop.test");

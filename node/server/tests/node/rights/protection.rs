@@ -83,7 +83,7 @@ impl Company {
         company.ok(DEVELOPER, "PATCH /v1/secrets", json!({"s": "live", "test": "test"})).await;
         company.ok(DEVELOPER, "PUT /v1/functions/f", serde_json::from_str(FUNCTION).unwrap()).await;
         company.ok(MANAGER, "POST /async-function/f", json!({})).await;
-        company.ok("root", "PUT /v1/functions/f", production()).await;
+        company.ok("root", "PUT /v1/functions/f?allow=replace", production()).await;
         company.ok(DEVELOPER, "PUT /v1/functions/staging", spec(json!({"secrets": ["s"]}))).await;
         company.ok("ann", "PUT /v1/functions/f/protection", Value::Null).await;
         company.volume = company.first_of("/v1/volumes").await;

@@ -1,0 +1,162 @@
+//! What a new spec drops of an app's restrictions and data, and whose app it replaces.
+
+use std::collections::BTreeSet;
+
+use crate::accounts::{Action, Pattern};
+use crate::consequences::{Consequence, Harm};
+use crate::functions::{Function, Spec};
+use crate::ids::{AccountName, FunctionName};
+use crate::state::{Actor, ClusterState};
+use crate::volumes::VolumeSpec;
+
+impl ClusterState {
+    pub(super) fn harms_of_put(
+        &self,
+        name: &FunctionName,
+        if_version: Option<u64>,
+        after: &ClusterState,
+        actor: &Actor,
+    ) -> Vec<Harm> {
+        let mut harms = self.harms_of_spec(name, after);
+        // A request that names the version which it replaces has not met the function by accident.
+        if let Some((function, _)) = self.with_new_spec(name, after)
+            && if_version.is_none()
+            && !self.works_on(&actor.account, name, function)
+        {
+            let owner = &function.owner;
+            let remedy = if self.teams.get(owner, &actor.account).is_some() {
+                format!("to deploy it as your team, add `--as {owner}`")
+            } else {
+                format!("choose another name, or accept that owner with `--owner {owner}`")
+            };
+            harms.push(Consequence::Replace.because(format!(
+                "function `{name}` belongs to the account `{owner}`, which could read your code and environment: {remedy}"
+            )));
+        }
+        harms
+    }
+
+    pub(super) fn harms_of_spec(&self, name: &FunctionName, after: &ClusterState) -> Vec<Harm> {
+        let Some((function, new)) = self.with_new_spec(name, after) else { return Vec::new() };
+        let mut effects: BTreeSet<_> =
+            function.admitting_specs().flat_map(|old| guards_dropped(old, new)).collect();
+        if function.confining_spec().hosting.egress.is_some() && new.hosting.egress.is_none() {
+            effects.insert("`egress`, so its instances could reach every destination");
+        }
+        if function.tenancy().is_some() && new.app.tenants.is_none() {
+            effects.insert("`[tenants]`, so all callers would share its instances and files");
+        }
+        let opened =
+            effects.iter().map(|effect| Consequence::Open.because(format!("`{name}` would lose {effect}")));
+        opened.chain(self.volumes_left(name, Some(new))).collect()
+    }
+
+    /// The function with its spec in `after`, if that is another one.
+    fn with_new_spec<'s>(
+        &'s self,
+        name: &FunctionName,
+        after: &'s ClusterState,
+    ) -> Option<(&'s Function, &'s Spec)> {
+        let function = self.functions.get(name.as_str())?;
+        let new = &after.functions.get(name.as_str())?.current().spec;
+        (!function.current().spec.is_same(new)).then_some((function, new))
+    }
+
+    /// Admins share their functions. Others share one whose exact name they are granted, or that they have deployed for its owner before.
+    fn works_on(&self, caller: &AccountName, name: &FunctionName, function: &Function) -> bool {
+        if function.owner == *caller {
+            return true;
+        }
+        if self.accounts.is_admin(caller) {
+            return self.accounts.is_admin(&function.owner);
+        }
+        let Some(account) = self.accounts.get(caller.as_str()) else { return false };
+        if account.grants.get(&Pattern::exact(name)).is_some_and(|actions| actions.contains(Action::Manage)) {
+            return self.is_managed_by_name(caller, name);
+        }
+        // The oldest version may be from before a transfer, and a deleted account may have had the caller's name.
+        let mut later = function.versions().iter().skip(1);
+        later.any(|version| version.by == *caller && version.created_at >= account.created_at)
+    }
+
+    /// Whether an admin has granted the account to manage exactly this function.
+    pub fn is_managed_by_name(&self, account: &AccountName, name: &FunctionName) -> bool {
+        let pattern = Pattern::exact(name);
+        let granted = self.accounts.get(account.as_str()).and_then(|account| account.grants.get(&pattern));
+        granted.is_some_and(|actions| actions.contains(Action::Manage))
+            && !self.is_grant_shared(account, name)
+            && self.grant_covers(account, &pattern, name)
+    }
+
+    /// The volumes with files that the app or an accessory would stop using. `new`: `None` if the app is deleted.
+    ///
+    /// Only a version that has served counts, so that the volumes of a failed deployment do not hinder its rollback.
+    pub(super) fn volumes_left(&self, name: &FunctionName, new: Option<&Spec>) -> Vec<Harm> {
+        let serving = self.functions.get(name.as_str()).and_then(|function| function.in_service());
+        let Some(old) = serving.map(|version| &*version.spec) else { return Vec::new() };
+        let has_same_users = new.is_some_and(|new| new.app.tenants.is_some() == old.app.tenants.is_some());
+        let listed = new.map_or(&[][..], |new| &new.hosting.volumes);
+        // Each tenant has its own copy of a volume, unless that is shared.
+        let kept = listed.iter().filter(|volume| has_same_users || volume.shared);
+        let mut harms = self.volumes_not_among(name, old, kept);
+        let accessories = new.and_then(|new| new.accessories(name).ok()).unwrap_or_default();
+        for (accessory, old) in old.accessories(name).unwrap_or_default() {
+            let successor = accessories.iter().filter(|(name, _)| *name == accessory);
+            harms.extend(self.volumes_not_among(
+                &accessory,
+                &old,
+                successor.flat_map(|(_, new)| &new.hosting.volumes),
+            ));
+        }
+        harms
+    }
+
+    fn volumes_not_among<'s>(
+        &self,
+        name: &FunctionName,
+        old: &Spec,
+        kept: impl Iterator<Item = &'s VolumeSpec>,
+    ) -> Vec<Harm> {
+        let kept: BTreeSet<_> = kept.map(|volume| (&volume.name, volume.shared)).collect();
+        let left = old.hosting.volumes.iter().filter(|volume| !kept.contains(&(&volume.name, volume.shared)));
+        let mut harms = Vec::new();
+        for VolumeSpec { name: volume, shared, .. } in left {
+            let Some((_, own)) = self.volumes.find(name, volume) else { continue };
+            let (has_files, whose) = if old.app.tenants.is_some() && !shared {
+                (self.tenants.count(name) > 0, "its tenants' files")
+            } else {
+                let is_filled = own.history.latest().is_some_and(|latest| latest.content.files > 0);
+                (is_filled || own.is_open || own.is_shared, "the files")
+            };
+            harms.extend(has_files.then(|| {
+                Consequence::Erase
+                    .because(format!("`{name}` would leave {whose} in its volume `{volume}` behind"))
+            }));
+        }
+        harms
+    }
+}
+
+/// Each completes "it would lose …". A setting that is stated, even with a wider value, is no omission.
+fn guards_dropped(old: &Spec, new: &Spec) -> impl Iterator<Item = &'static str> + use<> {
+    let is_called = !new.is_tcp() && !new.is_worker();
+    let guards = [
+        (
+            old.traffic.allowed_paths.is_some() && new.traffic.allowed_paths.is_none(),
+            "`allowed_paths`, so callers could request every path",
+        ),
+        (
+            new.webhook.is_none() && new.admits_unsigned(old),
+            "`webhook`, so anyone could call it without a signature",
+        ),
+        (
+            old.rate.in_flight.is_some() && new.rate.in_flight.is_none(),
+            "`rate.in_flight`, so it would take any number of requests at once",
+        ),
+        (
+            old.rate.requests_per_second.is_some() && new.rate.requests_per_second.is_none(),
+            "`rate.requests_per_second`, so it would take requests at any rate",
+        ),
+    ];
+    guards.into_iter().filter(move |(is_dropped, _)| is_called && *is_dropped).map(|(_, effect)| effect)
+}
