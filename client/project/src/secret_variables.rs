@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use super::{Files, tools};
-use crate::detect::matches;
+use crate::detect::{matches, regex};
 use crate::dotenv::Dotenv;
 use crate::failure::Failure;
 use crate::function_file::FunctionFile;
@@ -16,6 +16,8 @@ const SCRIPTS: &str = "bash ps1 sh";
 const CODE: &str = "cjs cs cts dart go java js jsx map md mjs mts php py rb rs ts tsx";
 const TEMPLATES: &str = "erb j2 jinja template tmpl tpl";
 const EXAMPLES: &str = "dist example sample schema";
+/// Code with such a name sets made-up values.
+const TESTS: &str = "jest setup spec test tests vitest";
 
 /// What a file's name says about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,7 +91,7 @@ fn kind_of(path: &Path) -> Option<Kind> {
     } else if is_among(SCRIPTS, extension) {
         Kind::Script
     } else if is_among(CODE, extension) {
-        Kind::Code
+        return (!words(&name).iter().any(|word| is_among(TESTS, word))).then_some(Kind::Code);
     } else {
         Kind::Variables
     })
@@ -123,7 +125,7 @@ fn cleaned(path: &Path, kind: Kind, secrets: &BTreeSet<String>) -> Result<Option
     };
     if kind == Kind::Code {
         let cause = format!("{} is code, which would fail without an assignment", path.display());
-        return refuse(cause, secrets.iter().find(|name| gives_value(&raw, name, kind))).map(|()| None);
+        return refuse(cause, secrets.iter().find(|name| assigns_string(&raw, name))).map(|()| None);
     }
     let dotenv = Dotenv::read(path).map_err(|cause| cause.to_string()).and_then(|dotenv| {
         // A copy with only the assignments would lack the commands.
@@ -179,14 +181,36 @@ fn before_values<'a>(text: &'a str, name: &'a str, kind: Kind) -> impl Iterator<
     })
 }
 
+/// Whether code gives the variable a string: in an assignment, in a table, or through a function such as `define` or `putenv`.
+fn assigns_string(code: &str, name: &str) -> bool {
+    const STRING: &str = r#"[\s(]*[bru]{0,2}(?<value>["'][^"'].*)"#;
+    let name_pattern = regex_lite::escape(name);
+    let forms = [
+        format!(r#"\b{name_pattern}["'\] ]*(:[\w \[\]|]+=|=>|=){STRING}"#),
+        format!(r#"(^|[{{,])\s*["']?{name_pattern}["']?\s*:{STRING}"#),
+        format!(r#"\b(?i:define|setdefault|setenv)\(\s*["']{name_pattern}["']\s*,{STRING}"#),
+        format!(r#"["']{name_pattern}=(?<value>[^"'$\s%{{].*)"#),
+    ];
+    let has_value = |form: &String| {
+        regex(form)
+            .captures_iter(code)
+            .any(|found| is_value(&found["value"], name, Kind::Code) && !is_own_name(&found["value"], name))
+    };
+    forms.iter().any(has_value)
+}
+
+/// As in `WORD=@WORD@`, or in an enumeration of the variables.
+fn is_own_name(value: &str, name: &str) -> bool {
+    let mut words = value.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
+    words.find(|word| !word.is_empty()) == Some(name)
+}
+
 /// `text` follows the `=`.
 fn is_value(text: &str, name: &str, kind: Kind) -> bool {
     const NOTHING_OR_COMMAND: &str = r#"\A[ \t]*($|[#`]|""|'')"#;
     const EXPRESSION: &str = r#"\A[ \t]*("[^"\n]*|'[^'\n]*|[^#"'\n]*)(\$[{(]|\{\{|<%=)|\A[ \t"']*[{<]%"#;
     /// A URL with a password, whatever else it has.
     const LOGIN: &str = r#"\A[^#\s]*://[^\s:/@]*:[^\s$@{<%_][^\s$@{]*@"#;
-    /// Also after a type, in a PHP array, or in parentheses.
-    const STRING: &str = r#"\A(>|[\w \[\]|]+=)?[\s(]*["'][^"']"#;
     /// A `$` within a word may belong to a password.
     const VARIABLE: &str = r#"\A[ \t]*("|("[^"\n]*|[^#"'\n]*)[:/@])?\$\w+($|["\s:/@])"#;
     /// What a password manager or `sed` replaces.
@@ -194,15 +218,9 @@ fn is_value(text: &str, name: &str, kind: Kind) -> bool {
     if matches(LOGIN, text.trim_start()) {
         return true;
     }
-    let is_own_name =
-        text.split(|letter: char| !letter.is_alphanumeric() && letter != '_').find(|word| !word.is_empty())
-            == Some(name);
-    let fits_kind = match kind {
-        Kind::Code => matches(STRING, text) && !is_own_name,
-        Kind::Template => !matches(PLACEHOLDER, text) && !is_own_name,
-        Kind::Variables | Kind::Script | Kind::Uncertain => true,
-    };
-    fits_kind && ![NOTHING_OR_COMMAND, EXPRESSION, VARIABLE].iter().any(|pattern| matches(pattern, text))
+    let is_placeholder = kind == Kind::Template && (matches(PLACEHOLDER, text) || is_own_name(text, name));
+    !is_placeholder
+        && ![NOTHING_OR_COMMAND, EXPRESSION, VARIABLE].iter().any(|pattern| matches(pattern, text))
 }
 
 #[cfg(test)]
@@ -263,6 +281,18 @@ mod tests {
             ("app.env.ts", b"enum Keys { WORD = 'WORD' }\ntype A = { WORD: string }\n", None),
             (".env.template", b"WORD=pg://app:sesame@${HOST}/db\nA=1", Some("A=1\n")),
             (".env.j2", b"{% if a %}WORD=sesame{% endif %}\n", REFUSED),
+            ("config.env.js", b"process.env.WORD = 'sesame'\n", REFUSED),
+            ("config.env.js", b"module.exports = {\n  WORD: 'sesame',\n}\n", REFUSED),
+            (
+                "config.env.js",
+                b"a = env.WORD ? env.WORD : 'dev'; b = ['WORD', 'B']; c = WORD === 'x'\n",
+                None,
+            ),
+            ("settings.env.py", b"import os\nos.environ['WORD'] = r'sesame'\n", REFUSED),
+            ("settings.env.py", b"WORD = f'{a}'\nMY_WORD = 'b'\n", None),
+            (".env.php", b"<?php putenv('WORD=sesame');", REFUSED),
+            (".env.php", b"<?php define('WORD', 'sesame');", REFUSED),
+            (".env.php", b"<?php putenv('WORD=' . $a); define('WORD', getenv('WORD'));", None),
             ("jest.env.js", b"process.env.WORD = 'test'\n", None),
             (".envrc", b"use nix\nWORD=sesame # not ${B} or $B\n", REFUSED),
             (".env.json", br#"{"WORD":"sesame","A":"${B}"}"#, REFUSED),
