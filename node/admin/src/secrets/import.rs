@@ -100,7 +100,7 @@ fn of_other_apps(app: &App, owner: &AccountName, values: &Values, meant: Option<
     }
     let harm = |(users, names): (Vec<String>, Vec<String>)| {
         Consequence::Replace.because(format!(
-            "`{}` is used by {}, and would get another value: a prefix for each app keeps their secrets apart",
+            "`{}` is used by {}, and would get another value: --prefix keeps the secrets of apps apart",
             names.join("`, `"),
             users.join(", ")
         ))
