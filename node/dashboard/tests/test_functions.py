@@ -1,6 +1,7 @@
 """Creating, changing and deleting functions."""
 
 import io
+import json
 import os
 import subprocess
 import tarfile
@@ -119,6 +120,22 @@ def test_settings_keep_other_fields_and_never_replace_a_newer_version(cluster, p
     expect(page.get_by_role("alert")).to_contain_text("version 3 now")
     expect(page.get_by_label("Memory (MiB)")).to_have_value("64")
     assert spec_of(cluster, "tuned") == other
+
+
+def test_a_spec_that_drops_a_restriction_is_deployed_only_after_a_question(cluster, page):
+    spec = cluster.deploy("narrow", "echo open", allowed_paths=["/shop"])["spec"]
+    del spec["allowed_paths"]
+    page.goto(dashboard("/ui/functions/narrow/settings"))
+    page.get_by_text("All settings as JSON").click()
+    page.locator("textarea[name=spec]").fill(json.dumps(spec))
+    page.once("dialog", lambda question: question.dismiss())
+    page.get_by_role("button", name="Deploy this spec").click()
+    expect(page.get_by_role("alert")).to_contain_text("callers could request every path")
+    assert spec_of(cluster, "narrow")["allowed_paths"] == ["/shop"]
+
+    page.once("dialog", lambda question: question.accept())
+    press(page, "Deploy this spec", "Version 2 is created")
+    assert "allowed_paths" not in spec_of(cluster, "narrow")
 
 
 def test_aliases_routes_and_secrets(cluster, page):
