@@ -190,10 +190,15 @@ async fn php_has_its_extensions_and_libraries() {
         ),
         ("data.sqlite", ""),
         ("a.css", "styles"),
+        (".gitignore", "*.pem"),
+        ("b/key.pem", ""),
+        ("b/.env", "A=1"),
+        ("copy.php", "<?php echo implode(' ', scandir('vendor/a/b'));"),
         ("session.php", "<?php session_start(); echo session_write_close() ? 'stored' : 'lost';"),
     ];
     assert_eq!(desk.up("a", &files).0, "word1/");
     assert!(get(&desk, "a", "/session.php").ends_with("stored"));
+    assert!(get(&desk, "a", "/copy.php").ends_with(". .. b.php composer.json"));
     assert!(get(&desk, "a", "/feed.xml").ends_with("word1/feed.xml"));
     assert!(get(&desk, "a", "/a.css").ends_with("styles"));
     for path in

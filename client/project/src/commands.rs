@@ -76,3 +76,9 @@ fn lines_of(file: &FunctionFile) -> impl Iterator<Item = &String> {
     let commands = file.spec.command.iter().chain(workers).chain(accessories.flat_map(|it| &it.command));
     commands.flatten().chain(&file.spec.release)
 }
+
+/// Whether `command` begins with a shell or its script, which may start any interpreter.
+pub(crate) fn is_shell_script(spec: &muster_api::FunctionSpec) -> bool {
+    let program = spec.command.iter().flatten().next();
+    program.is_some_and(|program| crate::detect::matches(r"(^|/)(ba)?sh$|\.sh$", program))
+}

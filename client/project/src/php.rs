@@ -1,6 +1,7 @@
 //! Installs the dependencies of a `composer.json`.
 
-use std::path::{Component, Path};
+use std::fs;
+use std::path::{Component, Path, PathBuf};
 
 use muster_api::FunctionSpec;
 use serde_json::Value;
@@ -8,23 +9,26 @@ use tokio::process::Command;
 
 use super::tools::{self, Built, cannot_write, check};
 use super::walk::{IGNORE_FILE, Rules};
-use super::{Files, detect, inputs, platform, walk};
+use super::{Files, commands, detect, document, inputs, platform, secret_variables, walk};
 use crate::failure::Failure;
+use crate::ignored::{Ignored, Kept};
 use crate::terminal::note;
 
 const MANIFEST: &str = "composer.json";
 const VENDOR: &str = "vendor";
 
 pub(super) async fn install(dir: &Path, spec: &FunctionSpec, built: &mut Built) -> Result<(), Failure> {
-    if !spec.command.iter().flatten().any(|word| word.contains("php")) {
+    let runs_php = spec.command.iter().flatten().any(|word| word.contains("php"));
+    if runs_php {
+        built.environment.host_programs.insert("php".to_owned());
+    }
+    if (runs_php || commands::is_shell_script(spec)) && dir.join("vendor/autoload.php").is_file() {
+        return keep_installed(dir, VENDOR, built);
+    }
+    if !runs_php {
         return Ok(());
     }
-    built.environment.host_programs.insert("php".to_owned());
     let is_ignored = Rules::new(dir, IGNORE_FILE).matched(&dir.join(MANIFEST), false).is_ignore();
-    if dir.join("vendor/autoload.php").is_file() {
-        built.kept.dependencies.insert(VENDOR.into());
-        return Ok(());
-    }
     if !dir.join(MANIFEST).is_file() || is_ignored {
         return Ok(());
     }
@@ -37,8 +41,7 @@ pub(super) async fn install(dir: &Path, spec: &FunctionSpec, built: &mut Built) 
         .trim_start_matches("./")
         .trim_end_matches('/');
     if dir.join(vendor).join("autoload.php").is_file() {
-        built.kept.dependencies.insert(vendor.into());
-        return Ok(());
+        return keep_installed(dir, vendor, built);
     }
     // Only what is in the project can be packed.
     let is_inside = Path::new(vendor).components().all(|part| matches!(part, Component::Normal(_)));
@@ -79,6 +82,9 @@ pub(super) async fn install(dir: &Path, spec: &FunctionSpec, built: &mut Built) 
         tools::finish(&to, &wanted)?;
     }
     let installed = copy.join(vendor);
+    for file in unwanted_copies(dir, &installed)? {
+        fs::remove_file(installed.join(file)).map_err(|why| cannot_write(&installed, &why))?;
+    }
     if vendor == VENDOR {
         built.add_dependencies(VENDOR, installed);
     } else {
@@ -87,6 +93,35 @@ pub(super) async fn install(dir: &Path, spec: &FunctionSpec, built: &mut Built) 
     }
     built.environment.add_path("PATH", &format!("{vendor}/bin"));
     Ok(())
+}
+
+/// Packs the libraries that the developer has installed.
+fn keep_installed(dir: &Path, vendor: &str, built: &mut Built) -> Result<(), Failure> {
+    built.kept.dependencies.insert(vendor.into());
+    let unwanted = unwanted_copies(dir, &dir.join(vendor))?;
+    built.left_out.extend(unwanted.iter().map(|file| Path::new(vendor).join(file)));
+    Ok(())
+}
+
+/// Composer copies a library on this machine with its `.env` and what Git ignores. The paths are relative to `installed`.
+fn unwanted_copies(dir: &Path, installed: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let record = document::json(&installed.join("composer/installed.json"))?;
+    let mut unwanted = Vec::new();
+    for package in document::list(&record, "packages").filter(|package| package["dist"]["type"] == "path") {
+        let (Some(name), Some(url)) = (package["name"].as_str(), package["dist"]["url"].as_str()) else {
+            continue;
+        };
+        let Ok(library) = dunce::canonicalize(dir.join(url)) else { continue };
+        if installed.join(name).is_symlink() {
+            continue;
+        }
+        let mut files = walk::files(&library, |path, _| !path.ends_with(".git"))?;
+        let ignored = Ignored::take_from(&library, &mut files, &Kept { has_build: true, ..Kept::default() });
+        files.retain(|file| secret_variables::is_dotenv(file));
+        let copies = ignored.files.iter().chain(&files).map(|file| Path::new(name).join(file));
+        unwanted.extend(copies.filter(|copy| installed.join(copy).is_file()));
+    }
+    Ok(unwanted)
 }
 
 /// PHP's loaders for `.env` fail without the file, even if the environment has every variable.

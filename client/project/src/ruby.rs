@@ -36,7 +36,8 @@ pub(super) async fn install(
 ) -> Result<(), Failure> {
     let line = spec.command.as_deref().unwrap_or_default().join(" ");
     let is_ruby = matches(RUNS_RUBY, &line) || dir.join("config.ru").is_file();
-    if !is_ruby || !dir.join(GEMFILE).is_file() {
+    let may_use_vendored = super::commands::is_shell_script(spec) && dir.join(VENDORED).is_dir();
+    if !(is_ruby || may_use_vendored) || !dir.join(GEMFILE).is_file() {
         return Ok(());
     }
     built.kept.outputs.extend(ASSETS.map(PathBuf::from));

@@ -179,8 +179,7 @@ fn has_installed_libraries(folder: &Path, of_git: &[PathBuf]) -> bool {
     let is_marker =
         |file: &Path| file.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
     let has_sources = || of_git.iter().any(|file| file.starts_with(folder) && !is_marker(file));
-    let is_vendored = folder.ancestors().take(2).any(|level| level.ends_with("vendor"));
-    folder.ends_with("node_modules") || is_vendored && !has_sources()
+    folder.ends_with("node_modules") || folder.ends_with("vendor") && !has_sources()
 }
 
 impl<'a> Judge<'a> {

@@ -99,6 +99,8 @@ async fn what_a_build_makes_is_packed_each_time() {
             "true",
             "s/a s/node_modules/m/lib/a",
         ),
+        ("put vendor/own/a vendor/own/key vendor/b/key; echo key >.gitignore", "true", "vendor/own/a"),
+        ("put a vendor/b/key; echo vendor >.gitignore", "true", "a vendor/b/key"),
         ("put a old/build/key old/vendor/b; echo old >.gitignore", "true", "a"),
         ("put a old/build/key old/vendor/b; echo 'old/*' >.gitignore", "true", "a"),
         (
@@ -216,6 +218,17 @@ async fn a_project_that_was_built_beforehand_keeps_what_it_runs() {
             "put index.php vendor/autoload.php vendor/ca.pem; echo {} >composer.json; printf 'vendor\n*.pem' >.gitignore",
             "command = ['php']",
             "composer.json index.php vendor/autoload.php vendor/ca.pem",
+        ),
+        (
+            r#"put run.sh vendor/autoload.php l/a.php l/key; mkdir vendor/a vendor/composer; cp -r l vendor/a/l; printf 'vendor\nkey' >.gitignore
+               echo '{"packages": [{"name": "a/l", "dist": {"type": "path", "url": "l"}}]}' >vendor/composer/installed.json"#,
+            "command = ['sh', 'run.sh']",
+            "l/a.php run.sh vendor/a/l/a.php vendor/autoload.php vendor/composer/installed.json",
+        ),
+        (
+            "put run.sh Gemfile vendor/bundle/a; echo vendor >.gitignore",
+            "command = ['sh', 'run.sh']",
+            "Gemfile run.sh vendor/bundle/a",
         ),
     ] {
         assert_eq!(pack(scene(script).path(), settings).await.unwrap(), expected, "{script}");
