@@ -202,7 +202,7 @@ async fn production_gets_the_package_of_staging_and_staging_nothing_of_productio
     let desk = Desk::new(Engine::Process).await;
     let file = "command = ['sh', '-c', 'echo $(cat edition .env) $MODE $DB $QUEUE_URL']\nprotocol = 'stdio'\n\
                 env = { MODE = 'live', QUEUE_URL = 'amqp://queue' }\nsecret_env = { DB = 'db', KEY = 'random.shop.KEY' }\n\
-                routes = [{ host = 'shop.example' }]\ncalls = ['shop']\n[environments.staging]\nenv.MODE = 'test'";
+                routes = [{ host = 'shop.example' }]\ncalls = ['shop']\n[environments.staging]\nenv = { MODE = 'test', QUEUE_URL = '', DB = '' }";
     desk.write("shop", &[("function.toml", file), ("edition", "one"), (".env", "DB=real")]);
     let git = "git -C shop -c user.name=a -c user.email=a@example.com";
     let commit =
@@ -211,13 +211,13 @@ async fn production_gets_the_package_of_staging_and_staging_nothing_of_productio
     let (served, said) =
         desk.shell("muster up shop --environment staging >&2; muster invoke shop-staging -X GET");
     assert_eq!(served.trim(), "one test");
-    assert!(said.contains("production's `secret_env.DB`, `env.QUEUE_URL`, `calls`, `routes`"), "{said}");
+    assert!(said.contains("production's `calls`, `routes`"), "{said}");
 
     desk.write("shop", &[("edition", "two")]);
     let served = desk.shell("muster promote shop --from staging >&2; muster invoke shop -X GET").0;
     assert_eq!(served.trim(), "one live real amqp://queue");
     assert!(desk.shell("muster versions shop").0.contains(&format!("{commit:.7} ")));
-    desk.shell("muster up shop; muster up shop --name pr");
+    desk.shell("muster up shop; muster up shop --name pr --env MODE=pr --env QUEUE_URL= --env DB=");
     assert!(desk.shell("muster versions shop").0.contains("-dirty"));
     for line in ["muster versions shop --limit 1", "muster versions show shop 2"] {
         let shown = desk.shell(line).0;
@@ -248,11 +248,8 @@ async fn a_preview_neither_replaces_staging_nor_gets_the_secrets_of_a_production
     desk.write("alone", &[("function.toml", file)]);
     desk.write("shop", &[("function.toml", &format!("{file}[environments.staging]"))]);
     desk.shell("printf real | muster secret set db");
-    let deploy = |dir: &str| {
-        desk.shell(&format!("muster up {dir} --name {dir}-pr >&2; muster invoke {dir}-pr -X GET"))
-    };
-    assert_eq!(deploy("shop").0.trim(), "db=");
-    let (served, said) = deploy("alone");
+    assert!(desk.shell("! muster up shop --name shop-pr").1.contains("in `secret_env`: DB"));
+    let (served, said) = desk.shell("muster up alone --name alone-pr >&2; muster invoke alone-pr -X GET");
     assert!(served.trim() == "db=real" && said.contains("is taken for the app itself"), "{served}\n{said}");
     assert!(desk.shell("! muster up shop --name shop-staging").1.contains("is the environment `staging`"));
     assert!(desk.shell("! muster up shop --environment staging --name shop").1.contains("`production`"));

@@ -104,6 +104,45 @@ async fn an_environment_has_only_its_own_public_paths() {
 }
 
 #[test]
+async fn a_copy_gets_only_the_variables_that_are_shared_or_its_own() {
+    const STAGING: &str = "muster up shop --environment staging";
+    let desk = Desk::new(muster_chaos::Engine::Process).await;
+    let log = desk.dir.path().join("released");
+    let write = |shared: &str, staging: &str| {
+        let file = format!(
+            "command = ['sh', '-c', 'echo $LOG $DB_SERVER $STRIPE_KEY $(cat .env)']\nprotocol = 'stdio'\n\
+             release = 'echo $MUSTER_FUNCTION $DB_SERVER >>{}'\nshared_env = [{shared}]\n\
+             env = {{ LOG = 'info', DB_SERVER = 'live' }}\nsecret_env.STRIPE_KEY = 'stripe'\n[environments.staging]\n{staging}",
+            log.display()
+        );
+        desk.write("shop", &[("function.toml", &file)]);
+    };
+    let served = |app: &str| desk.shell(&format!("muster invoke {app} -X GET")).0.trim().to_owned();
+    desk.write("shop", &[(".env", "REDIS_ADDR=live\nTITLE=Shop"), (".env.test", "OTHER=1")]);
+    write("'LOG'", "");
+    desk.shell("printf live | muster secret set stripe; muster up shop");
+    for line in [STAGING, "muster up shop --name pr", "muster up shop --environment staging --name pr"] {
+        let said = desk.shell(&format!("! {line}")).1;
+        for part in
+            ["in `env`: DB_SERVER\n", "in `secret_env`: STRIPE_KEY\n", "in `.env`: REDIS_ADDR, TITLE\n"]
+        {
+            assert!(said.contains(part) && !said.contains("OTHER"), "{line}: {said}");
+        }
+    }
+    assert_eq!(desk.cluster.client().functions().await.unwrap().len(), 1);
+
+    write("'LOG', 'TITLE'", "env = { DB_SERVER = 'test', STRIPE_KEY = 'test', REDIS_ADDR = 'test' }");
+    desk.shell(STAGING);
+    desk.shell("muster up shop --name pr --env DB_SERVER=pr --env STRIPE_KEY= --env REDIS_ADDR=");
+    assert_eq!(served("shop-staging"), "info test test TITLE=Shop");
+    assert_eq!(served("pr"), "info pr TITLE=Shop");
+    assert_eq!(desk.shell("cat released").0, "shop live\nshop-staging test\npr pr\n");
+    let said = desk.shell("! muster promote shop --from staging").1;
+    assert!(said.contains("sets REDIS_ADDR itself"), "{said}");
+    assert_eq!(served("shop"), "info live live REDIS_ADDR=live TITLE=Shop");
+}
+
+#[test]
 async fn a_login_remembers_its_team() {
     let desk = team().await;
     let logged_in = |line: &str| {

@@ -127,14 +127,14 @@ async fn a_preview_does_not_act_for_production() {
     );
     desk.write("shop", &[("function.toml", &file)]);
     desk.shell("printf live | muster secret set db; muster up shop; cp shop/function.toml before");
-    let said = desk.shell("muster up shop --public --name pr; cmp before shop/function.toml").1;
+    desk.refuses_up("shop --name pr", "in `secret_env`: WORD");
+    let said = desk.shell("muster up shop --public --name pr --share-production; cmp before shop/function.toml").1;
     assert!(said.contains("--with-release") && said.contains("--with-workers"), "{said}");
     let all = desk.deployed();
     assert_eq!(all.keys().collect::<Vec<_>>(), ["pr", "shop", "shop-mail"]);
     assert_eq!((&all["shop"]["version"], &all["shop"]["spec"]["public"]), (&json!(1), &json!(false)));
-    assert_eq!(desk.browse("pr.localhost", "/").lines().last(), Some("pr"));
     // Once it is told, it keeps the secret.
-    desk.shell("muster up shop --name pr --share-production; muster up shop --name pr");
+    desk.shell("muster up shop --name pr");
     assert_eq!(desk.browse("pr.localhost", "/").lines().last(), Some("prlive"));
     for key in ["routes", "schedules", "events"] {
         assert!(all["pr"]["spec"][key].as_array().is_none_or(Vec::is_empty), "{key}");

@@ -44,7 +44,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     }
     // The files in a volume may need such a key or password.
     if volumes.is_empty() {
-        for secret in before.iter().flat_map(super::up::preview::own_secrets) {
+        for secret in before.iter().flat_map(super::up::preview::created_secrets) {
             if context.client.delete_secret(secret, false).await.is_ok() {
                 note(&format!("its random secret `{secret}` is deleted"));
             }

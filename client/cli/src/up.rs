@@ -7,9 +7,11 @@ mod clone;
 pub(super) mod commit;
 mod family;
 pub(super) mod guarantees;
+mod inheritance;
 mod isolation;
 pub(super) mod keep;
 pub(super) mod overrides;
+mod own_secrets;
 pub(super) mod preview;
 mod privacy;
 pub(super) mod promote;
@@ -170,7 +172,10 @@ async fn deploy_with(
     let Files { app: app_name, mut file, source } = options.files(dir)?;
     let ticket = Ticket::take(client, false).await?;
     let mut targets = Targets::find(client, &file, preview.name.as_deref()).await?;
-    options.adapt(context, &ticket, &app_name, &mut file, targets.app.as_ref()).await?;
+    let passwords = options.adapt(context, &ticket, dir, &app_name, &mut file, targets.app.as_ref()).await?;
+    if let Some(source) = &source {
+        inheritance::check_promotion(dir, source, &file)?;
+    }
     let nodes = platform_for(client, &file.spec.placement).await?;
     targets.find_workers(client, &file).await;
     let is_foreign = |app: &&Function| Some(&app.owner) != ticket.account.as_ref();
@@ -190,7 +195,7 @@ async fn deploy_with(
     }
     let notice = volumes::before(client, targets.app.as_ref(), &spec, &kept, false, confirmation).await?;
     kept.apply(client, &name, &dir.join(function_file::NAME), environment.as_deref(), &mut spec).await?;
-    random_secrets::create_missing(&ticket, dir, &app_name, &spec, targets.app.as_ref()).await?;
+    random_secrets::create_missing(&ticket, dir, &app_name, &spec, targets.app.as_ref(), passwords).await?;
     super::unknown::warn_of_reset(client);
     let mut put = match &cloning {
         Some(cloning) => cloning.begin(client).await?,
@@ -254,14 +259,16 @@ impl Options {
     }
 
     /// Applies the options to the file, and gives the function its place in `app`. `deployed`: the function that it replaces.
+    /// Returns the passwords of a copy.
     async fn adapt(
         &self,
         context: &Context,
         ticket: &Ticket,
+        dir: &Path,
         app: &str,
         file: &mut FunctionFile,
         deployed: Option<&Function>,
-    ) -> Result<(), Failure> {
+    ) -> Result<own_secrets::Values, Failure> {
         let before = deployed.map(|function| &function.spec);
         let is_preview = self.preview.has_original(&context.client, file).await?;
         let is_production = !is_preview && self.environment.is_none();
@@ -269,11 +276,37 @@ impl Options {
             privacy::apply(file, before, &self.overrides);
         }
         self.overrides.apply(before, file)?;
-        self.preview.apply(file, is_preview, deployed)?;
+        self.preview.rename(file, is_preview, deployed)?;
+        let mut passwords = own_secrets::Values::new();
+        if !is_production {
+            // A cloned database expects the password of production.
+            if !self.clone_data.clone_data {
+                passwords = own_secrets::replace_compose_passwords(dir, app, file, before)?;
+            }
+            self.keep_apart(dir, file, is_preview, deployed)?;
+        }
         if !is_production || deployed.is_none() && file.has_environments() {
             family::check_owner(context, app, file, deployed).await?;
         }
-        family::attach(ticket, app, file, is_preview, deployed).await
+        family::attach(ticket, app, file, is_preview, deployed).await?;
+        Ok(passwords)
+    }
+
+    /// Refuses a copy that would inherit variables from production.
+    fn keep_apart(
+        &self,
+        dir: &Path,
+        file: &mut FunctionFile,
+        is_preview: bool,
+        deployed: Option<&Function>,
+    ) -> Result<(), Failure> {
+        let mut inherited = inheritance::find(dir, file)?;
+        if let Some(environment) = &self.environment {
+            let unset: Vec<_> =
+                inherited.extract_if(.., |it| !file.sets(environment, &it.place, Some(&it.name))).collect();
+            inheritance::refuse(&file.name, &unset, &format!("in `[environments.{environment}]`"))?;
+        }
+        if is_preview { self.preview.keep_apart(file, inherited, deployed) } else { Ok(()) }
     }
 }
 

@@ -42,12 +42,15 @@ pub struct FunctionFile {
     /// Other deployments of the project, such as `[environments.staging]`, with any of the other keys. `muster up --environment`
     /// deploys one as `NAME-staging`. Only the file has this key.
     environments: BTreeMap<String, toml::Table>,
+    /// The variables that [environments and previews](../guides/environments.md#what-a-copy-inherits) inherit, such as
+    /// `["LOG_LEVEL"]`. Only the file has this key.
+    pub shared_env: BTreeSet<String>,
     pub spec: FunctionSpec,
     /// For each accessory that has `dockerfile` or `image_archive`.
     pub sources: BTreeMap<String, Source>,
     /// The one of `environments` whose keys it has.
     pub environment: Option<String>,
-    /// The variables of production that were taken from the spec. A `.env` file in the package must not bring them back.
+    /// The variables for which a copy has its own value. A `.env` file in the package must not bring that of production back.
     pub withheld: BTreeSet<String>,
     /// The file's path, for messages.
     shown: String,
@@ -186,7 +189,7 @@ struct FileKeys {
 
 impl OwnKeys for FileKeys {
     const KEYS: &'static [&'static str] =
-        &["name", "accessories", "build", "dockerfile", "environments", "interpreters"];
+        &["name", "accessories", "build", "dockerfile", "environments", "interpreters", "shared_env"];
 
     fn read<'de, A: MapAccess<'de>>(&mut self, key: &str, map: &mut A) -> Result<(), A::Error> {
         match key {
@@ -195,6 +198,7 @@ impl OwnKeys for FileKeys {
             "build" => self.file.build = Some(map.next_value()?),
             "dockerfile" => self.file.dockerfile = Some(map.next_value()?),
             "environments" => self.file.environments = map.next_value()?,
+            "shared_env" => self.file.shared_env = map.next_value()?,
             _ => self.file.interpreters = map.next_value()?,
         }
         Ok(())

@@ -30,6 +30,7 @@ pub mod package;
 mod parts;
 mod php;
 mod platform;
+pub mod production_dotenv;
 pub mod progress;
 mod python;
 pub mod random_secrets;
@@ -53,7 +54,7 @@ use std::path::{Path, PathBuf};
 
 use muster_api::{FunctionSpec, Platform};
 
-pub use detect::{declared_secret, django_entry, locate};
+pub use detect::{declared_secret, django_entry, locate, passwords_for_copy};
 pub use failure::Failure;
 pub use files::Files;
 #[cfg(target_os = "linux")]

@@ -5,7 +5,7 @@ use sha2::{Digest, Sha256};
 
 /// A missing secret whose name begins with this is created.
 const PREFIX: &str = "random.";
-/// A password between an app and its accessories, from its Compose file. Environments and previews use it too.
+/// A password between an app and its accessories, from its Compose file.
 pub(crate) const COMPOSE_PREFIX: &str = "compose.";
 /// Any other secret from a Compose file.
 pub(crate) const IMPORTED_PREFIX: &str = "imported.";
@@ -44,6 +44,17 @@ pub(crate) fn name_with(prefix: &str, function: &str, variable: &str) -> String 
 /// The secret that an environment or a preview has in place of `secret` of the function `original`.
 pub fn name_in(function: &str, original: &str, secret: &str) -> String {
     name_for(function, secret.strip_prefix(&name_for(original, "")).unwrap_or(secret))
+}
+
+/// As [`name_in`], for a secret that is [of Compose](is_of_compose).
+pub fn compose_name_in(function: &str, original: &str, secret: &str) -> String {
+    let label = secret.strip_prefix(&name_with(COMPOSE_PREFIX, original, ""));
+    name_with(COMPOSE_PREFIX, function, label.unwrap_or(secret))
+}
+
+/// Whether the secret was named for this function.
+pub fn is_made_for(function: &str, secret: &str) -> bool {
+    [PREFIX, COMPOSE_PREFIX].iter().any(|prefix| secret.starts_with(&name_with(prefix, function, "")))
 }
 
 pub fn is_random(secret: &str) -> bool {

@@ -52,7 +52,7 @@ pub(super) fn remove(files: &mut Files, file: &FunctionFile) -> Result<(), Failu
             None => files.own.push(path),
             Some(text) => {
                 note(&format!(
-                    "packing {} with only the variables that are not in `secret_env`",
+                    "packing {} without the variables that are secrets, or that a copy sets itself",
                     path.display()
                 ));
                 files.built.add_file(&path, text.as_bytes())?;
@@ -66,6 +66,16 @@ pub(super) fn remove(files: &mut Files, file: &FunctionFile) -> Result<(), Failu
 pub(super) fn is_dotenv(path: &Path) -> bool {
     path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".env"))
         && kind_of(path) == Some(Kind::Variables)
+}
+
+/// Whether it has variables that an app may load. Those of direnv are for a developer's shell.
+pub(super) fn has_variables(path: &Path) -> bool {
+    kind_of(path) == Some(Kind::Variables) && !path.ends_with(".envrc")
+}
+
+/// The words of a path that could name an environment.
+pub(super) fn words_of(path: &str) -> impl Iterator<Item = &str> {
+    path.split(['.', '/', '\\']).flat_map(|part| [part].into_iter().chain(part.split(['-', '_'])))
 }
 
 /// `None` if it is not named like a file of variables.
@@ -100,9 +110,7 @@ fn kind_of(path: &Path) -> Option<Kind> {
 /// A file such as `.env.staging` or `staging/.env` is also in the packages of production and of previews.
 fn secrets_in(path: &Path, file: &FunctionFile) -> BTreeSet<String> {
     let path = path.to_string_lossy();
-    let parts =
-        path.split(['.', '/', '\\']).flat_map(|part| [part].into_iter().chain(part.split(['-', '_'])));
-    let of_others = parts.flat_map(|part| file.secret_variables_of(part));
+    let of_others = words_of(&path).flat_map(|part| file.secret_variables_of(part));
     let of_accessories = file.spec.accessories.values().flat_map(|accessory| accessory.secret_env.keys());
     file.spec
         .secret_env
@@ -184,9 +192,11 @@ fn before_values<'a>(text: &'a str, name: &'a str, kind: Kind) -> impl Iterator<
 /// Whether code gives the variable a string: in an assignment, in a table, or through a function such as `define` or `putenv`.
 fn assigns_string(code: &str, name: &str) -> bool {
     const STRING: &str = r#"[\s(]*[bru]{0,2}(?<value>["'][^"'].*)"#;
+    const ASSIGNS: &str = r"(:[\w \[\]|]+=|=>|=)";
     let name_pattern = regex_lite::escape(name);
     let forms = [
-        format!(r#"\b{name_pattern}["'\] ]*(:[\w \[\]|]+=|=>|=){STRING}"#),
+        format!(r#"(^|[^\w"']){name_pattern} *{ASSIGNS}{STRING}"#),
+        format!(r#"["']{name_pattern}["'][\] ]*{ASSIGNS}{STRING}"#),
         format!(r#"(^|[{{,])\s*["']?{name_pattern}["']?\s*:{STRING}"#),
         format!(r#"\b(?i:define|setdefault|setenv)\(\s*["']{name_pattern}["']\s*,{STRING}"#),
         format!(r#"["']{name_pattern}=(?<value>[^"'$\s%{{].*)"#),

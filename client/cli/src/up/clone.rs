@@ -17,7 +17,7 @@ pub(super) struct CloneData {
     /// Begin the volumes of an environment or a preview, and of its accessories, with production's data. If it has data already,
     /// replacing that needs confirmation
     #[arg(long, conflicts_with = "keep")]
-    clone_data: bool,
+    pub(super) clone_data: bool,
 }
 
 pub(super) struct Cloning {

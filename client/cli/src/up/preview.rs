@@ -7,23 +7,25 @@ use muster_client::api::{Function, FunctionSpec};
 use muster_core::functions::Environment;
 use serde_json::{Value, json};
 
+use super::inheritance::{self, Variable};
 use super::isolation::{self, REACHING};
-use super::overrides::Given;
-use super::{chosen_name, random_secrets};
+use super::{chosen_name, own_secrets, random_secrets};
 use crate::failure::{ErrorContext, Failure};
 use crate::function_file::FunctionFile;
 use crate::output::note;
 
 /// Its value is the name in the file.
 const ANNOTATION: &str = Environment::PREVIEW_OF;
+/// Marks a preview that was given --share-production.
+const SHARES: &str = "muster/shares-production";
 
 #[derive(clap::Args, Default)]
 pub(super) struct Preview {
-    /// Deploy a private preview under this name, without the file's routes, schedules and events, and without production's secrets
-    /// and services. With the file's own name: replace that function, even if it is from another project
+    /// Deploy a private preview under this name, without the file's routes, schedules and events, and without production's
+    /// variables, secrets and services. With the file's own name: replace that function, even if it is from another project
     #[arg(long, value_name = "NAME")]
     pub(super) name: Option<String>,
-    /// Give the preview the secrets, services and targets of production. Later deployments keep them
+    /// Give the preview the variables, secrets, services and targets of production. Later deployments keep them
     #[arg(long, requires = "name")]
     share_production: bool,
     /// As --share-production, and run the preview's `release` with them
@@ -48,8 +50,8 @@ impl Preview {
         }
     }
 
-    /// Turns the file into that of the preview, if one is asked for. `deployed`: the function that has its name.
-    pub(super) fn apply(
+    /// Gives the file the name of the preview, if one is asked for. `deployed`: the function that has that name.
+    pub(super) fn rename(
         &self,
         file: &mut FunctionFile,
         has_original: bool,
@@ -64,7 +66,7 @@ impl Preview {
         let original = std::mem::replace(&mut file.name, name.clone());
         let shares = !has_original || self.is_told(file);
         let had = |secret: &str| deployed.is_some_and(|it| passwords(&it.spec).any(|used| used == secret));
-        isolation::give_own_keys(file, &original, |_, _, secret| {
+        own_secrets::replace_keys(file, &original, |_, _, secret| {
             // A database keeps the password with which it was created.
             let has_own = had(&random_secrets::name_in(name, &original, secret));
             !random_secrets::is_random(secret) && !has_own && (shares || had(secret))
@@ -86,69 +88,86 @@ impl Preview {
             }
         }
         if has_original {
-            self.keep_apart(file, &original, deployed);
-        } else if let Some(key) = way_to_data(&file.spec) {
+            let before = json!(deployed.map(|it| &it.spec));
+            let is_told = self.is_told(file);
+            let had_way = has_lists(&file.spec);
+            // A deployed preview keeps what it works with.
+            let withheld =
+                isolation::withhold(file, &REACHING, |key| is_told || isolation::is_set(at(&before, key)));
+            if !withheld.is_empty() {
+                note(&format!(
+                    "  it does not get {} of `{original}`: give it its own with --environment, or use --share-production",
+                    withheld.join(", ")
+                ));
+            }
+            // With accessories it has a database of its own, which its release must migrate.
+            if had_way && file.spec.accessories.is_empty() {
+                self.hold_back(&mut file.spec);
+            }
+        } else {
             note(&format!(
-                "warning: `{original}` is not deployed, so `{name}` is taken for the app itself: it gets the file's `{key}`, and keeps \
-                 that if `{original}` is deployed later"
+                "  `{original}` is not deployed, so `{name}` is taken for the app itself, with all of its settings"
             ));
         }
         Ok(())
     }
 
-    /// Whether it gets the secrets and services of the file. That of an environment has only what it was told.
-    fn is_told(&self, file: &FunctionFile) -> bool {
-        self.share_production || self.with_release || self.with_workers || file.environment.is_some()
+    fn shares_production(&self) -> bool {
+        self.share_production || self.with_release || self.with_workers
     }
 
-    fn keep_apart(&self, file: &mut FunctionFile, original: &str, deployed: Option<&Function>) {
-        let had_way = way_to_data(&file.spec).is_some();
-        let given = Given::of(&file.spec).env;
-        let is_told = self.is_told(file);
-        // A deployed preview keeps what it works with.
-        let before = json!(deployed.map(|it| &it.spec));
-        let wanted = json!(file.spec);
-        let withheld = isolation::withhold(file, &REACHING, |key, entry| match entry {
-            _ if is_told => true,
-            Some(variable) if key == "env" && given.contains(variable) => true,
-            Some(variable) => at(&before, key)[variable] == at(&wanted, key)[variable],
-            None => isolation::is_set(at(&before, key)),
-        });
-        if !withheld.is_empty() {
-            note(&format!(
-                "  it does not get {} of `{original}`: give it its own with --env or --environment, or use --share-production",
-                withheld.join(", ")
-            ));
+    /// Whether it gets the secrets and services of the file. That of an environment has only what it was told.
+    fn is_told(&self, file: &FunctionFile) -> bool {
+        self.shares_production() || file.environment.is_some()
+    }
+
+    /// Refuses the `inherited` variables, unless it was told to share them. If it shares anything, it does no work by itself.
+    pub(super) fn keep_apart(
+        &self,
+        file: &mut FunctionFile,
+        mut inherited: Vec<Variable>,
+        deployed: Option<&Function>,
+    ) -> Result<(), Failure> {
+        let has_shared_secret = file.spec.secret_env.keys().any(|name| file.shared_env.contains(name));
+        let shares = !inherited.is_empty() || has_shared_secret || has_lists(&file.spec);
+        if file.environment.is_none() && !inherited.is_empty() {
+            let before = deployed.map(|it| &it.spec).filter(|spec| spec.annotations.contains_key(SHARES));
+            if self.shares_production() {
+                inherited.clear();
+            } else if let Some(before) = before {
+                let before = json!(before);
+                let wanted = json!(file.spec);
+                inherited
+                    .retain(|Variable { place, name }| at(&before, place)[name] != at(&wanted, place)[name]);
+            }
+            inheritance::refuse(
+                &file.name,
+                &inherited,
+                "with --env or --environment, or use --share-production",
+            )?;
+            file.spec.annotations.insert(SHARES.to_owned(), "true".to_owned());
         }
-        let way = way_to_data(&file.spec);
-        if let Some(key) = &way {
-            note(&format!("  it shares `{key}` with `{original}`, and so perhaps its data"));
+        if shares {
+            note("  it shares settings with its original, and so perhaps its data");
+            self.hold_back(&mut file.spec);
         }
-        let spec = &mut file.spec;
-        // With accessories it has a database of its own, which its release must migrate.
-        let needs_original = way.is_some() || had_way && spec.accessories.is_empty();
-        if needs_original && !self.with_release && spec.release.take().is_some() {
+        Ok(())
+    }
+
+    fn hold_back(&self, spec: &mut FunctionSpec) {
+        if !self.with_release && spec.release.take().is_some() {
             spec.release_timeout_ms = None;
-            note(&format!(
-                "  its `release` does not run: --with-release runs it, with the data of `{original}`"
-            ));
+            note("  its `release` does not run: --with-release runs it, with the data of its original");
         }
-        if needs_original && !self.with_workers && !std::mem::take(&mut spec.workers).is_empty() {
-            note(&format!(
-                "  its `workers` do not run: --with-workers runs them, with the data of `{original}`"
-            ));
+        if !self.with_workers && !std::mem::take(&mut spec.workers).is_empty() {
+            note("  its `workers` do not run: --with-workers runs them, with the data of its original");
         }
     }
 }
 
-/// A key of the file that may lead to a database or queue.
-fn way_to_data(spec: &FunctionSpec) -> Option<String> {
-    let own = Given::of(spec).env;
-    let variable =
-        isolation::ways_to_data(spec).into_iter().find(|(key, name)| key != "env" || !own.contains(name));
-    let others = [("secrets", &spec.secrets), ("services", &spec.services)];
-    let list = others.into_iter().find(|(_, list)| !list.is_empty());
-    variable.map(|(key, _)| key).or(list.map(|(key, _)| key.to_owned()))
+/// Whether it has secret files or services, which may lead to a database or queue. A variable decides about a file that it names.
+fn has_lists(spec: &FunctionSpec) -> bool {
+    !spec.services.is_empty() || spec.secrets.iter().any(|secret| !own_secrets::has_path(&spec.env, secret))
 }
 
 /// The value of a key such as `accessories.db.env`.
@@ -161,8 +180,8 @@ fn passwords(spec: &FunctionSpec) -> impl Iterator<Item = &String> {
     spec.accessories.values().flat_map(|accessory| accessory.secret_env.values())
 }
 
-/// The random keys that were created for a function and its accessories, if it is a preview.
-pub(crate) fn own_secrets(function: &Function) -> BTreeSet<&String> {
+/// The keys and passwords that were created for a function and its accessories, if it is a preview.
+pub(crate) fn created_secrets(function: &Function) -> BTreeSet<&String> {
     let Function { name, spec, .. } = function;
     if !spec.annotations.contains_key(ANNOTATION) {
         return BTreeSet::new();
@@ -171,8 +190,7 @@ pub(crate) fn own_secrets(function: &Function) -> BTreeSet<&String> {
         .secret_env
         .iter()
         .filter(|(variable, secret)| **secret == random_secrets::name_for(name, variable));
-    let prefix = random_secrets::name_for(name, "");
-    keys.map(|(_, secret)| secret)
-        .chain(passwords(spec).filter(|secret| secret.starts_with(&prefix)))
-        .collect()
+    let others =
+        random_secrets::named_in(spec).into_keys().filter(|secret| random_secrets::is_made_for(name, secret));
+    keys.map(|(_, secret)| secret).chain(others).collect()
 }

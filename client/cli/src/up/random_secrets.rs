@@ -5,20 +5,22 @@ use std::path::Path;
 
 use muster_client::api::{Function, FunctionSpec};
 use muster_project::random_secrets::value_for;
-pub(super) use muster_project::random_secrets::{is_random, name_for, name_in};
+pub(super) use muster_project::random_secrets::{is_made_for, is_random, name_for, name_in};
 
+use super::own_secrets::Values;
 use crate::failure::{ErrorContext, Failure};
 use crate::output::note;
 use crate::ticket::{Ticket, patiently};
 
 /// A secret that exists keeps its value, because a database keeps the password with which it was created. `app` is the name of
-/// production, and `deployed` the function that `spec` replaces.
+/// production, `deployed` the function that `spec` replaces, and `passwords` those of a copy.
 pub(super) async fn create_missing(
     ticket: &Ticket,
     dir: &Path,
     app: &str,
     spec: &FunctionSpec,
     deployed: Option<&Function>,
+    mut passwords: Values,
 ) -> Result<(), Failure> {
     let has_compose = muster_project::compose::file_in(dir).is_some();
     let mut missing = named_in(spec);
@@ -40,8 +42,11 @@ pub(super) async fn create_missing(
     };
     missing.retain(|name, _| present.iter().all(|secret| secret.name != **name));
     for (name, variable) in missing {
-        let (value, origin) = match (muster_project::declared_secret(dir, app, name), variable) {
-            (Some(value), _) => (value, "its value in the Compose file".to_owned()),
+        let own = passwords.remove(name).map(|value| (value, "a password of its own"));
+        let declared =
+            || Some((muster_project::declared_secret(dir, app, name)?, "its value in the Compose file"));
+        let (value, origin) = match (own.or_else(declared), variable) {
+            (Some((value, origin)), _) => (value, origin.to_owned()),
             (None, Some(variable)) if is_random(name) => {
                 let mut bytes = [0; 32];
                 getrandom::fill(&mut bytes)
@@ -64,7 +69,7 @@ pub(super) async fn create_missing(
 }
 
 /// Each secret, and its first variable unless it is only a file.
-fn named_in(spec: &FunctionSpec) -> BTreeMap<&String, Option<&String>> {
+pub(super) fn named_in(spec: &FunctionSpec) -> BTreeMap<&String, Option<&String>> {
     let accessories = spec.accessories.values();
     let variables = spec.secret_env.iter().chain(accessories.clone().flat_map(|it| &it.secret_env));
     let files = spec.secrets.iter().chain(accessories.flat_map(|it| &it.secrets));

@@ -83,10 +83,10 @@ pub(super) fn detect(tree: &Tree) -> Option<Detected> {
 fn server(file: &str) -> Detected {
     let line = format!("HOST={} node {}", shell::ADDRESS, shell::quote(file));
     let mut found = Detected::new(&format!("a build that writes the server {file}"), &line, 256, 32);
-    found.set("env.NODE_ENV", "production");
+    found.set_shared("NODE_ENV", "production");
     if file == "build/index.js" {
         // SvelteKit would assume HTTPS, and refuse the forms of a page that was loaded without it.
-        found.set("env.PROTOCOL_HEADER", "x-forwarded-proto");
+        found.set_shared("PROTOCOL_HEADER", "x-forwarded-proto");
     }
     found
 }

@@ -45,7 +45,7 @@ pub(super) fn detect(tree: &Tree) -> Option<Detected> {
     };
     found.line = shell::within(root, &found.line);
     if below(root, entry).starts_with("src/") {
-        found.set("env.PYTHONPATH", "src");
+        found.set_shared("PYTHONPATH", "src");
     }
     if tree.needs("wagtail django-cms django-oscar").is_some() {
         found.memory_mb = 512;
@@ -109,7 +109,7 @@ fn complete(settings: &str, is_migrated: bool, found: &mut Detected) {
         ("hosts,static,sqlite", "; it also migrates an SQLite database at each start")
     };
     let variable = helpers::DJANGO_VARIABLE;
-    found.set(&format!("env.{variable}"), parts);
+    found.set_shared(variable, parts);
     found.notes.push(format!(
         "{variable} adds the function's host names to ALLOWED_HOSTS, and serves static files{more}"
     ));

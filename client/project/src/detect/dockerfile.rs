@@ -29,7 +29,9 @@ pub(super) fn apply_sources(tree: &Tree, dockerfile: &str, found: &mut Detected)
     let Ok(Some(mut sources)) = super::from_sources(tree) else { return };
     found.random.append(&mut sources.random);
     let django = format!("env.{}", helpers::DJANGO_VARIABLE);
-    found.more.extend(sources.more.remove_entry(&django));
+    if let Some(parts) = sources.more.remove(&django) {
+        found.set_shared(helpers::DJANGO_VARIABLE, parts);
+    }
 
     let copies = copies(tree, dockerfile);
     let in_image = |path: &str| {

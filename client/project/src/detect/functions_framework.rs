@@ -15,7 +15,7 @@ pub(super) fn in_python(tree: &Tree) -> Option<Detected> {
     let pattern = if is_decorated { DECORATED } else { is_plain.then_some(PLAIN)? };
     let mut found = with_target(pattern, source, &format!("--host {ADDRESS} --port $PORT"))?;
     // It would start threads for each of the host's cores.
-    found.set("env.THREADS", found.concurrency.to_string());
+    found.set_shared("THREADS", found.concurrency.to_string());
     Some(found)
 }
 

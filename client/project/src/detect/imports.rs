@@ -48,7 +48,7 @@ impl<'t> Module<'t> {
                 *release = shell::within(self.root, release);
             }
         } else if !self.root.is_empty() {
-            found.set("env.PYTHONPATH", self.root);
+            found.set_shared("PYTHONPATH", self.root);
         }
     }
 

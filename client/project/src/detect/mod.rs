@@ -54,8 +54,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 pub(super) use compose::GENERATED as GENERATED_IMAGES;
-pub use compose::declared_secret;
 pub(super) use compose::{build_arguments, refresh};
+pub use compose::{declared_secret, passwords_for_copy};
 pub(super) use declared::unused;
 pub(super) use requirements::{OLD_FLASK, OLD_STARLETTE};
 pub(super) use serverless::{exposure_warning, lambda_handlers, refuse_exposure};

@@ -49,7 +49,7 @@ pub(super) fn detect(tree: &Tree) -> Found {
     if tree.needs(FRAMEWORKS).is_some() && matches("^(node|next) ", shell::last_command(&found.line).1) {
         found.server = Server::Known;
     }
-    found.set("env.NODE_ENV", "production");
+    found.set_shared("NODE_ENV", "production");
     add_build(tree, &mut found);
     Ok(Some(found))
 }

@@ -19,12 +19,12 @@ pub(super) fn detect(tree: &Tree) -> Found {
     let Some(root) = with_index.or(is_php.then_some(".")) else { return Ok(None) };
     let mut found =
         Detected { server: Server::PerRequest, ..Detected::new("a PHP app", &line(root), 256, PROCESSES) };
-    found.set("env.PHP_CLI_SERVER_WORKERS", PROCESSES.to_string());
+    found.set_shared("PHP_CLI_SERVER_WORKERS", PROCESSES.to_string());
     if let [only] = tree.sources(r"^[^/]+\.php$")[..]
         && with_index.is_none()
         && !tree.has("index.html")
     {
-        found.set("env.MUSTER_PHP_INDEX", only);
+        found.set_shared("MUSTER_PHP_INDEX", only);
     }
     node::add_build(tree, &mut found);
     if tree.has("artisan") && tree.needs("laravel/framework").is_some() {
@@ -42,7 +42,7 @@ fn add_laravel(tree: &Tree, found: &mut Detected) {
     found.what = "a Laravel app".to_owned();
     found.random.insert(LARAVEL_KEY.to_owned());
     // Its default is a file in the instance.
-    found.set("env.LOG_CHANNEL", "stderr");
+    found.set_shared("LOG_CHANNEL", "stderr");
     if tree.paths(r"^database/migrations/.*\.php$").is_empty() {
         return;
     }

@@ -24,7 +24,7 @@ pub(super) fn detect(tree: &Tree) -> Found {
         return Ok(None);
     };
     let mut found = Detected::new(&what, &format!("{bundled}{line}"), 256, THREADS);
-    found.set("env.RACK_ENV", "production");
+    found.set_shared("RACK_ENV", "production");
     if tree.has("config/application.rb") && tree.needs("rails railties").is_some() {
         add_rails(tree, &mut found);
     }
@@ -34,9 +34,9 @@ pub(super) fn detect(tree: &Tree) -> Found {
 fn add_rails(tree: &Tree, found: &mut Detected) {
     found.what = "a Rails app".to_owned();
     found.memory_mb = 512;
-    found.set("env.RAILS_ENV", "production");
-    found.set("env.RAILS_LOG_TO_STDOUT", "1");
-    found.set("env.RAILS_SERVE_STATIC_FILES", "1");
+    found.set_shared("RAILS_ENV", "production");
+    found.set_shared("RAILS_LOG_TO_STDOUT", "1");
+    found.set_shared("RAILS_SERVE_STATIC_FILES", "1");
     if tree.has("config/database.yml") {
         let is_sqlite = tree.needs("pg mysql2 trilogy").is_none();
         let production = r"(?s)^production:.*?^\s+database: *((?:db|storage)/[\w.-]+\.sqlite3)\s";

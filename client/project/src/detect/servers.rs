@@ -74,10 +74,11 @@ pub(super) fn fit(tree: &Tree, found: &mut Detected) {
     let workers = count.and_then(|count| count.parse().ok()).unwrap_or(1_u32);
     // Before Python 3.13, it would count the host's cores.
     if count.is_none() && settings.contains("cpu_count") && starts("gunicorn", last) {
-        found.set("env.GUNICORN_CMD_ARGS", "--workers 1");
+        found.set_shared("GUNICORN_CMD_ARGS", "--workers 1");
     }
     if found.line.contains("WEB_CONCURRENCY") {
         found.more.entry("env.WEB_CONCURRENCY".to_owned()).or_insert("1".into());
+        found.shared.insert("WEB_CONCURRENCY".to_owned());
     }
     let libraries = tree.needs(HUGE).map(|_| 2048).or(tree.needs(LARGE).map(|_| 1024)).unwrap_or(0);
     found.memory_mb = found.memory_mb.max(libraries) + workers.saturating_sub(1) * WORKER_MB;

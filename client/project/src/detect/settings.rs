@@ -21,6 +21,8 @@ pub(super) struct Detected {
     pub(super) awaits_build: bool,
     /// Further settings, by their dotted keys.
     pub(super) more: BTreeMap<String, Value>,
+    /// The variables whose value Muster has chosen, so that it cannot lead to production.
+    pub(super) shared: BTreeSet<String>,
     /// The variables that get a secret with a random value.
     pub(super) random: BTreeSet<String>,
     /// The text of a `requirements.txt` to write, for a project that lacks one.
@@ -79,6 +81,11 @@ impl Detected {
         self.more.insert(key.to_owned(), value.into());
     }
 
+    pub(super) fn set_shared(&mut self, variable: &str, value: impl Into<Value>) {
+        self.set(&format!("env.{variable}"), value);
+        self.shared.insert(variable.to_owned());
+    }
+
     /// For an app that keeps state in its memory or its files.
     pub(super) fn single_instance(&mut self, because: &str) {
         self.set("scaling.max", 1);
@@ -105,6 +112,10 @@ impl Detected {
         }
         if self.can_stream() && !self.more.contains_key("stream_idle_ms") {
             text += "stream_idle_ms = \"5m\"\n";
+        }
+        if !self.shared.is_empty() {
+            let shared: Vec<_> = self.shared.iter().cloned().collect();
+            text += &format!("shared_env = {}\n", Value::from(shared));
         }
         let mut more: Vec<_> = self.more.iter().collect();
         more.sort_by_key(|(key, _)| key.contains('.'));

@@ -21,8 +21,8 @@ pub(super) fn detect(tree: &Tree) -> Option<Detected> {
     let line = servers::with_address(&format!("streamlit run {}", shell::quote(file)));
     let mut found = Detected::new(&format!("a Streamlit app in {file}"), &line, 1024, 200);
     // Otherwise it asks for an email address, and waits.
-    found.set("env.STREAMLIT_SERVER_HEADLESS", "true");
-    found.set("env.STREAMLIT_SERVER_FILE_WATCHER_TYPE", "none");
+    found.set_shared("STREAMLIT_SERVER_HEADLESS", "true");
+    found.set_shared("STREAMLIT_SERVER_FILE_WATCHER_TYPE", "none");
     found.single_instance("a session's uploads and images are in the instance that has its WebSocket");
     Some(found)
 }

@@ -52,6 +52,10 @@ impl FunctionFile {
         !self.environments.is_empty()
     }
 
+    pub(crate) fn declares_environment(&self, name: &str) -> bool {
+        self.environments.contains_key(name)
+    }
+
     /// The environment that is deployed as this function, which may be `production`.
     pub fn environment_named(&self, function: &str) -> Option<String> {
         let original = super::parse(&self.text, false).ok()?.name;

@@ -43,6 +43,12 @@ pub async fn save(image: &str) -> Result<PackageFile, Failure> {
     Ok(PackageFile::new(archive, format!("the image `{image}`")))
 }
 
+/// Whether nothing of the directory gets into the function.
+pub(crate) fn is_from_registry(dir: &Path, file: &FunctionFile) -> bool {
+    let is_built = file.dockerfile.is_some() || file.build.is_some() || dir.join(dockerfile::NAME).is_file();
+    file.spec.image.is_some() && !is_built
+}
+
 /// Runs the file's `build`, and builds its image. Returns false if the image comes from a registry instead.
 pub(crate) async fn build(
     dir: &Path,

@@ -54,6 +54,7 @@ pub(super) struct Converted {
     pub(super) refusals: Vec<String>,
     /// See [`Usage::unused`].
     pub(super) unused: Vec<String>,
+    pub(super) passwords: Passwords,
 }
 
 pub(super) struct Converter<'a, 'd> {
@@ -95,7 +96,7 @@ pub(super) fn convert<'d>(
     for (_, extension) in entries(&model.document).filter(|(key, _)| key.starts_with("x-")) {
         converter.usage.take(extension);
     }
-    Converted { app, unused: converter.usage.unused(), ..converter.out }
+    Converted { app, unused: converter.usage.unused(), passwords: converter.passwords, ..converter.out }
 }
 
 impl<'d> Converter<'_, 'd> {

@@ -119,6 +119,20 @@ pub fn declared_secret(dir: &Path, app: &str, secret: &str) -> Option<Vec<u8>> {
         .find_map(|name| convert(dir, name, &FunctionSpec::default(), &model, &stack).secrets.remove(secret))
 }
 
+/// The secrets of `app` that hold a password of its accessories, each with the value that the function `copy` has instead. `None` if the
+/// Compose file is missing, or lacks a value that it had.
+pub fn passwords_for_copy(dir: &Path, app: &str, copy: &str) -> Option<BTreeMap<String, Vec<u8>>> {
+    let model = compose::load(dir).ok()?.filter(|model| model.trace.missing.is_empty())?;
+    let Converted { secrets, passwords, .. } =
+        convert(dir, app, &FunctionSpec::default(), &model, &Stack::new(&model)?);
+    let changed = secrets.into_iter().filter_map(|(name, value)| {
+        let value = String::from_utf8(value).ok()?;
+        let own = passwords.for_copy(copy, &value);
+        (own != value).then(|| (name, own.into_bytes()))
+    });
+    Some(changed.collect())
+}
+
 /// `None` if the Compose file in `dir` does not build such a service.
 pub(crate) fn build_arguments(dir: &Path, name: &str) -> Result<Option<BTreeMap<String, String>>, Failure> {
     let Some(model) = compose::load(dir)? else { return Ok(None) };

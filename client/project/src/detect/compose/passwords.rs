@@ -2,10 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use data_encoding::HEXLOWER;
+use percent_encoding::percent_decode_str;
+use sha2::{Digest, Sha256};
+
 use super::roles::{Stack, is_store};
 use super::service::{Role, Service};
 use crate::compose::Trace;
-use crate::detect::tree::{capture, matches};
+use crate::detect::tree::{capture, matches, regex};
 
 /// The name of a variable or an option.
 const SECRET_NAME: &str = r"(?i)SECRET|PASSWORD|(PASS|PASSWD|PASSPHRASE|_PWD?|TOKEN|SALT|PEPPER|KEYS?|CREDENTIALS?|AUTH|DSN)(_?\d+)?$";
@@ -26,6 +30,7 @@ const DISTINCT_MIN: usize = 4;
 /// The length from which a word of letters and digits is taken for a key.
 const KEY_LENGTH: usize = 24;
 
+#[derive(Default)]
 pub(super) struct Passwords {
     /// Those that are not also the name of something, as `postgres` often is.
     distinct: BTreeSet<String>,
@@ -89,6 +94,37 @@ impl Passwords {
         };
         self.of_accessories.iter().any(is_in_value)
     }
+
+    pub(super) fn add_of_accessory(&mut self, password: &str) {
+        self.of_accessories.extend((!password.is_empty()).then(|| password.to_owned()));
+    }
+
+    /// The value with the passwords of the function `copy` in place of those of the accessories.
+    ///
+    /// They are derived, because the cluster shows no values, and a secret that is added later must fit the earlier ones.
+    pub(super) fn for_copy(&self, copy: &str, value: &str) -> String {
+        let derive = |password: &str| HEXLOWER.encode(&Sha256::digest(format!("{copy}\n{password}"))[..16]);
+        if self.of_accessories.contains(value.trim()) {
+            return value.replace(value.trim(), &derive(value.trim()));
+        }
+        let mut text = value.to_owned();
+        let embedded = regex(EMBEDDED);
+        let places = embedded.captures_iter(value).filter_map(|found| found.iter().skip(1).flatten().next());
+        for place in places.collect::<Vec<_>>().into_iter().rev() {
+            let decoded = percent_decode_str(place.as_str()).decode_utf8_lossy();
+            if let Some(password) =
+                self.of_accessories.get(place.as_str()).or(self.of_accessories.get(&*decoded))
+            {
+                text.replace_range(place.range(), &derive(password));
+            }
+        }
+        for password in self.of_accessories.intersection(&self.distinct) {
+            for at in places_of(&text, password).collect::<Vec<_>>().into_iter().rev() {
+                text.replace_range(at..at + password.len(), &derive(password));
+            }
+        }
+        text
+    }
 }
 
 fn is_named_secret(name: &str, value: &str) -> bool {
@@ -120,11 +156,15 @@ pub(super) fn named_word(words: &[String], at: usize) -> (&str, &str) {
     }
 }
 
-/// Whether the password is a word of the text. `-p` precedes it for MySQL.
 fn holds(text: &str, password: &str) -> bool {
+    places_of(text, password).next().is_some()
+}
+
+/// Where the password is a word of the text. `-p` precedes it for MySQL.
+fn places_of<'a>(text: &'a str, password: &'a str) -> impl Iterator<Item = usize> + 'a {
     let joins = |letter: char| letter.is_alphanumeric() || letter == '_' || letter == '-';
-    text.match_indices(password).any(|(at, _)| {
-        let before = &text[..at];
+    text.match_indices(password).map(|(at, _)| at).filter(move |at| {
+        let before = &text[..*at];
         (!before.ends_with(joins) || before.ends_with("-p"))
             && !text[at + password.len()..].starts_with(joins)
     })

@@ -55,7 +55,8 @@ pub(crate) fn refresh(dir: &Path, file: &Path) -> Result<(), Failure> {
     let stack = Stack::new(&model)
         .ok_or_else(|| Failure::Usage("the Compose file no longer has a web service".to_owned()))?;
     refuse_renaming(&earlier, &stack)?;
-    let found = super::settings(dir, &earlier.name, &earlier.spec, &model, &stack)?;
+    let mut found = super::settings(dir, &earlier.name, &earlier.spec, &model, &stack)?;
+    found.shared.clone_from(&earlier.shared_env);
     let mark: String =
         body.split_inclusive('\n').filter(|line| line.contains(chosen_name::ANNOTATION)).collect();
     crate::detect::write_files(dir, &found)?;
@@ -111,7 +112,10 @@ fn digest(dir: &Path, body: &str) -> String {
     let mut paths: Vec<_> = generated.map(|entry| entry.path()).collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "Dockerfile"));
     paths.sort();
-    let mut all = body.trim_end().to_owned();
+    // Compose has no such key, so it is the user's.
+    let settings: String =
+        body.split_inclusive('\n').filter(|line| !line.starts_with("shared_env")).collect();
+    let mut all = settings.trim_end().to_owned();
     all.extend(paths.iter().map(|path| tree::read(path)));
     HEXLOWER.encode(&Sha256::digest(&all)[..8])
 }

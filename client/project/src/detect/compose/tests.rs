@@ -137,6 +137,36 @@ fn a_token_that_only_a_sidecar_has_is_not_for_previews() {
 }
 
 #[test]
+fn a_copy_has_its_own_passwords_wherever_they_occur() {
+    let shop = Written::shop();
+    let of_copy = |copy: &str| {
+        let values = passwords_for_copy(shop.dir.path(), &name_of(shop.dir.path()), copy).unwrap();
+        move |name: &String| values.get(name).map(|value| String::from_utf8(value.clone()).unwrap())
+    };
+    let value = of_copy("pr");
+    let of_database = &shop.spec.accessories["shop_db"].secret_env["POSTGRES_PASSWORD"];
+    let password = value(of_database).unwrap();
+    assert_eq!(password.len(), 32);
+    assert_ne!(of_copy("staging")(of_database).unwrap(), password);
+    let url = value(&shop.spec.secret_env["DATABASE_URL"]);
+    assert_eq!(url, Some(format!("postgres://shop:{password}@shop_db:5432/shop")));
+    assert_eq!(value(&shop.spec.secret_env["MAPS_TOKEN"]), None);
+
+    for (declared, in_url) in [("postgres", "postgres"), ("p@ss/1", "p%40ss%2F1")] {
+        let services = format!(
+            "services:\n  web:\n    image: a\n    ports: ['80:80']\n    \
+             environment: {{URL: 'postgres://postgres:{in_url}@db/postgres'}}\n  \
+             db: {{image: postgres, environment: {{POSTGRES_PASSWORD: '{declared}'}}}}"
+        );
+        let app = Written::new(&[("compose.yaml", &services)]);
+        let values = passwords_for_copy(app.dir.path(), &name_of(app.dir.path()), "pr").unwrap();
+        let text = |name: &String| String::from_utf8(values[name].clone()).unwrap();
+        let password = text(&app.spec.accessories["db"].secret_env["POSTGRES_PASSWORD"]);
+        assert_eq!(text(&app.spec.secret_env["URL"]), format!("postgres://postgres:{password}@db/postgres"));
+    }
+}
+
+#[test]
 fn passwords_stay_out_of_the_file_and_are_read_again() {
     let shop = Written::shop();
     for password in ["hunter2", "token-of", "key-of", "requirepass redis"] {
@@ -531,10 +561,15 @@ fn the_function_file_follows_the_compose_file_until_it_is_edited() {
     project.change(".env", "");
     assert_eq!(project.spec.env["A"], "2");
     project.change("function.toml", &(project.text.clone() + "[environments.staging]\n"));
+    project.change(
+        "function.toml",
+        &project.text.replace("concurrency = ", "shared_env = ['A']\nconcurrency = "),
+    );
     project.change("compose.yaml", &services.replace("['A=", "['NEW=${NEVER_SET}', 'A="));
     project.change(".env", "A_OF_TEST=3");
     assert_eq!(project.spec.env["A"], "3");
     assert!(project.text.ends_with("\n[environments.staging]\n"), "{}", project.text);
+    assert!(project.text.contains("\nshared_env = [\"A\"]\n"), "{}", project.text);
 
     project.change("function.toml", &project.text.replace("concurrency = 16", "concurrency = 4"));
     assert!(!project.unused().contains("differs"));

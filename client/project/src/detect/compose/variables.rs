@@ -96,7 +96,7 @@ impl<'d> Converter<'_, 'd> {
         }
     }
 
-    /// The secret's name decides what environments and previews get: the same value, one of their own, or none.
+    /// The secret's name decides what environments and previews get: a password of their own, a random key, or nothing.
     fn secret(&mut self, service: &Service<'_>, variable: &str, value: &str, part: &mut Part) {
         let stack = self.stack;
         let is_inside = |other: &&Service<'_>| {
@@ -132,6 +132,14 @@ impl<'d> Converter<'_, 'd> {
                 Some(path) => std::fs::read(path).ok(),
                 None => source["content"].as_str().map(|content| content.as_bytes().to_vec()),
             };
+            let is_password =
+                |(variable, path): &(&str, &str)| mount["target"] == *path && matches("(?i)PASS", variable);
+            if let Some(content) = &value
+                && service.role == Role::Accessory
+                && service.variables().iter().any(is_password)
+            {
+                self.passwords.add_of_accessory(String::from_utf8_lossy(content).trim());
+            }
             match value {
                 Some(value) => drop(self.out.secrets.insert(name.clone(), value)),
                 None => self.note(

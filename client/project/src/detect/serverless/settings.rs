@@ -21,7 +21,7 @@ pub(super) fn of(service: &Service, tree: &Tree) -> Detected {
     if let Some(seconds) = service.handlers.iter().filter_map(|handler| handler.timeout_s).max() {
         found.set("timeout_ms", format!("{seconds}s"));
     }
-    found.set(&format!("env.{}", routes::TABLE_VARIABLE), routes::table(service));
+    found.set_shared(routes::TABLE_VARIABLE, routes::table(service));
     for (name, value) in variables(service) {
         if let Some(value) = value {
             found.set(&format!("env.{name}"), value);

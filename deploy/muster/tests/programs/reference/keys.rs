@@ -147,7 +147,7 @@ impl<'a> Page<'a> {
         let inner = || self.type_of(arguments[arguments.len() - 1], source);
         let kind = match name.as_str() {
             "Option" => return inner(),
-            "Vec" => format!("array of {}s", inner().0),
+            "Vec" | "BTreeSet" => format!("array of {}s", inner().0),
             "BTreeMap" if inner().0.starts_with("array") => "table of arrays".to_owned(),
             "BTreeMap" => format!("table of {}s", inner().0),
             "bool" => "boolean".to_owned(),

@@ -66,6 +66,7 @@ fn the_function_toml_page_is_current() {
     page.add_key("FunctionFile", "build", "unset");
     page.add_key("FunctionFile", "dockerfile", "unset");
     page.add_key("FunctionFile", "interpreters", "unset");
+    page.add_key("FunctionFile", "shared_env", "unset");
     page.add_key("FunctionFile", "environments", "unset");
     assert_eq!(FunctionSpec::default().scaling.max, 10, "the page has this default");
     check("function-toml.md", &page.render::<FunctionSpec>(FUNCTION_TABLES));

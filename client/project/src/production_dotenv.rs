@@ -1,0 +1,40 @@
+//! Finds the `.env` files from which a copy of an app would load the variables of production.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use crate::dotenv::Dotenv;
+use crate::failure::Failure;
+use crate::function_file::FunctionFile;
+use crate::ignored::{Ignored, Kept};
+use crate::secret_variables::{has_variables, words_of};
+use crate::walk::{self, IGNORE_FILE};
+
+/// Loaders read a file with such a name only in that mode.
+const OTHER_MODES: [&str; 6] = ["ci", "dev", "development", "test", "testing", "tests"];
+const LIBRARIES: [&str; 2] = ["node_modules", "vendor"];
+
+/// The files that a build or a package would have, each with its variables.
+pub fn read(dir: &Path, file: &FunctionFile) -> Result<BTreeMap<PathBuf, Dotenv>, Failure> {
+    if crate::image::is_from_registry(dir, file) {
+        return Ok(BTreeMap::new());
+    }
+    let is_for_others = |path: &Path| {
+        words_of(&path.to_string_lossy()).any(|word| {
+            file.declares_environment(word) || OTHER_MODES.contains(&word) || LIBRARIES.contains(&word)
+        })
+    };
+    let mut paths = walk::sources(dir, &LIBRARIES)?;
+    Ignored::take_from(dir, &mut paths, &Kept::default());
+    paths.retain(|path| has_variables(path) && !is_for_others(path) && dir.join(path).is_file());
+    let mut files = BTreeMap::new();
+    for path in paths {
+        let dotenv = Dotenv::read(&dir.join(&path)).map_err(|why| {
+            Failure::Usage(format!(
+                "{why}\n  so its variables cannot be kept from a copy: correct the file, or list it in {IGNORE_FILE}"
+            ))
+        })?;
+        files.insert(path, dotenv);
+    }
+    Ok(files)
+}
