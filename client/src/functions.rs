@@ -26,6 +26,18 @@ pub struct PutOptions {
     pub keep_access: bool,
 }
 
+impl PutOptions {
+    pub(crate) fn query<'a>(&'a self, if_version: Option<&'a str>) -> [(&'a str, Option<&'a str>); 5] {
+        [
+            ("restart", self.restart.then_some("true")),
+            ("if_version", if_version),
+            ("clone_data", self.clone_data.as_deref()),
+            ("replace_data", self.replace_data.then_some("true")),
+            ("keep_access", self.keep_access.then_some("true")),
+        ]
+    }
+}
+
 impl Client {
     /// Creates or changes a function. The `bool` is true if it was created. It is false if an earlier attempt
     /// created it and the response was lost.
@@ -44,14 +56,7 @@ impl Client {
         options: &PutOptions,
     ) -> Result<(bool, Function), Error> {
         let if_version = options.if_version.map(|version| version.to_string());
-        let query = given([
-            ("restart", options.restart.then_some("true")),
-            ("if_version", if_version.as_deref()),
-            ("clone_data", options.clone_data.as_deref()),
-            ("replace_data", options.replace_data.then_some("true")),
-            ("keep_access", options.keep_access.then_some("true")),
-        ]);
-        self.put_spec(name, &query, spec).await
+        self.put_spec(name, &given(options.query(if_version.as_deref())), spec).await
     }
 
     /// As [`Client::put_function`], and replaces all instances even if the spec is unchanged.

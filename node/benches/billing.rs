@@ -141,6 +141,7 @@ impl World {
                 successor: None,
                 session_of: None,
                 person: None,
+                scope: None,
             };
             by_name.insert(name.clone(), Account { keys: OrdMap::unit(id, stored), ..user.clone() });
             key_owners.insert(id, name.clone());

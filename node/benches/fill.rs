@@ -172,6 +172,7 @@ impl History {
                 name: None,
                 encrypted: None,
                 person: None,
+                scope: None,
             };
             let pattern = Pattern::new(function(number)?.as_str())?;
             let grant = accounts::Command::Grant { account, pattern, actions: [Action::Invoke].into() };

@@ -389,6 +389,7 @@ async fn make_key(services: Services, history: History, id: KeyId) {
         name: None,
         encrypted: None,
         person: None,
+        scope: None,
     };
     if let Ok(Ok(_)) = services.consensus.propose(Command::Accounts(command)).await {
         history.lock().keys.insert(id);

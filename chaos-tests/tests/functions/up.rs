@@ -128,7 +128,8 @@ async fn a_preview_does_not_act_for_production() {
     desk.write("shop", &[("function.toml", &file)]);
     desk.shell("printf live | muster secret set db; muster up shop; cp shop/function.toml before");
     desk.refuses_up("shop --name pr", "in `secret_env`: WORD");
-    let said = desk.shell("muster up shop --public --name pr --share-production; cmp before shop/function.toml").1;
+    let said =
+        desk.shell("muster up shop --public --name pr --share-production; cmp before shop/function.toml").1;
     assert!(said.contains("--with-release") && said.contains("--with-workers"), "{said}");
     let all = desk.deployed();
     assert_eq!(all.keys().collect::<Vec<_>>(), ["pr", "shop", "shop-mail"]);

@@ -65,10 +65,7 @@ impl Consent {
     /// Fails unless the person at a terminal agrees to what a dry run has found.
     pub(super) fn require(&self, harms: &[&Harm]) -> Result<(), Failure> {
         let needed: BTreeSet<_> = harms.iter().map(|harm| harm.consequence).collect();
-        let mut lines = vec!["nothing was changed, because:".to_owned()];
-        lines.extend(harms.iter().map(|harm| format!("- {}", harm.detail)));
-        lines.push(format!("if you want that, add `--allow {}`", Consequence::list(&needed)));
-        let refusal = lines.join("\n  ");
+        let refusal = refusal_of(harms);
         if self.asks(&refusal, &needed)? { Ok(()) } else { Err(Failure::failed(refusal)) }
     }
 
@@ -84,4 +81,12 @@ impl Consent {
         note(refusal);
         super::confirm::agrees(&format!("allow `{}`", Consequence::list(needed)))
     }
+}
+
+pub(super) fn refusal_of(harms: &[&Harm]) -> String {
+    let needed: BTreeSet<_> = harms.iter().map(|harm| harm.consequence).collect();
+    let mut lines = vec!["nothing was changed, because:".to_owned()];
+    lines.extend(harms.iter().map(|harm| format!("- {}", harm.detail)));
+    lines.push(format!("if you want that, add `--allow {}`", Consequence::list(&needed)));
+    lines.join("\n  ")
 }

@@ -17,6 +17,7 @@ use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
 use super::ownership::Owners;
+use super::plan::{self, Plan};
 use super::project::package::PackageFile;
 use super::up::accessories::{self, Images};
 use super::up::keep::Keep;
@@ -64,6 +65,8 @@ pub(super) struct Arguments {
     owners: Owners,
     #[command(flatten)]
     consent: Consent,
+    #[command(flatten)]
+    plan: Plan,
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
@@ -93,6 +96,14 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let Arguments { keep, restart, consent, .. } = &arguments;
     let prepared = accessories::prepare(client, path.parent().unwrap_or(&path), &file, Images::Keep).await?;
     file.spec.accessories = prepared.accessories;
+    let mut options = PutOptions::default();
+    options.restart = *restart;
+    if arguments.plan.is_asked {
+        let planned =
+            client.clone().allowing(consent.allowed()).plan_function(name, &file.spec, &options).await;
+        let planned = planned.doing(format_args!("deploy function `{name}`"))?;
+        return plan::show(context, planned, consent, arguments.owners.allowed(before.as_ref()));
+    }
     for package in prepared.packages {
         packages::upload(client, package).await?;
     }
@@ -101,8 +112,6 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         volumes::before(client, before.as_ref(), &file.spec, &kept, *restart, &consent.confirmation).await?;
     kept.apply(client, name, &path, None, &mut file.spec).await?;
     super::unknown::warn_of_reset(client);
-    let mut options = PutOptions::default();
-    options.restart = *restart;
     let putting = client.clone().allowing(arguments.owners.allowed(before.as_ref()));
     let put = consent
         .send(&putting, async |client| client.replace_function(name, &file.spec, &options).await)
@@ -219,6 +228,13 @@ async fn pack(
     name: &str,
     spec: &mut FunctionSpec,
 ) -> Result<Option<ImageFacts>, Failure> {
+    let store = async |mut file: PackageFile| {
+        if arguments.plan.is_asked {
+            Ok(file.measure()?.0)
+        } else {
+            packages::upload_file(&context.client, file).await
+        }
+    };
     let mut facts = None;
     if let Some(archive) = &arguments.image_archive {
         if spec.command.is_some() {
@@ -249,14 +265,14 @@ async fn pack(
         }
         let architecture = super::up::platform(&context.client).await?.architecture;
         facts = archive.facts(spec.image.as_deref().unwrap_or_default(), &architecture)?;
-        spec.package = Some(packages::upload_file(&context.client, archive).await?);
+        spec.package = Some(store(archive).await?);
     } else if let Some(package) = &arguments.package {
         if spec.command.is_none() {
             return Err(Failure::Usage(
                 "`--package` needs a function with a `command`, but this one has an `image`".into(),
             ));
         }
-        spec.package = Some(packages::upload_file(&context.client, PackageFile::open(package)?).await?);
+        spec.package = Some(store(PackageFile::open(package)?).await?);
     }
     Ok(facts)
 }

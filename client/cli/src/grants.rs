@@ -145,7 +145,7 @@ pub(super) async fn grant(context: &Context, arguments: GrantArguments) -> Resul
     context.output.show(&grant, || table(&[AccountGrant::new(account, grant.clone())]).to_string())
 }
 
-fn actions(names: &[ActionName]) -> Vec<Action> {
+pub(super) fn actions(names: &[ActionName]) -> Vec<Action> {
     let action = |name: &ActionName| match name {
         ActionName::Invoke => Action::Invoke,
         ActionName::Manage => Action::Manage,

@@ -6,7 +6,7 @@ use super::output::Terminal;
 
 /// Every command is in one group.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Get started", &["login", "logout", "new", "run", "dev", "completion"]),
+    ("Get started", &["login", "logout", "new", "run", "dev", "mcp", "completion"]),
     (
         "Deploy",
         &[

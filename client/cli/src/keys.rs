@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
+use super::grants::{self, ActionName};
 use super::human::{duration, moment, moment_or_none, parse_duration};
 use super::output::{Table, note};
 use super::paging::Paging;
@@ -53,6 +54,12 @@ enum Command {
         /// Create a signing key for AWS clients, and print it as lines of ~/.aws/credentials
         #[arg(long)]
         signing: bool,
+        /// Limit the key to the functions that match this pattern, such as shop or 'shop-*'. Can be repeated
+        #[arg(long, value_delimiter = ',', value_name = "PATTERN")]
+        only: Vec<String>,
+        /// Limit the key to these actions on functions [default: with --only, both]
+        #[arg(long, value_enum, value_delimiter = ',')]
+        actions: Vec<ActionName>,
     },
     /// Replace a key by a new one and print it. The old key still works for a while: `muster keys rotate ci ID > ci.key`
     Rotate {
@@ -101,8 +108,9 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
                 table(keys.iter().map(|key| ("", key)))
             })
         }
-        Command::Create { account, expires, name, signing } => {
-            let create = CreateKey { expires_in_ms: expires.map(millis), name, signing };
+        Command::Create { account, expires, name, signing, only, actions } => {
+            let actions = grants::actions(&actions);
+            let create = CreateKey { expires_in_ms: expires.map(millis), name, signing, only, actions };
             let created = client.create_key(&account, &create).await;
             let created = created.changing(format_args!("create a key for account `{account}`"))?;
             let until = created
@@ -148,19 +156,30 @@ struct Row<'a> {
 }
 
 fn table<'a>(keys: impl IntoIterator<Item = (&'a str, &'a Key)>) -> Table {
-    let mut table = Table::new(&["ACCOUNT", "ID", "NAME", "CREATED", "EXPIRES", "USED"]);
+    let mut table = Table::new(&["ACCOUNT", "ID", "NAME", "ONLY", "CREATED", "EXPIRES", "USED"]);
     for (account, key) in keys {
         table.row([
             account.to_owned(),
             key.id.clone(),
             key.name.clone().unwrap_or_default(),
+            limits(key),
             moment(&key.created_at),
             moment_or_none(key.expires_at.as_ref()),
             moment_or_none(key.last_used_at.as_ref()),
         ]);
     }
     table.omit_if_empty("ACCOUNT");
+    table.omit_if_empty("ONLY");
     table
+}
+
+fn limits(key: &Key) -> String {
+    let actions: Vec<_> = key.actions.iter().copied().map(grants::action_name).collect();
+    if actions.is_empty() {
+        String::new()
+    } else {
+        format!("{} ({})", key.only.join(", "), actions.join(", "))
+    }
 }
 
 fn millis(duration: Duration) -> u64 {

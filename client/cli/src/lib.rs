@@ -48,6 +48,7 @@ mod login;
 mod logins;
 mod logs;
 mod margin;
+mod mcp;
 mod members;
 mod new;
 mod nodes;
@@ -61,6 +62,7 @@ mod packages;
 mod paging;
 mod permission_hint;
 mod pin;
+mod plan;
 mod plans;
 mod private;
 mod protect;
@@ -170,6 +172,7 @@ enum Command {
     Audit(audit::Arguments),
     Bench(bench::Arguments),
     Dev(dev::Arguments),
+    Mcp(mcp::Arguments),
     Login(login::LoginArguments),
     Logout(login::LogoutArguments),
     Completion(completion::Arguments),
@@ -235,6 +238,7 @@ fn on_cluster(mut global: GlobalOptions, mut command: Command) -> ExitCode {
     }
     let (result, with_key) = match command {
         Command::Login(arguments) => (runtime.block_on(login::login(global, arguments)), true),
+        Command::Mcp(_) => (context(&global).and_then(|_| runtime.block_on(mcp::run(global))), true),
         command => match context(&global) {
             Ok(context) => {
                 let result = runtime.block_on(async {
@@ -327,6 +331,7 @@ async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         | Command::Dev(_)
         | Command::Login(_)
         | Command::Logout(_)
+        | Command::Mcp(_)
         | Command::New(_)
         | Command::Build(_)
         | Command::Run(_) => {

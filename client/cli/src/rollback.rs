@@ -7,6 +7,7 @@ use super::consent::Consent;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
+use super::plan::{self, Plan};
 use super::up::keep::Kept;
 use super::up::unsaved::Notice;
 
@@ -22,11 +23,17 @@ pub(super) struct Arguments {
     to: Option<u64>,
     #[command(flatten)]
     consent: Consent,
+    #[command(flatten)]
+    plan: Plan,
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
-    let Arguments { name, to, consent } = arguments;
+    let Arguments { name, to, consent, plan } = arguments;
     let doing = format!("roll back function `{name}`");
+    if plan.is_asked {
+        let planned = context.client.plan_rollback(&name, to).await.doing(&doing)?;
+        return plan::show(context, planned, &consent, None);
+    }
     let deployed = context.client.function(&name).await.doing(&doing)?;
     let notice = Notice::give_for_app(&context.client, &deployed, &Kept::default()).await?;
     notice.confirm(&consent.confirmation, "roll back")?;

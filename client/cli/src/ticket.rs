@@ -16,6 +16,12 @@ pub(super) struct Ticket {
 }
 
 impl Ticket {
+    /// For a plan, which must not stop a deployment that is under way.
+    pub(super) async fn blank(client: &Client) -> Result<Ticket, Failure> {
+        let caller = client.caller().await.doing("look up your account")?;
+        Ok(Ticket { client: client.clone(), account: Some(caller.account) })
+    }
+
     /// `force`: whether what has unfinished invocations may be deleted.
     pub(super) async fn take(client: &Client, force: bool) -> Result<Ticket, Failure> {
         let issued = match patiently(|| client.take_ticket()).await {

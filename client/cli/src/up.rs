@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_client::PutOptions;
-use muster_client::api::{Function, FunctionSpec, Platform};
+use muster_client::api::{Consequence, Function, FunctionSpec, Platform};
 use muster_client::{Client, Error};
 use muster_core::ids::FunctionName;
 use serde::Serialize;
@@ -38,6 +38,7 @@ use super::failure::{ErrorContext, Failure};
 use super::function_file::{self, FunctionFile};
 use super::output::note;
 use super::ownership::Owners;
+use super::plan::{self, Plan};
 use super::project::package::Upload;
 use super::project::{self, Project, chosen_name};
 use super::ticket::Ticket;
@@ -84,6 +85,8 @@ struct Options {
     clone_data: clone::CloneData,
     #[command(flatten)]
     consent: Consent,
+    #[command(flatten)]
+    plan: Plan,
     /// The environment whose code is deployed, instead of the directory's.
     #[arg(skip)]
     promoted_from: Option<String>,
@@ -96,6 +99,19 @@ struct Files {
     file: FunctionFile,
     /// That of the environment from which it is promoted.
     source: Option<FunctionFile>,
+}
+
+/// A deployment that is ready to be planned or executed.
+struct Built {
+    /// The name of production.
+    app_name: String,
+    packed: Packed,
+    passwords: own_secrets::Values,
+    cloning: Option<clone::Cloning>,
+    targets: Targets,
+    ticket: Ticket,
+    /// What the user has allowed for another account's function.
+    replaces: Option<Consequence>,
 }
 
 #[derive(Serialize)]
@@ -136,7 +152,11 @@ async fn deploy_and_report(
     options: &Options,
 ) -> Result<(), Failure> {
     let dir = project::locate(&project::folder(dir)?)?;
-    let deployed = deploy_with(context, &dir, owners, options).await?;
+    let built = build(context, &dir, owners, options).await?;
+    if options.plan.is_asked {
+        return show_plan(context, built, options).await;
+    }
+    let deployed = execute(context, &dir, built, options).await?;
     address::announce(&context.client, &deployed).await;
     checks::run(&context.client, &dir, &deployed).await;
     if context.access.lacks_key {
@@ -153,24 +173,21 @@ pub(super) async fn deploy(
     consent: &Consent,
 ) -> Result<DeployedFunction, Failure> {
     let options = Options { consent: consent.clone(), ..Options::default() };
-    deploy_with(context, &project::locate(&project::folder(dir)?)?, owners, &options).await
+    let dir = project::locate(&project::folder(dir)?)?;
+    execute(context, &dir, build(context, &dir, owners, &options).await?, &options).await
 }
 
-async fn deploy_with(
-    context: &Context,
-    dir: &Path,
-    owners: &Owners,
-    options: &Options,
-) -> Result<DeployedFunction, Failure> {
+/// Changes nothing in the cluster, except that it takes a ticket.
+async fn build(context: &Context, dir: &Path, owners: &Owners, options: &Options) -> Result<Built, Failure> {
     let client = &context.client;
-    let Options { environment, preview, keep, consent, .. } = options;
-    let confirmation = &consent.confirmation;
+    let Options { preview, consent, plan, .. } = options;
     if let Some(name) = &preview.name {
         FunctionName::new(name).map_err(|why| Failure::Usage(format!("--name: {why}")))?;
     }
     // Mistakes in the folder are reported without a cluster too.
     let Files { app: app_name, mut file, source } = options.files(dir)?;
-    let ticket = Ticket::take(client, false).await?;
+    let ticket =
+        if plan.is_asked { Ticket::blank(client).await? } else { Ticket::take(client, false).await? };
     let mut targets = Targets::find(client, &file, preview.name.as_deref()).await?;
     let passwords = options.adapt(context, &ticket, dir, &app_name, &mut file, targets.app.as_ref()).await?;
     if let Some(source) = &source {
@@ -179,18 +196,45 @@ async fn deploy_with(
     let nodes = platform_for(client, &file.spec.placement).await?;
     targets.find_workers(client, &file).await;
     let is_foreign = |app: &&Function| Some(&app.owner) != ticket.account.as_ref();
-    let replaces = owners.check(client, consent, targets.app.as_ref().filter(is_foreign)).await?;
+    let foreign = targets.app.as_ref().filter(is_foreign);
+    let replaces =
+        if plan.is_asked { owners.allowed(foreign) } else { owners.check(client, consent, foreign).await? };
     let images = source.as_ref().map_or(Images::Build, |source| Images::Promote(&source.name));
     let prepared = accessories::prepare(client, dir, &file, images).await?;
     file.spec.accessories = prepared.accessories;
-    let cloning = options.clone_data.choose(client, &app_name, &file, confirmation).await?;
+    let cloning = options.clone_data.choose(client, &app_name, &file, &consent.confirmation).await?;
 
-    let Packed { name, mut spec, packages } = match &source {
+    let mut packed = match &source {
         Some(source) => promote::pack(client, source, file).await?,
         None => pack_file(client, dir, file, &nodes).await?,
     };
+    packed.packages.splice(..0, prepared.packages);
+    Ok(Built { app_name, packed, passwords, cloning, targets, ticket, replaces })
+}
+
+async fn show_plan(context: &Context, built: Built, options: &Options) -> Result<(), Failure> {
+    let Packed { name, spec, .. } = &built.packed;
+    let mut put = PutOptions::default();
+    put.keep_access = options.promoted_from.is_some();
+    let client = context.client.clone().allowing(options.consent.allowed());
+    let planned =
+        client.plan_function(name, spec, &put).await.doing(format_args!("deploy function `{name}`"))?;
+    plan::show(context, planned, &options.consent, built.replaces)
+}
+
+async fn execute(
+    context: &Context,
+    dir: &Path,
+    built: Built,
+    options: &Options,
+) -> Result<DeployedFunction, Failure> {
+    let client = &context.client;
+    let Options { environment, keep, consent, .. } = options;
+    let confirmation = &consent.confirmation;
+    let Built { app_name, packed, passwords, cloning, targets, ticket, replaces } = built;
+    let Packed { name, mut spec, packages } = packed;
     let mut kept = keep.choose(client, targets.app.as_ref(), &spec).await?;
-    for package in prepared.packages.into_iter().chain(packages) {
+    for package in packages {
         super::packages::upload(client, package).await?;
     }
     let notice = volumes::before(client, targets.app.as_ref(), &spec, &kept, false, confirmation).await?;

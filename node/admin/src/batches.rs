@@ -116,9 +116,11 @@ async fn find_settled(
     let turn = app.pools.scans.take(&caller.account).await;
     let state = app.consensus.cluster_state();
     let reader = caller.actor();
+    let caller = caller.clone();
     let find = move || -> Result<Vec<Settled>, Rejection> {
         let mut calls = state.calls.get_all(&ids);
-        calls.retain(|_, call| state.may_see_call(&reader.account, call));
+        calls
+            .retain(|_, call| state.may_see_call(&reader.account, call) && caller.reaches_call(&state, call));
         calls.values().try_for_each(|call| state.check_protection_of_call(&reader, call))?;
         let all = ids.iter().map(|id| Settled { id: *id, call: calls.remove(id) });
         let settled = all.filter(|found| found.call.as_ref().is_none_or(|call| call.phase.is_ended()));

@@ -1,6 +1,7 @@
 //! Who sent a request to the admin API, and the checks of its rights.
 
 mod recheck;
+mod scope;
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -10,7 +11,7 @@ use axum::extract::FromRequestParts;
 use http::HeaderMap;
 use http::request::Parts;
 use muster_api::ErrorCode;
-use muster_core::accounts::{Action, NO_KEY, Right, Role, Unauthenticated, parse_key};
+use muster_core::accounts::{Action, NO_KEY, Right, Role, Scope, Unauthenticated, parse_key};
 use muster_core::consequences::Allowed;
 use muster_core::ids::{AccountName, FunctionName, KeyId};
 use muster_core::private::Clearance;
@@ -37,6 +38,8 @@ pub(crate) struct Caller {
     pub(super) member_role: MemberRole,
     /// The address of the client, for the audit log. `None` in a simulation.
     pub(super) address: Option<IpAddr>,
+    /// Set if the key is limited. The caller then has none of its role's rights.
+    scope: Option<Arc<Scope>>,
     ticket: Option<muster_core::tickets::Ticket>,
     /// The consequences that the request has named.
     pub(super) allowed: Allowed,
@@ -52,10 +55,12 @@ impl Caller {
     fn new(state: &ClusterState, actor: Actor) -> Result<Caller, ApiError> {
         let Actor { account, key, person, role: member_role } = actor;
         let role = state.accounts.get(account.as_str()).ok_or(Unauthenticated::Unknown)?.role;
+        let scope = state.scope_of(key).cloned();
         Ok(Caller {
             account,
             key,
-            admin: role == Role::Admin,
+            admin: role == Role::Admin && scope.is_none(),
+            scope,
             role,
             person,
             member_role,
@@ -123,6 +128,9 @@ impl Caller {
             if !is_allowed() {
                 let actor = self.actor();
                 let actor = app.consensus.with_state(|state| state.actor(&actor.caller(), actor.acting()))?;
+                if let Some(scope) = &self.scope {
+                    return Err(scope.refuse("make this change").into());
+                }
                 app.consensus.with_state(|state| state.check_protection(&actor, &command))?;
                 actor.must_be_at_least(MemberRole::Manager)?;
                 return Err(self.lacks(Right::ManageAccounts, refusal()));
@@ -211,7 +219,7 @@ impl Caller {
 
     /// Whether the caller's role has a right.
     pub(crate) fn has(&self, right: Right) -> bool {
-        self.role.has(right)
+        self.role.has(right) && self.scope.is_none()
     }
 
     /// Refuses a caller whose role does not have a right. An endpoint that is about more than the caller's own account and
@@ -242,7 +250,7 @@ impl FromRequestParts<App> for Caller {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Self, ApiError> {
-        let key = &key(&parts.headers)?;
+        let key = &key(&parts.headers)?.into_owned();
         if app.consensus.is_condemned() {
             return Err(ApiError::new(
                 ErrorCode::Unavailable,
@@ -265,6 +273,7 @@ impl FromRequestParts<App> for Caller {
             }
             decided => decided,
         }?;
+        caller.check_route(app, parts).await?;
         // A viewer changes nothing, but may invoke the functions of its team.
         if !parts.method.is_safe() && parts.uri.path() != crate::batches::SUBMIT_PATH {
             caller.must_be_developer()?;

@@ -288,6 +288,7 @@ async fn new_webhook_secret(
 /// A team's viewers do not see what its tenants do.
 fn may_see(state: &ClusterState, caller: &Caller, call: &Call) -> bool {
     state.may_see_call(&caller.account, call)
+        && caller.reaches_call(state, call)
         && (call.tenant().is_none() || caller.must_be_developer().is_ok())
 }
 

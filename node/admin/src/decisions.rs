@@ -51,8 +51,10 @@ async fn list_decisions(
     params.consistency.wait_for_state(&app).await?;
     let published = app.consensus.state();
     let state = &published.state;
-    let may_read =
-        |name| caller.has(Right::ReadFunctions) || state.allows(&caller.account, Action::Manage, name);
+    let may_read = |name| {
+        caller.has(Right::ReadFunctions)
+            || state.allows(&caller.account, Action::Manage, name) && caller.reaches(state, name)
+    };
     if let Some(name) = name.as_ref().filter(|name| !may_read(name)) {
         return Err(forbidden(&caller, Action::Manage, name));
     }

@@ -1,5 +1,7 @@
 //! What all requests that deploy a spec or roll one back have in common: a span of the node's log, and a deadline.
 
+pub(super) mod plan;
+
 use std::time::Duration;
 
 use muster_core::ids::FunctionName;

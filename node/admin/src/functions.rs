@@ -10,7 +10,7 @@ use http::StatusCode;
 use muster_api::{self as api};
 use muster_core::accounts::{Action, Right};
 use muster_core::consequences::Consequence;
-use muster_core::functions::{Command, Function, PutOutcome, Spec};
+use muster_core::functions::{Command, Function, PinnedImage, PutOutcome, Spec};
 use muster_core::ids::{AccountName, ChangeId, FunctionName};
 use muster_core::instances::{DecidedAction, Phase};
 use muster_core::rejection::{Rejection, ResourceKind};
@@ -31,7 +31,7 @@ use super::extract::{Caller, Consistency, JsonBody, Params, Path, Read};
 use super::paging::{Page, PageParams, Paged};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new().routes(routes!(list_functions)).routes(routes!(
+    OpenApiRouter::new().routes(routes!(list_functions)).routes(routes!(plan_function)).routes(routes!(
         put_function,
         get_function,
         delete_function
@@ -85,39 +85,17 @@ async fn put_function(
     JsonBody(given): JsonBody<api::FunctionSpec>,
 ) -> Result<(StatusCode, Json<api::Function>), ApiError> {
     let name = FunctionName::new(&name)?;
-    let mut spec = checked(&app, given.clone())?;
-    let may_put = |state: &ClusterState| state.may_put(&caller.account, &name);
-    must_be_allowed(&app, &caller, &name, may_put).await?;
-    must_pass_protection(&app, &caller, &name).await?;
-    // Before the image is looked up: that may take seconds and ask a registry.
-    caller.must_have_changes_left(&app)?;
-    let keeps_access = params.keep_access && !caller.allowed.0.contains(&Consequence::Open);
-    let withheld =
-        if keeps_access { super::versions::keep_access(&app, &name, &mut spec).await? } else { None };
+    let Admitted { spec, withheld } = admit(&app, &caller, &name, &params, given.clone()).await?;
     let deploying = async {
-        app.disk.room_for_change()?;
-        launchable::check_secret_env(&app, &name, &spec, &caller.account).await?;
-        let accessories = spec.accessories(&name).map_err(Rejection::Invalid)?;
-        for (_, accessory) in &accessories {
-            launchable::check_secret_env(&app, &name, accessory, &caller.account).await?;
-        }
         let deadline = deployment::deadline();
         let looked_up = app.images.look_up(&name, &spec, &caller.account, deadline).await;
         app.packages.examine_before_deployment(&spec.source, &caller.account, deadline).await;
-        for (_, accessory) in &accessories {
+        for (_, accessory) in &spec.accessories(&name).map_err(Rejection::Invalid)? {
             app.packages.examine_before_deployment(&accessory.source, &caller.account, deadline).await;
         }
         let loss = super::unsaved::Loss::of(&app, &name).await;
         let deployed = spec.clone();
-        let command = Command::Put {
-            name: name.clone(),
-            spec,
-            owner: caller.account.clone(),
-            change: ChangeId(random::id()),
-            image: looked_up.image,
-            restart: params.restart,
-            if_version: params.if_version,
-        };
+        let command = params.command(&caller, &name, spec, looked_up.image);
         let (command, clone_warnings) = match &params.clone_data {
             Some(source) => {
                 super::cloning::with_data_of(&app, &caller, command, source, params.replace_data).await?
@@ -163,6 +141,85 @@ async fn put_function(
     let (status, mut function) = deployment::traced(&name, &caller, deploying).await?;
     function.url = if function.spec.is_worker() { None } else { origin.url_of(&app, &name) };
     Ok((status, Json(function)))
+}
+
+/// What a deployment would do.
+///
+/// Takes the request that deploys a function, and fails as that would. Nothing is changed. Its packages, and the secrets that `muster up`
+/// creates, are assumed to exist.
+#[utoipa::path(
+    post,
+    path = "/v1/functions/{name}/plan",
+    params(PutParams, super::allowed::AllowParam),
+    request_body(content = api::FunctionSpec, description = "The whole spec."),
+    responses((status = 200, description = "The plan.", body = api::DeploymentPlan), (status = 404), (status = 409), (status = 507))
+)]
+async fn plan_function(
+    State(app): State<App>,
+    caller: Caller,
+    Path(name): Path<String>,
+    Params(params): Params<PutParams>,
+    JsonBody(given): JsonBody<api::FunctionSpec>,
+) -> Result<Json<api::DeploymentPlan>, ApiError> {
+    let name = FunctionName::new(&name)?;
+    if params.clone_data.is_some() {
+        return Err(ApiError::BadRequest("`clone_data`: a plan cannot clone data".into()));
+    }
+    let Admitted { spec, withheld } = admit(&app, &caller, &name, &params, given).await?;
+    let looked_up = app.images.look_up(&name, &spec, &caller.account, deployment::deadline()).await;
+    let command = params.command(&caller, &name, spec, looked_up.image);
+    let plan = deployment::plan::of(&app, &caller, &name, command).await?;
+    Ok(Json(api::DeploymentPlan { warning: looked_up.warning.or(withheld), ..plan }))
+}
+
+/// A spec that has passed the checks that the state machine cannot make.
+struct Admitted {
+    spec: Spec,
+    /// How `keep_access` has changed it.
+    withheld: Option<String>,
+}
+
+async fn admit(
+    app: &App,
+    caller: &Caller,
+    name: &FunctionName,
+    params: &PutParams,
+    given: api::FunctionSpec,
+) -> Result<Admitted, ApiError> {
+    let mut spec = checked(app, given)?;
+    must_be_allowed(app, caller, name, |state| state.may_put(&caller.account, name)).await?;
+    must_pass_protection(app, caller, name).await?;
+    // Before the image is looked up: that may take seconds and ask a registry.
+    caller.must_have_changes_left(app)?;
+    let keeps_access = params.keep_access && !caller.allowed.0.contains(&Consequence::Open);
+    let withheld =
+        if keeps_access { super::versions::keep_access(app, name, &mut spec).await? } else { None };
+    app.disk.room_for_change()?;
+    launchable::check_secret_env(app, name, &spec, &caller.account).await?;
+    for (_, accessory) in &spec.accessories(name).map_err(Rejection::Invalid)? {
+        launchable::check_secret_env(app, name, accessory, &caller.account).await?;
+    }
+    Ok(Admitted { spec, withheld })
+}
+
+impl PutParams {
+    fn command(
+        &self,
+        caller: &Caller,
+        name: &FunctionName,
+        spec: Spec,
+        image: Option<PinnedImage>,
+    ) -> Command {
+        Command::Put {
+            name: name.clone(),
+            spec,
+            owner: caller.account.clone(),
+            change: ChangeId(random::id()),
+            image,
+            restart: self.restart,
+            if_version: self.if_version,
+        }
+    }
 }
 
 /// These settings do no harm, and often come from a template or an option that was meant for the app.
@@ -330,9 +387,10 @@ async fn delete_function(
 
 /// Whether the caller may see that the function exists.
 pub(super) fn may_see(state: &ClusterState, caller: &Caller, name: &FunctionName) -> bool {
-    caller.has(Right::ReadFunctions)
+    let has_right = caller.has(Right::ReadFunctions)
         || state.allows(&caller.account, Action::Invoke, name)
-        || state.allows(&caller.account, Action::Manage, name)
+        || state.allows(&caller.account, Action::Manage, name);
+    has_right && caller.reaches(state, name)
 }
 
 /// The error for an account that has no grant for `action`, or whose role excludes it.
@@ -355,7 +413,10 @@ pub(super) async fn must_manage(app: &App, caller: &Caller, name: &FunctionName)
 
 /// For a request that reads only what protection leaves to developers.
 pub(super) async fn must_observe(app: &App, caller: &Caller, name: &FunctionName) -> Result<(), ApiError> {
-    must_be_allowed(app, caller, name, |state| state.allows(&caller.account, Action::Manage, name)).await
+    let is_allowed = |state: &ClusterState| {
+        state.allows(&caller.account, Action::Manage, name) && caller.reaches(state, name)
+    };
+    must_be_allowed(app, caller, name, is_allowed).await
 }
 
 pub(super) async fn must_pass_protection(

@@ -178,11 +178,14 @@ fn refusal(pattern: &Pattern) -> String {
 }
 
 pub(super) fn grant(pattern: &Pattern, actions: Actions) -> api::Grant {
-    let action = |action: Action| match action {
+    api::Grant { pattern: pattern.to_string(), actions: actions.iter().map(shown_action).collect() }
+}
+
+pub(super) fn shown_action(action: Action) -> api::Action {
+    match action {
         Action::Invoke => api::Action::Invoke,
         Action::Manage => api::Action::Manage,
-    };
-    api::Grant { pattern: pattern.to_string(), actions: actions.iter().map(action).collect() }
+    }
 }
 
 pub(super) fn action(action: api::Action) -> Action {

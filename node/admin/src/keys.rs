@@ -1,11 +1,16 @@
 //! API keys of accounts.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use axum::Json;
 use axum::extract::State;
 use http::StatusCode;
 use muster_api as api;
 use muster_core::Command as Any;
-use muster_core::accounts::{self, Account, Command, KEY_NAME_MAX, KeyHash, Right, SECRET_BYTES};
+use muster_core::accounts::{
+    self, Account, Command, KEY_NAME_MAX, KeyHash, Pattern, Right, SCOPE_PATTERNS_MAX, SECRET_BYTES, Scope,
+};
 use muster_core::ids::{AccountName, KeyId};
 use muster_core::secrets::Encrypted;
 use muster_core::units::Millis;
@@ -64,11 +69,20 @@ async fn create_key(
         }
         span => span.map(|span| app.consensus.now() + span),
     };
+    let scope = scope_of(&body.only, &body.actions)?;
     let name = body.name.map(|name| check_name(&name)).transpose()?;
     let (id, key, hash) = new_key();
     let encrypted = if body.signing { Some(encrypt(&app, id, &key).await?) } else { None };
-    let command =
-        Command::CreateKey { account: account.clone(), id, hash, expires_at, name, encrypted, person: None };
+    let command = Command::CreateKey {
+        account: account.clone(),
+        id,
+        hash,
+        expires_at,
+        name,
+        encrypted,
+        person: None,
+        scope,
+    };
     let caller = caller.in_team(&app, &account);
     // The state allows this for a sign-in, which has its own route.
     if caller.key == accounts::NO_KEY && caller.person.is_none() && caller.account == account {
@@ -78,6 +92,21 @@ async fn create_key(
     caller.change_if_allowed(&app, Any::Accounts(command), refusal).await?;
     let created = api::CreatedKey { id: id.to_string(), key, expires_at: expires_at.map(time) };
     Ok((StatusCode::CREATED, Json(created)))
+}
+
+fn scope_of(only: &[String], actions: &[api::Action]) -> Result<Option<Arc<Scope>>, ApiError> {
+    if only.is_empty() && actions.is_empty() {
+        return Ok(None);
+    }
+    if only.len() > SCOPE_PATTERNS_MAX {
+        return Err(ApiError::BadRequest(format!("`only` may have at most {SCOPE_PATTERNS_MAX} patterns")));
+    }
+    let every = ["*".to_owned()];
+    let only = if only.is_empty() { &every[..] } else { only };
+    let actions = if actions.is_empty() { &[api::Action::Invoke, api::Action::Manage][..] } else { actions };
+    let actions: BTreeSet<_> = actions.iter().copied().map(super::grants::action).collect();
+    let patterns = only.iter().map(|pattern| Pattern::new(pattern)).collect::<Result<_, _>>()?;
+    Ok(Some(Arc::new(Scope { patterns, actions: actions.into() })))
 }
 
 async fn encrypt(app: &App, id: KeyId, key: &str) -> Result<Encrypted, ApiError> {
@@ -113,7 +142,7 @@ pub(super) fn new_key() -> (KeyId, String, KeyHash) {
 
 /// Rotates an API key.
 ///
-/// For those who may create keys, and the account itself. The new key has the same name and lifetime, or the same end if the account
+/// For those who may create keys, and the account itself. The new key has the same name, limits and lifetime, or the same end if the account
 /// itself rotates it. The old one still works for a while, so that its users can change to the new one without an interruption.
 #[utoipa::path(
     post,
@@ -217,6 +246,13 @@ pub(super) fn keys(account: &Account) -> Vec<api::Key> {
         created_at: time(key.created_at),
         expires_at: key.expires_at.map(time),
         last_used_at: key.last_used_at.map(time),
+        only: key.scope.iter().flat_map(|scope| &scope.patterns).map(ToString::to_string).collect(),
+        actions: key
+            .scope
+            .iter()
+            .flat_map(|scope| scope.actions.iter())
+            .map(super::grants::shown_action)
+            .collect(),
     });
     keys.collect()
 }

@@ -8,10 +8,17 @@ use super::app::App;
 
 /// The state after the commands, or the first refusal. The caller's rights are not checked.
 pub(super) fn rehearse(app: &App, commands: Vec<Command>) -> Result<ClusterState, ApiError> {
+    rehearse_on(app, app.consensus.with_state(ClusterState::clone), commands)
+}
+
+pub(super) fn rehearse_on(
+    app: &App,
+    mut state: ClusterState,
+    commands: Vec<Command>,
+) -> Result<ClusterState, ApiError> {
     for command in &commands {
         app.consensus.check(command)?;
     }
-    let mut state = app.consensus.with_state(ClusterState::clone);
     // No node has this id.
     let proposal = ProposalId { node: NodeId(u64::MAX), incarnation: Incarnation(0), sequence: 1 };
     let entry = Entry { at: state.clock, proposal, commands: commands.into() };

@@ -148,7 +148,10 @@ async fn list_secrets(
     Paged(read, paging): Paged<Read>,
 ) -> Result<Page<api::Secret>, ApiError> {
     read.consistency.wait_for_state(&app).await?;
-    Ok(paging.by_name(listed(&app.consensus.state().state, &caller.account), |secret| secret.name.as_str()))
+    let state = app.consensus.cluster_state();
+    let mut secrets = listed(&state, &caller.account);
+    secrets.retain(|secret| secret.name.parse().is_ok_and(|name| caller.reaches_secret(&state, &name)));
+    Ok(paging.by_name(secrets, |secret| secret.name.as_str()))
 }
 
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]

@@ -84,6 +84,7 @@ async fn sign_in(
         let (id, key, hash) = new_key();
         let expires_at = app.consensus.now() + SESSION_LIFETIME;
         let command = Command::CreateKey {
+            scope: None,
             account: account.clone(),
             id,
             hash,

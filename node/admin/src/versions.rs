@@ -30,6 +30,7 @@ pub(super) fn routes() -> OpenApiRouter<App> {
         .routes(routes!(list_versions))
         .routes(routes!(delete_version))
         .routes(routes!(roll_back))
+        .routes(routes!(plan_rollback))
 }
 
 /// The retained versions of a function.
@@ -131,6 +132,31 @@ async fn roll_back(
         Ok(Json(function))
     };
     deployment::traced(&name, &caller, rolling_back).await
+}
+
+/// What a rollback would do.
+///
+/// Takes the request that rolls a function back, and fails as that would. Nothing is changed.
+#[utoipa::path(
+    post,
+    path = "/v1/functions/{name}/rollback/plan",
+    params(super::allowed::AllowParam),
+    request_body(content = api::Rollback, description = "The version to restore."),
+    responses((status = 200, description = "The plan.", body = api::DeploymentPlan), (status = 404), (status = 409))
+)]
+async fn plan_rollback(
+    State(app): State<App>,
+    caller: Caller,
+    Path(name): Path<String>,
+    _: Params<NoParams>,
+    JsonBody(body): JsonBody<api::Rollback>,
+) -> Result<Json<api::DeploymentPlan>, ApiError> {
+    let name = FunctionName::new(&name)?;
+    must_manage(&app, &caller, &name).await?;
+    must_stay_closed(&app, &name, body.to)?;
+    let change = ChangeId(random::id());
+    let command = Command::RollBack { name: name.clone(), to: body.to, by: caller.account.clone(), change };
+    Ok(Json(deployment::plan::of(&app, &caller, &name, command).await?))
 }
 
 /// Below cluster version 20, a rollback restores the whole spec.

@@ -375,7 +375,8 @@ fn refusal(error: VolumeError, invalid: ErrorCode) -> ApiError {
 }
 
 fn may_see(state: &ClusterState, caller: &Caller, volume: &Volume) -> bool {
-    caller.has(Right::ReadFunctions) || state.may_manage_volume(&caller.account, volume)
+    caller.has(Right::ReadFunctions)
+        || state.may_manage_volume(&caller.account, volume) && caller.reaches_volume(state, volume)
 }
 
 fn visible(state: &ClusterState, caller: &Caller, id: VolumeId) -> Result<Arc<Volume>, Rejection> {

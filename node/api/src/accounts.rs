@@ -101,6 +101,12 @@ pub struct Key {
     /// When the key was last used, accurate to a few minutes. Absent if it was not used.
     #[cfg_attr(feature = "openapi", schema(format = DateTime))]
     pub last_used_at: Option<String>,
+    /// The functions to which the key is limited. Absent if it has all rights of its account.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub only: Vec<String>,
+    /// What a limited key may do to them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub actions: Vec<Action>,
 }
 
 /// `POST /v1/accounts/{name}/keys`; the body may be empty.
@@ -119,6 +125,12 @@ pub struct CreateKey {
     /// cluster keeps such a key encrypted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub signing: bool,
+    /// Limits the key to the functions that match one of these patterns, at most 32. It can then do nothing else, such as create keys.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub only: Vec<String>,
+    /// Limits the key to these actions on functions. If absent, a limited key has both.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub actions: Vec<Action>,
 }
 
 /// `POST /v1/accounts/{name}/keys/{id}/rotate`; the body may be empty.

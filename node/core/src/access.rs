@@ -243,7 +243,7 @@ impl Spec {
         (self.public || self.traffic.public_paths.covers(path)) && !self.needs_signature(path)
     }
 
-    fn allows_path(&self, path: &str) -> bool {
+    pub(crate) fn allows_path(&self, path: &str) -> bool {
         self.traffic.allowed_paths.as_ref().is_none_or(|paths| paths.covers(path))
     }
 

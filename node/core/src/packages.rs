@@ -414,7 +414,7 @@ impl Packages {
     }
 
     /// Refuses a package that `account` has not uploaded. The message does not reveal whether another account has it.
-    pub(crate) fn check_usable(
+    pub fn check_usable(
         &self,
         package: PackageDigest,
         account: &AccountName,

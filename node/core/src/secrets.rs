@@ -97,6 +97,17 @@ impl SecretName {
         self.0.starts_with("random.")
     }
 
+    /// Whether `muster up` creates it, with a random value or that in a Compose file.
+    pub fn is_of_project(&self) -> bool {
+        self.without_origin() != self.as_str()
+    }
+
+    /// Without the prefix that says how `muster up` creates it.
+    pub(crate) fn without_origin(&self) -> &str {
+        let rest = ["random.", "compose.", "imported."].iter().find_map(|origin| self.0.strip_prefix(origin));
+        rest.unwrap_or(self.as_str())
+    }
+
     /// The secret in whose place a restored app uses this copy of its value from a backup.
     pub fn original(&self) -> Option<SecretName> {
         self.0.split_once(BACKUP_MARK)?.0.parse().ok()

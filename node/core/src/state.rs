@@ -56,6 +56,7 @@ mod restored_secrets;
 mod returns;
 mod rotation;
 mod schedules;
+mod scopes;
 mod secrets;
 mod senders;
 mod services;
@@ -448,7 +449,10 @@ impl ClusterState {
             Command::Tenants(command) => self.tenants_command(command),
             Command::Notifications(command) => self.notifications_command(command),
             Command::By { caller, command, from: _, ticket, acting, allowed } => {
-                self.execute_by(&self.actor(caller, acting.as_ref())?, *ticket, allowed.as_ref(), command)
+                let actor = self.actor(caller, acting.as_ref())?;
+                self.execute_in_scope(actor.key, |state| {
+                    state.execute_by(&actor, *ticket, allowed.as_ref(), command)
+                })
             }
         }
     }

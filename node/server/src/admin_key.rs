@@ -111,8 +111,16 @@ async fn answer(text: &[u8], consensus: &Consensus) -> bool {
         let revoke = Command::RevokeKey { account: account.clone(), id: oldest };
         let _repeated_if_it_fails = consensus.propose(Any::Accounts(revoke)).await;
     }
-    let create =
-        Command::CreateKey { account, id, hash, expires_at: None, name: None, encrypted: None, person: None };
+    let create = Command::CreateKey {
+        account,
+        id,
+        hash,
+        expires_at: None,
+        name: None,
+        encrypted: None,
+        person: None,
+        scope: None,
+    };
     match consensus.propose(Any::Accounts(create)).await {
         Ok(Ok(_)) => {
             tracing::warn!(key = %id, "`{ROOT}` has a new key, as `muster-node admin-key` requested on this host");

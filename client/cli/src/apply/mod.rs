@@ -51,7 +51,7 @@ pub(super) struct Arguments {
     #[arg(value_name = "DIR")]
     dir: PathBuf,
     /// Check the files and print the differences, but change nothing
-    #[arg(long)]
+    #[arg(long = "plan", visible_alias = "dry-run")]
     dry_run: bool,
     /// Once the rest is ready, delete the functions, plans and accounts that have no file, if the directory has files of their
     /// kind

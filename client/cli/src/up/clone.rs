@@ -16,7 +16,7 @@ use crate::volumes;
 pub(super) struct CloneData {
     /// Begin the volumes of an environment or a preview, and of its accessories, with production's data. If it has data already,
     /// replacing that needs confirmation
-    #[arg(long, conflicts_with = "keep")]
+    #[arg(long, conflicts_with_all = ["keep", "is_asked"])]
     pub(super) clone_data: bool,
 }
 

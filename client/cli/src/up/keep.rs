@@ -18,7 +18,7 @@ use crate::{file, function_file};
 pub(crate) struct Keep {
     /// Make this directory or SQLite file a volume that begins with the files of the running instance, and add it to
     /// function.toml. Can be repeated
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "PATH", conflicts_with = "is_asked")]
     keep: Vec<String>,
 }
 

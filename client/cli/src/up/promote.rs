@@ -13,6 +13,7 @@ use crate::failure::{ErrorContext, Failure};
 use crate::function_file::FunctionFile;
 use crate::output::note;
 use crate::ownership::Owners;
+use crate::plan::Plan;
 
 /// Deploy the package that an environment runs to production, without building it again
 ///
@@ -36,14 +37,16 @@ pub(crate) struct Arguments {
     owners: Owners,
     #[command(flatten)]
     consent: Consent,
+    #[command(flatten)]
+    plan: Plan,
 }
 
 pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
-    let Arguments { dir, from, to, owners, consent } = arguments;
+    let Arguments { dir, from, to, owners, consent, plan } = arguments;
     if to.as_ref() == Some(&from) {
         return Err(Failure::Usage("--from and --to name the same environment".into()));
     }
-    let options = Options { environment: to, promoted_from: Some(from), consent, ..Options::default() };
+    let options = Options { environment: to, promoted_from: Some(from), consent, plan, ..Options::default() };
     super::deploy_and_report(context, &dir, &owners, &options).await
 }
 

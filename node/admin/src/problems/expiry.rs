@@ -148,6 +148,7 @@ mod tests {
                 maker: None,
                 session_of: None,
                 person: None,
+                scope: None,
                 successor,
             };
             assert_eq!(imminent_end(&key, day(today)).is_some(), want, "{case}");

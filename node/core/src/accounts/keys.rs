@@ -2,9 +2,11 @@
 //! encrypted, because a hash cannot check a signature.
 
 use std::fmt;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::Scope;
 use crate::ids::{AccountName, KeyId};
 use crate::layout::Since;
 use crate::secrets::Encrypted;
@@ -44,6 +46,9 @@ pub struct Key {
     /// Read it with [`Key::parent`].
     #[serde(with = "Since::<20>")]
     pub session_of: Option<KeyId>,
+    /// `None`: it has all rights of its account.
+    #[serde(with = "Since::<20>")]
+    pub scope: Option<Arc<Scope>>,
 }
 
 impl Key {
@@ -58,16 +63,22 @@ impl Key {
             encrypted: None,
             maker: None,
             person: None,
+            scope: None,
             session_of: None,
             successor: None,
         }
     }
 
-    /// The key that replaces this one: it has the same name, and lasts as long as this one did.
+    /// The key that replaces this one: it has the same name and scope, and lasts as long as this one did.
     pub(crate) fn successor(&self, hash: KeyHash, now: Timestamp) -> Key {
         let lifetime = self.expires_at.map(|end| Millis(end.0.saturating_sub(self.created_at.0)));
         let expires_at = lifetime.map(|lifetime| now + lifetime);
-        Key { name: self.name.clone(), person: self.person.clone(), ..Key::new(hash, now, expires_at) }
+        Key {
+            name: self.name.clone(),
+            person: self.person.clone(),
+            scope: self.scope.clone(),
+            ..Key::new(hash, now, expires_at)
+        }
     }
 
     pub(crate) fn is_long_expired(&self, now: Timestamp) -> bool {

@@ -6,6 +6,7 @@ mod keys;
 mod limits;
 mod links;
 mod roles;
+mod scope;
 mod sessions;
 mod standing;
 
@@ -28,6 +29,7 @@ pub use keys::*;
 pub use limits::*;
 pub use links::*;
 pub use roles::*;
+pub use scope::*;
 pub use sessions::*;
 pub use standing::*;
 
@@ -60,6 +62,8 @@ pub enum Command {
         /// See [`Key::person`].
         #[serde(with = "Since::<17>")]
         person: Option<Box<str>>,
+        #[serde(with = "Since::<20>")]
+        scope: Option<Arc<Scope>>,
     },
     RevokeKey {
         account: AccountName,
@@ -471,9 +475,9 @@ impl Accounts {
     }
 
     /// Refuses a change that would remove the last key of an admin: all keys of `account`, or only `key`. Keys that
-    /// expire do not count, because the cluster would lose its last admin without warning.
+    /// expire do not count, because the cluster would lose its last admin without warning. Nor do limited ones.
     fn check_keeps_an_admin(&self, account: &AccountName, key: Option<KeyId>) -> Result<(), Rejection> {
-        let lasting = |key: &Key| key.expires_at.is_none();
+        let lasting = |key: &Key| key.expires_at.is_none() && key.scope.is_none();
         let goes = |name: &AccountName, id: KeyId| name == account && key.is_none_or(|key| key == id);
         let admins = || self.by_name.iter().filter(|(_, known)| known.role == Role::Admin);
         let keys =

@@ -46,6 +46,7 @@ impl Command {
             name: Some(name),
             encrypted: None,
             person: None,
+            scope: None,
         }
     }
 

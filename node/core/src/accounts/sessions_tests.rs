@@ -58,6 +58,7 @@ impl World {
             name: None,
             encrypted: None,
             person: None,
+            scope: None,
         })
     }
 

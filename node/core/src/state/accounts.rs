@@ -114,9 +114,10 @@ impl ClusterState {
                 self.check_budget(name, limits)?;
                 self.accounts.set_limits(name, *limits)?;
             }
-            Command::CreateKey { account, id, hash, expires_at, name, encrypted, person } => {
+            Command::CreateKey { account, id, hash, expires_at, name, encrypted, person, scope } => {
                 let key = Key {
                     person: person.clone(),
+                    scope: scope.clone(),
                     name: name.clone(),
                     encrypted: encrypted.clone(),
                     ..Key::new(*hash, self.clock, *expires_at)

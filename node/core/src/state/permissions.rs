@@ -140,6 +140,7 @@ impl ClusterState {
     /// # Errors
     /// [`Rejection::Forbidden`] if the actor may not make this change.
     pub fn check_rights(&self, actor: &Actor, command: &Command) -> Result<(), Rejection> {
+        self.check_scope_of_command(actor.key, &actor.account, command)?;
         let is_share = matches!(command, Command::Accounts(command) if self.is_share(actor, command));
         actor.must_be_at_least(if is_share { MemberRole::Developer } else { command.member_role() })?;
         let account = &actor.account;

@@ -76,6 +76,7 @@ impl World {
                     name: None,
                     encrypted: None,
                     person: None,
+                    scope: None,
                 }));
             }
         }
@@ -376,6 +377,7 @@ fn the_last_key_of_an_admin_cannot_be_removed() {
         name: None,
         encrypted: None,
         person: None,
+        scope: None,
     }));
     world.ok(revoke("mallory", 2));
 }
@@ -513,8 +515,16 @@ fn an_account_from_an_identity_provider_belongs_to_its_first_subject() {
     let create = |owner: &str, expires_at| {
         let account = account(owner);
         let id = KeyId(50);
-        let command =
-            Accounts::CreateKey { account, id, hash, expires_at, name: None, encrypted: None, person: None };
+        let command = Accounts::CreateKey {
+            account,
+            id,
+            hash,
+            expires_at,
+            name: None,
+            encrypted: None,
+            person: None,
+            scope: None,
+        };
         Command::Accounts(command).by(Caller { account: self::account("bob"), key: NO_KEY })
     };
     let soon = Some(Timestamp(60_000 + 12 * hour));

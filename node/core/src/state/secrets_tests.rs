@@ -222,6 +222,7 @@ fn secrets_belong_to_the_account_that_set_them() {
         name: None,
         encrypted: None,
         person: None,
+        scope: None,
     };
     world.ok(Any::Accounts(create("bob", 7)));
     let bob = || Caller { account: account("bob"), key: KeyId(7) };

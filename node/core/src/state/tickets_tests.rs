@@ -25,6 +25,7 @@ fn cluster() -> ClusterState {
             name: None,
             encrypted: None,
             person: None,
+            scope: None,
         };
         for command in [create, key] {
             state.execute(&Command::Accounts(command)).unwrap();

@@ -324,6 +324,7 @@ pub(crate) fn command(state: &ClusterState, step: &Step) -> Command {
             name: None,
             encrypted: None,
             person: None,
+            scope: None,
         }),
         Step::RevokeKey(a, id) => {
             Command::Accounts(accounts::Command::RevokeKey { account: account(a), id: KeyId(id) })

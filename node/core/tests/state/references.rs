@@ -196,6 +196,7 @@ fn take_with_key_of(world: &mut World, step: Step, person: Option<usize>) -> boo
                 name: None,
                 encrypted: None,
                 person: None,
+                scope: None,
             }),
         ),
         Step::RollBack { name, to } => Command::Functions(functions::Command::RollBack {

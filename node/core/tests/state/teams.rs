@@ -56,6 +56,7 @@ fn change(world: &World, line: &str) -> Command {
             name: None,
             encrypted: None,
             person: None,
+            scope: None,
         },
         "rotate" => accounts::Command::RotateKey {
             account: name(1),

@@ -29,7 +29,10 @@ pub(crate) async fn section(visitor: &Visitor, account: &Account) -> Markup {
         let rotation = format!("Replace the key {}? It still works for 24 hours.", key.id);
         html! {
             th scope="row" { code { (key.id) } }
-            td { (key.name.as_deref().unwrap_or_default()) }
+            td {
+                (key.name.as_deref().unwrap_or_default())
+                @if !key.only.is_empty() { " (only for " (key.only.join(", ")) ")" }
+            }
             td { (time(&key.created_at)) }
             td { (or_never(key.expires_at.as_deref())) }
             td { (or_never(key.last_used_at.as_deref())) }

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderName, Method, Uri};
 use muster_api::headers::TCP_UPGRADE;
 use muster_api::{ErrorCode, OPENFAAS_NAMESPACE, ProblemSubject};
 use muster_core::access::{Denial, Invoker, Via};
-use muster_core::accounts::{Action, Role};
+use muster_core::accounts::{Action, Role, parse_key};
 use muster_core::functions::{Callee, Function, Protocol, Spec, Webhook};
 use muster_core::ids::{AccountName, AliasName, FunctionName, NAME_MAX};
 use muster_core::instance_key::named_instance;
@@ -140,6 +140,8 @@ pub(crate) fn admit(
     };
     let callee = Callee { function, version, tenant };
     tenants::check_person(state, now, credential, &callee)?;
+    let is_event = is_lambda_event(head, &called.version.spec);
+    check_scope(state, credential.zip(caller), &callee, if is_event { "/" } else { path })?;
     if callee.version.is_some() {
         let removed = |error: Rejection| {
             InvocationError::not_started(ErrorKind::NoFunction, error.to_string())
@@ -148,7 +150,7 @@ pub(crate) fn admit(
         state.check_package(&callee.function, called.version).map_err(removed)?;
     }
     check_head(head, config, &callee.function, &called.version.spec)?;
-    if is_lambda_event(head, &called.version.spec)
+    if is_event
         && let Some(caller) = caller
         && !state.allows(caller, Action::Invoke, &callee.function)
     {
@@ -279,6 +281,7 @@ pub(crate) fn still_admitted(
     permitted_via(state, invoker(caller, is_signed), callee, via, Some(path))?;
     check_protection(state, now, credential, function)?;
     tenants::check_person(state, now, credential, callee)?;
+    check_scope(state, credential.zip(caller), callee, path)?;
     check_calls(state, credential.and_then(Credential::instance_key), function)
 }
 
@@ -362,6 +365,20 @@ fn check_calls(
     let detail =
         format!("the instance may not invoke `{function}`: name it in `calls` of the instance's function");
     Err(InvocationError::not_started(ErrorKind::Forbidden, detail).with_code(ErrorCode::NotDeclared))
+}
+
+/// Refuses a limited key what only its account may do.
+fn check_scope(
+    state: &ClusterState,
+    caller: Option<(&Credential<'_>, &AccountName)>,
+    callee: &Callee,
+    path: &str,
+) -> Result<(), InvocationError> {
+    let Some((credential, account)) = caller else { return Ok(()) };
+    let key = credential.key().and_then(parse_key);
+    let Some(scope) = key.and_then(|(id, _)| state.scope_of(id)) else { return Ok(()) };
+    let checked = state.check_scope_of_request(scope, account, callee, path);
+    checked.map_err(|refusal| InvocationError::not_started(ErrorKind::Forbidden, refusal.to_string()))
 }
 
 /// Refuses a person's connection to an accessory of a protected app, because it opens the app's data.
@@ -540,7 +557,7 @@ fn split(path_and_query: &str) -> (&str, &str) {
 
 #[cfg(test)]
 mod tests {
-    use muster_core::accounts::{self, KeyHash, Role, SECRET_BYTES, format_key, parse_key};
+    use muster_core::accounts::{self, KeyHash, Role, SECRET_BYTES, format_key};
     use muster_core::functions::{self, Program};
     use muster_core::ids::{ChangeId, ClusterId, Incarnation, KeyId, NodeId};
     use muster_core::{Applied, Command, Entry, ProposalId};
@@ -611,6 +628,7 @@ mod tests {
             name: None,
             encrypted: None,
             person: None,
+            scope: None,
         };
         let mut state = ClusterState::default();
         let mut apply = |sequence, commands: Vec<Command>| {

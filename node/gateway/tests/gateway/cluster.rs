@@ -314,6 +314,7 @@ impl Cluster {
             name: None,
             encrypted: None,
             person: None,
+            scope: None,
         };
         let grants = patterns.iter().map(|pattern| accounts::Command::Grant {
             account: account.clone(),

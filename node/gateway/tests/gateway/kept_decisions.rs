@@ -81,6 +81,7 @@ async fn a_key_expires_although_the_state_does_not_change() {
         name: None,
         encrypted: None,
         person: None,
+        scope: None,
     })]);
     loop {
         let began = now();

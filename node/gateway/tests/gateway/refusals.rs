@@ -31,6 +31,7 @@ async fn who_may_call_what() {
         name: None,
         encrypted: None,
         person: None,
+        scope: None,
     })]);
     let good = format!("Bearer {}", key("alice"));
     let unknown = format!("Bearer {}", key("nobody"));

@@ -133,6 +133,8 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("GET", "/v1/functions/f/settings", "", "operator auditor admin"),
     ("PATCH", "/v1/functions/f/settings", r#"{"if_revision":0}"#, "admin"),
     ("POST", "/v1/functions/f/rollback", "{}", "admin"),
+    ("POST", "/v1/functions/f/rollback/plan", "{}", "admin"),
+    ("POST", "/v1/functions/f/plan", FUNCTION, "admin"),
     ("POST", "/v1/functions/f/start", "", "admin"),
     ("POST", "/v1/functions/f/exec", r#"{"command":[]}"#, "admin"),
     ("POST", "/v1/functions/f/exec/i-0000000000000001", "{}", "admin"),
@@ -333,6 +335,8 @@ async fn each_role_may_do_what_the_table_says() {
         }
     }
 
+    let elsewhere = CreateKey { only: vec!["other".into()], ..CreateKey::default() };
+    let limited = root.create_key("root", &elsewhere).await.unwrap().key;
     for (method, path, body, allowed) in TABLE {
         let method = if *method == "*" { "POST" } else { method };
         let send = async |key: Option<&str>| {
@@ -346,6 +350,10 @@ async fn each_role_may_do_what_the_table_says() {
         // A sign-in with a wrong code is answered 401 too.
         let is_open = *allowed == ANYONE;
         assert!(is_open || without_key == 401, "{method} {path} without a key: {without_key}");
+        // An admin's key that is limited to another function gets at most what every developer does.
+        let status = send(Some(&limited)).await;
+        let is_common = is_open || allowed.contains("developer");
+        assert!(status == 403 || is_common, "{method} {path} with a limited key: {status}");
         for (role, key) in &keys {
             let status = send(Some(key)).await;
             assert_ne!(status, 500, "{method} {path} by `{role}`");

@@ -24,7 +24,7 @@ pub(super) fn account(command: &C) -> Facts<'_> {
         C::Delete { name } => {
             audited(FIRST, MANAGERS, Account(name), move |_| Change::new("account.delete", name, ""))
         }
-        C::CreateKey { account, id, expires_at, name, hash: _, encrypted, person } => {
+        C::CreateKey { account, id, expires_at, name, hash: _, encrypted, person, scope } => {
             // A person who has signed in through an identity provider gets a key for some hours.
             let permission = when(|state, caller| {
                 let signs_in = caller.account == *account && caller.key == NO_KEY && caller.person.is_none();
@@ -36,7 +36,12 @@ pub(super) fn account(command: &C) -> Facts<'_> {
                 let lasts = if expires_at.is_some() { "expires" } else { "does not expire" };
                 let name = name.as_ref().map(|name| format!(", named `{name}`")).unwrap_or_default();
                 let person = person.as_ref().map(|person| format!(", for {person}")).unwrap_or_default();
-                Change::new("key.create", account, format_args!("key {id}, {lasts}{name}{signs}{person}"))
+                let scope = scope.as_ref().map(|scope| format!(", only for {scope}")).unwrap_or_default();
+                Change::new(
+                    "key.create",
+                    account,
+                    format_args!("key {id}, {lasts}{name}{signs}{person}{scope}"),
+                )
             })
         }
         C::RevokeKey { account, id } => {
