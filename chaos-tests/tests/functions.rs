@@ -32,6 +32,7 @@ mod tenant_commands;
 mod tenant_jobs;
 mod tenant_requests;
 mod tunnel;
+mod undelete;
 mod up;
 mod upgraded;
 mod visits;

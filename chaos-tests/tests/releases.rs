@@ -301,7 +301,7 @@ async fn statements_match_usage(host: &Host) {
 /// 36a0362 kept no totals, so the restore computes them. Wrong ones would leave a rest here, or underflow.
 async fn totals_return_to_zero(host: &Host) {
     for function in host.get("/v1/functions").await.unwrap().as_array().unwrap() {
-        let path = format!("/v1/functions/{}?force=true", function["name"].as_str().unwrap());
+        let path = format!("/v1/functions/{}?force=true&purge=true", function["name"].as_str().unwrap());
         host.call("root", Method::DELETE, &path, "").await.unwrap();
     }
     let have_stopped = || async {

@@ -33,6 +33,7 @@ mod calls;
 mod client;
 mod cluster;
 mod credit;
+mod deletions;
 mod deployment_plans;
 mod dry_run;
 mod error;

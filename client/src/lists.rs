@@ -84,6 +84,10 @@ impl List<()> {
         list(&["nodes"], &[])
     }
 
+    pub fn deletions(function: Option<&str>) -> List<api::Deletion> {
+        list(&["deletions"], &[("function", function)])
+    }
+
     pub fn packages() -> List<api::Package> {
         list(&["packages"], &[])
     }

@@ -50,7 +50,7 @@ impl Client {
         self.upload(&["v1", "volumes", id, "content"], bytes, Body::stream(archive)).await?.json()
     }
 
-    /// Deletes a volume with all of its snapshots.
+    /// Deletes a volume with its snapshots. It can be [brought back](Self::undelete) for a week.
     pub async fn delete_volume(&self, id: &str) -> Result<(), Error> {
         self.delete(&["v1", "volumes", id], &[]).await
     }

@@ -94,7 +94,7 @@ class App:
         self.cli("delete", self.name, "--force")
         while self.volume()["state"] != "closed":
             time.sleep(0.1)
-        self.cli("volume", "delete", volume, "--yes")
+        self.cli("volume", "delete", volume, "--purge", "--yes")
 
 
 def is_filled(image: Path) -> bool:

@@ -15,7 +15,7 @@ use super::{done, shell};
 /// A page, and for each of its blocks a part of the last line that it prints.
 type Page = (&'static str, &'static [&'static str]);
 
-const PAGES: [Page; 16] = [
+const PAGES: [Page; 18] = [
     ("README.md", &["Hello, Ada!"]),
     ("docs/guides/functions.md", &["HELLO", "olleh"]),
     ("docs/guides/web-app.md", &["You asked for /cart"]),
@@ -33,6 +33,8 @@ const PAGES: [Page; 16] = [
     ("docs/guides/commands.md", &["HELLO", "the old version serves", "looking for mail"]),
     ("docs/guides/services.md", &["Ada Grace"]),
     ("docs/guides/tenants.md", &["ada: milk tea"]),
+    ("docs/guides/undelete.md", &["milk tea"]),
+    ("docs/guides/agents.md", &["env.GREETING"]),
 ];
 /// So many of the first pages need what those before them have deployed.
 const CONNECTED: usize = 8;

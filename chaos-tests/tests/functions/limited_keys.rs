@@ -5,6 +5,7 @@ use muster_chaos::Settings;
 use super::teams::company;
 
 #[test]
+#[ignore = "left to .ci/full: keeps its nodes busy for a long time"]
 async fn a_limited_key_works_on_its_apps_and_on_no_other() {
     const VOLUME: &str = "volumes = [{ name = 'data', path = 'data', size_mb = 8 }]";
     let desk = company(Settings::default().patient()).await;

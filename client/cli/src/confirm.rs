@@ -22,6 +22,15 @@ impl Confirmation {
         }
     }
 
+    /// As [`require`](Self::require), for a deletion that can be undone for a week unless it `purges`.
+    pub(super) fn require_to_delete(&self, what: &str, purges: bool) -> Result<(), Failure> {
+        if purges || self.yes || is_interactive() {
+            self.require(what)
+        } else {
+            Err(Failure::Usage(format!("to {what}, add --yes")))
+        }
+    }
+
     /// Asks only on a terminal. For actions that can be undone.
     pub(super) fn ask(&self, what: &str) -> Result<(), Failure> {
         if !self.can_ask() || agrees(what)? { Ok(()) } else { Err(Failure::failed("nothing was changed")) }

@@ -7,7 +7,7 @@ use super::failure::{ErrorContext, Failure};
 use super::output::note;
 use super::up::accessories::declared;
 
-/// Delete a function, with its workers and accessories. Their volumes are kept
+/// Delete a function, with its workers and accessories. Their volumes are kept, and `undelete` works for seven days
 #[derive(clap::Args)]
 pub(super) struct Arguments {
     /// The function
@@ -16,12 +16,22 @@ pub(super) struct Arguments {
     /// Delete it even if it has live instances or aliases
     #[arg(long)]
     force: bool,
+    /// Erase it at once with its volumes, also if it is deleted already. For managers
+    #[arg(long)]
+    purge: bool,
     #[command(flatten)]
     confirmation: Confirmation,
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
-    let Arguments { name, force, confirmation } = arguments;
+    let Arguments { name, force, purge, confirmation } = arguments;
+    if purge {
+        let what = format!("erase function `{name}` with its volumes");
+        confirmation.require(&what)?;
+        context.client.purge_function(&name, force).await.changing(what)?;
+        note(&format!("function `{name}` erased, with its volumes"));
+        return Ok(());
+    }
     // It can be deployed again, so scripts need no --yes.
     confirmation.ask(&format!("delete function `{name}` with its versions"))?;
     let before = context.client.function(&name).await.ok();

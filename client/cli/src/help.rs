@@ -20,6 +20,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "rollback",
             "alias",
             "delete",
+            "undelete",
         ],
     ),
     ("Configure", &["secret", "service", "volume", "connect", "retarget", "domains", "packages"]),

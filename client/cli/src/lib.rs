@@ -86,6 +86,7 @@ mod terminal;
 mod ticket;
 mod top;
 mod tunnel;
+mod undelete;
 mod unknown;
 mod up;
 mod usage;
@@ -125,6 +126,7 @@ enum Command {
     Deploy(deploy::Arguments),
     Functions(functions::Arguments),
     Delete(delete::Arguments),
+    Undelete(undelete::Arguments),
     Versions(versions::Arguments),
     Rollback(rollback::Arguments),
     Restore(restore::Arguments),
@@ -283,6 +285,7 @@ async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Deploy(arguments) => deploy::run(context, arguments).await,
         Command::Functions(arguments) => functions::run(context, arguments).await,
         Command::Delete(arguments) => delete::run(context, arguments).await,
+        Command::Undelete(arguments) => undelete::run(context, arguments).await,
         Command::Versions(arguments) => versions::run(context, arguments).await,
         Command::Rollback(arguments) => rollback::run(context, arguments).await,
         Command::Restore(arguments) => restore::run(context, arguments).await,

@@ -28,9 +28,12 @@ pub(super) struct Arguments {
     /// Create the tenant and its volumes now, instead of at its first request
     #[arg(long, requires = "tenant", conflicts_with = "delete")]
     create: bool,
-    /// Stop the tenant, and delete it with its volumes and jobs
+    /// Stop the tenant, and delete it with its volumes and jobs. `muster undelete` works for seven days
     #[arg(long, requires = "tenant")]
     delete: bool,
+    /// Erase it at once, also if it is deleted already. For managers
+    #[arg(long, requires = "delete")]
+    purge: bool,
     #[command(flatten)]
     confirmation: Confirmation,
     #[command(flatten)]
@@ -39,7 +42,7 @@ pub(super) struct Arguments {
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let Context { client, output, .. } = context;
-    let Arguments { name, tenant, create, delete, confirmation, paging } = arguments;
+    let Arguments { name, tenant, create, delete, purge, confirmation, paging } = arguments;
     let Some(id) = tenant else {
         let what = format!("tenants of function `{name}`");
         let tenants =
@@ -49,8 +52,13 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let label = format!("tenant `{id}` of `{name}`");
     if delete {
         let what = format!("delete {label} with all of its files");
-        confirmation.require(&what)?;
-        client.delete_tenant(&name, &id).await.changing(what)?;
+        confirmation.require_to_delete(&what, purge)?;
+        let deleted = if purge {
+            client.purge_tenant(&name, &id).await
+        } else {
+            client.delete_tenant(&name, &id).await
+        };
+        deleted.changing(what)?;
         wait_until_deleted(client, &name, &id).await?;
         note(&format!("{label} deleted"));
         return Ok(());

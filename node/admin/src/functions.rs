@@ -15,7 +15,7 @@ use muster_core::ids::{AccountName, ChangeId, FunctionName};
 use muster_core::instances::{DecidedAction, Phase};
 use muster_core::rejection::{Rejection, ResourceKind};
 use muster_core::units::Timestamp;
-use muster_core::{ClusterState, Command as Any, Reply};
+use muster_core::{ClusterState, Command as Any, Reply, trash};
 use muster_gateway::Refusal;
 use muster_problem::ApiError;
 use muster_util::random;
@@ -349,11 +349,14 @@ struct DeleteParams {
     /// Delete the function even if it has live instances. They are drained.
     #[param(default = false)]
     force: bool,
+    /// Erase it at once with its volumes, also if it is deleted already. For the managers of its owner.
+    #[param(default = false)]
+    purge: bool,
 }
 
 /// Deletes a function, and the workers and accessories that its versions declare. Their volumes are kept.
 ///
-/// For the function's owner, admins, and accounts with a `manage` grant that matches its name.
+/// For the function's owner, admins, and accounts with a `manage` grant that matches its name. It can be undone for seven days.
 #[utoipa::path(
     delete,
     path = "/v1/functions/{name}",
@@ -367,6 +370,12 @@ async fn delete_function(
     Params(params): Params<DeleteParams>,
 ) -> Result<StatusCode, ApiError> {
     let name = FunctionName::new(&name)?;
+    if params.purge {
+        app.consensus.linearize().await?;
+        let owner = app.consensus.with_state(|state| super::trash::owner_to_purge(state, &caller, &name));
+        let command = trash::Command::PurgeApp { owner: owner.clone(), name, force: params.force };
+        return super::trash::purge(&app, &caller, &owner, command).await.map(|()| StatusCode::NO_CONTENT);
+    }
     let exists = || app.consensus.with_state(|state| find(state, &caller, &name, state.clock).map(drop));
     if exists().is_err() {
         // It may have been created through another node a moment ago.

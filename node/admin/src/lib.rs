@@ -77,6 +77,7 @@ mod teams;
 mod tenants;
 mod tickets;
 mod transfers;
+mod trash;
 mod unsaved;
 mod usage;
 mod usage_webhook;
@@ -158,6 +159,7 @@ const ADMIN: &[Resource] = &[
     tenants::routes,
     tickets::routes,
     transfers::routes,
+    trash::routes,
     usage::routes,
     usage_webhook::routes,
     uses::routes,

@@ -65,6 +65,18 @@ struct Named {
     tenant: String,
 }
 
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct DeleteParams {
+    /// The id of the tenant.
+    tenant: String,
+    /// Erase it at once, also if it is deleted already. For the managers of its owner.
+    #[serde(default)]
+    #[param(default = false)]
+    purge: bool,
+}
+
 /// The tenants of a function.
 ///
 /// For accounts that may change the function. A page has at most 1,000.
@@ -144,11 +156,12 @@ async fn create_tenant(
 
 /// Stops a tenant, and deletes it with its volumes, their snapshots and its jobs.
 ///
-/// For accounts that may change the function. A later request with the same id creates a new, empty tenant.
+/// For accounts that may change the function. Its volumes are erased after seven days. A later request with the same id creates a new, empty
+/// tenant.
 #[utoipa::path(
     delete,
     path = "/v1/functions/{name}/tenant",
-    params(Named),
+    params(DeleteParams),
     responses(
         (status = 202, description = "Its instance has not stopped within 5 s. Until it has, the tenant is `deleting`."),
         (status = 204, description = "The tenant is deleted."),
@@ -159,14 +172,26 @@ async fn delete_tenant(
     State(app): State<App>,
     caller: Caller,
     Path(name): Path<String>,
-    Params(named): Params<Named>,
+    Params(named): Params<DeleteParams>,
 ) -> Result<StatusCode, ApiError> {
     let name = FunctionName::new(&name)?;
     let id = parse(&named.tenant)?;
-    must_manage(&app, &caller, &name).await?;
     app.consensus.linearize().await?;
-    find(&app.consensus.cluster_state(), &name, &id)?;
-    caller.change(&app, Any::Tenants(Command::Delete { function: name.clone(), tenant: id.clone() })).await?;
+    if named.purge {
+        let owner = app.consensus.with_state(|state| super::trash::owner_to_purge(state, &caller, &name));
+        let command = muster_core::trash::Command::PurgeTenant {
+            owner: owner.clone(),
+            function: name.clone(),
+            tenant: id.clone(),
+        };
+        super::trash::purge(&app, &caller, &owner, command).await?;
+    } else {
+        must_manage(&app, &caller, &name).await?;
+        find(&app.consensus.cluster_state(), &name, &id)?;
+        caller
+            .change(&app, Any::Tenants(Command::Delete { function: name.clone(), tenant: id.clone() }))
+            .await?;
+    }
     let mut changes = app.consensus.changes();
     let is_deleting =
         || app.consensus.with_state(|state| state.tenants.get(&name, &id).is_some_and(|it| it.is_deleting));

@@ -103,6 +103,7 @@ async fn list_volumes(
     let listed = state.volumes.all().filter(|(id, volume)| {
         function.as_ref().is_none_or(|function| volume.app == *function)
             && filter.node.is_none_or(|node| volume.home.is_some_and(|home| home.node.0 == node))
+            && !state.volumes.is_gone(volume)
             && is_selected(*id, volume)
     });
     Ok(paging
@@ -128,21 +129,42 @@ async fn get_volume(
     present(&app, &caller, id)
 }
 
-/// Deletes a volume with all of its snapshots.
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields, default)]
+#[into_params(parameter_in = Query)]
+struct DeleteParams {
+    /// Erase it at once, also if it is deleted already. For the managers of its owner.
+    #[param(default = false)]
+    purge: bool,
+}
+
+/// Deletes a volume with all of its snapshots. They are erased after seven days.
 ///
 /// For accounts that manage its app, or own it if the app was deleted. 409 while the app's current version has it.
 /// An app's own volume is deleted with the tenants' volumes of that name.
 #[utoipa::path(
     delete,
     path = "/v1/volumes/{id}",
+    params(DeleteParams),
     responses((status = 204, description = "The volume is deleted."), (status = 404), (status = 409))
 )]
 async fn delete_volume(
     State(app): State<App>,
     caller: Caller,
     Path(id): Path<String>,
-    _: Params<NoParams>,
+    Params(params): Params<DeleteParams>,
 ) -> Result<StatusCode, ApiError> {
+    if params.purge {
+        let volume = id.parse()?;
+        app.consensus.linearize().await?;
+        let state = app.consensus.cluster_state();
+        let found = state.volumes.get(volume).filter(|volume| may_see(&state, &caller, volume));
+        let found = found.ok_or(Rejection::NotFound { kind: ResourceKind::Volume, name: id })?;
+        let command = muster_core::trash::Command::PurgeVolume { volume };
+        return super::trash::purge(&app, &caller, &found.owner, command)
+            .await
+            .map(|()| StatusCode::NO_CONTENT);
+    }
     let (volume, _) = managed(&app, &caller, &id).await?;
     caller.change(&app, Any::Volumes(Command::Delete { volume })).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -380,7 +402,10 @@ fn may_see(state: &ClusterState, caller: &Caller, volume: &Volume) -> bool {
 }
 
 fn visible(state: &ClusterState, caller: &Caller, id: VolumeId) -> Result<Arc<Volume>, Rejection> {
-    let found = state.volumes.get(id).filter(|volume| may_see(state, caller, volume));
+    let found = state
+        .volumes
+        .get(id)
+        .filter(|volume| may_see(state, caller, volume) && !state.volumes.is_gone(volume));
     found.cloned().ok_or_else(|| Rejection::NotFound { kind: ResourceKind::Volume, name: id.to_string() })
 }
 

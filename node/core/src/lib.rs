@@ -79,6 +79,7 @@ pub mod statement;
 pub mod teams;
 pub mod tenants;
 pub mod tickets;
+pub mod trash;
 pub mod units;
 pub mod unsaved;
 pub mod version;

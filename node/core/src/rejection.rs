@@ -22,6 +22,7 @@ pub enum ResourceKind {
     Volume,
     Member,
     Tenant,
+    Deletion,
 }
 
 impl std::fmt::Display for ResourceKind {
@@ -40,6 +41,7 @@ impl std::fmt::Display for ResourceKind {
             ResourceKind::Service => "service",
             ResourceKind::Volume => "volume",
             ResourceKind::Member => "member",
+            ResourceKind::Deletion => "deletion",
             ResourceKind::Tenant => "tenant",
         })
     }

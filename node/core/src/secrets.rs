@@ -365,6 +365,11 @@ impl Secrets {
         Ok(true)
     }
 
+    /// Does nothing if there is one with this name.
+    pub(crate) fn bring_back(&mut self, owner: &AccountName, name: &SecretName, secret: &Arc<Secret>) {
+        self.by_name.entry((owner.clone(), name.clone())).or_insert_with(|| Arc::clone(secret));
+    }
+
     /// Does nothing if `from` has no such secret.
     pub(crate) fn copy(&mut self, name: &SecretName, from: &AccountName, to: &AccountName) {
         if let Some(secret) = self.get(from, name) {

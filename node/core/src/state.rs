@@ -69,6 +69,7 @@ mod tenant_jobs;
 mod tenants;
 mod tickets;
 mod transfers;
+mod trash;
 mod trouble;
 mod uses;
 mod versions;
@@ -219,6 +220,7 @@ pub enum Command {
     /// Changes nothing but the audit log.
     Disclose(crate::audit::Disclosure),
     Tenants(crate::tenants::Command),
+    Trash(crate::trash::Command),
 }
 
 /// The result of a command that was accepted.
@@ -329,6 +331,8 @@ pub struct ClusterState {
     /// When each deleted secret was last replaced, by `OWNER/NAME`.
     #[serde(with = "Since::<20>")]
     pub(crate) former_secrets: Remembered<Timestamp>,
+    #[serde(with = "Since::<20>")]
+    pub trash: crate::trash::Trash,
 }
 
 impl ClusterState {
@@ -446,6 +450,7 @@ impl ClusterState {
             Command::Disclose(_) => Ok(Reply::Done),
             Command::Tickets(command) => Ok(self.tickets_command(command)),
             Command::Teams(command) => self.teams_command(command),
+            Command::Trash(command) => self.trash_command(command),
             Command::Tenants(command) => self.tenants_command(command),
             Command::Notifications(command) => self.notifications_command(command),
             Command::By { caller, command, from: _, ticket, acting, allowed } => {

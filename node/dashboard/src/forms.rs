@@ -91,7 +91,7 @@ pub(crate) fn delete_form(visitor: &Visitor, path: &str, kind: &str, name: &str,
         visitor,
         path,
         html! {
-            p.wide { (effect) " This cannot be undone." }
+            p.wide { (effect) }
             label { span { "Type " strong { (name) } " to confirm" } input name="confirm" required; }
             div.actions { button.danger { "Delete " (kind) } }
         },

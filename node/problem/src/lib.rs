@@ -213,9 +213,11 @@ fn code_of(rejection: &Rejection) -> ErrorCode {
             ResourceKind::Service => ErrorCode::NoService,
             ResourceKind::Volume => ErrorCode::NoVolume,
             ResourceKind::Tenant => ErrorCode::NoTenant,
-            ResourceKind::Key | ResourceKind::Grant | ResourceKind::Instance | ResourceKind::Member => {
-                ErrorCode::NotFound
-            }
+            ResourceKind::Key
+            | ResourceKind::Grant
+            | ResourceKind::Instance
+            | ResourceKind::Member
+            | ResourceKind::Deletion => ErrorCode::NotFound,
         },
         Rejection::NoVersion { .. } => ErrorCode::NoVersion,
         Rejection::Exists { .. } => ErrorCode::AlreadyExists,

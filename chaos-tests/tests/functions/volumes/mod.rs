@@ -239,7 +239,10 @@ async fn files_are_replaced_or_deleted_only_on_request() {
     assert_eq!(desk.get("").await, "", "a reused name gets no files");
     desk.cli(&format!("muster volume export {} - | gzip | muster volume import shop -", volume.id));
     assert_eq!(desk.get("").await, "a");
-    desk.cli(&format!("muster volume delete {} --yes", volume.id));
+    desk.cli(&format!(
+        "muster volume delete {0} --yes; muster undelete {0}; muster volume delete {0} --purge --yes",
+        volume.id
+    ));
     let copies = desk.cluster.data_dir(1).join("volumes");
     let is_removed = || async {
         let mut names = std::fs::read_dir(&copies)?.flatten().map(|listed| listed.file_name());

@@ -124,6 +124,6 @@ async fn a_host_keeps_copies_only_for_tenants_that_run() {
     assert_eq!(desk.get_as("b", "").await, "");
     desk.has_copies(2).await;
     assert_eq!(desk.get_as("a", "").await, "of-a");
-    desk.cluster.client().delete_tenant("shop", "a").await.unwrap();
+    desk.cluster.client().purge_tenant("shop", "a").await.unwrap();
     desk.has_copies(1).await;
 }

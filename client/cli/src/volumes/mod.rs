@@ -75,10 +75,13 @@ enum Command {
         #[command(flatten)]
         confirmation: Confirmation,
     },
-    /// Delete a volume that no app uses, with all of its snapshots
+    /// Delete a volume that no app uses, with all of its snapshots. `muster undelete` works for seven days
     Delete {
         #[command(flatten)]
         named: Named,
+        /// Erase it at once, also if it is deleted already. For managers
+        #[arg(long)]
+        purge: bool,
         #[command(flatten)]
         confirmation: Confirmation,
     },
@@ -145,16 +148,33 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             begun.notes.iter().for_each(|text| note(text));
             restored(client, begun, &super::file::shown(&source)).await?
         }
-        Command::Delete { named, confirmation } => {
-            let volume = named.find(client).await?;
+        Command::Delete { named, purge, confirmation } => {
+            let found = named.find(client).await;
+            if purge
+                && found.is_err()
+                && named.tenant.is_none()
+                && let Some(id) = super::undelete::deleted_volume(client, &named.volume).await?
+            {
+                let what = format!("erase the deleted volume {id}");
+                confirmation.require(&what)?;
+                client.purge_volume(&id).await.changing(what)?;
+                note(&format!("volume {id} erased"));
+                return Ok(());
+            }
+            let volume = found?;
             let copies = match volume.tenant_copies {
                 None | Some(0) => String::new(),
                 Some(1) => ", and the copy of 1 tenant".to_owned(),
                 Some(count) => format!(", and the copies of {count} tenants"),
             };
             let what = format!("delete {} with all of its snapshots{copies}", label(&volume));
-            confirmation.require(&what)?;
-            client.delete_volume(&volume.id).await.changing(what)?;
+            confirmation.require_to_delete(&what, purge)?;
+            let deleted = if purge {
+                client.purge_volume(&volume.id).await
+            } else {
+                client.delete_volume(&volume.id).await
+            };
+            deleted.changing(what)?;
             note(&format!("{} deleted{copies}", label(&volume)));
             return Ok(());
         }

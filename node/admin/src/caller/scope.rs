@@ -45,8 +45,10 @@ const FOR_ALL: [&str; 7] = [
     "/v1/invocations/{id}/request",
     "/v1/invocations/{id}/result",
 ];
-const FOR_MANAGERS: [&str; 15] = [
+const FOR_MANAGERS: [&str; 17] = [
     "/v1/decisions",
+    "/v1/deletions",
+    "/v1/deletions/{number}/undo",
     "/v1/dry-run",
     "/v1/functions",
     "/v1/instances",

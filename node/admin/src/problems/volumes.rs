@@ -19,7 +19,7 @@ pub(super) fn problems(app: &App) -> Vec<ClusterProblem> {
     let mut problems = Vec::new();
     // One host may take the volumes of many tenants with it, so those with the same problem are reported together.
     let mut of_tenants = BTreeMap::<_, (ClusterProblem, usize)>::new();
-    for (id, volume) in state.volumes.iter() {
+    for (id, volume) in state.volumes.iter().filter(|(_, volume)| !state.volumes.is_gone(volume)) {
         let Some(problem) = worst(app, &state, id, volume, now) else { continue };
         // A later function with the name of a deleted app has nothing to do with its volumes.
         let problem = if volume.is_detached {

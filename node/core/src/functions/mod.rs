@@ -590,6 +590,22 @@ impl Functions {
         Ok((number, PutOutcome::Changed))
     }
 
+    /// For a function that was deleted, and whose name is free.
+    pub(crate) fn bring_back(
+        &mut self,
+        name: &FunctionName,
+        deleted: &Function,
+        limits: &Limits,
+        now: Timestamp,
+    ) -> Result<(), Rejection> {
+        if self.by_name.len() >= FUNCTIONS_MAX {
+            return Err(Rejection::Limit { what: "functions".into(), max: FUNCTIONS_MAX as u64 });
+        }
+        self.check_new(deleted, limits)?;
+        self.replace(name, Some(Function { created_at: now, ..deleted.clone() }));
+        Ok(())
+    }
+
     /// Replaces a function by one with a new version, if that is within the limits of its owner.
     fn fit_and_replace(
         &mut self,

@@ -89,6 +89,7 @@ pub fn plan(
     }
     commands.extend(memory.canaries.judge(state, observed, now, context.ids));
     commands.extend(memory.expiry.plan(state, &queues, elapsed, now));
+    commands.extend(state.has_due_trash(now).then_some(Command::Trash(crate::trash::Command::Expire)));
     commands.extend(failover::plan(state, now));
     let expected = memory.predictions.expected(state, elapsed, now);
     let mut callees = active(state, not_dormant, &queues, &expected, now);

@@ -16,6 +16,7 @@ pub enum Place {
     SigningKey { owner: AccountName, id: KeyId },
     Certificate { host: String },
     AcmeAccount,
+    DeletedSecret { owner: AccountName, name: SecretName },
 }
 
 impl fmt::Display for Place {
@@ -24,6 +25,7 @@ impl fmt::Display for Place {
             Place::Secret { owner, name } => write!(f, "secret {name} of {owner}"),
             Place::SigningKey { owner, id } => write!(f, "signing key {id} of {owner}"),
             Place::Certificate { host } => write!(f, "certificate of {host}"),
+            Place::DeletedSecret { owner, name } => write!(f, "deleted secret {name} of {owner}"),
             Place::AcmeAccount => f.write_str("ACME account"),
         }
     }
@@ -55,6 +57,10 @@ impl ClusterState {
             Some((Place::Certificate { host: host.clone() }, known.certificate.as_ref()?.key.clone()))
         }));
         values.extend(self.certificates.account.iter().map(|(_, value)| (Place::AcmeAccount, value.clone())));
+        values.extend(self.trash.secrets.iter().map(|((owner, name), secret)| {
+            let place = Place::DeletedSecret { owner: owner.clone(), name: name.clone() };
+            (place, Encrypted { key: secret.key, value: secret.value.clone() })
+        }));
         values
     }
 
@@ -68,6 +74,10 @@ impl ClusterState {
         let Encrypted { key, value } = match place {
             Place::Secret { owner, name } => {
                 return self.secrets.get_mut(owner, name).map(|secret| (&mut secret.key, &mut secret.value));
+            }
+            Place::DeletedSecret { owner, name } => {
+                let secret = Arc::make_mut(self.trash.secrets.get_mut(&(owner.clone(), name.clone()))?);
+                return Some((&mut secret.key, &mut secret.value));
             }
             Place::SigningKey { owner, id } => self.accounts.signing_key_mut(owner, *id)?,
             Place::Certificate { host } => {

@@ -222,6 +222,7 @@ impl ClusterState {
     ) -> impl Iterator<Item = (VolumeId, &Arc<Volume>)> {
         self.volumes.iter().filter(move |(_, volume)| {
             volume.accessory_of.as_ref() == Some(app)
+                && volume.deleted_at.is_none()
                 && volume.owner == function.owner
                 && volume.created_at >= function.created_at
         })

@@ -57,8 +57,10 @@ impl ClusterState {
                          another account first"
                     )));
                 }
-                if let Some((id, _)) =
-                    self.volumes.iter().find(|(_, it)| it.owner == *name && name.as_str() != ROOT)
+                if let Some((id, _)) = self
+                    .volumes
+                    .iter()
+                    .find(|(_, it)| it.owner == *name && name.as_str() != ROOT && !self.volumes.is_gone(it))
                 {
                     return Err(Rejection::Conflict(format!(
                         "the account `{name}` owns volume {id}: export what you need, and run `muster volume delete {id}` first"
@@ -68,6 +70,7 @@ impl ClusterState {
                 let grants = self.accounts.get(name.as_str()).map(|account| account.grants.clone());
                 let first_created = self.first_created(name);
                 self.accounts.delete(name, self.clock)?;
+                self.purge_account(name);
                 if let Some(at) = first_created
                     && self.version >= REFERENCES_SINCE
                 {

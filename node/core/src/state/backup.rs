@@ -12,8 +12,8 @@ impl ClusterState {
     pub fn adopt_snapshots(&mut self, id: VolumeId, later: &Volume) -> CommandResult {
         self.change_volume(id, |volume, _| {
             // The rest of the state refers to these.
-            let Volume { owner, is_detached, users, .. } = volume.clone();
-            *volume = Volume { owner, is_detached, users, ..later.clone() };
+            let Volume { owner, is_detached, users, deleted_at, .. } = volume.clone();
+            *volume = Volume { owner, is_detached, users, deleted_at, ..later.clone() };
             Ok(())
         })
     }

@@ -7,7 +7,7 @@ use super::facts::{Permission, Subjects};
 use super::{ClusterState, Command};
 use crate::audit::{Concern, Disclosure};
 use crate::ids::{AccountName, FunctionName, VolumeId};
-use crate::{accounts, calls, functions, instances, packages, references, teams, volumes};
+use crate::{accounts, calls, functions, instances, packages, references, teams, trash, volumes};
 
 pub(super) enum Topic {
     /// The account itself, with its keys, members, secrets and packages.
@@ -71,7 +71,12 @@ impl ClusterState {
                 | V::Restore { volume, .. }
                 | V::Delete { volume },
             ) => self.volume_topics(*volume),
-            Command::Protect { owner, name, .. } => {
+            Command::Trash(trash::Command::PurgeVolume { volume }) => self.volume_topics(*volume),
+            Command::Protect { owner, name, .. }
+            | Command::Trash(
+                trash::Command::PurgeApp { owner, name, .. }
+                | trash::Command::PurgeTenant { owner, function: name, .. },
+            ) => {
                 vec![Topic::Part { owner: owner.clone(), function: name.clone() }]
             }
             Command::Disclose(disclosure) => self.disclosure_topics(disclosure),

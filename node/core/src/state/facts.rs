@@ -82,6 +82,7 @@ impl Command {
             Command::Secrets(command) => functions::secret(command),
             Command::Volumes(command) => functions::volume(command),
             Command::Tenants(command) => functions::tenant(command),
+            Command::Trash(command) => functions::trash(command),
             Command::Accounts(command) => accounts::account(command),
             Command::Teams(command) => accounts::team(command),
             Command::Notifications(command) => accounts::notification(command),

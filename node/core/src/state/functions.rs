@@ -11,7 +11,11 @@ use crate::version::SAFE_DEFAULTS_SINCE;
 impl ClusterState {
     pub(super) fn functions_command(&mut self, command: &Command) -> CommandResult {
         match command {
-            Command::Delete { name, .. } | Command::SetOwner { name, .. } => {
+            Command::Delete { name, .. } => {
+                self.check_not_accessory(name, None)?;
+                self.delete_app(name, command)
+            }
+            Command::SetOwner { name, .. } => {
                 self.check_not_accessory(name, None)?;
                 self.change_with_parts(name, command)
             }

@@ -180,8 +180,10 @@ fn a_value_is_converted_only_if_it_is_unchanged_and_complete() {
     let mut signing = crate::accounts::Key::new(KeyHash::of("s"), Timestamp(0), None);
     signing.encrypted = Some(before.clone());
     state.accounts.create_key(&root(), KeyId(2), signing, ROTATION_SINCE).unwrap();
+    let deleted = Arc::clone(state.secrets.get(&root(), &"db".parse().unwrap()).unwrap());
+    state.trash.secrets.insert((root(), "gone".parse().unwrap()), deleted);
     run(&mut state, Command::ReplacePeerSecret { seed: NEW, key: SealingKeyId(2) });
-    assert_eq!(state.values_with_old_keys().len(), 4);
+    assert_eq!(state.values_with_old_keys().len(), 5);
 
     for (place, _) in state.values_with_old_keys() {
         for (old, first, rest, key, is_converted) in [

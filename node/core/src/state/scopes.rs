@@ -125,6 +125,7 @@ impl ClusterState {
             Command::Tenants(
                 tenants::Command::Create { function, .. } | tenants::Command::Delete { function, .. },
             ) => manages(function),
+            Command::Trash(crate::trash::Command::Undelete { app, .. }) => manages(app),
             Command::Instances(instances::Command::Exec(exec)) => manages(&exec.function),
             Command::Calls(calls::Command::Schedule(
                 ScheduleCommand::Pause { key } | ScheduleCommand::Resume { key },

@@ -70,6 +70,7 @@ impl ClusterState {
                     )));
                 }
                 self.keep_replacement(owner, name);
+                self.keep_secret(owner, name);
                 self.secrets.delete(owner, name)?;
             }
         }
@@ -123,7 +124,9 @@ impl ClusterState {
         let had_password = |app: &&FunctionName| {
             self.former_access.get(app.as_str()).is_some_and(|(_, last)| last.secrets.iter().any(is_given))
         };
-        let left = self.volumes.iter().filter(|(_, volume)| volume.is_detached && volume.owner == *owner);
+        let left = self.volumes.iter().filter(|(_, volume)| {
+            volume.is_detached && volume.deleted_at.is_none() && volume.owner == *owner
+        });
         running.map(|(name, _)| name).or_else(|| left.map(|(_, volume)| &volume.app).find(had_password))
     }
 

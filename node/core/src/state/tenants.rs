@@ -11,6 +11,7 @@ use crate::instances::DrainReason;
 use crate::rejection::{Rejection, ResourceKind};
 use crate::tenants::{Command, Tenancy, Tenant, TenantSource};
 use crate::units::Timestamp;
+use crate::version::SAFE_DEFAULTS_SINCE;
 use crate::volumes::TENANT_VOLUMES_MAX;
 
 impl ClusterState {
@@ -161,7 +162,11 @@ impl ClusterState {
         }
     }
 
-    fn delete_tenant(&mut self, function: &FunctionName, tenant: &TenantId) -> Result<(), Rejection> {
+    pub(super) fn delete_tenant(
+        &mut self,
+        function: &FunctionName,
+        tenant: &TenantId,
+    ) -> Result<(), Rejection> {
         self.existing_tenant(function, tenant)?;
         self.tenants.update(function, tenant, |known| known.is_deleting = true);
         self.cancel_jobs_of_tenant(function, tenant);
@@ -173,7 +178,7 @@ impl ClusterState {
     }
 
     /// Does nothing unless the tenant is being deleted, and has no instance.
-    fn finish_deletion(&mut self, function: &FunctionName, tenant: &TenantId) {
+    pub(super) fn finish_deletion(&mut self, function: &FunctionName, tenant: &TenantId) {
         let is_deleting = self.tenants.get(function, tenant).is_some_and(|known| known.is_deleting);
         if !is_deleting || self.instances.of_tenant(function, tenant).next().is_some() {
             return;
@@ -181,7 +186,12 @@ impl ClusterState {
         // Its last requests may have added some.
         self.cancel_jobs_of_tenant(function, tenant);
         let volumes: Vec<_> = self.volumes.of_tenant(function, tenant).map(|(id, _)| id).collect();
-        self.remove_tenant_volumes(&volumes);
+        let is_purging = self.tenants.get(function, tenant).is_some_and(|known| known.is_purging);
+        if is_purging || self.version < SAFE_DEFAULTS_SINCE {
+            self.erase_volumes(&volumes);
+        } else {
+            self.keep_tenant(function, tenant, volumes);
+        }
         self.tenants.remove(function, tenant);
     }
 }

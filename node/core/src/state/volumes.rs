@@ -14,7 +14,7 @@ use crate::mutant;
 use crate::nodes::Condition;
 use crate::rejection::Rejection;
 use crate::units::Timestamp;
-use crate::version::Version;
+use crate::version::{SAFE_DEFAULTS_SINCE, Version};
 use crate::volumes::{
     Cause, Command, Content, Failover, HOST_AWAY_MAX, Home, Origin, SAVED_WITHIN, SUCCESSION_SINCE, Trouble,
     Volume, VolumeSpec,
@@ -328,7 +328,7 @@ impl ClusterState {
         Ok(Reply::Done)
     }
 
-    fn delete_volume(&mut self, id: VolumeId) -> CommandResult {
+    pub(super) fn delete_volume(&mut self, id: VolumeId) -> CommandResult {
         let volume = Arc::clone(self.volumes.existing(id)?);
         if self.spec_of_volume(&volume).is_some() || self.is_used_by_tenants(&volume) {
             return Err(Rejection::Conflict(format!(
@@ -343,8 +343,12 @@ impl ClusterState {
                 "instances still have volume {id}: wait until they have stopped"
             )));
         }
+        if self.version >= SAFE_DEFAULTS_SINCE {
+            self.keep_volume(id);
+            return Ok(Reply::Done);
+        }
         self.packages.replace_snapshots(&volume.contents(), &[], self.version, self.clock)?;
-        self.remove_tenant_volumes(&copies);
+        self.erase_volumes(&copies);
         self.volumes.delete(&[id], self.clock);
         self.charge_packages();
         Ok(Reply::Done)

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 pub use self::spec::{TENANTS_DEFAULT, TENANTS_MAX, Tenancy, TenantSource};
 use crate::functions::LaunchHealth;
 use crate::ids::{FunctionName, Generation, InvalidId, TenantId};
+use crate::layout::Since;
 use crate::mutant;
 use crate::units::{Millis, Timestamp};
 use crate::version::Version;
@@ -79,6 +80,9 @@ pub struct Tenant {
     failures: Option<Box<(u64, LaunchHealth)>>,
     /// The cluster's newest placement when it was created.
     created_after: Generation,
+    /// Whether its volumes are erased at its removal, and not kept for a week.
+    #[serde(with = "Since::<20>")]
+    pub(crate) is_purging: bool,
 }
 
 impl Tenant {
@@ -181,6 +185,7 @@ impl Tenants {
             fenced_until: Timestamp(0),
             failures: None,
             created_after,
+            is_purging: false,
         });
     }
 
@@ -202,6 +207,11 @@ impl Tenants {
         if roster.by_id.is_empty() {
             self.forget(function);
         }
+    }
+
+    /// Nobody could use the tenants of a deleted function, so their idle time begins anew.
+    pub(crate) fn bring_back(&mut self, function: &FunctionName, roster: &Roster) {
+        self.0.insert(function.clone(), Roster { expiry: None, ..roster.clone() });
     }
 
     pub(crate) fn forget(&mut self, function: &FunctionName) {

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Volume;
 use crate::ids::{AccountName, FunctionName, NodeId, TenantId, VolumeId, VolumeName};
 use crate::layout::Since;
+use crate::maps::Map;
 use crate::rejection::{Rejection, ResourceKind};
 use crate::units::Timestamp;
 
@@ -27,6 +28,9 @@ pub struct Volumes {
     deleted: OrdMap<VolumeId, Timestamp>,
     #[serde(with = "Since::<19>")]
     tenants: OfTenants,
+    /// The tenants' volumes that are in the trash. A new tenant with the same id gets another one.
+    #[serde(with = "Since::<20>")]
+    unlinked: Map<VolumeId, ()>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,10 +126,12 @@ impl Volumes {
 
     /// The apps' own volumes, each with what it and the tenants' copies of it [count as](Volume::counted_bytes).
     fn counted(&self) -> impl Iterator<Item = (&Volume, u64)> {
-        self.iter().filter(|(_, volume)| volume.tenant.is_none()).map(|(id, volume)| {
-            let of_tenants = self.tenants.by_original.get(&id).map_or(0, |copies| copies.used_bytes);
-            (&**volume, volume.counted_bytes() + of_tenants)
-        })
+        let own = self.iter().filter(|(_, volume)| volume.tenant.is_none() && volume.deleted_at.is_none());
+        own.map(|(id, volume)| (&**volume, volume.counted_bytes() + self.bytes_of_copies(id)))
+    }
+
+    fn bytes_of_copies(&self, original: VolumeId) -> u64 {
+        self.tenants.by_original.get(&original).map_or(0, |copies| copies.used_bytes)
     }
 
     /// What each account's volumes count as together.
@@ -137,8 +143,18 @@ impl Volumes {
         bytes
     }
 
+    /// With the files in the trash, which are not charged.
     pub fn owned_bytes(&self, account: &AccountName) -> u64 {
-        self.counted().filter(|(volume, _)| volume.owner == *account).map(|(_, bytes)| bytes).sum()
+        let of_apps =
+            self.iter().filter(|(_, volume)| volume.tenant.is_none() && volume.deleted_at.is_some());
+        let of_tenants = self.unlinked.keys().filter_map(|id| Some((*id, self.get(*id)?)));
+        let deleted =
+            of_apps.chain(of_tenants).map(|(id, it)| (&**it, it.used_bytes() + self.bytes_of_copies(id)));
+        self.counted()
+            .chain(deleted)
+            .filter(|(volume, _)| volume.owner == *account)
+            .map(|(_, bytes)| bytes)
+            .sum()
     }
 
     pub(crate) fn bytes_of_app(&self, app: &FunctionName) -> u64 {
@@ -151,7 +167,65 @@ impl Volumes {
     }
 
     pub fn count_of_tenants(&self) -> usize {
-        self.tenants.by_original.values().map(|copies| copies.ids.len()).sum()
+        self.tenants.by_original.values().map(|copies| copies.ids.len()).sum::<usize>() + self.unlinked.len()
+    }
+
+    pub(crate) fn count_of_deleted_tenants(&self) -> usize {
+        self.unlinked.len()
+    }
+
+    /// Whether it is in the trash, or the app's own volume for which it is a tenant's copy.
+    pub fn is_gone(&self, volume: &Volume) -> bool {
+        let original = volume.original.and_then(|id| self.get(id));
+        volume.deleted_at.is_some() || original.is_some_and(|original| original.deleted_at.is_some())
+    }
+
+    pub(crate) fn mark_deleted(&mut self, id: VolumeId, now: Timestamp) {
+        if self.get(id).is_some_and(|volume| volume.tenant.is_none()) {
+            self.detach(id);
+        }
+        let Some(mut volume) = self.take(id) else { return };
+        self.unlink(&volume);
+        if volume.tenant.is_some() {
+            self.unlinked.insert(id, ());
+        }
+        let changed = Arc::make_mut(&mut volume);
+        changed.is_detached = true;
+        changed.deleted_at = Some(now);
+        self.put(id, volume);
+    }
+
+    /// An app's own volume stays detached.
+    pub(crate) fn unmark_deleted(&mut self, id: VolumeId) -> Result<(), Rejection> {
+        let volume = self.existing(id)?;
+        let link = volume.original.zip(volume.tenant.clone());
+        if link.as_ref().is_some_and(|(original, tenant)| self.copy_for(*original, tenant).is_some()) {
+            return Err(Rejection::Conflict(format!(
+                "the tenant has another volume in place of {id} by now"
+            )));
+        }
+        let is_detached =
+            volume.original.and_then(|id| self.get(id)).is_none_or(|original| original.is_detached);
+        let mut volume = self.take(id).expect("it exists");
+        if let Some((original, tenant)) = link {
+            self.unlinked.remove(&id);
+            self.tenants.by_original.entry(original).or_default().ids.insert(tenant, id);
+        }
+        let changed = Arc::make_mut(&mut volume);
+        changed.is_detached = is_detached;
+        changed.deleted_at = None;
+        self.put(id, volume);
+        Ok(())
+    }
+
+    /// For a volume that was [taken](Self::take).
+    fn unlink(&mut self, volume: &Volume) {
+        let Some((original, tenant)) = volume.linked_original().zip(volume.tenant.as_ref()) else { return };
+        let copies = &mut self.tenants.by_original[&original];
+        copies.ids.remove(tenant);
+        if copies.ids.is_empty() {
+            self.tenants.by_original.remove(&original);
+        }
     }
 
     /// `random`: any number, from which the id is derived.
@@ -185,7 +259,7 @@ impl Volumes {
     }
 
     fn put(&mut self, id: VolumeId, volume: Arc<Volume>) {
-        if let Some(original) = volume.original {
+        if let Some(original) = volume.linked_original() {
             self.tenants.by_original[&original].used_bytes += volume.used_bytes();
         }
         let shelf = if volume.is_resting() { &mut self.tenants.resting } else { &mut self.by_id };
@@ -195,7 +269,7 @@ impl Volumes {
     fn take(&mut self, id: VolumeId) -> Option<Arc<Volume>> {
         let shelf = if self.get(id)?.is_resting() { &mut self.tenants.resting } else { &mut self.by_id };
         let volume = shelf.remove(&id)?;
-        if let Some(original) = volume.original {
+        if let Some(original) = volume.linked_original() {
             self.tenants.by_original[&original].used_bytes -= volume.used_bytes();
         }
         Some(volume)
@@ -228,13 +302,8 @@ impl Volumes {
                 self.detach(id);
             }
             let Some(volume) = self.take(id) else { continue };
-            if let Some((original, tenant)) = volume.original.zip(volume.tenant.as_ref()) {
-                let copies = &mut self.tenants.by_original[&original];
-                copies.ids.remove(tenant);
-                if copies.ids.is_empty() {
-                    self.tenants.by_original.remove(&original);
-                }
-            }
+            self.unlink(&volume);
+            self.unlinked.remove(&id);
             self.deleted.insert(id, now);
         }
         if self.deleted.len() > DELETED_MAX {

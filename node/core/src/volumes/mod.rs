@@ -224,6 +224,9 @@ pub struct Volume {
     /// Since when its instances hold their responses until their writes are in a snapshot.
     #[serde(with = "Since::<19>")]
     pub replicated_since: Option<Timestamp>,
+    /// Set while it is in the [trash](crate::trash). It is then detached. [`Volumes::is_gone`] also covers its tenants' copies.
+    #[serde(with = "Since::<20>")]
+    pub deleted_at: Option<Timestamp>,
 }
 
 impl Volume {
@@ -259,7 +262,13 @@ impl Volume {
             tenant: None,
             original: None,
             replicated_since: None,
+            deleted_at: None,
         }
+    }
+
+    /// The app's own volume, if this is the present copy of a tenant.
+    fn linked_original(&self) -> Option<VolumeId> {
+        if self.deleted_at.is_none() { self.original } else { None }
     }
 
     pub fn is_replicated(&self) -> bool {

@@ -106,6 +106,8 @@ fn dependencies_stay_while_a_package_needs_them_and_take_it_along() {
     world.state = decoded(&bytes(&world.state));
     let delete = functions::Command::Delete { name: FunctionName::new("app").unwrap(), force: true };
     run(&mut world, Command::Functions(delete)).unwrap();
+    assert_eq!(unused(&world).len(), 1, "the app can still be brought back");
+    world.empty_trash();
     let packages = unused(&world).into_iter().filter(|(package, _)| *package == digest(1)).collect();
     run(&mut world, Command::Packages(packages::Command::Forget { packages })).unwrap();
     assert!(world.state.packages.is_empty());

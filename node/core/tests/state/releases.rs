@@ -128,6 +128,7 @@ proptest! {
         report(&mut world, u8::MAX);
         let command = functions::Command::Delete { name: "f".parse().unwrap(), force: false };
         run(&mut world, Command::Functions(command)).unwrap();
+        world.empty_trash();
         forget_unused(&mut world);
         prop_assert!(world.state.packages.is_empty());
     }

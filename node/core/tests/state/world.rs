@@ -12,7 +12,7 @@ use muster_core::ledger::{self, Usage, UsageRow};
 use muster_core::nodes::{self, Profile, Resources};
 use muster_core::state::COST_LABEL;
 use muster_core::units::Timestamp;
-use muster_core::{Applied, ClusterState, Command, CommandResult, Entry, ProposalId, Reply, version};
+use muster_core::{Applied, ClusterState, Command, CommandResult, Entry, ProposalId, Reply, trash, version};
 
 pub(crate) struct World {
     pub(crate) state: ClusterState,
@@ -31,6 +31,11 @@ impl World {
             self.apply(self.state.clock.0, Command::Version(version::Command::Raise { to }));
         }
         self
+    }
+
+    /// Lets a week pass, after which what was deleted is erased.
+    pub(crate) fn empty_trash(&mut self) {
+        self.apply((self.state.clock + trash::KEPT_FOR).0, Command::Trash(trash::Command::Expire));
     }
 
     pub(crate) fn try_apply(&mut self, at: u64, command: Command) -> CommandResult {

@@ -121,7 +121,7 @@ async fn show(visitor: Visitor, Path(account): Path<String>) -> Result<Markup, F
             p { "A role that you choose here is pinned: sign-ins do not change it until you run " code { "muster accounts unpin" } "." }
             (form(&visitor, &path, html! { (role_field(account.role)) div.actions { button { "Change role" } } }))
             h2 { "Delete" }
-            (delete_form(&visitor, &format!("{path}/delete"), "account", name, "Its keys and grants are deleted too. It must own no functions."))
+            (delete_form(&visitor, &format!("{path}/delete"), "account", name, "Its keys and grants are deleted too. It must own no functions. This cannot be undone."))
         }
     };
     Ok(page(&visitor, PATH, name, content).await)

@@ -34,7 +34,8 @@ pub(super) async fn show(visitor: Visitor, Path(function): Path<String>) -> Resu
     let (function, _) = changeable(&visitor, &function).await?;
     let path = path_of(&function.name);
     let whole = serde_json::to_string_pretty(&function.spec).map_err(Failure::unexpected)?;
-    let effect = "Its versions, aliases, routes and logs are deleted too, and its instances are drained. Its volumes are kept.";
+    let effect = "Its versions, aliases, routes and logs are deleted too, and its instances are drained. Its volumes are kept, and \
+                  muster undelete brings it back for seven days.";
     let content = html! {
         (form(&visitor, &format!("{path}{PAGE}"), common_fields(&function)))
         details {

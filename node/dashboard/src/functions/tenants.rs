@@ -79,7 +79,8 @@ pub(super) async fn show(
     let tenant: Tenant = visitor.get(&tenant_path(name, &id)?).await?;
     let volumes = volumes::section(&visitor, name, Some(&id)).await?;
     let deletion = format!("{}/tenant/delete?tenant={}", path_of(name), encoded(&id));
-    let effect = "Its instance stops, its jobs are cancelled, and its files and snapshots are deleted.";
+    let effect = "Its instance stops, its jobs are cancelled, and its files and snapshots are deleted. For seven days, \
+                  muster undelete brings it back.";
     let content = html! {
         div.heading {
             h2 { "Tenant " code { (id) } }

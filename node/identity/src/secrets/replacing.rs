@@ -74,6 +74,10 @@ impl Converter {
                 state.secrets.get(owner, name)?.sealed_for.as_ref().unwrap_or(owner).as_str(),
                 name.to_string(),
             ),
+            Place::DeletedSecret { owner, name } => (
+                state.trash.secret(owner, name)?.sealed_for.as_ref().unwrap_or(owner).as_str(),
+                name.to_string(),
+            ),
             Place::SigningKey { id, .. } => Purpose::SigningKey(*id).associated_data(),
             Place::Certificate { host } => Purpose::Certificate(host).associated_data(),
             Place::AcmeAccount => Purpose::AcmeAccount.associated_data(),

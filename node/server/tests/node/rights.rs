@@ -147,6 +147,8 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("POST", "/v1/functions/f/schedules/s/run", "", "admin"),
     ("POST", "/v1/functions/f/schedules/s/pause", "", "admin"),
     ("POST", "/v1/functions/f/schedules/s/resume", "", "admin"),
+    ("GET", "/v1/deletions", "", ALL),
+    ("POST", "/v1/deletions/99/undo", "", ALL),
     ("GET", "/v1/volumes", "", ALL),
     // Nobody learns whether a volume of another account exists.
     ("GET", "/v1/volumes/vol-0000000000000001", "", ALL),

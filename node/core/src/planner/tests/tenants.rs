@@ -155,7 +155,12 @@ fn a_stopped_tenant_costs_no_work_and_few_snapshots() {
     assert_eq!(history.iter().map(|it| it.content).collect::<Vec<_>>(), [content(8), content(9)]);
     assert_eq!(world.state.volumes.owned_bytes(&"owner".parse().unwrap()), (1 << 30) + 1_000);
 
+    world.raise_to(crate::version::SAFE_DEFAULTS_SINCE);
     world.apply(vec![Command::Tenants(T::Delete { function: app(), tenant: id("a") })]);
+    let owner = "owner".parse().unwrap();
+    assert_eq!(world.state.volumes.owned_bytes(&owner), (1 << 30) + 1_000);
+    assert_eq!(world.state.volumes.bytes_by_owner()[&owner], 1 << 30, "what is charged");
+    world.let_trash_expire();
     assert_eq!(world.state.volumes.all().count(), 1);
     assert!(world.state.packages.is_empty() && known(&world).is_empty());
 }

@@ -339,7 +339,9 @@ fn a_volume_outlives_its_app_and_counts_for_its_owner() {
             .all(|(_, instance)| instance.volumes.len() == 1 && instance.volumes[0] != id)
     );
     assert_eq!(world.state.volumes.owned_bytes(&"owner".parse().unwrap()), 2 << 30);
+    world.raise_to(crate::version::SAFE_DEFAULTS_SINCE);
     world.apply(vec![Command::Volumes(V::Delete { volume: id })]);
+    world.let_trash_expire();
     assert!(world.state.packages.is_empty());
 }
 

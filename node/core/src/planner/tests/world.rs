@@ -221,6 +221,16 @@ impl World {
         (0..span.0 / TICK.0).flat_map(|_| self.tick()).collect()
     }
 
+    /// The time for which the trash keeps what was just deleted passes. Nothing of it may be erased a second earlier.
+    pub(super) fn let_trash_expire(&mut self) {
+        let packages = self.state.packages.len();
+        self.elapsed += Millis(crate::trash::KEPT_FOR.0 - 1_000);
+        self.tick();
+        assert!(self.state.trash.iter().next().is_some() && self.state.packages.len() == packages);
+        self.ticks(Millis::from_secs(1));
+        assert!(self.state.trash.iter().next().is_none());
+    }
+
     /// A plan for the present time, which is not applied.
     pub(super) fn plan(&mut self) -> Vec<Command> {
         let at = Millis(self.elapsed.0 - self.leader_since.0);

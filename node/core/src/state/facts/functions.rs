@@ -8,13 +8,14 @@ use super::{FIRST, Facts, audited, manager, unaudited, when};
 use crate::accounts::Action;
 use crate::audit::Change;
 use crate::functions::{self, Alias, Edit, Program, Protocol, Spec, SpecEdit, WORKERS_SINCE};
-use crate::ids::{FunctionName, VolumeId};
+use crate::ids::{AccountName, FunctionName, VolumeId};
 use crate::references::{self, REFERENCES_SINCE};
 use crate::services::TCP_SINCE;
 use crate::teams::TEAMS_SINCE;
 use crate::tenants::{self, TENANTS_SINCE};
 use crate::tickets::TICKETS_SINCE;
-use crate::version::Version;
+use crate::trash::{self, Item};
+use crate::version::{SAFE_DEFAULTS_SINCE, Version};
 use crate::volumes::{self, Origin, SUCCESSION_SINCE, VOLUMES_SINCE};
 use crate::{packages, secrets};
 
@@ -274,4 +275,46 @@ pub(super) fn tenant(command: &tenants::Command) -> Facts<'_> {
         let is_repeated = is_creation && state.tenants.get(function, tenant).is_some();
         (!is_repeated).then(|| Change::new(action, function, format_args!("`{tenant}`")))
     })
+}
+
+pub(super) fn trash(command: &trash::Command) -> Facts<'_> {
+    use trash::Command as C;
+    fn managers(owner: &AccountName) -> super::Permission<'_> {
+        when(|state, caller| state.is_trusted_by(caller, owner))
+    }
+    match command {
+        C::Undelete { app, entry } => {
+            let permission =
+                when(|state, caller| state.trash.get(*entry).is_none_or(|it| state.may_undelete(caller, it)));
+            audited(SAFE_DEFAULTS_SINCE, permission, Function(app), move |state| {
+                Some(match &state.trash.get(*entry)?.item {
+                    Item::App(_) => Change::new("function.undelete", app, ""),
+                    Item::Tenant(tenant) => {
+                        Change::new("tenant.undelete", app, format_args!("`{}`", tenant.id))
+                    }
+                    Item::Volume { id, .. } => Change::new("volume.undelete", id, format_args!("of `{app}`")),
+                })
+            })
+        }
+        C::PurgeApp { owner, name, .. } => {
+            audited(SAFE_DEFAULTS_SINCE, managers(owner), Function(name), move |_| {
+                Change::new("function.purge", name, format_args!("of `{owner}`, with its volumes"))
+            })
+        }
+        C::PurgeTenant { owner, function, tenant } => {
+            audited(SAFE_DEFAULTS_SINCE, managers(owner), Nothing, move |_| {
+                Change::new("tenant.purge", function, format_args!("`{tenant}`"))
+            })
+        }
+        C::PurgeVolume { volume } => {
+            let permission = when(|state, caller| {
+                state.volumes.get(*volume).is_none_or(|it| state.is_trusted_by(caller, &it.owner))
+            });
+            audited(SAFE_DEFAULTS_SINCE, permission, Nothing, move |state| {
+                let known = state.volumes.get(*volume)?;
+                Some(Change::new("volume.purge", volume, format_args!("`{}` of `{}`", known.name, known.app)))
+            })
+        }
+        C::Expire => unaudited(SAFE_DEFAULTS_SINCE, Nobody, Nothing),
+    }
 }

@@ -43,8 +43,8 @@ impl ClusterState {
         }
     }
 
-    /// Deletes volumes of tenants, with their snapshots.
-    pub(in crate::state) fn remove_tenant_volumes(&mut self, ids: &[VolumeId]) {
+    /// Removes volumes with their snapshots. An app's own volume comes after the tenants' copies of it.
+    pub(in crate::state) fn erase_volumes(&mut self, ids: &[VolumeId]) {
         if ids.is_empty() {
             return;
         }

@@ -59,6 +59,7 @@ const UNRECORDED: &[&str] = &[
     "/v1/functions/f/aliases/live",
     "/v1/schedules",
     "/v1/functions/f/schedules",
+    "/v1/deletions",
     "/v1/volumes",
     "/v1/volumes/vol-0000000000000001",
     "/v1/functions/f/unsaved-files",
