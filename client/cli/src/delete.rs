@@ -60,6 +60,10 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             }
         }
     }
+    volumes.retain(|volume| before.as_ref().is_none_or(|app| volume.created_at >= app.created_at));
+    if !volumes.is_empty() {
+        note(&format!("for seven days, `muster undelete {name}` brings it back with its data"));
+    }
     for volume in volumes {
         let of = if volume.function == name { String::new() } else { format!(" of `{}`", volume.function) };
         let copies = volume.tenant_copies.map(|count| format!(", with {count} copies of tenants"));
