@@ -129,6 +129,8 @@ async fn a_copy_gets_only_the_variables_that_are_shared_or_its_own() {
             assert!(said.contains(part) && !said.contains("OTHER"), "{line}: {said}");
         }
     }
+    desk.write("shop", &[(".envrc", "export QUEUE=live")]);
+    assert!(desk.shell(&format!("! {STAGING}; rm shop/.envrc")).1.contains("in `.envrc`: QUEUE"));
     assert_eq!(desk.cluster.client().functions().await.unwrap().len(), 1);
 
     write("'LOG', 'TITLE'", "env = { DB_SERVER = 'test', STRIPE_KEY = 'test', REDIS_ADDR = 'test' }");
@@ -138,6 +140,10 @@ async fn a_copy_gets_only_the_variables_that_are_shared_or_its_own() {
     assert_eq!(served("pr"), "info pr TITLE=Shop");
     assert_eq!(desk.shell("cat released").0, "shop live\nshop-staging test\npr pr\n");
     let said = desk.shell("! muster promote shop --from staging").1;
+    assert!(said.contains("sets REDIS_ADDR itself"), "{said}");
+    write("'LOG', 'TITLE'", "env = { DB_SERVER = 'test', STRIPE_KEY = 'test' }");
+    let said =
+        desk.shell(&format!("{STAGING} --env REDIS_ADDR=test; ! muster promote shop --from staging")).1;
     assert!(said.contains("sets REDIS_ADDR itself"), "{said}");
     assert_eq!(served("shop"), "info live live REDIS_ADDR=live TITLE=Shop");
 }

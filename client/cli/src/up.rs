@@ -190,9 +190,6 @@ async fn build(context: &Context, dir: &Path, owners: &Owners, options: &Options
         if plan.is_asked { Ticket::blank(client).await? } else { Ticket::take(client, false).await? };
     let mut targets = Targets::find(client, &file, preview.name.as_deref()).await?;
     let passwords = options.adapt(context, &ticket, dir, &app_name, &mut file, targets.app.as_ref()).await?;
-    if let Some(source) = &source {
-        inheritance::check_promotion(dir, source, &file)?;
-    }
     let nodes = platform_for(client, &file.spec.placement).await?;
     targets.find_workers(client, &file).await;
     let is_foreign = |app: &&Function| Some(&app.owner) != ticket.account.as_ref();
@@ -205,7 +202,7 @@ async fn build(context: &Context, dir: &Path, owners: &Owners, options: &Options
     let cloning = options.clone_data.choose(client, &app_name, &file, &consent.confirmation).await?;
 
     let mut packed = match &source {
-        Some(source) => promote::pack(client, source, file).await?,
+        Some(source) => promote::pack(client, dir, source, file).await?,
         None => pack_file(client, dir, file, &nodes).await?,
     };
     packed.packages.splice(..0, prepared.packages);

@@ -70,7 +70,7 @@ impl Words {
     }
 }
 
-fn lines_of(file: &FunctionFile) -> impl Iterator<Item = &String> {
+pub(crate) fn lines_of(file: &FunctionFile) -> impl Iterator<Item = &String> {
     let workers = file.spec.workers.values().map(|worker| &worker.command);
     let accessories = file.spec.accessories.values().filter(|accessory| accessory.runs_code_of_app());
     let commands = file.spec.command.iter().chain(workers).chain(accessories.flat_map(|it| &it.command));

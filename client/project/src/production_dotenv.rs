@@ -7,7 +7,7 @@ use crate::dotenv::Dotenv;
 use crate::failure::Failure;
 use crate::function_file::FunctionFile;
 use crate::ignored::{Ignored, Kept};
-use crate::secret_variables::{has_variables, words_of};
+use crate::secret_variables::{has_variables, is_script, words_of};
 use crate::walk::{self, IGNORE_FILE};
 
 /// Loaders read a file with such a name only in that mode.
@@ -29,12 +29,21 @@ pub fn read(dir: &Path, file: &FunctionFile) -> Result<BTreeMap<PathBuf, Dotenv>
     paths.retain(|path| has_variables(path) && !is_for_others(path) && dir.join(path).is_file());
     let mut files = BTreeMap::new();
     for path in paths {
-        let dotenv = Dotenv::read(&dir.join(&path)).map_err(|why| {
-            Failure::Usage(format!(
-                "{why}\n  so its variables cannot be kept from a copy: correct the file, or list it in {IGNORE_FILE}"
-            ))
-        })?;
-        files.insert(path, dotenv);
+        match Dotenv::read(&dir.join(&path)) {
+            Ok(dotenv) => drop(files.insert(path, dotenv)),
+            // One that no command names is for a developer's shell, as that of direnv is.
+            Err(_) if is_script(&path) && !is_in_commands(file, &path) => {}
+            Err(why) => {
+                return Err(Failure::Usage(format!(
+                    "{why}\n  so its variables cannot be kept from a copy: correct the file, or list it in {IGNORE_FILE}"
+                )));
+            }
+        }
     }
     Ok(files)
+}
+
+fn is_in_commands(file: &FunctionFile, path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    crate::commands::lines_of(file).chain(&file.build).any(|line| line.contains(&*name))
 }

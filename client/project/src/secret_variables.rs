@@ -16,6 +16,8 @@ const SCRIPTS: &str = "bash ps1 sh";
 const CODE: &str = "cjs cs cts dart go java js jsx map md mjs mts php py rb rs ts tsx";
 const TEMPLATES: &str = "erb j2 jinja template tmpl tpl";
 const EXAMPLES: &str = "dist example sample schema";
+/// A shorter value may be part of another one by chance, as `postgres` is.
+const DISTINCT_MIN: usize = 12;
 /// Code with such a name sets made-up values.
 const TESTS: &str = "jest setup spec test tests vitest";
 
@@ -68,9 +70,14 @@ pub(super) fn is_dotenv(path: &Path) -> bool {
         && kind_of(path) == Some(Kind::Variables)
 }
 
-/// Whether it has variables that an app may load. Those of direnv are for a developer's shell.
+/// Whether it has variables that an app may load.
 pub(super) fn has_variables(path: &Path) -> bool {
-    kind_of(path) == Some(Kind::Variables) && !path.ends_with(".envrc")
+    matches!(kind_of(path), Some(Kind::Variables | Kind::Script))
+}
+
+/// Whether it is for a shell, so that it may have commands too.
+pub(super) fn is_script(path: &Path) -> bool {
+    kind_of(path) == Some(Kind::Script) || path.ends_with(".envrc")
 }
 
 /// The words of a path that could name an environment.
@@ -163,6 +170,15 @@ fn cleaned(path: &Path, kind: Kind, secrets: &BTreeSet<String>) -> Result<Option
         return Ok(None);
     }
     let text = dotenv.without(if has_expressions { &given } else { secrets });
+    let is_repeated = |name: &&String| {
+        let value = dotenv.variables.get(*name).filter(|value| !has_expressions && !value.is_empty());
+        value.is_some_and(|it| {
+            it.len() >= DISTINCT_MIN && text.contains(it) || text.contains(&format!(":{it}@"))
+        })
+    };
+    let cause =
+        format!("{}: another variable contains the same value, and must become a secret too", path.display());
+    refuse(cause, given.iter().find(is_repeated))?;
     let cause = format!("{}: a value contains another assignment", path.display());
     refuse(cause, secrets.iter().find(|name| gives_value(&text, name, kind))).map(|()| Some(text))
 }
@@ -303,6 +319,9 @@ mod tests {
             (".env.php", b"<?php putenv('WORD=sesame');", REFUSED),
             (".env.php", b"<?php define('WORD', 'sesame');", REFUSED),
             (".env.php", b"<?php putenv('WORD=' . $a); define('WORD', getenv('WORD'));", None),
+            (".env", b"WORD=sesame\nURL=https://me:sesame@host/\n", REFUSED),
+            (".env", b"WORD=sesame-0123456\nHEADER='Bearer sesame-0123456'\n", REFUSED),
+            (".env", b"WORD=postgres\nUSER=postgres\n", Some("USER=postgres\n")),
             ("jest.env.js", b"process.env.WORD = 'test'\n", None),
             (".envrc", b"use nix\nWORD=sesame # not ${B} or $B\n", REFUSED),
             (".env.json", br#"{"WORD":"sesame","A":"${B}"}"#, REFUSED),

@@ -75,20 +75,21 @@ pub(super) fn refuse(copy: &str, inherited: &[Variable], remedy: &str) -> Result
     )))
 }
 
-/// Refuses to promote a package from which the environment `source` has withheld a variable that `target` has only in a `.env` file.
+/// Refuses to promote a package that lacks a variable which `target` has only in a `.env` file. `ran` is the spec with which the
+/// environment `source` got that package.
 pub(super) fn check_promotion(
     dir: &Path,
     source: &FunctionFile,
+    ran: &FunctionSpec,
     target: &FunctionFile,
 ) -> Result<(), Failure> {
-    let sets = |spec: &FunctionSpec, name: &String| {
-        spec.env.contains_key(name) || spec.secret_env.contains_key(name)
+    let is_withheld = |name: &String| {
+        ran.secret_env.contains_key(name) || ran.env.contains_key(name) && !source.shared_env.contains(name)
     };
+    let is_set =
+        |name: &String| target.spec.env.contains_key(name) || target.spec.secret_env.contains_key(name);
     for (path, dotenv) in production_dotenv::read(dir, source)? {
-        let is_lost = |name: &&String| {
-            sets(&source.spec, name) && !sets(&target.spec, name) && !source.shared_env.contains(*name)
-        };
-        if let Some(name) = dotenv.variables.keys().find(is_lost) {
+        if let Some(name) = dotenv.variables.keys().find(|name| is_withheld(name) && !is_set(name)) {
             return Err(Failure::Usage(format!(
                 "nothing was changed: `{}` sets {name} itself, so its package lacks the value in {}\n  move that value to `env` or \
                  `secret_env` of `{}`",

@@ -1,11 +1,11 @@
 //! `muster promote`: deploys the code that one environment has run, with the settings of another.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use muster_client::Client;
 use muster_client::api::FunctionSpec;
 
-use super::{Options, Packed, commit};
+use super::{Options, Packed, commit, inheritance};
 use crate::consent::Consent;
 use crate::context::Context;
 use crate::deploy::image;
@@ -53,12 +53,14 @@ pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
 /// `file` with the code of `source`, which is the file of another environment.
 pub(super) async fn pack(
     client: &Client,
+    dir: &Path,
     source: &FunctionFile,
     file: FunctionFile,
 ) -> Result<Packed, Failure> {
     let from = &source.name;
     let versions = client.versions(from).await.doing(format_args!("list the versions of `{from}`"))?;
     let ran = versions.first().ok_or_else(|| Failure::failed(format!("`{from}` has no version")))?;
+    inheritance::check_promotion(dir, source, &ran.spec, &file)?;
     let given = image::Given::of(&file);
     let mut spec = file.spec;
     ran.promote_into(&mut spec)
