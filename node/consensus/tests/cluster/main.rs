@@ -343,6 +343,8 @@ async fn a_panic_in_one_task_stops_the_node() {
     let other = cluster.nodes().find(|node| node.node() != broken.node()).unwrap();
     cluster.make_panic(broken.node());
     let stopped = || async {
+        // Without a reader, a follower renews its lease and asks for no read index.
+        let _fails_with_the_panic = broken.linearize().await;
         let reason = tokio::time::timeout(Duration::from_secs(1), broken.stopped()).await;
         if reason.is_err() {
             // The node panics only when it asks the leader, so it must not lead itself.
