@@ -87,3 +87,26 @@ async fn a_tenant_comes_back_until_it_is_purged() {
     assert_eq!(dan("muster invoke notes --tenant ada -X GET"), "sesame");
     prints(&desk, "dan", "muster invoke notes --tenant bob -X GET", "sesame b").await;
 }
+
+#[test]
+async fn a_deleted_tenant_follows_its_app_to_the_next_owner() {
+    let desk = team().await;
+    let dan = |line: &str| as_team(&desk, "dan", line);
+    desk.by("root", "muster accounts create eve --role developer --key-file eve.key");
+    desk.write_script("notes", APPENDS, &format!("{APP}tenants.from = 'header'"));
+    dan("printf sesame | muster secret set word; muster up notes");
+    for tenant in ["ada", "bob"] {
+        dan(&format!(
+            "muster invoke notes --tenant {tenant} -d a; muster tenants notes --tenant {tenant} --delete --yes"
+        ));
+        prints(&desk, "dan", "muster undelete", tenant).await;
+    }
+    desk.by("root", "muster owner notes eve");
+    assert_eq!(dan("muster undelete -o json"), "[]");
+    desk.by(
+        "eve",
+        "muster tenants notes --tenant ada --delete --purge --yes; muster undelete notes --tenant bob",
+    );
+    assert_eq!(desk.by("eve", "muster undelete -o json").0.trim(), "[]");
+    assert_eq!(desk.by("eve", "muster invoke notes --tenant bob -d b").0.trim(), "sesame ab");
+}

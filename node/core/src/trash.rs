@@ -150,6 +150,11 @@ impl Trash {
         self.last_number
     }
 
+    /// `change` must leave its end as it is.
+    pub(crate) fn update(&mut self, number: u64, change: impl FnOnce(&mut Entry)) {
+        change(Arc::make_mut(&mut self.entries[&number]));
+    }
+
     /// Ends the entries that `which` selects. Returns whether there was one.
     pub(crate) fn end(&mut self, now: Timestamp, which: impl Fn(u64, &Entry) -> bool) -> bool {
         let numbers: Vec<_> =

@@ -114,6 +114,7 @@ impl ClusterState {
         for (id, _) in before.accessory_volumes(name, former).filter(|(_, volume)| volume.is_detached) {
             self.volumes.update(id, |volume| volume.owner = owner.clone());
         }
+        self.give_trash(name, former, owner);
         self.follow_owner(name, owner, &before.packages_of(name));
         self.end_ownership(name, &former.owner);
         self.calls.give_jobs(name, &before.as_owner(&former.owner), &before.as_owner(owner));

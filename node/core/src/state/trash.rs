@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::{Actor, ClusterState, CommandResult, Reply};
 use crate::accounts::Action;
-use crate::functions;
+use crate::functions::{self, Function};
 use crate::ids::{AccountName, FunctionName, TenantId, VolumeId};
 use crate::rejection::{Rejection, ResourceKind};
 use crate::secrets::SecretName;
@@ -143,6 +143,23 @@ impl ClusterState {
             && self.trash.needs_secret(owner, name)
         {
             self.trash.secrets.insert((owner.clone(), name.clone()), Arc::clone(secret));
+        }
+    }
+
+    /// For a transfer: the tenants and volumes that were deleted from `former` follow it, so that its next owner can erase them.
+    pub(super) fn give_trash(&mut self, name: &FunctionName, former: &Function, owner: &AccountName) {
+        let is_of_app = |id: &VolumeId| {
+            let own = self.volumes.get(*id).and_then(|it| self.volumes.get(it.original.unwrap_or(*id)));
+            own.is_some_and(|own| !own.is_detached || own.created_at >= former.created_at)
+        };
+        let moving = self.trash.iter().filter(|(_, entry)| {
+            entry.owner == former.owner && entry.app == *name && entry.own_volumes().iter().any(is_of_app)
+        });
+        for (number, entry) in moving.map(|(number, entry)| (number, Arc::clone(entry))).collect::<Vec<_>>() {
+            self.trash.update(number, |entry| entry.owner = owner.clone());
+            for id in entry.own_volumes() {
+                self.volumes.update_with_copies(*id, |volume| volume.owner = owner.clone());
+            }
         }
     }
 

@@ -18,7 +18,7 @@ use muster_core::secrets::{self, Sealed};
 use muster_core::teams::MemberRole;
 use muster_core::units::Millis;
 use muster_core::volumes::{Failover, VolumeSpec};
-use muster_core::{Actor, Command, CommandResult, Reply, version};
+use muster_core::{Actor, Command, CommandResult, Reply, trash, version};
 use proptest::prelude::*;
 
 use crate::world::{World, account, without_usage};
@@ -492,6 +492,23 @@ fn the_volume_of_a_removed_accessory_moves_with_its_app() {
     run(&mut world, Command::Functions(functions::Command::Transfer(transfer))).unwrap();
     assert_eq!(world.state.volumes.get(data).unwrap().owner, account("bob"));
     put(&mut world, "f", "bob", app(3, Some(database(1)))).unwrap();
+    assert_eq!(volume(&world), Some(data));
+}
+
+#[test]
+fn the_data_of_a_removed_accessory_comes_back_with_its_deleted_app() {
+    let mut world = serving(database(1));
+    let data = volume(&world).unwrap();
+    deploy(&mut world, app(2, None));
+    assert!(prove(&mut world, "f") && volume(&world).is_none());
+    delete(&mut world, "f").unwrap();
+    // A later app with its name gets other data, and keeps it to itself.
+    deploy(&mut world, app(1, Some(database(1))));
+    assert_ne!(volume(&world).unwrap(), data);
+    delete(&mut world, "f").unwrap();
+
+    run(&mut world, Command::Trash(trash::Command::Undelete { app: name("f"), entry: 1 })).unwrap();
+    deploy(&mut world, app(3, Some(database(1))));
     assert_eq!(volume(&world), Some(data));
 }
 

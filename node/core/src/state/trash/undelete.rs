@@ -1,5 +1,6 @@
 //! Brings an entry of the trash back. After an error, the state must be discarded.
 
+use super::app_of;
 use crate::accounts;
 use crate::ids::{AccountName, FunctionName, VolumeId};
 use crate::rejection::{Rejection, ResourceKind};
@@ -47,6 +48,7 @@ impl ClusterState {
         }
         self.references.targets.extend(app.targets.clone());
         self.rename_all_former_authors();
+        self.renew_leftovers(entry, app);
         for id in &app.volumes {
             self.reattach(*id)?;
         }
@@ -64,6 +66,27 @@ impl ClusterState {
             self.finish_deletion(&entry.app, &tenant);
         }
         Ok(())
+    }
+
+    /// The volumes of its removed accessories, and those that were deleted from it, must not count as an earlier app's.
+    fn renew_leftovers(&mut self, entry: &Entry, app: &DeletedApp) {
+        let now = self.clock;
+        let lifetime = app.functions[&entry.app].created_at..=entry.deleted_at;
+        let own = self.volumes.iter().filter(|(_, volume)| {
+            let is_of_app = volume.owner == entry.owner && *app_of(volume) == entry.app;
+            is_of_app && volume.tenant.is_none() && lifetime.contains(&volume.created_at)
+        });
+        let own: Vec<_> = own.map(|(id, _)| id).collect();
+        for id in &own {
+            self.volumes.update(*id, |volume| volume.created_at = now);
+        }
+        let attached = self.trash.iter().filter_map(|(number, other)| match other.item {
+            Item::Volume { id, attached_to: Some(_) } if own.contains(&id) => Some((number, id)),
+            _ => None,
+        });
+        for (number, id) in attached.collect::<Vec<_>>() {
+            self.trash.update(number, |other| other.item = Item::Volume { id, attached_to: Some(now) });
+        }
     }
 
     /// A secret that exists keeps its present value.
