@@ -8,7 +8,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 readonly targets=(aarch64-apple-darwin x86_64-pc-windows-msvc)
-# conda-forge has the standard library of both targets in this version.
+# The newest one for which conda-forge has the standard library of both targets. It is older than the project requires.
 readonly conda_version=1.96.0
 readonly conda_rust=$HOME/.cache/muster-ci/rust-$conda_version
 
@@ -46,6 +46,6 @@ for target in "${targets[@]}"; do
     done
 done
 # The feature turns off the C code of BLAKE3, and only a package that depends on it directly can name it.
-cargo check --quiet --locked --target-dir "${CARGO_TARGET_DIR:-target}/platforms" --config 'build.rustflags=["-Dwarnings"]' \
+cargo check --quiet --locked --ignore-rust-version --target-dir "${CARGO_TARGET_DIR:-target}/platforms" --config 'build.rustflags=["-Dwarnings"]' \
     "${options[@]}" -p muster -p muster-image -p muster-archive --features blake3/pure "$@"
 say "type-checked for ${targets[*]}; not linked or run"

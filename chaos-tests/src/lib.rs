@@ -21,4 +21,7 @@ pub mod mutants;
 pub mod receiver;
 pub mod turnover;
 
+// The manifest says why.
+use proptest as _;
+
 pub use cluster::{Access, Cluster, Engine, Settings, SharedCluster};

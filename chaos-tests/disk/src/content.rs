@@ -1,7 +1,7 @@
 //! One file: its current content, its content on the medium, and the unsynced changes.
 
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::RngCore;
+use rand_chacha::rand_core::Rng as _;
 
 /// A disk writes whole sectors.
 const SECTOR_BYTES: usize = 512;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng as _, SeedableRng};
 
 use crate::content::Content;
 use crate::control::{Command, Counters, Survivors};

@@ -12,10 +12,10 @@ use std::time::{Duration, SystemTime};
 use std::{io, thread};
 
 use fuser::{
-    BackgroundSession, BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags,
-    Generation, INodeNo, LockOwner, MountOption, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow,
-    WriteFlags,
+    BackgroundSession, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
+    INodeNo, LockOwner, Mode, MountOption, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, SecurityContext,
+    SetAttr, TimeOrNow, WriteFlags,
 };
 use parking_lot::{Mutex, MutexGuard};
 
@@ -134,29 +134,19 @@ impl Filesystem for Fuse {
         &self,
         _: &Request,
         inode: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        _: Option<TimeOrNow>,
-        modified: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        changes: SetAttr,
         handle: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
+        _: bool,
         reply: ReplyAttr,
     ) {
         let mut disk = self.disk();
+        let SetAttr { mode, uid, gid, size, mtime: modified, .. } = changes;
         let set = |disk: &mut Disk| {
             if let Some(size) = size {
                 disk.resize(inode.0, handle.map(|handle| handle.0), size)?;
             }
             let found = disk.inode_mut(inode.0)?;
-            if let Some(mode) = mode {
-                found.mode = u16::try_from(mode & 0o7777).expect("twelve bits");
-            }
+            found.mode = mode.map_or(found.mode, |mode| mode.bits());
             found.uid = uid.unwrap_or(found.uid);
             found.gid = gid.unwrap_or(found.gid);
             found.modified = match modified {
@@ -173,25 +163,38 @@ impl Filesystem for Fuse {
         }
     }
 
-    fn mkdir(&self, by: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: Mode,
+        umask: Mode,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         let mut disk = self.disk();
-        let inode = Inode::new(Node::Directory(BTreeMap::new()), mode & !umask, by.uid(), by.gid());
+        let inode = Inode::new(Node::Directory(BTreeMap::new()), (mode - umask).bits(), owner.uid, owner.gid);
         let made = disk.create(parent.0, name, inode);
         entry(made.and_then(|inode| attr(&disk, inode)), reply);
     }
 
     fn create(
         &self,
-        by: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        _: i32,
+        mode: Mode,
+        umask: Mode,
+        _: OpenFlags,
+        _: bool,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let mut disk = self.disk();
-        let inode = Inode::new(Node::File(Content::default()), mode & !umask, by.uid(), by.gid());
+        let inode = Inode::new(Node::File(Content::default()), (mode - umask).bits(), owner.uid, owner.gid);
         let made = disk.create(parent.0, name, inode);
         match made.and_then(|inode| Ok((attr(&disk, inode)?, disk.open(inode)?))) {
             Ok((attr, handle)) => {
@@ -201,9 +204,18 @@ impl Filesystem for Fuse {
         }
     }
 
-    fn symlink(&self, by: &Request, parent: INodeNo, name: &OsStr, target: &Path, reply: ReplyEntry) {
+    fn symlink(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         let mut disk = self.disk();
-        let file = Inode::new(Node::File(Content::default()), 0o777, by.uid(), by.gid());
+        let file = Inode::new(Node::File(Content::default()), 0o777, owner.uid, owner.gid);
         let made = disk.create(parent.0, name, Inode { target: Some(target.into()), ..file });
         entry(made.and_then(|inode| attr(&disk, inode)), reply);
     }
@@ -231,6 +243,7 @@ impl Filesystem for Fuse {
         new_parent: INodeNo,
         new_name: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         if !(flags - RenameFlags::RENAME_NOREPLACE).is_empty() {
@@ -240,7 +253,7 @@ impl Filesystem for Fuse {
         empty(self.disk().rename((parent.0, name), (new_parent.0, new_name), replace), reply);
     }
 
-    fn open(&self, _: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, inode: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
         match self.disk().open(inode.0) {
             Ok(handle) => reply.opened(FileHandle(handle), FopenFlags::FOPEN_DIRECT_IO),
             Err(errno) => reply.error(error(errno)),

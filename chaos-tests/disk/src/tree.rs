@@ -51,8 +51,7 @@ struct EntryChange {
 }
 
 impl Inode {
-    pub fn new(node: Node, mode: u32, uid: u32, gid: u32) -> Self {
-        let mode = u16::try_from(mode & 0o7777).expect("twelve bits");
+    pub fn new(node: Node, mode: u16, uid: u32, gid: u32) -> Self {
         Inode { node, mode, uid, gid, modified: SystemTime::now(), target: None }
     }
 }

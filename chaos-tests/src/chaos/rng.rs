@@ -1,7 +1,7 @@
 //! Random choices that depend only on a seed.
 
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng as _, SeedableRng};
 
 /// A stream of random choices. It is the same on every machine and must never change: the algorithm is fixed, and ranges
 /// are computed here and not by a library.

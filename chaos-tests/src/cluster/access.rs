@@ -102,7 +102,7 @@ impl Access {
 
 /// The HTTP client needs a TLS configuration, though the tests use plain HTTP.
 fn tls_without_roots() -> Result<rustls::ClientConfig> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(muster_outbound::trust::provider());
     let config = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = config.context("cannot set up TLS")?;
     Ok(config.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth())

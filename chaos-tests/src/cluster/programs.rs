@@ -130,12 +130,12 @@ struct Build {
 }
 
 impl Build {
-    /// From where this program lies: `TARGET_DIR[/TRIPLE]/PROFILE[/deps]/PROGRAM`.
+    /// From where this program lies: `TARGET_DIR[/TRIPLE]/PROFILE[/build/PACKAGE/HASH/out]/PROGRAM`.
     fn find() -> Result<Self> {
         let program = env::current_exe().context("cannot tell where this program is")?;
         let mut dir = program.parent().context("this program is nowhere")?;
-        if dir.ends_with("deps") || dir.ends_with("examples") {
-            dir = dir.parent().context("`deps` is in no folder")?;
+        if dir.ends_with("out") {
+            dir = dir.ancestors().nth(4).context("`out` is not within a profile's folder")?;
         }
         let name = |path: &Path| path.file_name().map(|name| name.to_string_lossy().into_owned());
         let above = dir.parent().context("the profile's folder is in no folder")?;

@@ -59,8 +59,7 @@ impl Host {
         let dir = tempfile::tempdir().unwrap();
         let data = zstd::Decoder::new(File::open(files.join(format!("{data}.tar.zst"))).unwrap()).unwrap();
         tar::Archive::new(data).unpack(&dir).unwrap();
-        let tls =
-            rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let tls = rustls::ClientConfig::builder_with_provider(Arc::new(muster_outbound::trust::provider()));
         let tls = tls.with_safe_default_protocol_versions().unwrap();
         let tls = tls.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth();
         let host = Host {

@@ -103,15 +103,15 @@ fn own_terminal() -> ExecTerminal {
     terminal
 }
 
-async fn forward_sizes(execution: &Execution, sent: Option<ExecTerminal>) -> std::convert::Infallible {
-    let Some(mut sent) = sent else { return std::future::pending().await };
-    loop {
+async fn forward_sizes(execution: &Execution, mut sent: Option<ExecTerminal>) -> std::convert::Infallible {
+    while let Some(known) = &mut sent {
         tokio::time::sleep(SIZE_CHECK_EVERY).await;
         let present = own_terminal();
-        if present != sent && execution.resize(present.clone()).await.is_ok() {
-            sent = present;
+        if present != *known && execution.resize(present.clone()).await.is_ok() {
+            *known = present;
         }
     }
+    std::future::pending().await
 }
 
 fn is_assignment(word: &str) -> bool {

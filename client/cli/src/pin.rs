@@ -127,7 +127,7 @@ impl ServerCertVerifier for Recorder {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        rustls::crypto::ring::default_provider().signature_verification_algorithms.supported_schemes()
+        trust::provider().signature_verification_algorithms.supported_schemes()
     }
 }
 

@@ -48,6 +48,8 @@
 //! **Invariant.** Nothing relies on this node's belief that it leads. Only committed entries have an effect, and a node that
 //! has been replaced as the leader cannot commit any.
 
+#![expect(clippy::result_large_err, reason = "the errors of openraft are as large as they are")]
+
 mod applied_state;
 mod archive;
 mod check_in;

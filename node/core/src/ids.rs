@@ -97,40 +97,67 @@ macro_rules! random_id {
 
 random_id!(
     /// An instance of a function. Chosen at random by the proposer of its placement.
-    InstanceId, "i-", "`i-` and ", "instance id"
+    InstanceId,
+    "i-",
+    "`i-` and ",
+    "instance id"
 );
 random_id!(
     /// A cluster. Chosen at random at bootstrap. It is a label of the cluster's containers.
-    ClusterId, "c-", "`c-` and ", "cluster id"
+    ClusterId,
+    "c-",
+    "`c-` and ",
+    "cluster id"
 );
 random_id!(
     /// A node's data directory. Chosen at random when the directory is first used, so a directory that was emptied or
     /// replaced has another id.
-    StoreId, "s-", "`s-` and ", "store id"
+    StoreId,
+    "s-",
+    "`s-` and ",
+    "store id"
 );
 random_id!(
     /// The public half of an API key.
-    KeyId, "", "", "key id"
+    KeyId,
+    "",
+    "",
+    "key id"
 );
 random_id!(
     /// The public half of a token to join the cluster.
-    TokenId, "", "", "token id"
+    TokenId,
+    "",
+    "",
+    "token id"
 );
 random_id!(
     /// One deployment of a function. Chosen at random by the proposer, to recognize a repetition.
-    ChangeId, "v-", "`v-` and ", "change id"
+    ChangeId,
+    "v-",
+    "`v-` and ",
+    "change id"
 );
 random_id!(
     /// A volume. Its name is unique only while its app exists.
-    VolumeId, "vol-", "`vol-` and ", "volume id"
+    VolumeId,
+    "vol-",
+    "`vol-` and ",
+    "volume id"
 );
 random_id!(
     /// One copy of a volume's files on a disk. Chosen at random by the host that makes it.
-    CopyId, "", "", "copy id"
+    CopyId,
+    "",
+    "",
+    "copy id"
 );
 random_id!(
     /// A key that encrypts secrets: a fingerprint of it.
-    SealingKeyId, "", "", "key id"
+    SealingKeyId,
+    "",
+    "",
+    "key id"
 );
 
 /// A package, identified by the SHA-256 of its file. Its text form is `sha256:` and 64 hexadecimal digits.
@@ -370,7 +397,9 @@ macro_rules! name {
 
 name!(
     /// The name of a function, which is part of the URL that invokes it.
-    FunctionName, "function name", check_function_name
+    FunctionName,
+    "function name",
+    check_function_name
 );
 
 impl FunctionName {
@@ -381,28 +410,37 @@ impl FunctionName {
 
 name!(
     /// A [tenant](crate::tenants) of a function. Callers choose it, so it is never part of a path.
-    TenantId, "tenant id", check_tenant_id
+    TenantId,
+    "tenant id",
+    check_tenant_id
 );
 name!(
     /// The name of an alias of a function, such as `live` in `/function/alpha:live`.
-    AliasName, "alias name", check_alias_name
+    AliasName,
+    "alias name",
+    check_alias_name
 );
 name!(
     /// The name of an account: a person, a team or a program that owns functions or calls them.
-    AccountName, "account name"
+    AccountName,
+    "account name"
 );
 
 name!(
     /// The name of a volume among those of its app.
-    VolumeName, "volume name"
+    VolumeName,
+    "volume name"
 );
 name!(
     /// The name of a plan: the prices for an account's usage.
-    PlanName, "plan name"
+    PlanName,
+    "plan name"
 );
 name!(
     /// The name of something that a function counts, such as `completion_tokens`.
-    UnitName, "unit name", check_unit_name
+    UnitName,
+    "unit name",
+    check_unit_name
 );
 
 impl AccountName {

@@ -1,7 +1,7 @@
 //! The audit log, as far as the visitor may read it.
 
 use axum::extract::Query;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{AuditRecord, Role};
 use serde::Deserialize;
 
@@ -28,7 +28,7 @@ pub(crate) fn reads_all(visitor: &Visitor) -> bool {
     matches!(visitor.role(), Role::Admin | Role::Auditor)
 }
 
-pub(crate) async fn show(visitor: Visitor, Query(filter): Query<Filter>) -> Result<Markup, Failure> {
+pub(crate) async fn show(visitor: Visitor, Query(filter): Query<Filter>) -> Result<Html, Failure> {
     let mut query = String::new();
     for (field, value) in [("function", filter.function.trim()), ("to", filter.to.trim())] {
         if !value.is_empty() {
@@ -54,7 +54,7 @@ pub(crate) async fn show(visitor: Visitor, Query(filter): Query<Filter>) -> Resu
     Ok(page(&visitor, PATH, "Audit log", content).await)
 }
 
-fn row(record: &AuditRecord) -> Markup {
+fn row(record: &AuditRecord) -> Html {
     html! {
         th scope="row" { (time(&record.time)) }
         td {

@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::extract::{Path, Query};
 use axum::response::Redirect;
 use http::{Method, Request, Response, StatusCode};
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{CallState, Function, InvocationStatus, MemberRole};
 use serde::Deserialize;
 
@@ -38,7 +38,7 @@ pub(crate) struct Filter {
     before: String,
 }
 
-pub(crate) async fn list(visitor: Visitor, Query(filter): Query<Filter>) -> Result<Markup, Failure> {
+pub(crate) async fn list(visitor: Visitor, Query(filter): Query<Filter>) -> Result<Html, Failure> {
     let Filter { function, tenant, state, before } = &filter;
     let mut path = "/v1/invocations?limit=100".to_owned();
     for (field, value) in [("function", function), ("state", state), ("before", before)] {
@@ -90,7 +90,7 @@ pub(crate) fn may_handle(visitor: &Visitor, function: Option<&Function>, sender:
     visitor.acts_at_least_as(MemberRole::Developer) && !function.is_some_and(is_withheld)
 }
 
-fn row(visitor: &Visitor, call: &InvocationStatus, functions: &Mentioned) -> Markup {
+fn row(visitor: &Visitor, call: &InvocationStatus, functions: &Mentioned) -> Html {
     html! {
         th scope="row" { a href={ "/ui/calls/" (call.id) } { code { (call.id.get(..12).unwrap_or(&call.id)) "…" } } }
         td { (functions.link(&call.function)) @if let Some(tenant) = &call.tenant { div.quiet { "tenant " (tenant) } } }
@@ -110,7 +110,7 @@ fn problem(call: &InvocationStatus) -> String {
     }
 }
 
-fn actions(visitor: &Visitor, call: &InvocationStatus, functions: &Mentioned) -> Markup {
+fn actions(visitor: &Visitor, call: &InvocationStatus, functions: &Mentioned) -> Html {
     if !may_handle(visitor, functions.get(&call.function), &call.account) {
         return html! {};
     }
@@ -130,7 +130,7 @@ fn actions(visitor: &Visitor, call: &InvocationStatus, functions: &Mentioned) ->
     }
 }
 
-pub(crate) async fn show(visitor: Visitor, Path(id): Path<String>) -> Result<Markup, Failure> {
+pub(crate) async fn show(visitor: Visitor, Path(id): Path<String>) -> Result<Html, Failure> {
     let path = format!("/v1/invocations/{}", name(&id)?);
     let call: InvocationStatus = visitor.get(&path).await?;
     let functions = Mentioned::read(&visitor, [call.function.clone()].into()).await;

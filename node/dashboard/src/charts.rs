@@ -1,6 +1,6 @@
 //! The traffic of a function or of the cluster. The page carries the series, and `assets/charts.js` draws them.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Series, Totals};
 
 use crate::failure::Failure;
@@ -53,7 +53,7 @@ pub(crate) async fn read(
 
 /// The range picker, the totals and the charts. `is_folded`: only requests and latency are shown at first.
 /// `function`: the one whose failed requests the person may open.
-pub(crate) fn section(traffic: &Traffic, range: Range, is_folded: bool, function: Option<&str>) -> Markup {
+pub(crate) fn section(traffic: &Traffic, range: Range, is_folded: bool, function: Option<&str>) -> Html {
     let others = html! { div.charts data-charts="wait cold instances utilization memory cpu" {} };
     html! {
         (live("traffic", html! {
@@ -82,7 +82,7 @@ pub(crate) fn section(traffic: &Traffic, range: Range, is_folded: bool, function
     }
 }
 
-fn cards(totals: &Totals, function: Option<&str>) -> Markup {
+fn cards(totals: &Totals, function: Option<&str>) -> Html {
     html! {
         dl.cards {
             (card("Requests", number(totals.requests)))

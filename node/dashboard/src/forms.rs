@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use axum::response::{IntoResponse, Redirect, Response};
 use http::header::SET_COOKIE;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::MemberRole;
 use serde::Deserialize;
 use url::form_urlencoded::byte_serialize;
@@ -75,7 +75,7 @@ pub(crate) fn encoded(text: &str) -> String {
 }
 
 /// A form with fields. If it is refused, the script shows why, and keeps what was typed. A viewer gets none.
-pub(crate) fn form(visitor: &Visitor, path: &str, content: Markup) -> Markup {
+pub(crate) fn form(visitor: &Visitor, path: &str, content: Html) -> Html {
     html! {
         @if visitor.acts_at_least_as(MemberRole::Developer) {
             form.fields.panel method="post" action=(path) autocomplete="off" { (token_field(visitor)) (content) }
@@ -86,7 +86,7 @@ pub(crate) fn form(visitor: &Visitor, path: &str, content: Markup) -> Markup {
 }
 
 /// Deletes something once its name was typed.
-pub(crate) fn delete_form(visitor: &Visitor, path: &str, kind: &str, name: &str, effect: &str) -> Markup {
+pub(crate) fn delete_form(visitor: &Visitor, path: &str, kind: &str, name: &str, effect: &str) -> Html {
     form(
         visitor,
         path,
@@ -105,12 +105,12 @@ pub(crate) fn button_with_question(
     fields: &[(&str, &str)],
     text: &str,
     question: &str,
-) -> Markup {
+) -> Html {
     html! { span data-question=(question) { (button(visitor, path, fields, text)) } }
 }
 
 /// A button that changes something. A viewer gets none.
-pub(crate) fn button(visitor: &Visitor, path: &str, fields: &[(&str, &str)], text: &str) -> Markup {
+pub(crate) fn button(visitor: &Visitor, path: &str, fields: &[(&str, &str)], text: &str) -> Html {
     let content = html! {
         @for (name, value) in fields { input type="hidden" name=(name) value=(value); }
         button { (text) }
@@ -119,7 +119,7 @@ pub(crate) fn button(visitor: &Visitor, path: &str, fields: &[(&str, &str)], tex
 }
 
 /// A form within a line.
-pub(crate) fn inline(visitor: &Visitor, path: &str, content: Markup) -> Markup {
+pub(crate) fn inline(visitor: &Visitor, path: &str, content: Html) -> Html {
     html! { form.inline method="post" action=(path) { (token_field(visitor)) (content) } }
 }
 
@@ -128,7 +128,7 @@ pub(crate) fn select<V: AsRef<str>, T: AsRef<str>>(
     name: &str,
     options: impl IntoIterator<Item = (V, T)>,
     chosen: &str,
-) -> Markup {
+) -> Html {
     html! {
         select name=(name) {
             @for (value, text) in options {
@@ -139,10 +139,10 @@ pub(crate) fn select<V: AsRef<str>, T: AsRef<str>>(
 }
 
 /// HTML drops one line end after the tag, so a text that begins with an empty line needs another.
-pub(crate) fn textarea(name: &str, rows: usize, text: &str) -> Markup {
+pub(crate) fn textarea(name: &str, rows: usize, text: &str) -> Html {
     html! { textarea.code name=(name) rows=(rows) spellcheck="false" autocapitalize="off" { "\n" (text) } }
 }
 
-fn token_field(visitor: &Visitor) -> Markup {
+fn token_field(visitor: &Visitor) -> Html {
     html! { input type="hidden" name="token" value=(visitor.token()) data-account=(visitor.caller.account); }
 }

@@ -1,11 +1,11 @@
 //! The HTML document around each page.
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use crate::assets::{self, SCRIPTS};
 
 /// Only a person who signed in has a `menu`, and gets the scripts.
-pub(crate) fn frame(title: &str, menu: Option<Markup>, content: Markup) -> Markup {
+pub(crate) fn frame(title: &str, menu: Option<Html>, content: Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {

@@ -1,6 +1,6 @@
 //! What all pages share: the menu, tables and labels.
 
-use maud::{Markup, PreEscaped, Render, html};
+use maud::{Html, ToHtml, html};
 use muster_api::MemberRole;
 
 use crate::audit;
@@ -11,7 +11,7 @@ use crate::teams::switcher;
 use crate::visitor::Visitor;
 
 /// A page for a person who signed in. `path`: the page in the menu.
-pub(crate) async fn page(visitor: &Visitor, path: &str, title: &str, content: Markup) -> Markup {
+pub(crate) async fn page(visitor: &Visitor, path: &str, title: &str, content: Html) -> Html {
     let pages = [
         ("/ui/", "Overview", true),
         ("/ui/calls", "Async invocations", true),
@@ -36,12 +36,12 @@ pub(crate) async fn page(visitor: &Visitor, path: &str, title: &str, content: Ma
 }
 
 /// A part of the page that is replaced when it changes. The id must be unique. Fields that people fill in belong outside.
-pub(crate) fn live(id: &str, content: impl Render) -> Markup {
+pub(crate) fn live(id: &str, content: impl ToHtml) -> Html {
     html! { div id=(id) data-live { (content) } }
 }
 
 /// On narrow screens, each row becomes a card.
-pub(crate) fn table(caption: &str, columns: &[&str], rows: Vec<Markup>, if_empty: &str) -> Markup {
+pub(crate) fn table(caption: &str, columns: &[&str], rows: Vec<Html>, if_empty: &str) -> Html {
     html! {
         @if rows.is_empty() {
             p.empty { (if_empty) }
@@ -57,28 +57,29 @@ pub(crate) fn table(caption: &str, columns: &[&str], rows: Vec<Markup>, if_empty
 }
 
 /// Gives each `td` of a row the name of its column, which a card shows. Text is escaped, so `<td` always begins a cell.
-fn labeled(row: &Markup, columns: &[&str]) -> Markup {
-    let mut parts = row.0.split("<td");
+fn labeled(row: &Html, columns: &[&str]) -> Html {
+    let row = row.clone().into_string();
+    let mut parts = row.split("<td");
     let mut text = parts.next().unwrap_or_default().to_owned();
     let cells: Vec<&str> = parts.collect();
     for (cell, column) in cells.iter().zip(&columns[columns.len().saturating_sub(cells.len())..]) {
-        text.push_str(&format!("<td data-label=\"{}\"{cell}", column.render().0));
+        text.push_str(&format!("<td data-label=\"{}\"{cell}", column.to_html().into_string()));
     }
-    PreEscaped(text)
+    Html::from_already_escaped(text)
 }
 
 /// A figure in a `dl.cards`.
-pub(crate) fn card(title: &str, value: impl Render) -> Markup {
+pub(crate) fn card(title: &str, value: impl ToHtml) -> Html {
     html! { div { dt { (title) } dd { (value) } } }
 }
 
 /// A text with a button that copies it.
-pub(crate) fn copyable(label: &str, text: &str) -> Markup {
+pub(crate) fn copyable(label: &str, text: &str) -> Html {
     html! { div.copyable { span.quiet { (label) } code { (text) } button type="button" data-copy { "Copy" } } }
 }
 
 /// A state as a colored label.
-pub(crate) fn badge(state: &str) -> Markup {
+pub(crate) fn badge(state: &str) -> Html {
     let kind = match state {
         "ready" | "ok" | "current" | "succeeded" | "leader" | "closed" | "awake" => "good",
         "dead" | "failed" | "failing" | "down" | "silent" | "blocked" | "stranded" => "bad",
@@ -90,13 +91,13 @@ pub(crate) fn badge(state: &str) -> Markup {
 }
 
 /// A time of the API, to the second.
-pub(crate) fn time(text: &str) -> Markup {
+pub(crate) fn time(text: &str) -> Html {
     let shown = text.get(..19).map_or_else(|| text.to_owned(), |second| second.replace('T', " "));
     html! { time datetime=(text) title="UTC" { (shown) } }
 }
 
 /// Bars over time. Each has a label, a value, and the value as text.
-pub(crate) fn bars(title: &str, values: &[(String, u64, String)]) -> Markup {
+pub(crate) fn bars(title: &str, values: &[(String, u64, String)]) -> Html {
     const HEIGHT: u64 = 60;
     let most = values.iter().map(|(_, value, _)| *value).max().unwrap_or_default().max(1);
     let width = 10 * values.len();
@@ -123,9 +124,9 @@ pub(crate) fn bars(title: &str, values: &[(String, u64, String)]) -> Markup {
 }
 
 /// A share of a whole as a bar.
-pub(crate) fn meter(label: &str, part: u64, whole: u64) -> Markup {
+pub(crate) fn meter(label: &str, part: u64, whole: u64) -> Html {
     html! { meter min="0" max=(whole.max(1)) value=(part) aria-label=(label) {} }
 }
 
 /// Shown between parts of one line.
-pub(crate) const DOT: PreEscaped<&str> = PreEscaped(" · ");
+pub(crate) const DOT: &str = " · ";

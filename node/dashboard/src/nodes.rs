@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::extract::{Path, Query};
 use axum::response::Redirect;
 use http::Method;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Cluster, Node, Role};
 
 use crate::failure::Failure;
@@ -17,7 +17,7 @@ use crate::problems;
 use crate::topology::topology;
 use crate::visitor::{VerifiedForm, Visitor};
 
-pub(crate) async fn show(visitor: Visitor, Query(position): Query<Position>) -> Result<Markup, Failure> {
+pub(crate) async fn show(visitor: Visitor, Query(position): Query<Position>) -> Result<Html, Failure> {
     let mut nodes: Page<Node> = position.read(&visitor, "/v1/nodes").await?;
     let cluster: Cluster = visitor.get("/v1/cluster").await?;
     cluster.mark_silent(&mut nodes.items);

@@ -2,7 +2,7 @@
 
 use http::HeaderMap;
 use http::header::LINK;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -46,12 +46,12 @@ impl Position {
     }
 
     /// Links to the first and the next page of the dashboard's `path`, as far as this is not that page.
-    pub(crate) fn links<T>(&self, path: &str, page: &Page<T>) -> Markup {
+    pub(crate) fn links<T>(&self, path: &str, page: &Page<T>) -> Html {
         links(!self.after.is_empty(), path, page.next.as_ref().map(|next| format!("{path}?after={next}")))
     }
 }
 
-pub(crate) fn links(is_later: bool, first: &str, next: Option<String>) -> Markup {
+pub(crate) fn links(is_later: bool, first: &str, next: Option<String>) -> Html {
     html! {
         @if is_later || next.is_some() {
             p.pager {

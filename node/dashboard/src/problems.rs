@@ -1,6 +1,6 @@
 //! Shows the cluster's list of problems. The dashboard has no rules of its own for what is wrong.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Cluster, ClusterProblem, Role};
 
 use crate::format::counted;
@@ -11,7 +11,7 @@ use crate::visitor::Visitor;
 const SHOWN_MAX: usize = 100;
 
 /// The whole list, or that it is empty. `status` is `None` if it cannot be read.
-pub(crate) fn section(visitor: &Visitor, status: Option<&Cluster>) -> Markup {
+pub(crate) fn section(visitor: &Visitor, status: Option<&Cluster>) -> Html {
     let Some(status) = status else { return html! { p.warn { "The problems cannot be read." } } };
     let problems = &status.problems;
     let row = |problem: &ClusterProblem| {
@@ -51,7 +51,7 @@ pub(crate) fn level(problem: &ClusterProblem) -> &'static str {
 }
 
 /// A link, if the visitor may open the subject's page.
-fn subject(visitor: &Visitor, problem: &ClusterProblem) -> Markup {
+fn subject(visitor: &Visitor, problem: &ClusterProblem) -> Html {
     if let Some(function) = &problem.function {
         return html! { a href={ "/ui/functions/" (function) } { (function) } };
     }

@@ -5,7 +5,7 @@ use axum::body::Body;
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use http::Method;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::Secret;
 use muster_in_process::handler::{get, post};
 
@@ -22,7 +22,7 @@ pub(crate) fn routes() -> Router<Dashboard> {
     Router::new().route(PATH, get(show).merge(post(set))).route("/ui/secrets/{name}/delete", post(delete))
 }
 
-async fn show(visitor: Visitor, Query(position): Query<Position>) -> Result<Markup, Failure> {
+async fn show(visitor: Visitor, Query(position): Query<Position>) -> Result<Html, Failure> {
     let secrets: Page<Secret> = position.read(&visitor, "/v1/secrets").await?;
     let row = |secret: &Secret| {
         let question = format!("Delete the secret {}? Its value cannot be restored.", secret.name);

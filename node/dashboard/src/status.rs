@@ -2,7 +2,7 @@
 
 use axum::body::Body;
 use http::Request;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Cluster, ErrorCode};
 
 use crate::failure::Failure;
@@ -13,12 +13,12 @@ use crate::visitor::Visitor;
 const ADDRESSES_MAX: usize = 5;
 
 /// What a page without live parts polls.
-pub(crate) async fn show(visitor: Visitor) -> Result<Markup, Failure> {
+pub(crate) async fn show(visitor: Visitor) -> Result<Html, Failure> {
     Ok(page(&visitor, "", "Status", html! {}).await)
 }
 
 /// Empty while all is well, and for a customer.
-pub(crate) async fn banner(visitor: &Visitor) -> Markup {
+pub(crate) async fn banner(visitor: &Visitor) -> Html {
     let status: Option<Cluster> =
         if visitor.is_customer() { None } else { visitor.get("/v1/cluster").await.ok() };
     let addresses = status.iter().flat_map(|status| &status.nodes).filter(|node| !node.silent);
@@ -33,7 +33,7 @@ pub(crate) async fn banner(visitor: &Visitor) -> Markup {
 }
 
 /// The banner of the sign-in page. Without a key, only `/readyz` can be read.
-pub(crate) async fn public_banner(visitor: &Visitor) -> Markup {
+pub(crate) async fn public_banner(visitor: &Visitor) -> Html {
     let Ok(request) = Request::get("/readyz").body(Body::empty()) else { return html! {} };
     let response = visitor.client.forward(request).await;
     let (header, no_quorum) = ErrorCode::NoQuorum.header();
@@ -47,7 +47,7 @@ pub(crate) async fn public_banner(visitor: &Visitor) -> Markup {
 }
 
 /// "Tolerates 1 node failure."
-pub(crate) fn tolerance(cluster: &Cluster) -> Markup {
+pub(crate) fn tolerance(cluster: &Cluster) -> Html {
     html! {
         @if let Some(count) = cluster.failures_tolerated {
             "Tolerates " (count) " node " (if count == 1 { "failure" } else { "failures" }) "."
@@ -56,7 +56,7 @@ pub(crate) fn tolerance(cluster: &Cluster) -> Markup {
 }
 
 /// The problems of functions and accounts are left to the overview, because they do not concern every page.
-fn gravest_problem(cluster: &Cluster) -> Markup {
+fn gravest_problem(cluster: &Cluster) -> Html {
     let gravest = cluster.problems.iter().find(|problem| problem.account.is_none());
     html! {
         @if !cluster.has_quorum() {

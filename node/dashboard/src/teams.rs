@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::Caller;
 
 use crate::forms::{inline, select};
@@ -11,7 +11,7 @@ use crate::visitor::Visitor;
 pub(crate) const ACT_AS: &str = "/ui/act-as";
 
 /// For the menu.
-pub(crate) fn switcher(visitor: &Visitor) -> Markup {
+pub(crate) fn switcher(visitor: &Visitor) -> Html {
     let Caller { account, person, member_role, teams, .. } = &visitor.caller;
     let own = person.as_ref().unwrap_or(account);
     let others: BTreeSet<_> =
@@ -29,7 +29,7 @@ pub(crate) fn switcher(visitor: &Visitor) -> Markup {
 }
 
 /// For a member who acts as no team, and so sees little of what the team has.
-pub(crate) fn hint(visitor: &Visitor) -> Markup {
+pub(crate) fn hint(visitor: &Visitor) -> Html {
     html! {
         @if visitor.caller.person.is_none() && !visitor.caller.teams.is_empty() {
             " To see all that your team has, switch to it in the menu."
@@ -38,7 +38,7 @@ pub(crate) fn hint(visitor: &Visitor) -> Markup {
 }
 
 /// Says whose something is, so that a member does not make it their own by mistake.
-pub(crate) fn whose(visitor: &Visitor, beginning: &str) -> Markup {
+pub(crate) fn whose(visitor: &Visitor, beginning: &str) -> Html {
     let Caller { account, person, teams, .. } = &visitor.caller;
     html! {
         @if person.is_none() && !teams.is_empty() {

@@ -2,7 +2,7 @@
 
 use std::f64::consts::TAU;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Cluster, ClusterNode};
 
 use crate::status::tolerance;
@@ -12,7 +12,7 @@ const RADII: (f64, f64) = (112.0, 58.0);
 /// Nodes without a vote that are drawn, those with problems first.
 const OTHERS_MAX: usize = 60;
 
-pub(crate) fn topology(cluster: &Cluster) -> Markup {
+pub(crate) fn topology(cluster: &Cluster) -> Html {
     let (mut voters, mut others): (Vec<&ClusterNode>, Vec<&ClusterNode>) =
         cluster.nodes.iter().partition(|node| matches!(node.role.as_str(), "leader" | "voter"));
     let is_leader = |node: &ClusterNode| cluster.has_quorum() && cluster.leader == Some(node.id);

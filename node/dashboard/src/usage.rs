@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::extract::Query;
 use jiff::civil::Date;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Role, Statement, Usage};
 use serde::Deserialize;
 
@@ -44,7 +44,7 @@ impl UsageTotals {
     }
 }
 
-pub(crate) async fn show(visitor: Visitor, Query(filter): Query<UsageFilter>) -> Result<Markup, Failure> {
+pub(crate) async fn show(visitor: Visitor, Query(filter): Query<UsageFilter>) -> Result<Html, Failure> {
     let date = |hours: i64| hours_ago(hours).get(..10).unwrap_or_default().to_owned();
     let today = date(0);
     let yesterday = date(24);
@@ -120,7 +120,7 @@ fn day_range(day: &str) -> Result<(Date, Date), Failure> {
     range.map_err(|_| Failure::bad_request(format!("`{day}` is not a date like 2026-11-23")))
 }
 
-fn accounts_table(usage: &[&Usage], total_ms: u64, skip: usize) -> Markup {
+fn accounts_table(usage: &[&Usage], total_ms: u64, skip: usize) -> Html {
     let mut sums: BTreeMap<&str, UsageTotals> = BTreeMap::new();
     for row in usage {
         sums.entry(&row.account).or_default().add(row);

@@ -178,7 +178,7 @@ mod tests {
         let received = Arc::new(Mutex::new(Vec::new()));
         let counts = received.clone();
         tokio::spawn(async move {
-            for round in 0.. {
+            for round in 0..usize::MAX {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let mut request = [0; 1024];
                 let count = stream.read(&mut request).await.unwrap_or(0);

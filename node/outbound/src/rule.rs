@@ -51,7 +51,8 @@ impl Rule {
                 )),
             }
         }
-        let matcher = |hosts: Vec<String>| Matcher::builder().all("any-proxy").no(hosts.join(",")).build();
+        let matcher =
+            |hosts: Vec<String>| Matcher::builder().all("any-proxy").no(hosts.join(",")).build_lossy();
         let unlisted = listed.into_iter().map(|(port, hosts)| (port, matcher(hosts))).collect();
         Rule { http, https, unlisted: Arc::new(unlisted), ignored }
     }

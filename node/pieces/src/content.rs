@@ -8,11 +8,11 @@ use crate::manifest::CONTENT_BYTES_MAX;
 use crate::{Piece, digest_of};
 
 // Changing these values changes all pieces, so every project would be uploaded and stored again.
-const CUT_MIN: u32 = 256 << 10;
-const CUT_AVERAGE: u32 = 1 << 20;
-const CUT_MAX: u32 = 4 << 20;
+const CUT_MIN: usize = 256 << 10;
+const CUT_AVERAGE: usize = 1 << 20;
+const CUT_MAX: usize = 4 << 20;
 const LEVEL: i32 = 1;
-const _: () = assert!(CUT_MAX as usize == CONTENT_BYTES_MAX);
+const _: () = assert!(CUT_MAX == CONTENT_BYTES_MAX);
 
 /// Passes the content of each piece to `take`. A change of the stream changes only the pieces around it.
 #[derive(Debug)]

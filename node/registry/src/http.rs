@@ -10,7 +10,6 @@ use muster_outbound::trust::{self, CaFile};
 use reqwest::{Client, Method, Response, redirect};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme};
@@ -132,7 +131,7 @@ impl Verifier {
     fn new(mut roots: RootCertStore, file: CaFile) -> Result<Verifier, String> {
         roots.extend(file.roots.roots);
         let usual =
-            WebPkiServerVerifier::builder_with_provider(roots.into(), default_provider().into()).build();
+            WebPkiServerVerifier::builder_with_provider(roots.into(), trust::provider().into()).build();
         Ok(Verifier { usual: usual.map_err(|error| error.to_string())?, listed: file.certificates })
     }
 }

@@ -47,13 +47,13 @@ impl Watchdog {
 
     /// For as long as this is awaited, the watchdog is fed only while `pulse` keeps resolving.
     pub(crate) async fn require(&self, pulse: impl AsyncFn()) -> Infallible {
-        let Some(every) = self.every else { return std::future::pending().await };
-        loop {
+        while let Some(every) = self.every {
             let closed = self.gate.lock().await;
             pulse().await;
             drop(closed);
             sleep(every).await;
         }
+        std::future::pending().await
     }
 
     fn feeding(every: Duration, mut feed: impl FnMut() + Send + 'static) -> Self {

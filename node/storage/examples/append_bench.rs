@@ -68,6 +68,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
 type Measured = (Duration, Vec<Duration>);
 
+#[expect(clippy::result_large_err, reason = "the errors of openraft are as large as they are")]
 async fn run(
     mut log: LogStore<TypeConfig>,
     count: u64,

@@ -45,5 +45,5 @@ pub use web::WebTls;
 
 /// Passed to each configuration. Only `main` should install a provider for the whole process.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(muster_outbound::trust::provider())
 }

@@ -32,7 +32,7 @@ impl Load {
     /// Whether another request may start at `start`.
     pub(super) fn admits(&self, start: Instant) -> bool {
         let is_left =
-            |left: &AtomicU64| left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
+            |left: &AtomicU64| left.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
         !self.interrupted.load(Relaxed)
             && self.until.is_none_or(|until| start < until)
             && (!self.counts(start) || self.left.as_ref().is_none_or(is_left))

@@ -15,7 +15,7 @@ use super::line::{self, distribution};
 const BY_CODE: [(&str, &str, &str); 6] = [
     ("fastapi starlette", OLD_STARLETTE, "starlette<1"),
     ("fastapi pydantic", r"^from pydantic import .*\bBaseSettings\b", "pydantic<2"),
-    ("flask", r"\.before_first_request|^from flask import .*\b(Markup|escape)\b", "flask<2.3 werkzeug<3"),
+    ("flask", r"\.before_first_request|^from flask import .*\b(Html|escape)\b", "flask<2.3 werkzeug<3"),
     ("flask", r"^from werkzeug\.urls import .*\burl_", "flask<3 werkzeug<3"),
     ("flask-sqlalchemy", OLD_FLASK, "flask-sqlalchemy<3 sqlalchemy<2 flask<2.3 werkzeug<3"),
     (

@@ -42,7 +42,7 @@ pub(crate) async fn run(
     let mut without_quorum_since = None;
     let mut warned = None::<Instant>;
     let no_hints = Hints::default();
-    for round in 0.. {
+    for round in 0..usize::MAX {
         sleep_until(tick_within(replica.spaced(SEARCH_EVERY))).await;
         let has_quorum = reads.quorum_age().is_some_and(|age| age <= replica.patience());
         let pause = if has_quorum { Duration::ZERO } else { replica.spaced(Duration::ZERO) };

@@ -64,7 +64,6 @@ impl StateSnapshots {
         Ok(Some((meta, contents)))
     }
 
-    #[expect(clippy::result_large_err, reason = "openraft's error is as large as it is")]
     pub(crate) fn current(&self) -> Result<Option<Snapshot<TypeConfig>>, StorageError> {
         let read = self.read()?;
         Ok(read.map(|(meta, reader)| Snapshot { meta, snapshot: Box::new(SnapshotData::Stored(reader)) }))
@@ -181,7 +180,6 @@ impl StateSnapshots {
         self.store.arrivals().durable(meta.last_log_id.map_or(0, |last| last.index));
     }
 
-    #[expect(clippy::result_large_err, reason = "openraft's error is as large as it is")]
     fn read(&self) -> Result<Option<(SnapshotMeta, SnapshotReader)>, StorageError> {
         let Some(reader) = self.store.current() else { return Ok(None) };
         let meta = record::decode(&[META_FORMAT], META_MAX, reader.meta());

@@ -159,6 +159,7 @@ impl Cluster {
         self.try_bring_up(id).await.unwrap();
     }
 
+    #[expect(clippy::result_large_err, reason = "the errors of openraft are as large as they are")]
     pub(crate) async fn try_bring_up(&mut self, id: u64) -> Result<(), StartError> {
         let store = self.open(id).await;
         let own = store.claim_node(NodeId(id), fresh_store()).unwrap();

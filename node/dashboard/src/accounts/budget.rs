@@ -3,7 +3,7 @@
 use axum::extract::Path;
 use axum::response::Response;
 use http::Method;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Account, AccountLimits, AtEnd, NamedPlan, Role};
 use serde_json::json;
 
@@ -21,7 +21,7 @@ pub(super) async fn section(
     account: &Account,
     plans: &[NamedPlan],
     role: Role,
-) -> Result<Markup, Failure> {
+) -> Result<Html, Failure> {
     let limits: AccountLimits = visitor.get(&format!("/v1/accounts/{}/limits", account.name)).await?;
     let own = plans.iter().find(|plan| plan.name == account.plan);
     let currency = own.map_or("", |plan| plan.plan.currency.as_str());

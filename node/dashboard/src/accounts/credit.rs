@@ -3,7 +3,7 @@
 use axum::extract::Path;
 use axum::response::Response;
 use http::Method;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::Credit;
 use serde_json::json;
 
@@ -14,7 +14,7 @@ use crate::forms::{done, form};
 use crate::visitor::{VerifiedForm, Visitor, name, parse};
 
 /// Empty for an account that pays by invoice.
-pub(crate) fn balance(credit: &Credit) -> Markup {
+pub(crate) fn balance(credit: &Credit) -> Html {
     html! {
         @if credit.prepaid {
             p.banner.warn[credit.low].bad[credit.used_up] {
@@ -25,7 +25,7 @@ pub(crate) fn balance(credit: &Credit) -> Markup {
     }
 }
 
-pub(super) async fn section(visitor: &Visitor, account: &str) -> Result<Markup, Failure> {
+pub(super) async fn section(visitor: &Visitor, account: &str) -> Result<Html, Failure> {
     let Some(credit) = visitor.get_if_allowed::<Credit>(&api_path(account)?).await? else {
         return Ok(html! {});
     };

@@ -3,7 +3,7 @@
 use axum::extract::Path;
 use axum::response::Response;
 use http::Method;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Account, Action, Grant};
 use serde_json::json;
 
@@ -16,7 +16,7 @@ use crate::visitor::{VerifiedForm, Visitor, name};
 const ACTIONS: [(&str, &str); 3] =
     [("invoke", "invoke"), ("invoke manage", "invoke and manage"), ("manage", "manage")];
 
-pub(super) fn section(visitor: &Visitor, account: &Account) -> Markup {
+pub(super) fn section(visitor: &Visitor, account: &Account) -> Html {
     let path = format!("{}/grants", path_of(&account.name));
     let row = |grant: &Grant| {
         let question = format!("Remove the grant on {}?", grant.pattern);

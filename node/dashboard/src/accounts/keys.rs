@@ -3,7 +3,7 @@
 use axum::extract::Path;
 use axum::response::Response;
 use http::Method;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Account, CreatedKey, Key, Session};
 use serde_json::{Value, json};
 
@@ -18,7 +18,7 @@ const DAY_MS: u64 = 86_400_000;
 const LIFETIMES: [(&str, &str); 5] =
     [("1", "in a day"), ("30", "in 30 days"), ("90", "in 90 days"), ("365", "in a year"), ("", "never")];
 
-pub(crate) async fn section(visitor: &Visitor, account: &Account) -> Markup {
+pub(crate) async fn section(visitor: &Visitor, account: &Account) -> Html {
     let path = format!("{}/keys", path_of(&account.name));
     let may_create = serves(visitor, account) || manages(visitor, account) && visitor.caller.person.is_some();
     let own = if may_create { None } else { key_of_session(visitor, account).await };
@@ -64,7 +64,7 @@ async fn key_of_session<'a>(visitor: &Visitor, account: &'a Account) -> Option<&
     account.keys.iter().find(|key| key.id == id)
 }
 
-pub(super) async fn sessions(visitor: &Visitor, account: &Account) -> Result<Markup, Failure> {
+pub(super) async fn sessions(visitor: &Visitor, account: &Account) -> Result<Html, Failure> {
     let sessions: Vec<Session> = visitor.get(&format!("/v1/accounts/{}/sessions", account.name)).await?;
     let own = visitor.get::<Session>("/v1/sessions/current").await.ok().map(|session| session.id);
     let session = |session: &Session| {
@@ -84,11 +84,11 @@ pub(super) async fn sessions(visitor: &Visitor, account: &Account) -> Result<Mar
     })
 }
 
-fn or_never(at: Option<&str>) -> Markup {
+fn or_never(at: Option<&str>) -> Html {
     at.map_or_else(|| html! { "never" }, time)
 }
 
-fn revoke_button(visitor: &Visitor, account: &Account, kind: &str, id: &str) -> Markup {
+fn revoke_button(visitor: &Visitor, account: &Account, kind: &str, id: &str) -> Html {
     let question = format!("Revoke the {kind} {id}? It stops working at once.");
     button_with_question(
         visitor,
@@ -102,7 +102,7 @@ fn revoke_button(visitor: &Visitor, account: &Account, kind: &str, id: &str) -> 
 pub(super) async fn create(
     Path(account): Path<String>,
     VerifiedForm { visitor, fields }: VerifiedForm,
-) -> Result<Markup, Failure> {
+) -> Result<Html, Failure> {
     let expires_in_ms = fields.number::<u32>("days", "Expires")?.map(|days| u64::from(days) * DAY_MS);
     let purpose = Some(fields.text("name")).filter(|purpose| !purpose.is_empty());
     let body = json!({ "name": purpose, "expires_in_ms": expires_in_ms });
@@ -113,13 +113,13 @@ pub(super) async fn create(
 pub(super) async fn rotate(
     Path((account, id)): Path<(String, String)>,
     form: VerifiedForm,
-) -> Result<Markup, Failure> {
+) -> Result<Html, Failure> {
     let path = format!("/v1/accounts/{}/keys/{}/rotate", name(&account)?, name(&id)?);
     new_key(&form.visitor, &account, &path, json!({})).await
 }
 
 /// Responds with a page, because the key must not pass through a URL or a cookie.
-async fn new_key(visitor: &Visitor, account: &str, path: &str, body: Value) -> Result<Markup, Failure> {
+async fn new_key(visitor: &Visitor, account: &str, path: &str, body: Value) -> Result<Html, Failure> {
     let created: CreatedKey = parse(&visitor.send(Method::POST, path, body).await?)?;
     let content = html! {
         h1 { "New key of " (account) }

@@ -3,7 +3,7 @@
 use axum::extract::Path;
 use axum::response::Response;
 use http::Method;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Account, Member, Role};
 use serde_json::json;
 
@@ -21,7 +21,7 @@ const ROLES: [(&str, &str); 3] = [
 ];
 
 /// Empty for an account that has none, unless the visitor can make it a team.
-pub(super) async fn section(visitor: &Visitor, account: &Account) -> Result<Markup, Failure> {
+pub(super) async fn section(visitor: &Visitor, account: &Account) -> Result<Html, Failure> {
     let members =
         visitor.get_page::<Member>(&format!("/v1/accounts/{}/members", account.name), ROWS, "").await?;
     let may_begin = match account.role {

@@ -12,7 +12,7 @@ use axum::Router;
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use http::Method;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Account, MemberRole, NamedPlan, Role};
 use muster_in_process::handler::{get, post};
 use serde_json::json;
@@ -50,7 +50,7 @@ pub(crate) fn routes() -> Router<Dashboard> {
         .route("/ui/accounts/{name}/plan/cancel", post(plan::cancel_change))
 }
 
-async fn list(visitor: Visitor, Query(position): Query<Position>) -> Result<Markup, Failure> {
+async fn list(visitor: Visitor, Query(position): Query<Position>) -> Result<Html, Failure> {
     let accounts: Page<Account> = position.read(&visitor, "/v1/accounts").await?;
 
     let row = |account: &Account| {
@@ -87,7 +87,7 @@ async fn list(visitor: Visitor, Query(position): Query<Position>) -> Result<Mark
     Ok(page(&visitor, PATH, "Accounts", content).await)
 }
 
-async fn show(visitor: Visitor, Path(account): Path<String>) -> Result<Markup, Failure> {
+async fn show(visitor: Visitor, Path(account): Path<String>) -> Result<Html, Failure> {
     let account: Account = visitor.get(&format!("/v1/accounts/{}", name(&account)?)).await?;
     let role = visitor.role();
     let name = &account.name;
@@ -138,7 +138,7 @@ fn serves(visitor: &Visitor, account: &Account) -> bool {
     visitor.role() == Role::Admin || (visitor.role(), account.role) == (Role::Billing, Role::Invoker)
 }
 
-fn role_field(chosen: Role) -> Markup {
+fn role_field(chosen: Role) -> Html {
     let roles = ROLES.map(|role| (role.to_string(), role.to_string()));
     html! { label { "Role" (select("role", roles, &chosen.to_string())) } }
 }

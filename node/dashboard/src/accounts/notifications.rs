@@ -3,7 +3,7 @@
 use axum::body::Body;
 use axum::response::Response;
 use http::{Method, StatusCode};
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{MemberRole, Notifications, Role};
 use serde_json::json;
 
@@ -24,7 +24,7 @@ async fn read(visitor: &Visitor) -> Result<Option<Notifications>, Failure> {
     }
 }
 
-pub(super) async fn section(visitor: &Visitor) -> Result<Markup, Failure> {
+pub(super) async fn section(visitor: &Visitor) -> Result<Html, Failure> {
     let may_change = visitor.acts_at_least_as(MemberRole::Manager) && visitor.role() != Role::Auditor;
     let state = html! {
         @if let Some(set) = read(visitor).await? {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::extract::Path;
 use axum::response::Response;
 use http::Method;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Account, AssignedPlan, FunctionPrices, NamedPlan, Plan, PlanChange, Role};
 use serde_json::json;
 
@@ -20,7 +20,7 @@ pub(super) async fn section(
     account: &Account,
     plans: &[NamedPlan],
     role: Role,
-) -> Result<Markup, Failure> {
+) -> Result<Html, Failure> {
     let mut changes: Vec<PlanChange> =
         visitor.get(&format!("/v1/plan-changes?account={}", account.name)).await?;
     changes.sort_by(|one, other| one.from.cmp(&other.from));
@@ -67,7 +67,7 @@ pub(super) async fn section(
     })
 }
 
-fn prices(Plan { prices, minimum, currency, .. }: &Plan) -> Markup {
+fn prices(Plan { prices, minimum, currency, .. }: &Plan) -> Html {
     let all = [
         (prices.million_invocations.as_str(), "per million invocations"),
         (prices.gib_second.as_str(), "per GiB-second"),
@@ -81,7 +81,7 @@ fn prices(Plan { prices, minimum, currency, .. }: &Plan) -> Markup {
     }
 }
 
-fn function_prices(functions: &BTreeMap<String, FunctionPrices>, currency: &str) -> Markup {
+fn function_prices(functions: &BTreeMap<String, FunctionPrices>, currency: &str) -> Html {
     html! {
         @for (function, prices) in functions {
             @let invocations = prices.million_invocations.iter().map(|price| ("invocations", price));

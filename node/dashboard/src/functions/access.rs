@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::extract::Path;
 use axum::response::Response;
 use http::{Method, StatusCode};
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{AccountGrant, Action, Function, FunctionSpec};
 use serde_json::json;
 
@@ -16,7 +16,7 @@ use crate::paging::ROWS;
 use crate::visitor::{VerifiedForm, Visitor, name};
 
 /// Whether callers need a key, as a label. A worker has no callers.
-pub(crate) fn exposure(spec: &FunctionSpec) -> Markup {
+pub(crate) fn exposure(spec: &FunctionSpec) -> Html {
     html! {
         @if spec.is_worker() {
             (badge("worker"))
@@ -30,7 +30,7 @@ pub(crate) fn exposure(spec: &FunctionSpec) -> Markup {
     }
 }
 
-pub(super) async fn section(visitor: &Visitor, function: &Function) -> Result<Markup, Failure> {
+pub(super) async fn section(visitor: &Visitor, function: &Function) -> Result<Html, Failure> {
     let grants = grants(visitor, function).await?;
     Ok(html! {
         h2 #access { "Access" }
@@ -48,7 +48,7 @@ pub(super) async fn section(visitor: &Visitor, function: &Function) -> Result<Ma
     })
 }
 
-fn callers(spec: &FunctionSpec) -> Markup {
+fn callers(spec: &FunctionSpec) -> Html {
     let list = |paths: &[String]| {
         html! { @for (at, path) in paths.iter().enumerate() { @if at > 0 { ", " } code { (path) } } }
     };
@@ -70,7 +70,7 @@ fn callers(spec: &FunctionSpec) -> Markup {
     }
 }
 
-fn protection(visitor: &Visitor, function: &Function) -> Markup {
+fn protection(visitor: &Visitor, function: &Function) -> Html {
     let Function { name, owner, .. } = function;
     let path = format!("{}/protection", path_of(name));
     let may_switch =
@@ -95,7 +95,7 @@ fn protection(visitor: &Visitor, function: &Function) -> Markup {
 }
 
 /// Empty for a person who may not read the grants.
-async fn grants(visitor: &Visitor, function: &Function) -> Result<Markup, Failure> {
+async fn grants(visitor: &Visitor, function: &Function) -> Result<Html, Failure> {
     let name = &function.name;
     let grants = match visitor.get_page(&format!("{}/grants", api_path(name)?), ROWS, "").await {
         Err(failure) if failure.is(StatusCode::FORBIDDEN) => return Ok(html! {}),
@@ -189,8 +189,8 @@ mod tests {
             (json!({"public_paths": ["/a", "/<b>"]}), "partly public", "/a</code>, <code>/&lt;b&gt;"),
         ] {
             let spec: FunctionSpec = serde_json::from_value(spec).unwrap();
-            assert!(exposure(&spec).0.contains(&format!(">{label}<")), "{label}: {text}");
-            assert!(callers(&spec).0.contains(text), "{text}");
+            assert!(exposure(&spec).into_string().contains(&format!(">{label}<")), "{label}: {text}");
+            assert!(callers(&spec).into_string().contains(text), "{text}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Where a function is reached.
 
 use http::request::Parts;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Cluster, Function, Route, TenantSource};
 
 use crate::failure::Failure;
@@ -34,7 +34,7 @@ pub(super) async fn url(
     })
 }
 
-pub(super) fn section(url: &str, function: &Function) -> Markup {
+pub(super) fn section(url: &str, function: &Function) -> Html {
     if function.spec.is_worker() {
         return html! { p { "This is a worker. It gets no requests." } };
     }

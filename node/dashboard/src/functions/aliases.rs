@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::extract::Path;
 use axum::response::Response;
 use http::Method;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Alias, Function, Version};
 use serde_json::json;
 
@@ -22,7 +22,7 @@ pub(super) fn section(
     function: &Function,
     aliases: &[Alias],
     versions: &[Version],
-) -> Markup {
+) -> Html {
     let path = format!("{}/aliases", path_of(&function.name));
     let row = |alias: &Alias| {
         let sum = alias.weights.values().map(|weight| u64::from(*weight)).sum();
@@ -46,7 +46,7 @@ pub(super) fn section(
     }
 }
 
-fn fields(alias: Option<&Alias>, versions: &[Version]) -> Markup {
+fn fields(alias: Option<&Alias>, versions: &[Version]) -> Html {
     let numbers: Vec<String> = versions.iter().map(|version| version.version.to_string()).collect();
     let newest = numbers.first().map_or("", String::as_str);
     let mut shares: Vec<(&str, Option<u32>)> = match alias {

@@ -2,7 +2,7 @@
 
 use axum::extract::Path;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Environment, Function, Version};
 
 use super::access::exposure;
@@ -31,7 +31,7 @@ pub(crate) fn part(
 }
 
 /// Empty for a function that stands alone.
-pub(super) async fn section(visitor: &Visitor, function: &Function) -> Result<Markup, Failure> {
+pub(super) async fn section(visitor: &Visitor, function: &Function) -> Result<Html, Failure> {
     let environment_of = function.environment.as_ref().map(|environment| &environment.app);
     let part_of = function.spec.worker_of.as_ref().or(function.spec.accessory_of.as_ref());
     let app = environment_of.or(part_of).unwrap_or(&function.name);
@@ -56,7 +56,7 @@ pub(super) async fn section(visitor: &Visitor, function: &Function) -> Result<Ma
     })
 }
 
-fn row(function: &Function, promotion: Markup) -> Markup {
+fn row(function: &Function, promotion: Html) -> Html {
     let spec = &function.spec;
     let part = part(function.environment.as_ref(), spec.worker_of.as_deref(), spec.accessory_of.as_deref());
     let volumes: Vec<&str> = spec.volumes.iter().map(|volume| volume.name.as_str()).collect();
@@ -77,7 +77,7 @@ fn row(function: &Function, promotion: Markup) -> Markup {
 }
 
 /// The button, or why the code of a named environment cannot be promoted.
-async fn promotion(visitor: &Visitor, source: &Function, production: &Function) -> Markup {
+async fn promotion(visitor: &Visitor, source: &Function, production: &Function) -> Html {
     let is_source = source.name != production.name
         && source.environment.as_ref().is_some_and(|environment| environment.name.is_some());
     if !is_source || !source.may.change || !production.may.change {

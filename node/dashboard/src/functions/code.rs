@@ -5,7 +5,7 @@ use axum::extract::{Path, Query};
 use axum::response::Response;
 use http::Method;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Function, FunctionSpec};
 use serde::Deserialize;
 use tokio::task::spawn_blocking;
@@ -29,7 +29,7 @@ pub(super) async fn show(
     visitor: Visitor,
     Path(function): Path<String>,
     Query(Params { file }): Query<Params>,
-) -> Result<Markup, Failure> {
+) -> Result<Html, Failure> {
     let (function, versions) = changeable(&visitor, &function).await?;
     let content = match open(&visitor, &function.spec).await {
         Ok(archive) => editor(&visitor, &function, &archive, &file),
@@ -42,7 +42,7 @@ pub(super) async fn show(
     Ok(function_page(&visitor, &function, "/code", content).await)
 }
 
-fn editor(visitor: &Visitor, function: &Function, archive: &Archive, chosen: &str) -> Markup {
+fn editor(visitor: &Visitor, function: &Function, archive: &Archive, chosen: &str) -> Html {
     let files = archive.texts();
     let command = function.spec.command.as_deref().unwrap_or_default();
     let is_run = |file: &&str| command.iter().any(|word| word.trim_start_matches("./") == *file);

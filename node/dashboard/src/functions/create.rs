@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Function, FunctionSpec, KeepAlive, Protocol, Scaling};
 
 use super::api_path;
@@ -43,7 +43,7 @@ const TEMPLATES: &[Template] = &[
     },
 ];
 
-pub(super) async fn show(visitor: Visitor) -> Result<Markup, Failure> {
+pub(super) async fn show(visitor: Visitor) -> Result<Html, Failure> {
     let content = html! {
         h1 { "New function" }
         (crate::teams::whose(&visitor, "It will belong to"))

@@ -5,7 +5,7 @@ use axum::body::Body;
 use axum::response::Response;
 use data_encoding::HEXLOWER;
 use http::Method;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Function, FunctionSpec};
 use serde_json::json;
 use sha2::{Digest, Sha256};
@@ -22,7 +22,7 @@ pub(super) fn revision(function: &Function) -> String {
         .to_string()
 }
 
-pub(super) fn revision_field(function: &Function) -> Markup {
+pub(super) fn revision_field(function: &Function) -> Html {
     html! { input type="hidden" name="revision" value=(revision(function)); }
 }
 

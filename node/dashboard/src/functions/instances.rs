@@ -1,6 +1,6 @@
 //! A function's instances, why they were started, and what they make callers wait for.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Decision, Function, Instance, Usage};
 
 use super::{log, tenants};
@@ -13,7 +13,7 @@ const DECISIONS_SHOWN: usize = 8;
 const SLEEP_DECISIONS_SHOWN: usize = 2;
 
 /// What the time of a call consists of, and what could be changed.
-pub(super) fn speed(function: &Function, usage: &[Usage], instances: &[Instance]) -> Markup {
+pub(super) fn speed(function: &Function, usage: &[Usage], instances: &[Instance]) -> Html {
     let mut sum = UsageTotals::default();
     usage.iter().for_each(|row| sum.add(row));
     let spec = &function.spec;
@@ -46,7 +46,7 @@ pub(super) fn speed(function: &Function, usage: &[Usage], instances: &[Instance]
     }
 }
 
-pub(super) fn instances_table(function: &Function, instances: &[&Instance]) -> Markup {
+pub(super) fn instances_table(function: &Function, instances: &[&Instance]) -> Html {
     let has_tenants = instances.iter().any(|instance| instance.tenant.is_some());
     let row = |instance: &Instance| {
         let tenant = &instance.tenant;
@@ -81,7 +81,7 @@ pub(super) fn instances_table(function: &Function, instances: &[&Instance]) -> M
     )
 }
 
-pub(super) fn decisions_table(decisions: &[Decision]) -> Markup {
+pub(super) fn decisions_table(decisions: &[Decision]) -> Html {
     let row = |decision: &Decision| {
         html! {
             td { (time(&decision.at)) }

@@ -7,7 +7,7 @@ use axum::extract::Path;
 use axum::response::Redirect;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Request};
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Function, ScheduleStatus, TenantSource};
 use serde::Deserialize;
 
@@ -17,11 +17,7 @@ use crate::forms::{button, form};
 use crate::layout::{badge, table, time};
 use crate::visitor::{VerifiedForm, Visitor, name};
 
-pub(super) fn schedules_table(
-    visitor: &Visitor,
-    function: &Function,
-    schedules: &[ScheduleStatus],
-) -> Markup {
+pub(super) fn schedules_table(visitor: &Visitor, function: &Function, schedules: &[ScheduleStatus]) -> Html {
     let row = |schedule: &ScheduleStatus| {
         let path = format!("/ui/functions/{}/schedules/{}", function.name, schedule.name);
         let (action, text) = if schedule.paused { ("resume", "Resume") } else { ("pause", "Pause") };
@@ -49,7 +45,7 @@ pub(super) fn schedules_table(
 }
 
 /// The form is only for those who can read the response afterwards.
-pub(super) fn section(visitor: &Visitor, function: &Function) -> Markup {
+pub(super) fn section(visitor: &Visitor, function: &Function) -> Html {
     if function.spec.is_worker() || function.spec.is_tcp() {
         return html! {};
     }

@@ -3,7 +3,7 @@
 use axum::extract::{Path, Query};
 use axum::response::{IntoResponse, Response};
 use http::header::CONTENT_TYPE;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Function, NDJSON};
 use serde::Deserialize;
 
@@ -37,7 +37,7 @@ pub(super) async fn show(
     visitor: Visitor,
     Path(function): Path<String>,
     Query(filter): Query<Filter>,
-) -> Result<Markup, Failure> {
+) -> Result<Html, Failure> {
     let (function, _) = observed(&visitor, &function).await?;
     if !may_read(&function) {
         return Err(Failure::forbidden(format!(
@@ -54,7 +54,7 @@ pub(super) fn may_read(function: &Function) -> bool {
     if function.tenants.is_some() { function.may.change } else { function.may.observe }
 }
 
-pub(super) fn view(function: &Function, filter: &Filter) -> Markup {
+pub(super) fn view(function: &Function, filter: &Filter) -> Html {
     let has_tenants = function.tenants.is_some() || !filter.tenant.is_empty();
     let function = &function.name;
     html! {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::Function;
 
 use super::path_of;
@@ -33,7 +33,7 @@ impl Mentioned {
     }
 
     /// Only the name, if the visitor cannot open the function's page.
-    pub(crate) fn link(&self, name: &str) -> Markup {
+    pub(crate) fn link(&self, name: &str) -> Html {
         html! { @if self.get(name).is_some() { a href=(path_of(name)) { (name) } } @else { (name) } }
     }
 }

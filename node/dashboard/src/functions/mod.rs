@@ -25,7 +25,7 @@ mod volumes;
 use axum::Router;
 use axum::extract::{Path, Query, State};
 use http::request::Parts;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Cluster, Decision, Function, Instance, MemberRole, ScheduleStatus, Usage, Version};
 use muster_in_process::handler::{get, post};
 use serde::Deserialize;
@@ -84,7 +84,7 @@ async fn show(
     Query(position): Query<Position>,
     Query(params): Query<Params>,
     request: Parts,
-) -> Result<Markup, Failure> {
+) -> Result<Html, Failure> {
     let range = Range::parse(&params.range, "1h")?;
     let path = api_path(&function)?;
     let function: Function = visitor.get(&path).await?;
@@ -165,7 +165,7 @@ async fn show(
 }
 
 /// `tab`: the end of the page's path.
-async fn function_page(visitor: &Visitor, function: &Function, tab: &str, content: Markup) -> Markup {
+async fn function_page(visitor: &Visitor, function: &Function, tab: &str, content: Html) -> Html {
     let about = html! {
         (access::exposure(&function.spec)) " "
         @if function.protected { (badge("protected")) " " }

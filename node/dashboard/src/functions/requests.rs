@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::extract::{Path, Query};
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Function, REQUESTS_LIMIT_DEFAULT, RecentRequest, RecentRequests, SLOW_REQUEST_MS};
 use serde::Deserialize;
 
@@ -28,7 +28,7 @@ pub(super) struct Params {
 }
 
 /// The percentage of failed requests, as a link to them if they are those of one function.
-pub(crate) fn failed_share(function: Option<&str>, failures: u64, requests: u64) -> Markup {
+pub(crate) fn failed_share(function: Option<&str>, failures: u64, requests: u64) -> Html {
     let share = percent(failures, requests);
     html! {
         @if let Some(function) = function.filter(|_| failures > 0) {
@@ -47,7 +47,7 @@ pub(super) async fn show(
     visitor: Visitor,
     Path(function): Path<String>,
     Query(Params { only }): Query<Params>,
-) -> Result<Markup, Failure> {
+) -> Result<Html, Failure> {
     let view = VIEWS.into_iter().find(|(value, ..)| *value == only);
     let (.., query) = view.ok_or_else(|| Failure::bad_request("`only` must be `failed` or `slow`"))?;
     let path = api_path(&function)?;
@@ -55,7 +55,7 @@ pub(super) async fn show(
     let function: Function = visitor.get(&path).await?;
     let columns =
         ["Time (UTC)", "Request", "Caller", "Status", "Wait", "Duration", "Version", "Instance", "Log"];
-    let rows: Vec<Markup> = recent.requests.iter().map(|request| row(&function.name, request)).collect();
+    let rows: Vec<Html> = recent.requests.iter().map(|request| row(&function.name, request)).collect();
     let content = html! {
         div.heading {
             h2 { "Recent requests" }
@@ -79,7 +79,7 @@ pub(super) async fn show(
     Ok(function_page(&visitor, &function, "/requests", content).await)
 }
 
-fn row(function: &str, request: &RecentRequest) -> Markup {
+fn row(function: &str, request: &RecentRequest) -> Html {
     let logs = format!("{}/logs?", path_of(function));
     html! {
         th scope="row" { (time(&request.time)) }
@@ -131,13 +131,13 @@ mod tests {
             invocation_id: Some("5f3a".into()),
             ..RecentRequest::default()
         };
-        let unserved = row("shop", &request).0;
+        let unserved = row("shop", &request).into_string();
         let window = "logs?instance=&amp;since=2026-11-25T10:00:08.250Z&amp;until=2026-11-25T10:00:13.750Z";
         assert!(unserved.contains(window) && !unserved.contains("invocation="), "{unserved}");
         assert!(unserved.contains("/&lt;td&gt;&lt;script&gt;"), "{unserved}");
         assert_eq!(visible("/é'\u{202e}gpj.exe"), r"/é'\u{202e}gpj.exe");
         request.instance = Some("i-1".into());
-        let served = row("shop", &request).0;
+        let served = row("shop", &request).into_string();
         assert!(
             served.contains("/shop/logs?invocation=5f3a") && served.contains("instance=i-1&"),
             "{served}"

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::extract::Path;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Function, Instance, LogLine, Version, without_escapes};
 use tokio::time::timeout;
 
@@ -18,13 +18,13 @@ const OUTPUT_LINES_MAX: usize = 30;
 const OUTPUT_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The editor polls this page, because its own unpacks the whole package.
-pub(super) async fn show(visitor: Visitor, Path(function): Path<String>) -> Result<Markup, Failure> {
+pub(super) async fn show(visitor: Visitor, Path(function): Path<String>) -> Result<Html, Failure> {
     let (function, versions) = observed(&visitor, &function).await?;
     let content = section(&visitor, &function, &versions).await;
     Ok(function_page(&visitor, &function, "/code", content).await)
 }
 
-pub(super) async fn section(visitor: &Visitor, function: &Function, versions: &[Version]) -> Markup {
+pub(super) async fn section(visitor: &Visitor, function: &Function, versions: &[Version]) -> Html {
     let path = path_of(&function.name);
     let version = function.version;
     let has_started = versions.iter().any(|known| known.version == version && known.worked);

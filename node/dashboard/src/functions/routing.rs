@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use axum::extract::Path;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Alias, Domain, Role, Route};
 
 use super::address::of_route;
@@ -19,7 +19,7 @@ use crate::visitor::{VerifiedForm, Visitor};
 
 pub(super) const PAGE: &str = "/routing";
 
-pub(super) async fn show(visitor: Visitor, Path(function): Path<String>) -> Result<Markup, Failure> {
+pub(super) async fn show(visitor: Visitor, Path(function): Path<String>) -> Result<Html, Failure> {
     let (function, versions) = observed(&visitor, &function).await?;
     let known: Vec<Alias> = visitor.get(&format!("{}/aliases", api_path(&function.name)?)).await?;
     let domains: Vec<Domain> = visitor.get_if_allowed("/v1/domains").await?.unwrap_or_default();

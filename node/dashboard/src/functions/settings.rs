@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::extract::Path;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Function, FunctionSpec, KeepAlive};
 use serde_json::{Value, json};
 
@@ -30,7 +30,7 @@ const NUMBERS: [(&str, &str, &str); 10] = [
 ];
 const EMPTY_VARIABLES: usize = 2;
 
-pub(super) async fn show(visitor: Visitor, Path(function): Path<String>) -> Result<Markup, Failure> {
+pub(super) async fn show(visitor: Visitor, Path(function): Path<String>) -> Result<Html, Failure> {
     let (function, _) = changeable(&visitor, &function).await?;
     let path = path_of(&function.name);
     let whole = serde_json::to_string_pretty(&function.spec).map_err(Failure::unexpected)?;
@@ -52,7 +52,7 @@ pub(super) async fn show(visitor: Visitor, Path(function): Path<String>) -> Resu
     Ok(function_page(&visitor, &function, PAGE, content).await)
 }
 
-fn common_fields(function: &Function) -> Markup {
+fn common_fields(function: &Function) -> Html {
     let spec = &function.spec;
     let values = json!(function.spec);
     let shown = |key: &str| match key.split('.').fold(&values, |table, part| &table[part]) {

@@ -3,7 +3,7 @@
 use axum::extract::Path;
 use axum::response::Response;
 use http::Method;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Function, Volume, VolumeSnapshot};
 use serde_json::json;
 
@@ -15,7 +15,7 @@ use crate::forms::{button, button_with_question, done};
 use crate::layout::{badge, live, table, time};
 use crate::visitor::{VerifiedForm, Visitor, name, parse};
 
-pub(super) async fn show(visitor: Visitor, Path(id): Path<String>) -> Result<Markup, Failure> {
+pub(super) async fn show(visitor: Visitor, Path(id): Path<String>) -> Result<Html, Failure> {
     let volume: Volume = visitor.get(&volume_path(&id)?).await?;
     if volume.detached {
         return Err(Failure::not_found(format!("the app of volume {id} was deleted: use `muster volume`")));

@@ -2,7 +2,7 @@
 
 use axum::extract::{Path, Query};
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Function, Tenant};
 use serde::Deserialize;
 
@@ -31,7 +31,7 @@ pub(super) async fn list(
     visitor: Visitor,
     Path(function): Path<String>,
     Query(Filter { search, after }): Query<Filter>,
-) -> Result<Markup, Failure> {
+) -> Result<Html, Failure> {
     let function = managed(&visitor, &function).await?;
     let name = &function.name;
     let query = format!("?search={}", encoded(search.trim()));
@@ -73,7 +73,7 @@ pub(super) async fn show(
     visitor: Visitor,
     Path(function): Path<String>,
     Query(Chosen { tenant: id }): Query<Chosen>,
-) -> Result<Markup, Failure> {
+) -> Result<Html, Failure> {
     let function = managed(&visitor, &function).await?;
     let name = &function.name;
     let tenant: Tenant = visitor.get(&tenant_path(name, &id)?).await?;
@@ -116,11 +116,11 @@ pub(super) async fn delete(
     Ok(done(&visitor, &list, &format!("The tenant {tenant} is being deleted.")))
 }
 
-pub(super) fn link(function: &str, tenant: &str) -> Markup {
+pub(super) fn link(function: &str, tenant: &str) -> Html {
     html! { a href=(page_of(function, tenant)) { code { (tenant) } } }
 }
 
-fn state(tenant: &Tenant) -> Markup {
+fn state(tenant: &Tenant) -> Html {
     html! { (badge(&tenant.state)) @if tenant.orphaned { " " (badge("orphaned")) } }
 }
 

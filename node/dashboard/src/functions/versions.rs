@@ -3,7 +3,7 @@
 use axum::extract::Path;
 use axum::response::Response;
 use http::Method;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Function, Rollback};
 
 use super::deployment::deployed;
@@ -20,7 +20,7 @@ const VERSIONS_SHOWN: usize = 20;
 const CHANGES_SHOWN: usize = 4;
 
 /// Names the deployment since which the function is slow, if there is one.
-pub(super) fn suspect(impacts: &[Impact<'_>]) -> Markup {
+pub(super) fn suspect(impacts: &[Impact<'_>]) -> Html {
     let Some(impact) = culprit(impacts) else { return html! {} };
     let Some((earlier, before_ms)) = impact.slower_than else { return html! {} };
     let version = impact.version;
@@ -35,7 +35,7 @@ pub(super) fn suspect(impacts: &[Impact<'_>]) -> Markup {
     }
 }
 
-pub(super) fn list(visitor: &Visitor, function: &Function, impacts: &[Impact<'_>], range: Range) -> Markup {
+pub(super) fn list(visitor: &Visitor, function: &Function, impacts: &[Impact<'_>], range: Range) -> Html {
     let back = format!("{}/rollback", path_of(&function.name));
     let restored = impacts.first().and_then(|current| current.version.restores);
     let row = |impact: &Impact<'_>| {

@@ -1,6 +1,6 @@
 //! The volumes of an app, and the data that it has outside of them.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{UnsavedFiles, Volume};
 
 use crate::failure::Failure;
@@ -14,7 +14,7 @@ pub(super) async fn section(
     visitor: &Visitor,
     function: &str,
     tenant: Option<&str>,
-) -> Result<Markup, Failure> {
+) -> Result<Html, Failure> {
     let of_tenant = tenant.map(|tenant| format!("&tenant={}", encoded(tenant))).unwrap_or_default();
     let mut volumes: Vec<Volume> =
         visitor.get_all(&format!("/v1/volumes?function={function}{of_tenant}")).await?;
@@ -39,7 +39,7 @@ pub(super) async fn section(
     })
 }
 
-pub(super) fn problems(volume: &Volume) -> Markup {
+pub(super) fn problems(volume: &Volume) -> Html {
     html! { @for problem in volume.problem.iter().chain(&volume.not_replaced) { p.problem { (problem) } } }
 }
 
@@ -47,7 +47,7 @@ pub(super) fn page_of(id: &str) -> String {
     format!("/ui/volumes/{id}")
 }
 
-fn row(volume: &Volume) -> Markup {
+fn row(volume: &Volume) -> Html {
     let latest = volume.snapshots.iter().find(|snapshot| snapshot.cause != "set_aside");
     html! {
         th scope="row" { a href=(page_of(&volume.id)) title="Show its snapshots" { (volume.name) } }
@@ -63,7 +63,7 @@ fn row(volume: &Volume) -> Markup {
 }
 
 /// Empty for a person who does not manage the function.
-pub(super) async fn unsaved(visitor: &Visitor, function: &str) -> Result<Markup, Failure> {
+pub(super) async fn unsaved(visitor: &Visitor, function: &str) -> Result<Html, Failure> {
     let files: Option<UnsavedFiles> =
         visitor.get_if_allowed(&format!("/v1/functions/{function}/unsaved-files")).await?;
     let files = files.unwrap_or_default();

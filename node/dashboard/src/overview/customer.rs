@@ -1,6 +1,6 @@
 //! The first page of an account that only invokes functions: its problems, its usage, its statement and its keys.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Account, AccountLimits, Credit, Statement, Usage};
 
 use super::Summary;
@@ -12,11 +12,7 @@ use crate::paging::ROWS;
 use crate::statements::sheet;
 use crate::visitor::Visitor;
 
-pub(super) async fn show(
-    visitor: &Visitor,
-    functions: &[Summary],
-    problems: Markup,
-) -> Result<Markup, Failure> {
+pub(super) async fn show(visitor: &Visitor, functions: &[Summary], problems: Html) -> Result<Html, Failure> {
     let name = &visitor.caller.account;
     let account: Account = visitor.get(&format!("/v1/accounts/{name}")).await?;
     let statement: Statement = visitor.get(&format!("/v1/statements/{name}")).await?;

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::Totals;
 use serde::Deserialize;
 
@@ -32,7 +32,7 @@ pub(crate) struct Filter {
     after: String,
 }
 
-pub(super) fn search_form(filter: &Filter) -> Markup {
+pub(super) fn search_form(filter: &Filter) -> Html {
     html! {
         form.filter method="get" action="/ui/" role="search" data-filter {
             input type="search" name="q" value=(filter.q) aria-label="Search" placeholder="Search by name, owner or label";
@@ -43,7 +43,7 @@ pub(super) fn search_form(filter: &Filter) -> Markup {
 }
 
 /// `rows` are sorted by name.
-pub(super) fn show(mut rows: Vec<Row<'_>>, filter: &Filter, range: Range) -> Markup {
+pub(super) fn show(mut rows: Vec<Row<'_>>, filter: &Filter, range: Range) -> Html {
     let if_empty = if rows.is_empty() { "There are none that you may see." } else { "No function matches." };
     let words = filter.q.to_lowercase();
     rows.retain(|row| row.function.name > filter.after && matches(row.function, &words));
@@ -90,7 +90,7 @@ fn totals(row: &Row<'_>) -> Totals {
     row.traffic.map(|traffic| Totals::clone(&traffic.totals)).unwrap_or_default()
 }
 
-fn row(row: &Row<'_>) -> Markup {
+fn row(row: &Row<'_>) -> Html {
     let function = row.function;
     let totals = totals(row);
     let is_known = row.is_complete || row.traffic.is_some();

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::extract::Query;
 use futures_util::future::join;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{
     Account, Action, Cluster, Environment, FunctionSpec, FunctionTotals, Grant, InstanceCounts, MemberRole,
     Permitted, Protocol, RecentTotals, Role, Webhook,
@@ -74,7 +74,7 @@ struct Row<'a> {
     is_complete: bool,
 }
 
-pub(crate) async fn show(visitor: Visitor, Query(filter): Query<Filter>) -> Result<Markup, Failure> {
+pub(crate) async fn show(visitor: Visitor, Query(filter): Query<Filter>) -> Result<Html, Failure> {
     let range = Range::parse(&filter.range, "15m")?;
     let functions: Vec<Summary> = visitor.get_in_batches("/v1/functions", BATCH).await?;
     let cluster: Option<Cluster> = visitor.get_if_allowed("/v1/cluster").await?;

@@ -14,7 +14,7 @@ use axum::{Extension, Router};
 use data_encoding::BASE64URL_NOPAD;
 use http::header::SET_COOKIE;
 use http::{Extensions, HeaderMap, HeaderName, Method, StatusCode};
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Cluster, CreatedSession};
 use muster_in_process::Refusal;
 use muster_in_process::handler::{get, post};
@@ -92,7 +92,7 @@ async fn form(dashboard: &Dashboard, extensions: Extensions, link: &Link, proble
 }
 
 /// It runs before the page is shown, so nobody can leave without the fragment.
-fn keep_fragment() -> Markup {
+fn keep_fragment() -> Html {
     html! { script src=(assets::path("fragment.js")) {} }
 }
 
@@ -192,7 +192,7 @@ async fn offer_sign_out(
 }
 
 /// Says who is signed in, and offers to follow `link` as someone else.
-fn sign_out_page(visitor: &Visitor, title: &str, problem: Option<&str>, link: &Link) -> Markup {
+fn sign_out_page(visitor: &Visitor, title: &str, problem: Option<&str>, link: &Link) -> Html {
     let person = visitor.caller.person.as_ref().unwrap_or(&visitor.caller.account);
     let fields = html! { input type="hidden" name="next" value=(link.path()); button.primary { "Sign out" } };
     let content = html! {

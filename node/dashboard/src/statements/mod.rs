@@ -12,7 +12,7 @@ use http::Method;
 use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use jiff::ToSpan;
 use jiff::civil::Date;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{MonthSummary, Role, Statement};
 use muster_in_process::handler::{get, post};
 use serde::Deserialize;
@@ -54,7 +54,7 @@ impl Filter {
     }
 }
 
-async fn list(visitor: Visitor, Query(filter): Query<Filter>) -> Result<Markup, Failure> {
+async fn list(visitor: Visitor, Query(filter): Query<Filter>) -> Result<Html, Failure> {
     let summary = filter.summary(&visitor).await?;
     let role = visitor.role();
     let month = &summary.period;
@@ -90,7 +90,7 @@ async fn list(visitor: Visitor, Query(filter): Query<Filter>) -> Result<Markup, 
     Ok(page(&visitor, PATH, "Statements", content).await)
 }
 
-fn totals(summary: &MonthSummary) -> Markup {
+fn totals(summary: &MonthSummary) -> Html {
     html! {
         p.quiet {
             @match &summary.closes_at {
@@ -106,7 +106,7 @@ fn totals(summary: &MonthSummary) -> Markup {
     }
 }
 
-fn row(statement: &Statement) -> Markup {
+fn row(statement: &Statement) -> Html {
     let corrections = statement.lines.iter().filter(|line| line.reason.is_some()).count();
     html! {
         th scope="row" {
@@ -120,11 +120,11 @@ fn row(statement: &Statement) -> Markup {
 }
 
 /// What remains of a total after credit.
-fn due(rounded: Option<&str>) -> Markup {
+fn due(rounded: Option<&str>) -> Html {
     html! { @if let Some(rounded) = rounded { div { small { (grouped(rounded)) " due" } } } }
 }
 
-fn close_form(visitor: &Visitor, month: &str) -> Markup {
+fn close_form(visitor: &Visitor, month: &str) -> Html {
     html! {
         h2 #close { "Close the month" }
         (form(visitor, PATH, html! {
@@ -177,7 +177,7 @@ fn month_name(month: &str) -> String {
     first_day(month).map_or_else(|| month.to_owned(), |day| day.strftime("%B %Y").to_string())
 }
 
-fn neighbor(month: &str, distance: i32, text: &str) -> Markup {
+fn neighbor(month: &str, distance: i32, text: &str) -> Html {
     let day = first_day(month).and_then(|day| day.checked_add(distance.months()).ok());
     html! { @if let Some(day) = day { a.button href={ (PATH) "?month=" (day.strftime("%Y-%m").to_string()) } { (text) } } }
 }

@@ -3,7 +3,7 @@
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use http::Method;
-use maud::{Markup, html};
+use maud::{Html, html};
 use muster_api::{Statement, StatementLine};
 use serde::Deserialize;
 use serde_json::json;
@@ -29,7 +29,7 @@ pub(super) async fn show(
     visitor: Visitor,
     Path(account): Path<String>,
     Query(choice): Query<Choice>,
-) -> Result<Markup, Failure> {
+) -> Result<Html, Failure> {
     let list =
         format!("/v1/statements?account={}&period={}&all=true", name(&account)?, encoded(&choice.month));
     let holders: Vec<Statement> = visitor.get(&list).await?;
@@ -66,7 +66,7 @@ pub(super) async fn show(
 }
 
 /// The lines, their total, and what is due after credit.
-pub(crate) fn lines(statement: &Statement) -> Markup {
+pub(crate) fn lines(statement: &Statement) -> Html {
     let Statement { currency, lines, total: exact, credit, .. } = statement;
     let row = |line: &StatementLine| {
         let is_metered = !matches!(line.item.as_str(), "minimum" | "correction");
@@ -93,7 +93,7 @@ pub(crate) fn lines(statement: &Statement) -> Markup {
     }
 }
 
-fn details(line: &StatementLine) -> Markup {
+fn details(line: &StatementLine) -> Html {
     let tenant = &line.tenant;
     html! {
         (line.function.as_deref().or(line.reason.as_deref()).unwrap_or_default())
@@ -112,7 +112,7 @@ pub(crate) fn total(statement: &Statement) -> String {
     )
 }
 
-pub(super) fn holder_badges(one: &Statement) -> Markup {
+pub(super) fn holder_badges(one: &Statement) -> Html {
     html! {
         @if let Some(holder @ 2..) = one.holder { " " span title="Another account had this name before" { (badge(&format!("holder {holder}"))) } }
         @if one.deleted { " " (badge("deleted")) }
@@ -123,7 +123,7 @@ pub(super) fn path(account: &str, month: &str, holder: usize) -> String {
     format!("{PATH}/{account}?month={month}&holder={holder}")
 }
 
-fn correction_form(visitor: &Visitor, one: &Statement) -> Markup {
+fn correction_form(visitor: &Visitor, one: &Statement) -> Html {
     let Statement { account, period, currency, .. } = one;
     html! {
         h2 { "Correct this statement" }

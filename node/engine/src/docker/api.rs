@@ -3,6 +3,9 @@
 use std::future::Future;
 use std::time::Duration;
 
+use bollard::Docker;
+use bollard::models::ImageInspect;
+use bollard::query_parameters::InspectImageOptions;
 use muster_core::functions::ImageRef;
 use tokio::time::timeout;
 
@@ -20,7 +23,7 @@ pub(super) const LOAD_DEADLINE: Duration = Duration::from_secs(600);
 
 pub(super) const PROBE_DEADLINE: Duration = Duration::from_secs(3);
 
-/// Only parsed names may be sent to Docker. It could interpret others as ids or as paths of its API.
+/// Only parsed names may be sent to Docker. It could interpret others as ids.
 pub(super) fn reference(image: &str) -> Result<ImageRef, EngineError> {
     image.parse().map_err(|rule| EngineError::BadImageName { image: image.to_owned(), rule })
 }
@@ -35,6 +38,10 @@ pub(super) async fn within<T>(
         Ok(done) => done.map_err(|error| EngineError::docker(operation, error)),
         Err(_) => Err(EngineError::Deadline { operation }),
     }
+}
+
+pub(super) async fn inspect_image(docker: &Docker, name: &str) -> Result<ImageInspect, EngineError> {
+    within("inspect the image", READ_DEADLINE, docker.inspect_image(name, None::<InspectImageOptions>)).await
 }
 
 /// The HTTP status of an error, if Docker answered.

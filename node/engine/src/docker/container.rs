@@ -337,7 +337,7 @@ pub(super) fn state(found: &ContainerInspectResponse) -> Result<ContainerState, 
     match state.status {
         Some(Status::CREATED) => Ok(ContainerState::Created),
         Some(Status::RUNNING | Status::PAUSED | Status::STOPPING) => Ok(ContainerState::Running),
-        Some(Status::EXITED | Status::DEAD) => Ok(ContainerState::Exited {
+        Some(Status::EXITED | Status::STOPPED | Status::DEAD) => Ok(ContainerState::Exited {
             code: state.exit_code.unwrap_or_default(),
             oom_killed: state.oom_killed.unwrap_or_default(),
         }),
@@ -404,7 +404,7 @@ pub(super) fn listed(
                 (None, None) => RunState::Starting,
             })
         }
-        (State::EXITED | State::DEAD, _) => None,
+        (State::EXITED | State::STOPPED | State::DEAD, _) => None,
         (State::REMOVING | State::EMPTY, _) => return None,
     };
     Some(ListedContainer {

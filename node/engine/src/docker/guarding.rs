@@ -18,9 +18,8 @@ impl DockerEngine {
     pub(super) async fn start_guard_container(&self, guard: &Guard) -> Result<(), EngineError> {
         let program = MountedAdapter::find(guard.program.clone()).await.map_err(unreached)?;
         let directory = guard.directory.canonicalize().map_err(unreached)?;
-        let of_environment = std::env::var("DOCKER_HOST").ok().filter(|url| url.starts_with("unix://"));
-        let url = self.socket.as_deref().or(of_environment.as_deref()).unwrap_or("/var/run/docker.sock");
-        let socket = Path::new(url.trim_start_matches("unix://")).canonicalize().map_err(unreached)?;
+        let socket =
+            Path::new(&super::socket_path(self.socket.as_deref())).canonicalize().map_err(unreached)?;
 
         let mut mounts: Vec<Mount> =
             program.files().map(|(inside, file)| read_only_mount(file, &inside)).collect();
@@ -56,7 +55,7 @@ impl DockerEngine {
         let name = format!("muster-{}-guard-{}", self.cluster, self.node);
         self.remove(&name).await?;
         self.create(&name, pause_image::IMAGE, body).await?;
-        within("start the guard", CREATE_DEADLINE, self.docker.start_container(&name, None)).await
+        within("start the guard", CREATE_DEADLINE, self.docker.start_container(&name, None)).await.map(drop)
     }
 }
 
@@ -70,7 +69,7 @@ pub(crate) async fn pause_without_node(socket: &str, cluster: ClusterId, instanc
 async fn pause(docker: &Docker, name: String) -> bool {
     match within("inspect the container", PROBE_DEADLINE, docker.inspect_container(&name, None)).await {
         Ok(found) => match found.state.and_then(|state| state.status) {
-            Some(Status::PAUSED | Status::EXITED | Status::DEAD | Status::REMOVING) => true,
+            Some(Status::PAUSED | Status::EXITED | Status::STOPPED | Status::DEAD | Status::REMOVING) => true,
             // This fails until Docker has finished a start that the node had asked for.
             _ => within("pause the container", PROBE_DEADLINE, docker.pause_container(&name)).await.is_ok(),
         },

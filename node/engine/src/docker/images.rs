@@ -114,7 +114,7 @@ impl DockerEngine {
 
     pub(super) async fn read_declared(&self, id: ImageDigest) -> Result<Declared, EngineError> {
         let name = id.to_string();
-        let found = within("inspect the image", READ_DEADLINE, self.docker.inspect_image(&name)).await?;
+        let found = super::api::inspect_image(&self.docker, &name).await?;
         let config = found.config.unwrap_or_default();
         Ok(Declared {
             ports: config.exposed_ports.unwrap_or_default(),
@@ -178,7 +178,7 @@ impl DockerEngine {
     /// The image with this name or complete id on this host, with its manifest in the repository of `image`.
     async fn look_up(&self, name: &str, image: &ImageRef) -> Result<Option<PinnedImage>, EngineError> {
         const OPERATION: &str = "inspect the image";
-        let found = match within(OPERATION, READ_DEADLINE, self.docker.inspect_image(name)).await {
+        let found = match super::api::inspect_image(&self.docker, name).await {
             Err(error) if docker_status(&error) == Some(404) => return Ok(None),
             found => found?,
         };

@@ -176,7 +176,7 @@ impl DockerEngine {
         name: &str,
         network: &NetworkSource,
     ) -> Result<LaunchOutcome, EngineError> {
-        let config = within("inspect the image", READ_DEADLINE, self.docker.inspect_image(image))
+        let config = super::api::inspect_image(&self.docker, image)
             .await
             .map_err(|error| missing_image(error, image))?;
         self.platform.check(image, &config)?;

@@ -80,7 +80,7 @@ impl DockerEngine {
         content: Content<'_>,
     ) -> Result<Option<String>, EngineError> {
         let name = self.own_name(package, &content.key()?);
-        match within("inspect the image", READ_DEADLINE, self.docker.inspect_image(&name)).await {
+        match super::api::inspect_image(&self.docker, &name).await {
             Ok(found) => Ok(found.id),
             Err(error) if docker_status(&error) == Some(404) => Ok(None),
             Err(error) => Err(error),

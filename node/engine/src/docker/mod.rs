@@ -587,13 +587,17 @@ impl DockerEngine {
     }
 }
 
+/// The contexts of Docker's CLI do not count, so that a node never changes its engine unasked.
+fn socket_path(configured: Option<&str>) -> String {
+    let of_environment = std::env::var("DOCKER_HOST").ok().filter(|url| url.starts_with("unix://"));
+    let url = configured.or(of_environment.as_deref()).unwrap_or("/var/run/docker.sock");
+    url.trim_start_matches("unix://").to_owned()
+}
+
 fn client(socket: Option<&str>) -> Result<Docker, EngineError> {
+    let connected = Docker::connect_with_host(&format!("unix://{}", socket_path(socket)));
     // This timeout covers requests without a deadline here, such as a watch of events that gets no answer.
-    let seconds = CREATE_DEADLINE.as_secs();
-    let connected = match socket {
-        Some(path) => Docker::connect_with_unix(path, seconds, bollard::API_DEFAULT_VERSION),
-        None => Docker::connect_with_unix_defaults().map(|docker| docker.with_timeout(CREATE_DEADLINE)),
-    };
+    let connected = connected.map(|docker| docker.with_timeout(CREATE_DEADLINE));
     connected.map_err(|error| EngineError::docker("connect to Docker", error))
 }
 

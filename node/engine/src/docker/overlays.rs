@@ -19,7 +19,7 @@ use muster_hostnet::tools::run;
 use rustix::thread::{CapabilitySet, capabilities};
 use tokio::sync::Mutex;
 
-use super::api::{READ_DEADLINE, docker_status, within};
+use super::api::docker_status;
 use super::inherited::InheritedSettings;
 use super::{DockerEngine, container};
 use crate::error::EngineError;
@@ -170,7 +170,7 @@ impl DockerEngine {
 
     /// Copies the files of an image now, so that its first launch does not wait for that.
     pub(super) async fn prepare_seed(&self, id: &str) -> Result<(), EngineError> {
-        let image = within("inspect the image", READ_DEADLINE, self.docker.inspect_image(id)).await?;
+        let image = super::api::inspect_image(&self.docker, id).await?;
         self.seed(&image, &InheritedSettings::read(id, &image)?).await.map(drop)
     }
 
@@ -180,7 +180,7 @@ impl DockerEngine {
         let Ok(copier) = overlays.copier.try_lock() else { return Ok(()) };
         for (name, path) in entries(&overlays.seeds) {
             if let Some((_, id)) = name.split_once('.').filter(|(boot, _)| *boot == overlays.boot) {
-                let found = within("inspect the image", READ_DEADLINE, self.docker.inspect_image(id)).await;
+                let found = super::api::inspect_image(&self.docker, id).await;
                 if !found.is_err_and(|error| docker_status(&error) == Some(404)) {
                     continue;
                 }

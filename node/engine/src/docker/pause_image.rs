@@ -65,7 +65,7 @@ pub(super) fn program_for(architecture: &str) -> Option<Program> {
 
 /// Imports the image into Docker unless Docker has it.
 pub(super) async fn ensure(docker: &Docker, program: Program) -> Result<(), EngineError> {
-    match within("inspect the image", READ_DEADLINE, docker.inspect_image(IMAGE)).await {
+    match super::api::inspect_image(docker, IMAGE).await {
         Err(error) if docker_status(&error) == Some(404) => {}
         found => return found.map(drop),
     }

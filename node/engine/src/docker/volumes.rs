@@ -133,7 +133,7 @@ impl DockerEngine {
 
     async fn inspected(&self, launch: &Launch) -> Result<(String, ImageInspect), EngineError> {
         let id = self.image_of(launch).await?;
-        let image = within("inspect the image", READ_DEADLINE, self.docker.inspect_image(&id)).await?;
+        let image = super::api::inspect_image(&self.docker, &id).await?;
         Ok((id, image))
     }
 }

@@ -22,7 +22,7 @@ async fn with_rules(bench: &Bench, rules: ImageRules) -> DockerEngine {
 }
 
 async fn id_of(name: &str) -> Option<String> {
-    client().inspect_image(name).await.ok()?.id
+    client().inspect_image(name, None::<bollard::query_parameters::InspectImageOptions>).await.ok()?.id
 }
 
 #[test(needs(DOCKER))]

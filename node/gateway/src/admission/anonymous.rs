@@ -121,7 +121,7 @@ impl AnonymousLimits {
                 "the function's `",
             ),
         };
-        if in_flight.fetch_update(Relaxed, Relaxed, |count| (count < limit).then(|| count + 1)).is_err() {
+        if in_flight.try_update(Relaxed, Relaxed, |count| (count < limit).then(|| count + 1)).is_err() {
             return refused(
                 ErrorCode::ConcurrencyLimited,
                 format!(

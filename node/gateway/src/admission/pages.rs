@@ -7,7 +7,7 @@ use http::header::{
 };
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use muster_core::ids::AccountName;
 use muster_net::Body;
 
@@ -116,20 +116,20 @@ impl Gateway {
     }
 }
 
-fn error_page(error: Response<Body>, content: Markup) -> Response<Body> {
+fn error_page(error: Response<Body>, content: Html) -> Response<Body> {
     let title = error.status().to_string();
     page(error, &title, content)
 }
 
 /// A page for a step of the sign-in that has failed.
-pub(super) fn sign_in_failure(content: Markup) -> Response<Body> {
+pub(super) fn sign_in_failure(content: Html) -> Response<Body> {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::FORBIDDEN;
     response.headers_mut().insert(muster_api::headers::INTERNAL, HeaderValue::from_static("gateway"));
     page(response, "You are not signed in", content)
 }
 
-fn page(mut response: Response<Body>, title: &str, content: Markup) -> Response<Body> {
+fn page(mut response: Response<Body>, title: &str, content: Html) -> Response<Body> {
     let document = html! {
         (DOCTYPE)
         html lang="en" {

@@ -26,7 +26,7 @@ async fn server() -> (SocketAddr, Arc<Mutex<Vec<usize>>>, JoinSet<()>) {
     let noted = Arc::clone(&seen);
     server.spawn(async move {
         let mut connections = JoinSet::new();
-        for number in 1.. {
+        for number in 1..usize::MAX {
             let stream = listener.accept().await.unwrap().0;
             let noted = Arc::clone(&noted);
             let served = AtomicUsize::new(0);

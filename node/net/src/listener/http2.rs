@@ -149,7 +149,7 @@ impl Inner {
     /// Counts a request that ended by itself.
     fn count(&self, client: &ClientConnection) {
         if client.has_responded() {
-            let _none = self.cancelled.fetch_update(Relaxed, Relaxed, |count| count.checked_sub(1));
+            let _none = self.cancelled.try_update(Relaxed, Relaxed, |count| count.checked_sub(1));
         } else if self.cancelled.fetch_add(1, Relaxed) >= CANCELLED_MAX {
             tracing::debug!("connection closed: its client cancels most of its requests");
             self.record.close.cancel();

@@ -72,7 +72,7 @@ impl Windows {
         let mut wanted = self.wanted.lock();
         let added = self.within_window(*wanted + bytes) - self.within_window(*wanted);
         let add = |reserved: u64| Some(reserved + added).filter(|sum| *sum <= budget.max_bytes);
-        budget.reserved.fetch_update(Relaxed, Relaxed, add).map_err(|_| NoRoom)?;
+        budget.reserved.try_update(Relaxed, Relaxed, add).map_err(|_| NoRoom)?;
         *wanted += bytes;
         Ok(Some(Reservation(Arc::clone(self), bytes)))
     }

@@ -131,7 +131,7 @@ fn node(number: u64) -> PeerTls {
 /// A TLS client with an invalid certificate as node 2: its authority is derived from `secret`, and it was valid for an
 /// hour from `issued_at`.
 fn impostor(secret: &str, issued_at: SystemTime) -> TlsConnector {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(muster_outbound::trust::provider());
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
     let request = rcgen::CertificateParams::default().serialize_request(&key).unwrap();
     let validity = Validity { now: issued_at, lasts: Duration::from_secs(3600) };
@@ -388,7 +388,7 @@ fn write_public(dir: &Path, copy: &str) -> PathBuf {
 async fn readyz_over_http2(address: SocketAddr, trusted: &Path) -> u16 {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(rustls::pki_types::CertificateDer::from_pem_file(trusted).unwrap()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(muster_outbound::trust::provider());
     let config = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let mut config = config.unwrap().with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec()];

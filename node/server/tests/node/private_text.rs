@@ -133,7 +133,7 @@ async fn private_text_reaches_only_its_readers() {
         "apps_domain = 'localhost'\n[callbacks]\nallow_private = true",
     );
     let node = Node::start(Config::load(&file).unwrap()).await.unwrap();
-    let _installed = rustls::crypto::ring::default_provider().install_default();
+    let _installed = muster_outbound::trust::provider().install_default();
     let http = reqwest::Client::builder().no_proxy().timeout(DEADLINE).build().unwrap();
     let mut site =
         Site { http, address: address.to_string(), keys: BTreeMap::new(), found: Default::default() };

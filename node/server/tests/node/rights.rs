@@ -240,7 +240,7 @@ pub(crate) async fn start_with(dir: &Path, http: &str) -> (Node, String, Client,
     until("the node is ready", || async { Ok(anonymous.readyz().await?) }).await.unwrap();
     let key = std::fs::read_to_string(dir.join("root.key")).unwrap();
     let root = Client::new([&url], Some(Key::new(&key).unwrap())).unwrap();
-    let _installed = rustls::crypto::ring::default_provider().install_default();
+    let _installed = muster_outbound::trust::provider().install_default();
     (node, url, root, reqwest::Client::builder().no_proxy().build().unwrap())
 }
 

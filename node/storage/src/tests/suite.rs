@@ -52,6 +52,7 @@ struct State {
 type Meta = SnapshotMeta<NodeId, BasicNode>;
 
 impl Machine {
+    #[expect(clippy::result_large_err, reason = "the errors of openraft are as large as they are")]
     async fn save(&self, meta: &Meta, data: &[u8]) -> Result<(), Failure> {
         let meta = codec::encode(1, meta).unwrap();
         self.snapshots.save(&meta, data).await.map_err(failure)

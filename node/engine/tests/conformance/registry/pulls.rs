@@ -312,9 +312,9 @@ async fn with_tls(bench: &Bench, name: &str, has_ca: bool) -> (Registry, PathBuf
     ca.distinguished_name.push(DnType::CommonName, "a private CA");
     let root = ca.self_signed(if has_ca { &ca_key } else { &key }).unwrap();
     let own = if has_ca { own.signed_by(&key, &Issuer::new(ca, ca_key)).unwrap() } else { root.clone() };
-    let _installed_before = rustls::crypto::ring::default_provider().install_default();
     let key = rustls::pki_types::PrivatePkcs8KeyDer::from(key.serialize_der());
-    let config = rustls::ServerConfig::builder().with_no_client_auth();
+    let config = rustls::ServerConfig::builder_with_provider(muster_outbound::trust::provider().into());
+    let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let config = config.with_single_cert(vec![own.der().clone()], key.into()).unwrap();
     let registry = Registry::empty(Access::Open, Some(TlsAcceptor::from(Arc::new(config)))).await;
     let file = bench.folder().join(format!("{}.pem", registry.addr.port()));
