@@ -28,6 +28,8 @@ async fn imported_secrets_are_variables(engine: Engine) {
     assert_eq!(desk.shell("muster exec a -- cat .env </dev/null").0.trim(), "PORT=1\nEMPTY=");
     let rotate = "printf new | muster secret set WORD; muster deploy a --wait >&2; muster invoke a -X GET";
     assert_eq!(desk.shell(rotate).0.trim(), "new");
+    let replace = "muster up a --env WORD=plain >&2; muster exec a -- cat .env </dev/null";
+    assert_eq!(desk.shell(replace).0.trim(), "PORT=1\nEMPTY=", "the option brings the secret back");
 }
 
 #[test]

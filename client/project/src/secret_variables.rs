@@ -48,9 +48,24 @@ pub(super) fn remove(files: &mut Files, file: &FunctionFile) -> Result<(), Failu
                 .extend(secrets_in(path, file));
         }
     }
+    let with_variables = kinds.iter().filter(|(_, (kind, _))| matches!(kind, Kind::Variables | Kind::Script));
+    let with_variables: BTreeSet<_> = with_variables.map(|(path, _)| path.as_path()).collect();
+    let values = secret_values(&files.dir, &with_variables, file);
     for path in std::mem::take(&mut files.own) {
         let clean = |(kind, secrets): &(Kind, _)| cleaned(&files.dir.join(&path), *kind, secrets);
-        match kinds.get(&path).map_or(Ok(None), clean)? {
+        let cleaned = kinds.get(&path).map_or(Ok(None), clean)?;
+        if with_variables.contains(path.as_path()) {
+            let text =
+                cleaned.clone().or_else(|| tools::ascii_of(&files.dir.join(&path))).unwrap_or_default();
+            if let Some((name, _)) = values.iter().find(|(_, value)| contains(&text, value)) {
+                return Err(Failure::Usage(format!(
+                    "{}: a variable contains the value of the secret `{name}`: make it a secret too, or list the file in \
+                     .musterignore",
+                    path.display()
+                )));
+            }
+        }
+        match cleaned {
             None => files.own.push(path),
             Some(text) => {
                 note(&format!(
@@ -62,6 +77,23 @@ pub(super) fn remove(files: &mut Files, file: &FunctionFile) -> Result<(), Failu
         }
     }
     Ok(())
+}
+
+/// The names and distinctive values of the secrets in these files, and in `.env`, which Git may ignore.
+fn secret_values(dir: &Path, paths: &BTreeSet<&Path>, file: &FunctionFile) -> Vec<(String, String)> {
+    let paths = paths.iter().copied().chain([Path::new(".env")]);
+    let variables = paths.filter_map(|path| Dotenv::read(&dir.join(path)).ok()).flat_map(|it| it.variables);
+    let is_secret = |(name, value): &(String, String)| {
+        (file.spec.secret_env.contains_key(name) || file.withheld.contains(name))
+            && value.len() >= DISTINCT_MIN
+            && is_value(value, name, Kind::Variables)
+    };
+    variables.filter(is_secret).collect()
+}
+
+/// Also as a URL has it.
+fn contains(text: &str, value: &str) -> bool {
+    text.contains(value) || percent_encoding::percent_decode_str(text).decode_utf8_lossy().contains(value)
 }
 
 /// Whether it is a `.env` or a variant such as `.env.local`.
@@ -173,7 +205,7 @@ fn cleaned(path: &Path, kind: Kind, secrets: &BTreeSet<String>) -> Result<Option
     let is_repeated = |name: &&String| {
         let value = dotenv.variables.get(*name).filter(|value| !has_expressions && !value.is_empty());
         value.is_some_and(|it| {
-            it.len() >= DISTINCT_MIN && text.contains(it) || text.contains(&format!(":{it}@"))
+            it.len() >= DISTINCT_MIN && contains(&text, it) || contains(&text, &format!(":{it}@"))
         })
     };
     let cause =
@@ -321,6 +353,7 @@ mod tests {
             (".env.php", b"<?php putenv('WORD=' . $a); define('WORD', getenv('WORD'));", None),
             (".env", b"WORD=sesame\nURL=https://me:sesame@host/\n", REFUSED),
             (".env", b"WORD=sesame-0123456\nHEADER='Bearer sesame-0123456'\n", REFUSED),
+            (".env", b"WORD=se@same\nURL=https://me:se%40same@host/\n", REFUSED),
             (".env", b"WORD=postgres\nUSER=postgres\n", Some("USER=postgres\n")),
             ("jest.env.js", b"process.env.WORD = 'test'\n", None),
             (".envrc", b"use nix\nWORD=sesame # not ${B} or $B\n", REFUSED),

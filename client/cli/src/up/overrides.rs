@@ -109,7 +109,9 @@ impl Overrides {
         let given = Given { public: (kept.public || self.public) && !file.spec.public, env, plain };
         let spec = &mut file.spec;
         spec.public |= given.public;
-        spec.secret_env.retain(|name, _| !given.env.contains(name));
+        // A `.env` file may still have the value of the secret.
+        let replaced = spec.secret_env.extract_if(.., |name, _| given.env.contains(name));
+        file.withheld.extend(replaced.map(|(name, _)| name));
         spec.env.extend(variables);
         if given != Given::default() {
             let noted = serde_json::to_string(&given).expect("strings can be written as JSON");

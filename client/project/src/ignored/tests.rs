@@ -243,3 +243,32 @@ fn the_message_names_a_directory_in_place_of_its_files() {
     let message = Ignored::take_from(dir.path(), &mut files, &Kept::default()).message().unwrap();
     assert!(message.starts_with("left out, because Git ignores them: d/, e/b, k.pem\n"), "{message}");
 }
+
+#[tokio::test]
+async fn the_value_of_a_secret_is_not_packed_in_another_file_of_variables() {
+    for (value, other, is_refused) in [
+        ("sesame/0123456", "URL=pg://me:sesame/0123456@db", true),
+        ("sesame/0123456", "export URL=pg://me:sesame%2F0123456@db", true),
+        ("sesame/0123456", "WORD=sesame/0123456", false),
+        ("sesame/0123456", "URL=pg://me:other@db", false),
+        ("postgres", "URL=pg://postgres:postgres@db", false),
+    ] {
+        for name in [".env.production", ".envrc"] {
+            let dir = tempfile::tempdir().unwrap();
+            run(
+                dir.path(),
+                &format!(
+                    "git init -q; echo .env >.gitignore; echo WORD={value} >.env; echo '{other}' >{name}"
+                ),
+            );
+            let refusal = pack(dir.path(), &format!("{PLAIN}\nsecret_env.WORD = 'word'")).await.err();
+            let refusal = refusal.map(|refusal| refusal.to_string()).unwrap_or_default();
+            assert_eq!(
+                refusal.contains("the value of the secret `WORD`"),
+                is_refused,
+                "{name}: {other}: {refusal}"
+            );
+            assert!(!refusal.contains("sesame") && refusal.is_empty() != is_refused, "{refusal}");
+        }
+    }
+}
