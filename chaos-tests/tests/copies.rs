@@ -170,7 +170,8 @@ async fn a_launch_repairs_its_package(engine: Engine) {
             flip(&script);
         }
         version += 1;
-        deploy(&cluster, &format!("env = {{ VERSION = '{version}' }}"));
+        // Unlike real damage, the flip changes the time of the file, and so looks like a write of the instance.
+        deploy(&cluster, &format!("volumes = []\nenv = {{ VERSION = '{version}' }}"));
         async {
             ensure!(is_intact() && price().await == "price=100\n");
             Ok(())

@@ -174,7 +174,9 @@ async fn a_sandbox_hides_the_files_and_the_port_of_a_tenant() {
 async fn each_tenant_has_a_container_and_keeps_its_volume() {
     let desk = Desk::new(Engine::Docker).await;
     let settings = |version: u32| {
-        format!("release = 'echo {version} $MUSTER_TENANT >>data/log'\ntenants.from = 'header'")
+        format!(
+            "release = 'echo {version} $MUSTER_TENANT >>data/log'\ndisposable_files = true\ntenants.from = 'header'"
+        )
     };
     deploy(&desk, &settings(1));
     run_in(&desk, 1, "a", "echo written >>data/log; echo temporary >/tmp/of-a").await;

@@ -276,6 +276,16 @@ pub(super) const FUNCTIONS_AND_ACCOUNTS: &[Row] = &[
         ..OF_OWNER
     },
     Row {
+        code: "files_outside_volumes",
+        setup: &[APP_WITH_VOLUME],
+        cause: &[Run("ann invoke app -d 'mkdir media; echo a >media/photo'")],
+        cure: &[
+            Until("ann logs app 2>&1 | grep 'outside of volumes (media/)'"),
+            Deploy("command = ['sh']\nprotocol = 'stdio'\nvolumes = []", "--allow erase --wait"),
+        ],
+        ..OF_OWNER
+    },
+    Row {
         code: "tenants_failing",
         setup: &[APP_WITH_TENANTS],
         cause: &[

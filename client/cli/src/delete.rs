@@ -53,6 +53,8 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         volumes.extend(context.client.volumes(Some(&accessory)).await.unwrap_or_default());
     }
     // The files in a volume may need such a key or password.
+    // That goes by itself.
+    volumes.retain(|volume| volume.state != muster_core::volumes::OUTSIDE);
     if volumes.is_empty() {
         for secret in before.iter().flat_map(super::up::preview::created_secrets) {
             if context.client.delete_secret(secret, false).await.is_ok() {

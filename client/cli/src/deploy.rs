@@ -10,7 +10,6 @@ use muster_client::Error;
 use muster_client::PutOptions;
 use muster_client::api::{Function, FunctionSpec, ImageFacts};
 use muster_core::functions::ImageRef;
-use muster_core::unsaved::WARNING;
 
 use super::consent::Consent;
 use super::context::Context;
@@ -108,8 +107,9 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         packages::upload(client, package).await?;
     }
     let mut kept = keep.choose(client, before.as_ref(), &file.spec).await?;
-    let notice =
-        volumes::before(client, before.as_ref(), &file.spec, &kept, *restart, &consent.confirmation).await?;
+    if let Some(before) = &before {
+        super::up::guarantees::note_weaker(name, &before.spec, &file.spec);
+    }
     kept.apply(client, name, &path, None, &mut file.spec).await?;
     super::unknown::warn_of_reset(client);
     let putting = client.clone().allowing(arguments.owners.allowed(before.as_ref()));
@@ -132,9 +132,9 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         _ => format!("deployed, version {version}"),
     };
     note(&format!("function `{name}` {done}"));
-    if let Some(warning) = notice.rest_of(&function) {
+    if let Some(warning) = &function.warning {
         note(&format!("warning: {warning}"));
-        if archive.is_none() && function.spec.package.is_some() && !warning.starts_with(WARNING) {
+        if archive.is_none() && function.spec.package.is_some() {
             note("  if its package is lost, give it again with --image-archive or --package");
         }
     }

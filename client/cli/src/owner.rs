@@ -8,9 +8,7 @@ use super::consent::Consent;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
-use super::up::keep::Kept;
-use super::up::unsaved::Notice;
-use super::up::{accessories, workers};
+use super::up::workers;
 
 /// Transfer an app to another account, with its environments, secrets, services, workers, accessories and volumes
 #[derive(clap::Args)]
@@ -34,13 +32,6 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let functions = async || client.functions().await.unwrap_or_default();
     let mut moving = functions().await;
     moving.retain(|it| it.owner != account && (it.name == name || app_of(it) == Some(name.as_str())));
-    for function in &moving {
-        let parts: Vec<_> = accessories::declared(&function.name, &function.spec).collect();
-        let notice = Notice::give_for_app(client, function, &Kept::default()).await?;
-        notice
-            .and(Notice::give_for_accessories(client, &parts).await)
-            .confirm(&consent.confirmation, "transfer it")?;
-    }
     let callers = async || client.function_uses(&name).await.unwrap_or_default();
     // Only for the warnings. The transfer itself says why it is refused.
     let before = callers().await;

@@ -8,8 +8,6 @@ use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
 use super::plan::{self, Plan};
-use super::up::keep::Kept;
-use super::up::unsaved::Notice;
 
 /// Roll back to an earlier version of a function, and wait until it serves
 #[derive(clap::Args)]
@@ -34,10 +32,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         let planned = context.client.plan_rollback(&name, to).await.doing(&doing)?;
         return plan::show(context, planned, &consent, None);
     }
-    let deployed = context.client.function(&name).await.doing(&doing)?;
-    let notice = Notice::give_for_app(&context.client, &deployed, &Kept::default()).await?;
-    notice.confirm(&consent.confirmation, "roll back")?;
-    let before = deployed.spec;
+    let before = context.client.function(&name).await.doing(&doing)?.spec;
     let rolled_back = consent.send(&context.client, async |client| client.roll_back(&name, to).await).await;
     let function = rolled_back.changing(&doing)?;
     let restored =
@@ -52,7 +47,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     if !function.spec.routes.is_empty() {
         note(&format!("  routes: {}", routes.into_iter().collect::<Vec<_>>().join(", ")));
     }
-    if let Some(warning) = notice.rest_of(&function) {
+    if let Some(warning) = &function.warning {
         note(&format!("warning: {warning}"));
     }
     if function.spec.schedules.iter().any(|schedule| !before.schedules.contains(schedule)) {

@@ -16,7 +16,6 @@ use super::nouns;
 use super::output::{Table, note};
 use super::paging::Paging;
 use super::ticket::patiently;
-use super::up::unsaved::Notice;
 
 /// The cluster accepts 64 KiB. More is read so that the cluster can reject the value with its own message.
 const VALUE_MAX: u64 = 128 * 1024;
@@ -66,9 +65,6 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         Command::Set { name, force } => {
             let value = read()?;
             namesakes::check(context, &[&name]).await?;
-            // It cannot ask, because standard input has the value.
-            let present = client.secrets().await.unwrap_or_default();
-            warn_of_replacement(client, &present, &[&name]).await;
             set(client, &name, &value, force).await
         }
         Command::Import(arguments) => import::run(context, arguments).await,
@@ -90,17 +86,6 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             Ok(())
         }
     }
-}
-
-/// A new value replaces the instances of the functions that use a secret.
-async fn warn_of_replacement(client: &Client, present: &[Secret], names: &[&str]) -> Notice {
-    let mut functions = Vec::new();
-    for secret in present.iter().filter(|secret| names.contains(&secret.name.as_str())) {
-        functions.extend_from_slice(&secret.functions);
-    }
-    functions.sort();
-    functions.dedup();
-    Notice::give(client, &functions).await
 }
 
 async fn set(client: &Client, name: &str, value: &[u8], force: bool) -> Result<(), Failure> {

@@ -17,7 +17,6 @@ mod privacy;
 pub(super) mod promote;
 mod random_secrets;
 mod targets;
-pub(super) mod unsaved;
 pub(super) mod volumes;
 pub(super) mod workers;
 
@@ -47,7 +46,6 @@ use keep::Keep;
 use overrides::Overrides;
 use preview::Preview;
 use targets::{Targets, Version};
-use unsaved::Notice;
 
 /// Wait this much longer than the function's own start-up timeout.
 const WAIT_MARGIN: Duration = Duration::from_secs(30);
@@ -227,14 +225,15 @@ async fn execute(
 ) -> Result<DeployedFunction, Failure> {
     let client = &context.client;
     let Options { environment, keep, consent, .. } = options;
-    let confirmation = &consent.confirmation;
     let Built { app_name, packed, passwords, cloning, targets, ticket, replaces } = built;
     let Packed { name, mut spec, packages } = packed;
     let mut kept = keep.choose(client, targets.app.as_ref(), &spec).await?;
     for package in packages {
         super::packages::upload(client, package).await?;
     }
-    let notice = volumes::before(client, targets.app.as_ref(), &spec, &kept, false, confirmation).await?;
+    if let Some(deployed) = &targets.app {
+        guarantees::note_weaker(&name, &deployed.spec, &spec);
+    }
     kept.apply(client, &name, &dir.join(function_file::NAME), environment.as_deref(), &mut spec).await?;
     random_secrets::create_missing(&ticket, dir, &app_name, &spec, targets.app.as_ref(), passwords).await?;
     super::unknown::warn_of_reset(client);
@@ -244,16 +243,14 @@ async fn execute(
     };
     put.keep_access = options.promoted_from.is_some();
     let putting = ticket.client.clone().allowing(replaces);
-    let version = targets.put(&putting, consent, &name, &spec, put, notice).await?;
+    let version = targets.put(&putting, consent, &name, &spec, put).await?;
     kept.save()?;
     if let Some(cloning) = &cloning {
         cloning.finish(client, &name, &spec).await?;
     }
     let ready = wait(context, &name, &spec, &version).await;
     let app = ready.inspect_err(|_| volumes::after_failure(&name, &spec, &kept))?;
-    notice.follow_up(client, &name).await;
-    let started = accessories::differing(&name, &spec, targets.app.as_ref().map(|before| &before.spec));
-    Notice::give_for_accessories(client, &started).await;
+    volumes::note_files_outside(client, &name, &spec).await;
 
     let mut started = Vec::new();
     for worker in workers::declared(&name, &spec) {

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use muster_api::FunctionSpec;
+use muster_api::{FunctionSpec, VolumeSpec};
 use muster_core::ids::FunctionName;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error as _, MapAccess, Visitor};
@@ -163,7 +163,8 @@ impl<'de> Visitor<'de> for FileVisitor {
 
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<FunctionFile, A::Error> {
         let mut keys = FileKeys::default();
-        let mut spec: FunctionSpec = split(map, &mut keys)?;
+        let (mut spec, given) = split::<_, FunctionSpec>(map, &mut keys)?;
+        spec.disposable_files |= wants_no_volumes(&given, &spec.volumes);
         let FileKeys { name, mut file, accessories } = keys;
         let name = name.ok_or_else(|| A::Error::missing_field("name"))?;
         for (key, table) in accessories {
@@ -178,6 +179,11 @@ impl<'de> Visitor<'de> for FileVisitor {
         }
         Ok(FunctionFile { name, spec, ..file })
     }
+}
+
+/// Whether a table with these keys has `volumes = []`. In the API, an empty list is the same as none.
+fn wants_no_volumes(keys: &[String], volumes: &[VolumeSpec]) -> bool {
+    volumes.is_empty() && keys.iter().any(|key| key == "volumes")
 }
 
 #[derive(Default)]
@@ -226,6 +232,36 @@ mod tests {
         for (scaling, volumes, max) in [("", "", 10), ("", VOLUME, 1), ("scaling.max = 10", VOLUME, 10)] {
             let text = format!("name = 'a'\nimage = 'b'\n{scaling}\n{volumes}");
             assert_eq!(parse(&text, false).unwrap().spec.scaling.max, max, "{text}");
+        }
+    }
+
+    #[test]
+    fn an_empty_list_of_volumes_makes_files_disposable() {
+        for (keys, is_disposable) in [
+            ("", false),
+            ("volumes = []", true),
+            ("Volumes = [ ]", true),
+            ("volumes = [{ name = 'a', path = 'a' }]", false),
+            ("disposable_files = true\nvolumes = [{ name = 'a', path = 'a' }]", true),
+        ] {
+            let own =
+                parse(&format!("name = 'a'\nimage = 'b'\n{keys}\n[accessories.db]\nimage = 'c'"), false)
+                    .unwrap()
+                    .spec;
+            assert_eq!(
+                (own.disposable_files, own.accessories["db"].disposable_files),
+                (is_disposable, false),
+                "{keys}"
+            );
+            let other =
+                parse(&format!("name = 'a'\nimage = 'b'\n[accessories.db]\nimage = 'c'\n{keys}"), false)
+                    .unwrap()
+                    .spec;
+            assert_eq!(
+                (other.disposable_files, other.accessories["db"].disposable_files),
+                (false, is_disposable),
+                "{keys}"
+            );
         }
     }
 

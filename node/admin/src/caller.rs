@@ -13,6 +13,7 @@ use http::request::Parts;
 use muster_api::ErrorCode;
 use muster_core::accounts::{Action, NO_KEY, Right, Role, Scope, Unauthenticated, parse_key};
 use muster_core::consequences::Allowed;
+use muster_core::consequences::Consequence;
 use muster_core::ids::{AccountName, FunctionName, KeyId};
 use muster_core::private::Clearance;
 use muster_core::teams::MemberRole;
@@ -151,6 +152,9 @@ impl Caller {
             self.must_have_changes_left(app)?;
         }
         crate::app_hosts::check_routes(app, &command).await?;
+        if !self.allowed.0.contains(&Consequence::Erase) {
+            crate::deployment::note_files(app, &command, self.ticket.is_some()).await;
+        }
         let takes_away = command.takes_rights_away();
         let answer = app.consensus.propose(self.request(app, command)?).await?;
         // Once a revocation is acknowledged, no node may admit the revoked key or grant. "Not found" also acknowledges

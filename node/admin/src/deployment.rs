@@ -4,12 +4,14 @@ pub(super) mod plan;
 
 use std::time::Duration;
 
+use muster_core::Command;
 use muster_core::ids::FunctionName;
 use muster_problem::ApiError;
 use tokio::time::Instant;
 use tracing::field::Empty;
 use tracing::{Instrument, Span};
 
+use super::app::App;
 use super::extract::Caller;
 
 /// Clients give up on a node after 10 s by default, and the commit needs some of that.
@@ -34,6 +36,13 @@ pub(super) async fn traced<T>(
         Err(error) => tracing::info!(code = error.code().as_str(), "the deployment has failed"),
     });
     result
+}
+
+/// Has the hosts note the data outside of volumes that a command may drop, so that it counts among the command's consequences.
+pub(super) async fn note_files(app: &App, command: &Command, is_deployment: bool) {
+    if let Some((name, next)) = command.redeploys(is_deployment) {
+        Box::pin(app.volumes.note_outside(name, next)).await;
+    }
 }
 
 /// Adds the version to the span. For the work of [`traced`].

@@ -15,6 +15,7 @@ use muster_core::ids::{AccountName, ChangeId, FunctionName};
 use muster_core::instances::{DecidedAction, Phase};
 use muster_core::rejection::{Rejection, ResourceKind};
 use muster_core::units::Timestamp;
+use muster_core::version::SAFE_DEFAULTS_SINCE;
 use muster_core::{ClusterState, Command as Any, Reply, trash};
 use muster_gateway::Refusal;
 use muster_problem::ApiError;
@@ -93,7 +94,6 @@ async fn put_function(
         for (_, accessory) in &spec.accessories(&name).map_err(Rejection::Invalid)? {
             app.packages.examine_before_deployment(&accessory.source, &caller.account, deadline).await;
         }
-        let loss = super::unsaved::Loss::of(&app, &name).await;
         let deployed = spec.clone();
         let command = params.command(&caller, &name, spec, looked_up.image);
         let (command, clone_warnings) = match &params.clone_data {
@@ -135,7 +135,6 @@ async fn put_function(
             .chain(clone_warnings)
             .chain(withheld)
             .reduce(|first, next| format!("{first}; {next}"));
-        loss.warn(&app, &name, &mut function);
         Ok((status, function))
     };
     let (status, mut function) = deployment::traced(&name, &caller, deploying).await?;
@@ -267,7 +266,12 @@ fn missing_grant(
 
 /// The spec of a request, if it is valid on this node.
 pub(super) fn checked(app: &App, spec: api::FunctionSpec) -> Result<Spec, ApiError> {
-    let spec = spec::from_api(spec).map_err(Rejection::Invalid)?;
+    let mut spec = spec::from_api(spec).map_err(Rejection::Invalid)?;
+    // Until the upgrade has finished, all such files are disposable, and the log has no room to say so.
+    if app.consensus.with_state(|state| state.version < SAFE_DEFAULTS_SINCE) {
+        spec.hosting.has_disposable_files = false;
+        spec.app.accessories.values_mut().for_each(|accessory| accessory.has_disposable_files = false);
+    }
     launchable::check_disk(app, &spec)?;
     app.gateway.check_body_limit(&spec).map_err(Rejection::Invalid)?;
     Ok(spec)

@@ -1,4 +1,4 @@
-//! The files that instances have written outside of volumes: their listing, and the warning of a deployment.
+//! The files that instances have written outside of volumes.
 
 use std::time::Duration;
 
@@ -6,7 +6,6 @@ use axum::Json;
 use axum::extract::State;
 use muster_api::{self as api};
 use muster_core::ids::FunctionName;
-use muster_core::unsaved::WARNING;
 use muster_core::volumes::MOUNTS_MAX;
 use muster_problem::ApiError;
 use serde::Deserialize;
@@ -19,9 +18,6 @@ use super::functions::must_manage;
 
 /// A host lists for at most 2 s.
 const LISTING_LIMIT: Duration = Duration::from_secs(4);
-/// A deployment waits no longer for its warning.
-const WARNING_LIMIT: Duration = Duration::from_secs(1);
-const WARNING_PATHS_MAX: usize = 8;
 
 pub(super) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new().routes(routes!(get_unsaved_files))
@@ -38,7 +34,7 @@ struct Listing {
     consistency: Consistency,
 }
 
-/// What running instances have written outside of volumes, and what ends with them.
+/// What running instances have written outside of volumes.
 ///
 /// For accounts that manage the function. Caches, logs and temporary files are left out. 409 if the files that `keep` names
 /// cannot be taken.
@@ -67,34 +63,4 @@ async fn get_unsaved_files(
         return Err(ApiError::invalid_query(format!("`keep` must have 1 to {MOUNTS_MAX} paths")));
     }
     Ok(Json(app.volumes.check_keep(&name, paths).await?))
-}
-
-/// What a deployment is about to erase. It is listed first, because instances with volumes stop at once.
-pub(super) struct Loss {
-    version: Option<u64>,
-    paths: Vec<String>,
-}
-
-impl Loss {
-    pub(super) async fn of(app: &App, name: &FunctionName) -> Loss {
-        let version =
-            app.consensus.with_state(|state| Some(state.functions.get(name.as_str())?.current().number));
-        Loss { version, paths: app.volumes.written_outside(name, WARNING_LIMIT).await.paths }
-    }
-
-    /// Adds to the warning of the deployed function, if it has a new version. Who keeps files has seen the listing.
-    pub(super) fn warn(mut self, app: &App, name: &FunctionName, deployed: &mut api::Function) {
-        if self.paths.is_empty()
-            || self.version == Some(deployed.version)
-            || app.volumes.awaits_kept_files(name)
-        {
-            return;
-        }
-        if self.paths.len() > WARNING_PATHS_MAX {
-            self.paths.truncate(WARNING_PATHS_MAX);
-            self.paths.push("and more".to_owned());
-        }
-        let earlier = deployed.warning.take().map(|text| text + "; ").unwrap_or_default();
-        deployed.warning = Some(format!("{earlier}{WARNING}: {}", self.paths.join(", ")));
-    }
 }

@@ -116,7 +116,6 @@ async fn roll_back(
         let by = caller.account.clone();
         let change = ChangeId(random::id());
         let before = app.consensus.with_state(|state| state.functions.get(name.as_str()).cloned());
-        let loss = super::unsaved::Loss::of(&app, &name).await;
         let command = Command::RollBack { name: name.clone(), to: body.to, by, change };
         let Reply::Put { version, .. } = caller.change(&app, Any::Functions(command)).await? else {
             unreachable!("the reply to a rollback is its version")
@@ -128,7 +127,6 @@ async fn roll_back(
         let mut function =
             find_deployed(&app.consensus.state().state, &caller, &name, version, app.consensus.now())?;
         function.warning = before.and_then(|before| warning(&before, &function));
-        loss.warn(&app, &name, &mut function);
         Ok(Json(function))
     };
     deployment::traced(&name, &caller, rolling_back).await

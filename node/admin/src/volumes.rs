@@ -16,7 +16,7 @@ use muster_core::accounts::{Action, Right};
 use muster_core::audit::Disclosure;
 use muster_core::ids::{ChangeId, FunctionName, PackageDigest, VolumeId};
 use muster_core::rejection::ResourceKind;
-use muster_core::volumes::{Attempt, Command, Content, Origin, Snapshot, Trouble, Volume};
+use muster_core::volumes::{Attempt, Command, Content, OUTSIDE, Origin, Snapshot, Trouble, Volume};
 use muster_core::{ClusterState, Command as Any, Rejection, with_causes};
 use muster_net::while_allowed;
 use muster_problem::{ApiError, limit_error};
@@ -466,6 +466,7 @@ fn to_api(
     }
     shown.path = state.spec_of_volume(volume).map(|spec| spec.clean_path());
     shown.state = match () {
+        () if volume.outside.is_some() => OUTSIDE,
         () if volume.is_shared => "shared",
         () if stranding.is_some() => "stranded",
         () if volume.restoring.is_some() => "restoring",

@@ -21,7 +21,8 @@ pub struct Volume {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replicated: bool,
     pub owner: String,
-    /// Whether its app was deleted. A later function with the same name does not get it.
+    /// Whether no app can mount it, because its app was deleted or its state is `outside`. A later function with the same name does not
+    /// get it.
     pub detached: bool,
     /// Whether its app is protected, even if it was deleted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -33,7 +34,7 @@ pub struct Volume {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
     /// `closed`: the latest snapshot is complete. `open`: instances can write to it. `stranded`: it is open, and its files are
-    /// out of reach. `restoring`, or `shared`.
+    /// out of reach. `outside`: it keeps what instances have written outside of volumes. `restoring`, or `shared`.
     pub state: String,
     /// The node that has its current files. Absent for a shared volume, and if only snapshots have them.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -70,13 +70,15 @@ impl Handover<'_> {
 
     /// Whether a volume that another node could take is about to be closed. A sleeper that drains opens it once more for SIGTERM.
     pub fn is_closing_volumes(&self) -> bool {
-        let is_leaving =
-            |instance: &Instance| instance.phase == Phase::Draining && !instance.volumes.is_empty();
+        let is_leaving = |id, instance: &Instance| {
+            instance.phase == Phase::Draining && (!instance.volumes.is_empty() || self.state.has_data(id))
+        };
         let is_idle = |volume: &Volume| {
             self.state.users_of(volume).all(|(_, user)| !user.phase.is_wanted() || user.sleep.is_asleep())
         };
-        let is_closing = self.state.instances.on_node(self.node).any(|(_, instance)| is_leaving(instance))
-            || self.state.volumes.open_on(self.node).any(|(_, volume)| is_idle(volume));
+        let is_closing =
+            self.state.instances.on_node(self.node).any(|(id, instance)| is_leaving(id, instance))
+                || self.state.volumes.open_on(self.node).any(|(_, volume)| is_idle(volume));
         self.is_possible() && is_closing
     }
 

@@ -92,5 +92,5 @@ pub use accounts::Caller;
 pub use error_text::with_causes;
 pub use rejection::Rejection;
 pub use state::{
-    Actor, Applied, ClusterState, Command, CommandResult, Entry, ProposalId, Reply, VolumeObstacle,
+    Actor, Applied, ClusterState, Command, CommandResult, Entry, Minded, ProposalId, Reply, VolumeObstacle,
 };

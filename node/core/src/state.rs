@@ -121,6 +121,7 @@ pub use teams::Actor;
 pub(crate) use tenants::TenantObstacle;
 pub use trouble::{BUDGET_WARNING_PERCENT, LowBudget};
 pub use volume_use::{Stranding, VolumeObstacle};
+pub use volumes::Minded;
 pub(crate) use volumes::fails_over;
 
 /// One entry of the replicated log: a proposal of one node. It contains the time and all ids, so every replica applies it

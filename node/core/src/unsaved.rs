@@ -1,12 +1,9 @@
 //! What nodes and the CLI agree on about files outside of volumes.
 
 use crate::ClusterState;
-use crate::functions::Version as FunctionVersion;
+use crate::functions::{Spec, Version as FunctionVersion};
 use crate::ids::InstanceId;
-use crate::volumes::Volume;
-
-/// Begins the last part of a deployment's `warning`, if the instances that it replaces have written files.
-pub const WARNING: &str = "the previous instances lose what they have written outside of volumes";
+use crate::volumes::{Volume, VolumeSpec};
 
 /// Where the first files of a volume come from, instead of the package.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,6 +16,17 @@ pub struct KeptFiles {
 /// The annotation whose value is the instance with whose files a new volume begins.
 pub fn keep_annotation(volume: &str) -> String {
     format!("muster/keep.{volume}")
+}
+
+impl Spec {
+    /// The paths of the volumes that begin with the files of an instance.
+    pub fn paths_kept_from(&self, instance: InstanceId) -> Vec<String> {
+        let named = instance.to_string();
+        let volumes = self.hosting.volumes.iter();
+        let kept =
+            volumes.filter(|it| self.annotations.get(&keep_annotation(it.name.as_str())) == Some(&named));
+        kept.map(VolumeSpec::clean_path).collect()
+    }
 }
 
 impl KeptFiles {

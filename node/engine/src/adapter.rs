@@ -22,6 +22,16 @@ pub(crate) fn command(adapter: &Path, spec: &Spec, program: PathBuf) -> io::Resu
     Ok(command)
 }
 
+/// Like `command`, but the files of `tar` are unpacked first. `home` gets those that are not in the working directory.
+pub(crate) fn inheriting(adapter: &Path, tar: &Path, home: &Path, command: &Command) -> io::Result<Command> {
+    if !adapter.is_file() {
+        return Err(io::Error::other(missing(adapter)));
+    }
+    let mut wrapped = Command::new(adapter);
+    wrapped.arg("inherit").args([tar, home]).arg(command.get_program()).args(command.get_args());
+    Ok(wrapped)
+}
+
 /// The adapter's settings, as environment variables.
 pub(crate) fn settings(spec: &Spec) -> BTreeMap<String, String> {
     if spec.adapted().is_none() {
@@ -49,6 +59,8 @@ pub(crate) struct MountedAdapter {
 impl MountedAdapter {
     /// The folder of the container with the adapter's files.
     const FOLDER: &str = "/.muster";
+    /// Where the container must have the tar for [`inheriting`](Self::inheriting).
+    pub(crate) const INHERITED: &str = "/.muster/inherited.tar";
 
     pub(crate) async fn find(program: PathBuf) -> io::Result<Self> {
         let find = move || {
@@ -72,6 +84,11 @@ impl MountedAdapter {
         let loader = self.libraries.iter().map(|file| Self::inside(file)).find(|file| file.contains("/ld-"));
         let loading = loader.map(|loader| [loader, "--library-path".to_owned(), Self::FOLDER.to_owned()]);
         loading.into_iter().flatten().chain([Self::inside(&self.program), protocol.to_owned()]).collect()
+    }
+
+    /// Precedes a command, so that the inherited files are unpacked first.
+    pub(crate) fn inheriting(&self) -> Vec<String> {
+        [self.command("inherit"), vec![Self::INHERITED.to_owned(), "/".to_owned()]].concat()
     }
 
     fn inside(file: &Path) -> String {

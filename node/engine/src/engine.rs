@@ -7,6 +7,7 @@ use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use muster_core::functions::{EngineKind, ImageDigest, PinnedImage, Source, Spec};
 use muster_core::ids::{FunctionName, InstanceId, PackageDigest};
 use muster_core::load::cpu::CpuTimes;
@@ -139,6 +140,16 @@ pub trait Engine: Send + Sync + Debug {
     /// Sends SIGTERM or the image's signal, resumes the instance if it is paused, sends SIGKILL after `grace`, and removes the instance. Without
     /// `grace`, a paused instance never runs again. Does nothing if it does not exist.
     async fn stop(&self, instance: InstanceId, grace: Millis) -> Result<(), EngineError>;
+
+    /// Like [`Engine::stop`], but awaits `ended` after the processes have ended, while their [files](Engine::files) still exist.
+    async fn stop_and(
+        &self,
+        instance: InstanceId,
+        grace: Millis,
+        _ended: BoxFuture<'_, ()>,
+    ) -> Result<(), EngineError> {
+        self.stop(instance, grace).await
+    }
 
     /// Pauses an instance: it keeps its memory but gets no CPU time. After an error it may be paused or not. Does
     /// nothing if it is paused already or does not exist.

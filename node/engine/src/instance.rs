@@ -42,6 +42,8 @@ pub struct Launch {
     pub file_time: u64,
     pub reach: Reach,
     pub volumes: Vec<crate::Mount>,
+    /// A tar from [`InstanceFiles::pack`](crate::InstanceFiles::pack), which the adapter unpacks before the program starts.
+    pub inherited: Option<std::path::PathBuf>,
 }
 
 /// What an instance needs to invoke other functions.

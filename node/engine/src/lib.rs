@@ -66,4 +66,4 @@ pub use sandbox::{Diagnosis, Probes, SandboxEngine, SandboxSettings, blocked_por
 pub use secret_env::SecretEnv;
 pub use secrets::{SecretValue, SecretValues};
 pub use volumes::{Mount, VolumeUser};
-pub use written::{InstanceFiles, Written, WrittenPath};
+pub use written::{InstanceFiles, Written, WrittenPath, file_clock};

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use bollard::models::{ContainerCreateBody, ImageInspect, Mount, MountType};
 use muster_core::functions::{InvalidSpec, SECRET_ENV_BYTES_MAX, Spec};
 
 use crate::adapter::MountedAdapter;
@@ -77,31 +76,9 @@ impl fmt::Debug for SecretEnv {
     }
 }
 
-/// Makes a container load [`FILE`] before it runs its command.
-pub(crate) fn load_in(container: &mut ContainerCreateBody, adapter: &MountedAdapter, image: &ImageInspect) {
-    let mounts = container.host_config.get_or_insert_default().mounts.get_or_insert_default();
-    for (inside, file) in adapter.files() {
-        let source = Some(file.display().to_string());
-        let target = Some(inside);
-        if mounts.iter().all(|mount| mount.target != target) {
-            mounts.push(Mount {
-                typ: Some(MountType::BIND),
-                source,
-                target,
-                read_only: Some(true),
-                ..Mount::default()
-            });
-        }
-    }
-    // Docker's own rules: another entry point does not get the image's arguments, and `[""]` means none.
-    let image = image.config.clone().unwrap_or_default();
-    let inherited = if container.entrypoint.as_ref().is_none_or(Vec::is_empty) { image.cmd } else { None };
-    let arguments = container.cmd.take().filter(|words| !words.is_empty()).or(inherited);
-    let entrypoint = container.entrypoint.take().or(image.entrypoint).filter(|words| words != &[""]);
-    let mut words = adapter.command("env");
-    words.push(format!("{IN_CONTAINER}/{FILE}"));
-    words.extend(entrypoint.into_iter().chain(arguments).flatten());
-    container.entrypoint = Some(words);
+/// Precedes the command of a container, so that it loads [`FILE`] first.
+pub(crate) fn loading(adapter: &MountedAdapter) -> Vec<String> {
+    [adapter.command("env"), vec![format!("{IN_CONTAINER}/{FILE}")]].concat()
 }
 
 #[cfg(test)]

@@ -1,13 +1,14 @@
-//! The files that an instance writes outside of its volumes, and that end with it.
+//! The files that an instance writes outside of its volumes.
 //!
 //! Each engine opens them as [`InstanceFiles`]. [`listing`] says what the instance has written, except for what is
-//! [`disposable`], and [`archive`] reads one path for a new volume.
+//! [`disposable`]. [`archive`] reads one path for a new volume, and [`legacy`] all of them for the instance's successor.
 //!
 //! **Invariant.** A tenant controls these files, and the node may be root. So no link is followed, no other mount is entered,
 //! and only regular files are read.
 
 mod archive;
 mod disposable;
+mod legacy;
 mod listing;
 
 use std::ffi::{OsStr, OsString};
@@ -29,6 +30,15 @@ use crate::procfs::Stat;
 const DEPTH_MAX: usize = 64;
 /// How the home directory of a process is shown.
 const HOME: &str = "~";
+/// `muster-adapter inherit` gives its files a time with this remainder.
+const INHERITED_NANOS: i64 = 1;
+/// The start of a process is known to 10 ms, and the files of its package may have been made just before it.
+const START_SLACK: Duration = Duration::from_millis(15);
+
+/// The time that a file gets if it is changed now, since the epoch. It lags behind the real one by some milliseconds.
+pub fn file_clock() -> Duration {
+    ClockId::CLOCK_REALTIME_COARSE.now().map(Duration::from).unwrap_or_default()
+}
 
 /// The directories to which an instance can write, without its volumes. All methods block.
 #[derive(Debug, Default)]
@@ -36,8 +46,8 @@ pub struct InstanceFiles {
     places: Vec<Place>,
     /// Empty for a process, whose paths are all relative.
     working_dir: PathBuf,
-    /// When its program started, in seconds since the epoch.
-    started: i64,
+    /// When its program started, since the epoch.
+    started: Duration,
     /// The text of its `uid_map`.
     user_map: String,
     /// Whether only an overlay can have the link to a volume that is one file.
@@ -82,7 +92,7 @@ impl InstanceFiles {
         Ok(InstanceFiles {
             places,
             working_dir: Path::new("/").join(working_dir),
-            started: seconds(launched.unwrap_or(started)),
+            started: since_epoch(launched.unwrap_or(started)),
             user_map: fs::read_to_string(format!("/proc/{pid}/uid_map")).unwrap_or_default(),
             links_need_overlay: false,
         })
@@ -98,8 +108,10 @@ impl InstanceFiles {
         if package.is_some() {
             places.push(Place::of_directory(HOME, home)?);
         }
-        let (_, started) = oldest(processes)?;
-        Ok(InstanceFiles { places, started: seconds(started), ..InstanceFiles::default() })
+        let (_, running_since) = oldest(processes)?;
+        // The home is made just before the process. Unlike the age of a process, its date stays when the clock is set.
+        let started = home.metadata()?.created().unwrap_or(running_since);
+        Ok(InstanceFiles { places, started: since_epoch(started), ..InstanceFiles::default() })
     }
 
     /// What is removed meanwhile is left out.
@@ -117,20 +129,35 @@ impl InstanceFiles {
     /// The files of packages and images are dated in whole seconds, and a write leaves a finer time. A file that was given an
     /// old time, as by `unzip`, is known by its birth.
     fn has_written(&self, directory: &File, name: &OsStr, metadata: &Metadata) -> bool {
-        if metadata.mtime_nsec() != 0 && metadata.mtime() >= self.started - 1 {
+        let is_new = metadata.mtime_nsec() != 0 && metadata.mtime() >= self.start_second() - 1;
+        if is_new || metadata.mtime_nsec() == INHERITED_NANOS {
             return true;
         }
-        let shipped_until = self.started + 1;
-        if metadata.ctime() <= shipped_until {
+        let shipped_until = self.started + START_SLACK;
+        if changed_at(metadata) <= shipped_until {
             return false;
         }
         // The node changes `ctime` too, when another version begins to share a file.
         match rustix::fs::statx(directory, name, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::BTIME) {
             Ok(found) if found.stx_mask & StatxFlags::BTIME.bits() != 0 => {
-                found.stx_btime.tv_sec > shipped_until
+                let born = found.stx_btime;
+                Duration::new(born.tv_sec.try_into().unwrap_or(0), born.tv_nsec) > shipped_until
             }
             _ => true,
         }
+    }
+
+    /// A write gives each directory above it a new copy in the top layer of an overlay.
+    fn is_untouched(&self, place: &Place, directory: &Metadata) -> bool {
+        place.is_overlay && directory.ctime() < self.start_second() - 1
+    }
+
+    fn start_second(&self) -> i64 {
+        self.started.as_secs().cast_signed()
+    }
+
+    fn ready_after_start(&self, ready: i64) -> i64 {
+        ready.max(self.start_second() + 1)
     }
 }
 
@@ -179,8 +206,17 @@ fn oldest(processes: &Processes) -> io::Result<(i32, SystemTime)> {
     Ok((pid, SystemTime::now() - uptime.saturating_sub(since_boot)))
 }
 
-fn seconds(time: SystemTime) -> i64 {
-    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs().cast_signed()
+fn since_epoch(time: SystemTime) -> Duration {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+fn changed_at(metadata: &Metadata) -> Duration {
+    Duration::new(metadata.ctime().try_into().unwrap_or(0), metadata.ctime_nsec().try_into().unwrap_or(0))
+}
+
+/// Entry points and the engines write settings at each start.
+fn is_setup(path: &Path, metadata: &Metadata, ready: i64) -> bool {
+    path.starts_with("/etc") && metadata.mtime() <= ready && metadata.mtime_nsec() != INHERITED_NANOS
 }
 
 fn is_gone(error: &io::Error) -> bool {

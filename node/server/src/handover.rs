@@ -24,7 +24,9 @@ impl Services {
     pub async fn hand_over(&self, incarnation: Incarnation) {
         let consensus = &self.consensus;
         self.stopping.cancel();
-        consensus.step_down().await;
+        if self.volumes.begin_parting(&self.silent).await {
+            consensus.step_down().await;
+        }
         let has_requests = self.gateway.instances().loads().iter().any(|load| load.in_flight > 0);
         let is_wanted = self.view(|handover| handover.is_wanted(has_requests))
             || consensus.may_spare_vote(consensus.node());
@@ -56,6 +58,16 @@ impl Services {
                 sleep(CHECK_EVERY).await;
             }
         }
+    }
+
+    /// Stores what the remaining instances have written outside of volumes, as long as there is a quorum.
+    pub(crate) async fn store_outside_files(&self) {
+        let is_cut_off = async {
+            while self.may_commit() {
+                sleep(CHECK_EVERY).await;
+            }
+        };
+        Box::pin(self.volumes.store_before_parting(&self.silent, is_cut_off)).await;
     }
 
     /// Must be the last step before the agent stops, because the leader may drain a sleeper at any time.

@@ -245,7 +245,10 @@ impl Node {
         if !self.services.meter.settle(SETTLE_LIMIT).await {
             tracing::info!("some usage stays in the journal until the next start");
         }
+        self.services.store_outside_files().await;
         self.services.close_volumes().await;
+        // The handover has put this off if other nodes stop too.
+        self.services.consensus.step_down().await;
         self.services.tasks.stop();
         // Before the requests of other nodes have finished, so that they can elect another leader.
         self.services.consensus.shutdown().await;

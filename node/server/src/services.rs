@@ -117,7 +117,7 @@ pub struct Services {
     commands: Commands,
     series: Arc<Recorder>,
     pub(crate) packages: Packages,
-    volumes: Volumes,
+    pub(crate) volumes: Volumes,
     proof: Proof,
     pub(crate) reporter: Reporter,
     pub(crate) calls: Calls,

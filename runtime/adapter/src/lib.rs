@@ -8,6 +8,7 @@
 //! * [`handlers`] has the loops for Python and Node that call a plain function for each request.
 //! * [`site`] serves files itself, as `muster-adapter static muster_static DIRECTORY`.
 //! * [`exec`] runs one command of a user or a release, and not the program.
+//! * [`inherit`] unpacks the files of an earlier instance before the program starts.
 //! * [`process`] starts and ends processes.
 //!
 //! `docs/guides/functions.md` describes the protocols. The node starts the adapter with these environment variables, which the
@@ -24,6 +25,7 @@
 mod exchange;
 mod exec;
 mod handlers;
+mod inherit;
 mod lambda;
 mod lines;
 mod pending;
@@ -34,6 +36,7 @@ mod stdio;
 mod tickets;
 
 use std::io::Write;
+use std::os::unix::process::CommandExt;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,6 +53,7 @@ use reload::Reloader;
 
 const INVOCATION_ID: HeaderName = HeaderName::from_static(muster_api::headers::INVOCATION_ID);
 const USAGE: &str = "usage: muster-adapter stdio|lines|lambda COMMAND [ARGUMENT…]";
+const WITHOUT_FILES: &str = "To start without that, run `muster volume delete FUNCTION/outside`";
 /// The exit status for wrong usage, and for a program that cannot be started, as shells have it.
 const BAD_USAGE: u8 = 2;
 const CANNOT_START: u8 = 127;
@@ -85,6 +89,20 @@ pub async fn main() -> ExitCode {
         eprintln!("muster-adapter: cannot start `{program}`: {error}");
         return CANNOT_START.into();
     }
+    if let "inherit" = protocol.as_str()
+        && let [tar, root, program, arguments @ ..] = command.as_slice()
+    {
+        if let Err(error) = inherit::unpack(tar.as_ref(), root.as_ref()) {
+            eprintln!(
+                "muster-adapter: cannot unpack what the previous instance has written: {error}. {WITHOUT_FILES}"
+            );
+            return ExitCode::FAILURE;
+        }
+        eprintln!("muster-adapter: the instance has what the previous one has written. {WITHOUT_FILES}");
+        let error = std::process::Command::new(program).args(arguments).exec();
+        eprintln!("muster-adapter: cannot start `{program}`: {error}");
+        return CANNOT_START.into();
+    }
     if command.is_empty() || !matches!(protocol.as_str(), "stdio" | "lines" | "lambda" | "static") {
         eprintln!("{USAGE}");
         return BAD_USAGE.into();
@@ -113,7 +131,6 @@ fn replace_with(
     arguments: &[String],
     file: &str,
 ) -> std::io::Result<std::convert::Infallible> {
-    use std::os::unix::process::CommandExt;
     let text = std::fs::read_to_string(file)?;
     let variables = text.split('\0').filter_map(|variable| variable.split_once('='));
     Err(std::process::Command::new(program).args(arguments).envs(variables).exec())

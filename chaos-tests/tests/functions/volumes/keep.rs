@@ -1,4 +1,4 @@
-//! No deployment erases files unnoticed, and `--keep` moves them into a volume.
+//! `--keep` moves files into a volume.
 
 use std::fs;
 
@@ -11,11 +11,10 @@ use super::super::projects::{Desk, PYTHON};
 use super::DATA;
 use crate::needs::SANDBOX;
 
-const ONE: &str = "scaling = { min = 1, max = 1 }\n";
-const LOST: &str = "`shop` has written media/ outside of a volume";
+pub(super) const ONE: &str = "scaling = { min = 1, max = 1 }\n";
 
 /// Adds rows while the command in its arguments runs. Prints those that were acknowledged, as the app lists them.
-const WRITER: &str = r#"
+pub(super) const WRITER: &str = r#"
 import http.client, itertools, os, subprocess, sys, time, urllib.parse
 def add(row: str) -> bool:
     node = http.client.HTTPConnection(urllib.parse.urlsplit(os.environ["MUSTER_URL"]).netloc, timeout=120)
@@ -41,7 +40,7 @@ screen, terminal = pty.openpty()
 command = subprocess.Popen(sys.argv[2:], stdin=terminal, stdout=subprocess.DEVNULL, stderr=terminal)
 os.close(terminal)
 shown = b""
-while b"lose these files? [y/N]" not in shown:
+while b"allow `erase`? [y/N]" not in shown:
     shown += os.read(screen, 999)
 os.write(screen, sys.argv[1].encode() + b"\n")
 print(command.wait(), end="")
@@ -82,8 +81,10 @@ async fn no_acknowledged_write_is_lost(engine: Engine, database: &str, kept: &st
     desk.get("upload/media/photo").await;
     desk.get("upload/other/note").await;
 
-    let (rows, said) = desk.cli(&format!("python3 writer.py muster up shop --keep {kept} --keep ./media/"));
-    assert!(said.contains("has written other/ outside of a volume"), "only that is lost: {said}");
+    let keeping = format!("muster up shop --keep {kept} --keep ./media/");
+    let said = desk.cli(&format!("! {keeping}")).1;
+    assert!(said.contains("outside of volumes (other/)"), "only that is lost: {said}");
+    let rows = desk.cli(&format!("python3 writer.py {keeping} --allow erase")).0;
     assert_eq!(desk.get("").await, rows);
     let file = desk.shop_file();
     assert!(
@@ -93,7 +94,7 @@ async fn no_acknowledged_write_is_lost(engine: Engine, database: &str, kept: &st
     assert_eq!(desk.cli("muster volume export shop/media - | tar xO photo").0, "upload");
 
     let said = desk.cli(&format!("muster up shop --keep {kept} --env VERSION=3")).1;
-    assert!(said.contains("already") && !said.contains("outside of a volume"), "{said}");
+    assert!(said.contains("already") && !said.contains("outside of"), "{said}");
     assert_eq!(desk.get("").await, rows);
     assert_eq!(desk.shop_file(), file);
 }
@@ -115,43 +116,15 @@ async fn the_files_of_a_container_are_kept_with_every_acknowledged_write() {
 }
 
 #[test(needs(PYTHON))]
-async fn every_command_that_replaces_instances_warns_and_goes_on() {
-    let desk = Desk::new(Engine::Process).await;
-    desk.cli("echo 1 | muster secret set token");
-    desk.deploy(&format!("{ONE}secrets = ['token']\n{DATA}"));
-    desk.upload_to_current(1, "__pycache__/harmless").await;
-    let said = desk.cli("muster up shop --env VERSION=2").1;
-    assert!(!said.contains("outside of"), "{said}");
-
-    for line in [
-        "muster up shop --env VERSION=3 -o json | python3 -m json.tool",
-        "muster deploy shop --restart -o json | python3 -m json.tool",
-        "muster rollback shop",
-        "echo 2 | muster secret set token",
-    ] {
-        desk.upload_to_current(1, "media/photo").await;
-        let before = desk.shop_version().await;
-        let said = desk.cli(&format!("set -o pipefail; {line}")).1;
-        assert!(said.contains(LOST) && said.contains("media/: 1 file, 6 B"), "{line}: {said}");
-        assert_eq!(said.matches("outside of").count(), 1, "{line}: {said}");
-        assert!(desk.shop_version().await > before, "{line}");
-    }
-
-    desk.upload_to_current(1, "media/photo").await;
-    let warning = desk.cluster.client().roll_back("shop", Some(1)).await.unwrap().warning.unwrap();
-    assert!(warning.ends_with("outside of volumes: media/"), "{warning}");
-}
-
-#[test(needs(PYTHON))]
 async fn a_person_at_a_terminal_is_asked() {
     let desk = Desk::new(Engine::Process).await;
     desk.write(".", &[("person.py", PERSON)]);
     desk.deploy(&format!("{ONE}{DATA}"));
     desk.get("upload/media/photo").await;
-    assert_eq!(desk.cli("python3 person.py n muster deploy shop --restart").0, "1");
+    assert_eq!(desk.cli("python3 person.py n muster deploy shop --env A=1").0, "1");
     assert_eq!(desk.cli("python3 person.py n muster up shop --env A=1").0, "1");
     assert_eq!(desk.shop_version().await, 1);
-    assert_eq!(desk.cli("python3 person.py y muster deploy shop --restart").0, "0");
+    assert_eq!(desk.cli("python3 person.py y muster deploy shop --env A=1").0, "0");
     assert_eq!(desk.shop_version().await, 2);
 }
 
@@ -178,7 +151,8 @@ async fn files_that_cannot_be_kept_are_refused_before_anything_is_deployed() {
     refuses("--keep data", "can have only 1");
     assert_eq!(desk.shop_version().await, 1);
 
-    desk.deploy("scaling.min = 2\n");
+    desk.write("shop", &[("function.toml", &format!("{}scaling.min = 2\n", super::COMMAND))]);
+    desk.cli("muster up shop --allow erase");
     desk.upload_to_current(2, "data/photo").await;
     refuses("--keep data", "has 2 instances");
     assert_eq!(desk.shop_version().await, 2);

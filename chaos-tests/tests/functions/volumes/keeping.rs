@@ -123,7 +123,7 @@ async fn without_room_for_a_second_copy_an_app_keeps_the_first() {
     desk.in_shell("mkdir other; echo x >other/file");
     desk.fails_with("muster up shop --keep other", "the host has room for");
     desk.fails_with("muster restore old.backup --app shop", "was rolled back");
-    assert_eq!(desk.in_shell("echo $CODE"), "new");
+    assert_eq!(desk.in_shell("rm -r other; echo $CODE"), "new");
 
     desk.deploy_shell(&DATA.replace("16", "64"));
     assert_eq!(desk.in_shell("cat data/note"), "second");

@@ -8,6 +8,7 @@ mod imports;
 mod intact;
 mod keep;
 mod keeping;
+mod outside;
 mod replicated;
 mod writers;
 
@@ -129,11 +130,10 @@ async fn files_outlive_their_instances(engine: Engine) {
     desk.get("upload/data/uploads/photo").await;
     desk.get("upload/media/lost").await;
     desk.write("shop", &[("data/log", "newer\n")]);
-    let said = desk.deploy(&settings("env.VERSION = '2'"));
-    assert!(
-        said.contains("has written media/ outside of a volume") && said.contains("path = \"media\""),
-        "{said}"
-    );
+    desk.write("shop", &[("function.toml", &format!("{COMMAND}{}", settings("env.VERSION = '2'")))]);
+    let said = desk.cli("! muster up shop").1;
+    assert!(said.contains("outside of volumes (media/)") && said.contains("--keep media`"), "{said}");
+    desk.cli("muster up shop --allow erase");
     assert_eq!(desk.get("").await, "a");
     let listed = desk.cli("muster exec shop -- sh -c 'cat data/log; ls data/uploads data/of-worker'").0;
     assert_eq!(listed, "packed\nrelease\nrelease\ndata/of-worker\n\ndata/uploads:\nphoto\n");

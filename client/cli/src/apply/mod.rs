@@ -25,17 +25,12 @@ mod workers;
 
 use std::path::PathBuf;
 
-use muster_client::Client;
-
 use super::consent::Consent;
 use super::context::Context;
 use super::failure::Failure;
 use super::output::note;
 use super::ownership::Owners;
 use super::ticket::Ticket;
-use super::up::accessories;
-use super::up::unsaved::Notice;
-use super::up::workers::declared;
 use directory::Directory;
 use present::Present;
 use steps::{Builds, Step};
@@ -92,7 +87,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         report::show(context, &steps, true)?;
         guards::check(&run, &present, &steps).await?;
         harms::check(&run.arguments, &present, &steps, &mut allowed)?;
-        warn_of_losses(&context.client, &present, &steps).await;
+        note_weaker(&present, &steps);
         note("this was a dry run: nothing was changed");
         return Ok(());
     };
@@ -111,8 +106,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         }
     }
     report::show(context, &steps, false)?;
-    let notice = warn_of_losses(&context.client, &present, &steps).await;
-    notice.confirm(&run.arguments.consent.confirmation, "apply the changes")?;
+    note_weaker(&present, &steps);
     let performed = perform::all(&run, ticket, &present, &steps, builds).await;
     // A later run may have pruned what this one waits for.
     if performed.as_ref().is_err_and(|failure| failure.has_status(404))
@@ -124,22 +118,12 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     performed
 }
 
-/// For the functions, workers and accessories that lose their instances.
-async fn warn_of_losses(client: &Client, present: &Present, steps: &[Step]) -> Notice {
-    let mut names = Vec::new();
-    let mut restarted = Vec::new();
+fn note_weaker(present: &Present, steps: &[Step]) {
     for step in steps.iter().filter(|step| step.has_effect()) {
-        let Some(function) = present.function(step) else { continue };
-        if let Some(spec) = step.spec() {
+        if let Some((function, spec)) = present.function(step).zip(step.spec()) {
             super::up::guarantees::note_weaker(&function.name, &function.spec, spec);
         }
-        restarted.extend(accessories::differing(&function.name, &function.spec, step.spec()));
-        names.push(function.name.clone());
-        names.extend(declared(&function.name, &function.spec));
     }
-    names.sort();
-    names.dedup();
-    Notice::give(client, &names).await.and(Notice::give_for_accessories(client, &restarted).await)
 }
 
 impl Run<'_> {

@@ -42,9 +42,6 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     let names = arguments.names(&file)?;
     let secrets: Vec<_> = names.values().map(String::as_str).collect();
     super::namesakes::check(context, &secrets).await?;
-    let present = context.client.secrets().await.doing("list the secrets")?;
-    let notice = super::warn_of_replacement(&context.client, &present, &secrets).await;
-    notice.confirm(&arguments.consent.confirmation, "import the secrets")?;
     let values = names.iter().map(|(variable, name)| (name.clone(), file.variables[*variable].clone()));
     store(&context.client, &arguments, &values.collect()).await?;
     note(

@@ -25,13 +25,6 @@ pub(crate) fn declared<'a>(app: &'a str, spec: &'a FunctionSpec) -> impl Iterato
     spec.accessories.keys().map(move |key| name_of(app, key))
 }
 
-/// The functions of the accessories in `spec` that `other` lacks, or has with other settings.
-pub(crate) fn differing(app: &str, spec: &FunctionSpec, other: Option<&FunctionSpec>) -> Vec<String> {
-    let others = |key: &str| other?.accessories.get(key);
-    let changed = spec.accessories.iter().filter(|(key, accessory)| others(key) != Some(*accessory));
-    changed.map(|(key, _)| name_of(app, key)).collect()
-}
-
 /// Waits until the cluster lets this version of an app start, which it does once each accessory has been ready.
 pub(crate) async fn wait(
     context: &Context,

@@ -90,8 +90,8 @@ impl Kept {
         self.volumes.is_empty()
     }
 
-    /// The files that are still lost. Fails if the others cannot be taken.
-    pub(super) async fn check(&self, client: &Client, name: &str) -> Result<UnsavedFiles, Failure> {
+    /// Fails if the files cannot be taken.
+    async fn check(&self, client: &Client, name: &str) -> Result<UnsavedFiles, Failure> {
         let paths: Vec<_> = self.volumes.iter().map(|volume| cleaned(&volume.path)).collect();
         let checked = client.check_keep(name, &paths).await;
         checked.doing(format_args!("keep the files of `{name}`, so nothing was deployed"))
@@ -188,6 +188,7 @@ fn add_to_file(
     spec.volumes.splice(..0, wanted.volumes);
     // Its default depends on the volumes.
     spec.scaling.max = wanted.scaling.max;
+    spec.disposable_files = wanted.disposable_files;
     Ok(edited.text().to_owned())
 }
 

@@ -3,7 +3,6 @@
 use muster_client::api::{Function, FunctionSpec};
 use muster_client::{Client, PutOptions};
 
-use super::unsaved::Notice;
 use super::{chosen_name, workers};
 use crate::consent::Consent;
 use crate::failure::{ErrorContext, Failure};
@@ -76,13 +75,12 @@ impl Targets {
         name: &str,
         spec: &FunctionSpec,
         mut options: PutOptions,
-        notice: Notice,
     ) -> Result<Version, Failure> {
         options.if_version = self.is_free.then_some(0);
         let put =
             consent.send(client, async |client| client.replace_function(name, spec, &options).await).await;
         let (_, function) = put.changing(format_args!("deploy function `{name}`"))?;
-        if let Some(warning) = notice.rest_of(&function) {
+        if let Some(warning) = &function.warning {
             note(&format!("warning: {warning}"));
         }
         Ok(self.version_of(&function))

@@ -1,33 +1,26 @@
 //! Says what a deployment means for an app's files.
 
 use muster_client::Client;
-use muster_client::api::{Function, FunctionSpec};
+use muster_client::api::{FunctionSpec, UnsavedPath};
 
 use super::keep::Kept;
-use super::unsaved::Notice;
-use super::{accessories, guarantees};
-use crate::confirm::Confirmation;
-use crate::failure::Failure;
-use crate::output::note;
+use crate::human::size;
+use crate::output::{escaped, note};
 
-/// Warns of what the deployment of `spec` would lose, and asks on a terminal. `restarts`: even the same spec replaces the instances.
-pub(crate) async fn before(
-    client: &Client,
-    deployed: Option<&Function>,
-    spec: &FunctionSpec,
-    kept: &Kept,
-    restarts: bool,
-    confirmation: &Confirmation,
-) -> Result<Notice, Failure> {
-    let Some(deployed) = deployed else { return Ok(Notice::default()) };
-    let is_same = FunctionSpec { commit: spec.commit.clone(), ..deployed.spec.clone() } == *spec;
-    if is_same && !restarts && kept.is_empty() {
-        return Ok(Notice::default());
+/// Says what a new version has written while it started. No deployment is refused for that, so nothing else would tell.
+pub(super) async fn note_files_outside(client: &Client, name: &str, spec: &FunctionSpec) {
+    if spec.disposable_files {
+        return;
     }
-    guarantees::note_weaker(&deployed.name, &deployed.spec, spec);
-    let replaced = accessories::differing(&deployed.name, &deployed.spec, Some(spec));
-    let notice = Notice::give_for_app(client, deployed, kept).await?;
-    notice.and(Notice::give_for_accessories(client, &replaced).await).confirm(confirmation, "deploy")
+    let listed = client.unsaved_files(name).await.unwrap_or_default().sizes;
+    let shown =
+        |UnsavedPath { path, bytes, .. }: &UnsavedPath| format!("{} ({})", escaped(path), size(*bytes));
+    if !listed.is_empty() {
+        note(&format!(
+            "`{name}` has written {} outside of volumes. `muster up --keep PATH` makes a directory or an SQLite file a volume",
+            listed.iter().map(shown).collect::<Vec<_>>().join(", ")
+        ));
+    }
 }
 
 pub(crate) fn after_failure(name: &str, spec: &FunctionSpec, kept: &Kept) {

@@ -9,6 +9,7 @@ use clap::Subcommand;
 use muster_client::api::{FunctionSpec, RestoreVolume, SnapshotVolume, Volume};
 use muster_client::{Client, List};
 use muster_core::ids::VolumeId;
+use muster_core::volumes::OUTSIDE;
 
 use super::confirm::Confirmation;
 use super::context::Context;
@@ -134,7 +135,6 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             };
             volume.tenant = volume.tenant.or(named.tenant.clone());
             let (length, content) = archive::read(&source, &volume)?;
-            warn_of_unsaved(client, &volume).await;
             confirmation.ask(&format!("replace the files of {}", label(&volume)))?;
             if let Some(tenant) = &named.tenant
                 && is_of_tenant
@@ -213,13 +213,6 @@ impl Named {
     }
 }
 
-/// A tenant's volume restarts only that tenant, and the listing would be that of all.
-async fn warn_of_unsaved(client: &Client, volume: &Volume) {
-    if volume.tenant.is_none() && volume.tenant_copies.is_none() {
-        crate::up::unsaved::Notice::give(client, std::slice::from_ref(&volume.function)).await;
-    }
-}
-
 /// The volumes of a deleted app count only while no other has the name.
 async fn find(client: &Client, named: &str, tenant: Option<&str>) -> Result<Volume, Failure> {
     if is_id(named) {
@@ -270,7 +263,6 @@ async fn restore(
     let latest = "its latest snapshot";
     let from = request.snapshot.map_or(latest.to_owned(), |number| format!("snapshot {number}"));
     let more: String = lost.iter().map(|other| format!(", and {} from {latest}", label(other))).collect();
-    warn_of_unsaved(client, volume).await;
     confirmation.ask(&format!("continue {} from {from}{more}", label(volume)))?;
     let begin = async |volume: &Volume, request: &RestoreVolume| {
         client.restore_volume(&volume.id, request).await.changing(format_args!("restore {}", label(volume)))
@@ -444,7 +436,11 @@ fn table(volumes: &[Volume]) -> Table {
             volume.function.clone(),
             volume.name.clone(),
             volume.tenant.clone().unwrap_or_default(),
-            if volume.detached { "app_deleted".to_owned() } else { volume.state.clone() },
+            if volume.detached && volume.state != OUTSIDE {
+                "app_deleted".to_owned()
+            } else {
+                volume.state.clone()
+            },
             volume.node.map(|node| node.to_string()).unwrap_or_default(),
             if is_local { bytes(volume.used_bytes) } else { String::new() },
             memory(volume.size_mb.into()),

@@ -75,7 +75,8 @@ impl<'de> Visitor<'de> for TableVisitor {
 
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Table, A::Error> {
         let mut source: Option<Source> = None;
-        let accessory = split(map, &mut source)?;
+        let (mut accessory, given) = split::<_, Accessory>(map, &mut source)?;
+        accessory.disposable_files |= super::wants_no_volumes(&given, &accessory.volumes);
         Ok(Table { accessory, source })
     }
 }

@@ -11,22 +11,25 @@ pub(super) trait OwnKeys {
     fn read<'de, A: MapAccess<'de>>(&mut self, key: &str, map: &mut A) -> Result<(), A::Error>;
 }
 
-/// Gives `own` its keys, and returns the rest.
+/// Gives `own` its keys. Returns the rest, and the names of its keys.
 pub(super) fn split<'de, A: MapAccess<'de>, T: Deserialize<'de>>(
     map: A,
     own: &mut impl OwnKeys,
-) -> Result<T, A::Error> {
-    T::deserialize(MapAccessDeserializer::new(Rest { map, own }))
+) -> Result<(T, Vec<String>), A::Error> {
+    let mut others = Vec::new();
+    let rest = T::deserialize(MapAccessDeserializer::new(Rest { map, own, others: &mut others }))?;
+    Ok((rest, others))
 }
 
 struct Rest<'a, A, O> {
     map: A,
     own: &'a mut O,
+    others: &'a mut Vec<String>,
 }
 
 enum Key<F> {
     Own(String),
-    Other(F),
+    Other(String, F),
 }
 
 /// Asks the API's type while the parser is at the key, so that the error for an unknown one has its place.
@@ -44,7 +47,7 @@ impl<'de, K: DeserializeSeed<'de>> DeserializeSeed<'de> for KeySeed<'_, K> {
             return Ok(Key::Own(key));
         }
         let other = self.other.take().expect("one key is asked for");
-        other.deserialize(StringDeserializer::new(key)).map(Key::Other)
+        other.deserialize(StringDeserializer::new(key.clone())).map(|field| Key::Other(key, field))
     }
 }
 
@@ -56,7 +59,10 @@ impl<'de, A: MapAccess<'de>, O: OwnKeys> MapAccess<'de> for Rest<'_, A, O> {
         while let Some(key) = self.map.next_key_seed(KeySeed { own: O::KEYS, other: &mut seed })? {
             match key {
                 Key::Own(key) => self.own.read(&key, &mut self.map)?,
-                Key::Other(field) => return Ok(Some(field)),
+                Key::Other(key, field) => {
+                    self.others.push(key);
+                    return Ok(Some(field));
+                }
             }
         }
         Ok(None)

@@ -20,6 +20,7 @@ pub(crate) async fn of(
     name: &FunctionName,
     command: Command,
 ) -> Result<api::DeploymentPlan, ApiError> {
+    super::note_files(app, &Any::Functions(command.clone()), false).await;
     app.consensus.linearize().await?;
     let state = app.consensus.cluster_state();
     let now = app.consensus.now();

@@ -6,7 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::response::IntoResponse;
+use futures_util::future::join_all;
 use muster_api as api;
+use muster_core::accounts::Action;
+use muster_core::functions::Spec;
+use muster_core::ids::FunctionName;
 use muster_core::tickets::Subject;
 use muster_core::{ClusterState, Command, Rejection};
 use muster_problem::{ApiError, consequence_to_api};
@@ -27,10 +31,11 @@ type Prepared = Result<Command, ApiError>;
 
 /// An [`api::DryRunResult`] as JSON. Each effect is written at once, because a tree of values is many times larger.
 pub(super) fn of(app: &App, caller: &Caller, changes: Vec<Change>) -> Result<Vec<u8>, ApiError> {
-    let mut state = ClusterState::clone(&app.consensus.cluster_state());
-    state.clock = state.clock.max(app.consensus.now());
     let changes: Vec<Prepared> =
         changes.into_iter().map(|change| commands::of(app, caller, change)).collect();
+    tokio::runtime::Handle::current().block_on(note_files(app, caller, &changes));
+    let mut state = ClusterState::clone(&app.consensus.cluster_state());
+    state.clock = state.clock.max(app.consensus.now());
     let ends = first_and_last_effects(app, caller, state.clone(), &changes);
     let mut body = format!(r#"{{"account":{},"effects":["#, json!(caller.account.as_str())).into_bytes();
     for (change, sequence) in changes.into_iter().zip(1..) {
@@ -60,6 +65,23 @@ pub(super) fn of(app: &App, caller: &Caller, changes: Vec<Change>) -> Result<Vec
     }
     body.extend(b"]}");
     Ok(body)
+}
+
+/// For the functions that the caller manages, and whose specs would change.
+async fn note_files(app: &App, caller: &Caller, changes: &[Prepared]) {
+    let state = app.consensus.cluster_state();
+    let is_changed = |(name, next): &(&FunctionName, Option<&Spec>)| {
+        let present = state.functions.get(name.as_str()).map(|function| &function.current().spec);
+        present.is_some_and(|present| next.is_none_or(|next| !present.is_same(next)))
+            && state.instances.of_function(name.as_str()).next().is_some()
+            && state.allows(&caller.account, Action::Manage, name)
+    };
+    let changed: BTreeMap<_, _> =
+        changes.iter().flatten().filter_map(|it| it.redeploys(true)).filter(is_changed).collect();
+    if !changed.is_empty() {
+        join_all(changed.into_iter().map(|(name, next)| app.volumes.note_outside(name, next))).await;
+        let _the_request_itself_is_checked_again = app.consensus.linearize().await;
+    }
 }
 
 /// The numbers of the first and the last change that have an effect on each resource. Only a run can tell.

@@ -48,6 +48,7 @@ pub(super) fn from_api(key: &str, accessory: api::Accessory) -> Result<Accessory
         volumes: hosting.volumes,
         startup_timeout,
         stop_grace: app.stop_grace,
+        has_disposable_files: accessory.disposable_files,
     })
 }
 
@@ -76,6 +77,7 @@ pub(super) fn to_api(accessory: AccessorySpec) -> api::Accessory {
         volumes: accessory.volumes.into_iter().map(volume_to_api).collect(),
         startup_timeout_ms: accessory.startup_timeout.0,
         stop_grace_ms: accessory.stop_grace.map(|grace| grace.0),
+        disposable_files: accessory.has_disposable_files,
     }
 }
 

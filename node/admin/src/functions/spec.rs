@@ -174,6 +174,7 @@ pub(super) fn unchecked_from_api(spec: api::FunctionSpec) -> Result<Spec, Invali
             egress: spec.egress,
             placement: spec.placement,
             disk_mb: spec.disk_mb,
+            has_disposable_files: spec.disposable_files,
             body_max_bytes: spec.body_max_bytes,
             skips_probe: !spec.startup_probe,
             volumes: spec.volumes.into_iter().enumerate().map(volume_from_api).collect::<Result<_, _>>()?,
@@ -396,8 +397,16 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> api::Function
         events,
     } = *background;
     let functions::Container { entrypoint, args, working_dir } = *container;
-    let functions::Hosting { services, egress, placement, disk_mb, body_max_bytes, skips_probe, volumes } =
-        *hosting;
+    let functions::Hosting {
+        services,
+        egress,
+        placement,
+        disk_mb,
+        body_max_bytes,
+        skips_probe,
+        volumes,
+        has_disposable_files,
+    } = *hosting;
     let Traffic {
         reuse_connections,
         affinity,
@@ -505,6 +514,7 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> api::Function
         serve_without_quorum,
         placement,
         disk_mb,
+        disposable_files: has_disposable_files,
         body_max_bytes,
         startup_probe: !skips_probe,
         reuse_connections: reuse_connections.map(|reuse| match reuse {

@@ -34,12 +34,13 @@ const OUTAGE_FOUND_WITHIN: Millis = Millis::from_secs(300);
 const RETURNS_MAX: u32 = 3;
 const FORGOTTEN_AFTER: Millis = Millis::from_secs(3600);
 /// These are listed only once they have lasted.
-const SENT_AT_ONCE: [&str; 7] = [
+const SENT_AT_ONCE: [&str; 8] = [
     "deployment_failed",
     "crash_loop",
     "requests_failing",
     UNITS_UNREPORTED,
     "volume_full",
+    "files_outside_volumes",
     "drain_forgotten",
     "membership_stuck",
 ];

@@ -1,6 +1,6 @@
-//! Volumes that are out of reach, are not being saved, could not be replaced, or are nearly full.
+//! Volumes that are out of reach, are not being saved, could not be replaced, or are nearly full, and data that is in none.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_api::ClusterProblem;
 use muster_core::ClusterState;
@@ -38,6 +38,7 @@ pub(super) fn problems(app: &App) -> Vec<ClusterProblem> {
         first.failing |= is_failing;
         *count += 1;
     }
+    problems.extend(data_outside(&state));
     for (mut problem, count) in of_tenants.into_values() {
         if count > 1 {
             problem.message += &format!(". {count} tenants have this problem");
@@ -45,6 +46,19 @@ pub(super) fn problems(app: &App) -> Vec<ClusterProblem> {
         problems.push(problem);
     }
     problems
+}
+
+/// Operators see problems too, so the paths are not named.
+fn data_outside(state: &ClusterState) -> impl Iterator<Item = ClusterProblem> {
+    let functions: BTreeSet<_> = state.volumes.outside().map(|(_, volume)| &volume.app).collect();
+    functions.into_iter().filter(|name| !state.data_outside(name).is_empty()).filter_map(|name| {
+        let message = format!(
+            "`{name}` keeps data outside of volumes, which a crash or the loss of a host would take: `muster logs {name}` \
+             names the paths. Give it a volume, or set `disposable_files = true`"
+        );
+        let owner = &state.functions.get(name.as_str())?.owner;
+        Some(ClusterProblem::warning("files_outside_volumes", None, message).of_function(name, owner))
+    })
 }
 
 fn worst(

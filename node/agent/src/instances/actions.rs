@@ -209,6 +209,9 @@ async fn start(
         }
         let addr = startup.in_time(starting).await?;
         let has_slots = !is_worker && !instance.is_one_off();
+        if has_slots && running.is_none() {
+            context.volumes.begin_service(id).await;
+        }
         let reuse = if has_slots { Some(reuse::decide(context, instance, addr).await) } else { None };
         Ok::<_, Failure>((addr, reuse))
     };
@@ -359,6 +362,7 @@ async fn prepare(
         file_time,
         reach,
         volumes: Vec::new(),
+        inherited: None,
     })
 }
 
@@ -411,6 +415,18 @@ async fn launch(
             launch.volumes = attached.map_err(|error| Failure {
                 reason: format!("its volume cannot be opened: {}", error.text()),
                 observed: Some("its volume cannot be opened".to_owned()),
+            })?;
+        }
+        if launch.inherited.is_none() {
+            let inherited = startup.excused(Box::pin(context.volumes.inherit(id)), || true).await;
+            launch.inherited = inherited.map_err(|error| Failure {
+                reason: format!(
+                    "what the previous instance has written cannot be read: {}. To start without that, run `muster volume \
+                     delete {}/outside`",
+                    error.text(),
+                    launch.function
+                ),
+                observed: Some("the files of the previous instance cannot be read".to_owned()),
             })?;
         }
         let launching = context.volumes.launch(engine.as_ref(), &launch);
@@ -495,8 +511,17 @@ async fn finish_in_flight(context: &Context, id: InstanceId) {
 /// Whether the next instance starts only after this one has stopped, so that new requests wait for the drain.
 fn blocks_successor(state: &ClusterState, id: InstanceId) -> bool {
     state.instances.get(id).is_some_and(|instance| {
-        instance.tenant.is_some() || spec_of(state, instance).is_some_and(|spec| spec.has_single_writer())
+        instance.tenant.is_some()
+            || spec_of(state, instance).is_some_and(|spec| spec.has_single_writer())
+            || is_awaited(state, id, instance)
     })
+}
+
+/// Whether a launch waits for what an instance has written outside of volumes.
+fn is_awaited(state: &ClusterState, id: InstanceId, instance: &Instance) -> bool {
+    let callee = instance.callee();
+    let mut launching = state.instances.serving(&callee).filter(|(_, it)| it.phase.is_launching());
+    state.has_data(id) && launching.any(|(successor, _)| state.predecessor_of(successor) == Some(id))
 }
 
 /// Whether a drain waits for responses that outlast their deadlines. Not for a tenant or with a local volume, because callers may
@@ -506,6 +531,7 @@ fn may_finish_streams(state: &ClusterState, id: InstanceId) -> bool {
     let Some(function) = state.functions.get(instance.function.as_str()) else { return false };
     let streams = |spec: Arc<Spec>| spec.traffic.stream_idle.is_some() && !spec.has_local_volumes();
     instance.tenant.is_none()
+        && !is_awaited(state, id, instance)
         && spec_of(state, instance).is_some_and(streams)
         && !function.current().spec.has_local_volumes()
 }
@@ -547,6 +573,9 @@ pub(super) async fn fail(
         // is lost when the node is down or has restarted.
         return std::future::pending().await;
     }
+    if let Some(engine) = self::engine(context, engine) {
+        Box::pin(context.volumes.store_or_report(Arc::clone(engine), id, true)).await;
+    }
     let report = if has_crashed {
         instances::Command::MarkCrashed { instance: id, generation, reason, observed }
     } else {
@@ -566,7 +595,8 @@ pub(super) async fn remove(context: &Context, id: InstanceId, kind: Option<Engin
     let Some(engine) = kind.and_then(|kind| engine(context, kind)) else { return has_stopped() };
     Box::pin(context.volumes.hand_over(engine.as_ref(), id)).await;
     let is_graceful = grace > Millis::ZERO && sleep::may_stop_gracefully(context, id);
-    match context.volumes.stop(engine.as_ref(), id, if is_graceful { grace } else { Millis::ZERO }).await {
+    let grace = if is_graceful { grace } else { Millis::ZERO };
+    match Box::pin(context.volumes.stop(engine.as_ref(), id, grace)).await {
         Ok(()) => has_stopped(),
         Err(error) => {
             tracing::warn!(instance = %id, "an instance could not be removed yet: {}", error.reason())

@@ -19,6 +19,7 @@ mod listing;
 mod liveness;
 mod log_gc;
 mod one_off;
+mod outside;
 mod probe;
 mod reach;
 mod reloads;
@@ -130,6 +131,7 @@ impl Agent {
                     liveness::run(Arc::clone(&context)),
                     reloads::run(Arc::clone(&context)),
                     remarks::run(Arc::clone(&context)),
+                    outside::run(Arc::clone(&context)),
                     context.volumes.keep(context.snapshot_every),
                     context.volumes.keep_leases(&context.engines),
                     idle_pause::run(Arc::clone(&context))

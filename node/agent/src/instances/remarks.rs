@@ -69,7 +69,7 @@ async fn watch_memory(context: Arc<Context>) {
     .await;
 }
 
-fn remark(context: &Context, id: InstanceId, text: String) {
+pub(super) fn remark(context: &Context, id: InstanceId, text: String) {
     let Some(instance) = context.consensus.with_state(|state| state.instances.get(id).cloned()) else {
         return;
     };

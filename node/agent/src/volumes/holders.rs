@@ -180,7 +180,7 @@ impl Volumes {
         resuming.await.map_err(|panicked| panicked.to_string())?
     }
 
-    /// Like [`Engine::stop`]. An instance whose volumes cannot be opened gets no time to write to them.
+    /// Like [`Engine::stop`], and stores what it has written outside of volumes. An instance whose volumes cannot be opened gets no time to write to them.
     pub(crate) async fn stop(
         &self,
         engine: &dyn Engine,
@@ -188,6 +188,7 @@ impl Volumes {
         mut grace: Millis,
     ) -> Result<(), EngineError> {
         let host = &self.0;
+        let leaving = self.prepare_leaving(engine, id).await;
         if let Some(app) = host.app_of(id) {
             let has_run = !matches!(app.stage(id), Some(Stage::Opening));
             if grace > Millis::ZERO && has_run && host.reopen(&app, id).await.is_err() {
@@ -199,8 +200,12 @@ impl Volumes {
                 host.renew_lease(engine, id).await;
             }
         }
-        engine.stop(id, grace).await?;
+        engine.stop_and(id, grace, Box::pin(leaving)).await?;
         host.remove_holder(id);
+        host.minded.lock().remove(&id);
+        if !host.is_simulated() {
+            let _usually_there_is_none = tokio::fs::remove_dir_all(host.inheritance_folder(id)).await;
+        }
         Ok(())
     }
 }

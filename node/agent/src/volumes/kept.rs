@@ -58,6 +58,18 @@ impl Volumes {
         if heirs.is_empty() {
             return Ok(());
         }
+        self.pause_until_still(engine, id).await?;
+        for (volume, kept) in heirs {
+            self.0.seed_from(volume, kept).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn pause_until_still(
+        &self,
+        engine: &dyn Engine,
+        id: InstanceId,
+    ) -> Result<(), VolumeError> {
         self.pause(engine, id).await.map_err(|error| VolumeError::Engine(error.reason()))?;
         let began = Instant::now();
         while !engine.is_still(id).await {
@@ -65,9 +77,6 @@ impl Volumes {
                 return Err(VolumeError::Busy("the instance cannot be paused"));
             }
             sleep(POLL).await;
-        }
-        for (volume, kept) in heirs {
-            self.0.seed_from(volume, kept).await?;
         }
         Ok(())
     }

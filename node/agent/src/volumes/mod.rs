@@ -4,7 +4,8 @@
 //! [`opening`] gives a holder its copies, [`saving`] takes snapshots and closes volumes, and [`keeper`] decides when.
 //! [`pace`] spaces its retries and shows that it is at work, and [`restoring`] replaces a volume's files. [`store`]
 //! keeps snapshots on a majority, [`shared`] has the volumes on a network file system, and [`written`] looks for data that
-//! instances have written outside of their volumes, which [`kept`] moves into one. [`trial`] makes a volume for the node's [proof](crate::proof).
+//! instances have written outside of their volumes, which [`kept`] moves into one. [`leaving`] stores it at a stop,
+//! [`parting`] when the node stops, and [`inheriting`] gives it to the next instance. [`trial`] makes a volume for the node's [proof](crate::proof).
 //! [`replicating`] takes the snapshots that responses wait for, and [`vacating`] gives up the copies of stopped tenants.
 //!
 //! Each tenant counts as an app of its own here, so nothing that happens to its volumes reaches another one.
@@ -21,11 +22,14 @@
 //! **Invariant.** No copy is removed before its successor has been made and has become the volume's home.
 
 mod holders;
+mod inheriting;
 mod keeper;
 mod kept;
 mod leases;
+mod leaving;
 mod opening;
 mod pace;
+mod parting;
 mod replicating;
 mod restoring;
 mod saving;
@@ -50,7 +54,7 @@ use muster_net::rpc::Router;
 use muster_util::disk::{Disk, Space};
 use muster_volume::{CopyDir, LocalCopy, Stamps};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use self::holders::Holder;
@@ -119,6 +123,8 @@ struct HostVolumes {
     /// Instances from before this node's restart that the cluster state does not list. They may be writing to any volume.
     /// `None` until the engines have listed their instances.
     strangers: Mutex<Option<BTreeSet<InstanceId>>>,
+    minded: Mutex<leaving::Minded>,
+    parting: watch::Sender<parting::Parting>,
     /// Wakes the keeper before its next periodic check, for the apps that are [due](AppVolumes::is_due).
     changed: Notify,
     /// When this node started, or when the keeper last found it without a quorum.
@@ -208,6 +214,8 @@ impl Volumes {
             apps: Mutex::default(),
             by_holder: Mutex::default(),
             strangers: Mutex::default(),
+            minded: Mutex::default(),
+            parting: watch::Sender::new(parting::Parting::Running),
             changed: Notify::new(),
             cut_off_at: Mutex::new(Instant::now()),
             has_images: AtomicBool::new(false),
@@ -218,6 +226,8 @@ impl Volumes {
     }
 
     pub fn register(&self, router: &mut Router) {
+        inheriting::register(&self.0, router);
+        parting::register(&self.0, router);
         shared::register(&self.0, router);
         written::register(&self.0, router);
     }

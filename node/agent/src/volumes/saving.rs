@@ -141,7 +141,7 @@ impl HostVolumes {
     }
 
     /// Reads the part of a snapshot on which the next one may build.
-    async fn base(&self, content: Content) -> Result<Snapshot, VolumeError> {
+    pub(super) async fn base(&self, content: Content) -> Result<Snapshot, VolumeError> {
         let lost = self.lost_pieces(content).await?;
         if lost.is_empty() {
             return self.read(content).await;

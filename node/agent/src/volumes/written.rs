@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_api::{UnsavedFiles, UnsavedPath};
+use muster_core::functions::Spec;
 use muster_core::ids::{FunctionName, InstanceId};
 use muster_core::instances::Phase;
 use muster_core::nodes::Condition;
@@ -20,6 +21,11 @@ use super::{HostVolumes, Volumes, blocking, space_for_copies};
 
 const WRITTEN: Endpoint<Question, Result<Report, String>> =
     Endpoint::new("/peer/volumes/2/written", 8 << 10, Codec::json(), Codec::json());
+/// The host of an instance [notes](HostVolumes::note) its data.
+const NOTE: Endpoint<Question, ()> =
+    Endpoint::new("/peer/volumes/1/note", 8 << 10, Codec::json(), Codec::json());
+/// A deployment waits no longer for a host. What it drops unnoticed is set aside.
+const NOTED_WITHIN: Duration = Duration::from_secs(4);
 /// To measure the files that are to be kept, a host visits all of them.
 const MEASURE_LIMIT: Duration = Duration::from_secs(20);
 /// This many of a function's instances are asked, the oldest first.
@@ -41,9 +47,32 @@ struct Report {
 
 pub(super) fn register(host: &Arc<HostVolumes>, router: &mut Router) {
     router.add(&WRITTEN, host, async |host, _, question| Ok(host.examine_files(question).await));
+    router.add(&NOTE, host, async |host, _, question| {
+        host.note_for(question).await;
+        Ok(())
+    });
 }
 
 impl Volumes {
+    /// Has the hosts commit what data the instances of an app, its workers and its accessories have outside of volumes.
+    /// `next`: the spec that is about to be deployed.
+    pub async fn note_outside(&self, app: &FunctionName, next: Option<&Spec>) {
+        let host = &self.0;
+        let state = host.consensus.cluster_state();
+        let mut asked = Vec::new();
+        for name in state.functions.parts_of(app).iter().chain([app]) {
+            let minded =
+                replaced(&state, name).into_iter().filter(|id| host.with_minded(*id, |_| ()).is_some());
+            asked.extend(minded.take(INSTANCES_MAX));
+        }
+        let ask = async |instance: &InstanceId| {
+            let keep = next.map(|spec| spec.paths_kept_from(*instance)).unwrap_or_default();
+            let question = Question { instance: *instance, keep };
+            host.ask_host_of(*instance, &NOTE, &question, NOTED_WITHIN, host.note_for(question.clone())).await
+        };
+        join_all(asked.iter().map(ask)).await;
+    }
+
     /// What the instances of a function have written. Those whose hosts do not respond within `limit` are `unknown`.
     pub async fn written_outside(&self, function: &FunctionName, limit: Duration) -> UnsavedFiles {
         let host = &self.0;
@@ -87,7 +116,10 @@ impl Volumes {
         let instances = replaced(&state, function);
         let instance = match instances[..] {
             [instance] => instance,
-            [] => return Err(Rejection::Conflict(format!("`{function}` has no instance, and so no files"))),
+            [] => {
+                let why = format!("`{function}` has no instance whose files could be taken: invoke it first");
+                return Err(Rejection::Conflict(why));
+            }
             _ => {
                 return Err(Rejection::Conflict(format!(
                     "`{function}` has {} instances, each with files of its own, but a volume can begin with those of only one",
@@ -107,25 +139,45 @@ impl Volumes {
 
 impl HostVolumes {
     /// `None` if the instance does not run on this host, or its engine cannot reach its files.
-    pub(super) async fn files_of(&self, id: InstanceId) -> Option<InstanceFiles> {
+    pub(super) async fn files_of(&self, id: InstanceId) -> Option<Arc<InstanceFiles>> {
+        let stopping = || self.minded.lock().get(&id)?.files.clone();
+        if let Some(files) = stopping() {
+            return Some(files);
+        }
         let state = self.consensus.cluster_state();
         let instance = state.instances.get(id)?;
-        let function = state.functions.get(instance.function.as_str())?;
+        let function = state.minded(id).map(|it| it.function);
+        let function =
+            function.or_else(|| state.functions.get(instance.function.as_str()).map(|it| &**it))?;
         let version = function.version(instance.version).unwrap_or(function.current());
-        self.engines.get()?.get(&instance.engine)?.files(id, &version.spec).await
+        let opened = self.engines.get()?.get(&instance.engine)?.files(id, &version.spec).await;
+        opened.map(Arc::new).or_else(stopping)
+    }
+
+    /// `own` gives the response if the instance is on this host. `None` if its host does not respond within `limit`.
+    pub(super) async fn ask_host_of<Q: Sync, R: Send>(
+        &self,
+        instance: InstanceId,
+        endpoint: &Endpoint<Q, R>,
+        question: &Q,
+        limit: Duration,
+        own: impl Future<Output = R>,
+    ) -> Option<R> {
+        let node = self.consensus.with_state(|state| state.instances.get(instance).map(|it| it.node))?;
+        if node == self.node {
+            return tokio::time::timeout(limit, Box::pin(own)).await.ok();
+        }
+        endpoint.call(&self.peer(node)?, question, limit).await.ok()
     }
 
     async fn ask_about_files(&self, question: Question, limit: Duration) -> Result<Report, String> {
-        let node =
-            self.consensus.with_state(|state| state.instances.get(question.instance).map(|it| it.node));
-        let response = if node == Some(self.node) {
-            tokio::time::timeout(limit, self.examine_files(question)).await.ok()
-        } else if let Some(peer) = node.and_then(|node| self.peer(node)) {
-            WRITTEN.call(&peer, &question, limit).await.ok()
-        } else {
-            None
-        };
+        let own = self.examine_files(question.clone());
+        let response = self.ask_host_of(question.instance, &WRITTEN, &question, limit, own).await;
         response.unwrap_or_else(|| Err("its host does not respond".to_owned()))
+    }
+
+    async fn note_for(&self, question: Question) {
+        let _the_last_note_counts = self.note(question.instance, question.keep).await;
     }
 
     async fn examine_files(&self, question: Question) -> Result<Report, String> {

@@ -61,6 +61,9 @@ pub struct Accessory {
     /// Its own volumes, which are kept when it is removed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<VolumeSpec>,
+    /// Whether what it writes outside of volumes may end with its instance. In a function file, `volumes = []` sets it too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disposable_files: bool,
     /// How long an instance may take from launch to ready, in milliseconds.
     #[serde(default = "startup_timeout_ms")]
     #[cfg_attr(feature = "openapi", schema(default = startup_timeout_ms))]
@@ -72,7 +75,7 @@ pub struct Accessory {
 
 printed! {
     Accessory;
-    shown: image, package, revision, container, port, aliases, readiness_path, secret_env, secrets, memory_mb, cpu_millis,
+    shown: disposable_files, image, package, revision, container, port, aliases, readiness_path, secret_env, secrets, memory_mb, cpu_millis,
         scaling, volumes, startup_timeout_ms, stop_grace_ms;
     hidden: command, env
 }

@@ -193,7 +193,7 @@ pub struct FunctionSpec {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub placement: BTreeMap<String, String>,
     /// Scratch space on disk for each instance, in MiB, up to the node's `engine.disk_max_mb`. It holds `/tmp` and the
-    /// changes to the package or image, and ends with the instance. If absent, these are in memory. Not for the Docker engine.
+    /// changes to the package or image. If absent, these are in memory. Not for the Docker engine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_mb: Option<u32>,
     /// The largest request body, up to the node's `gateway.function_body_max_bytes`. If absent, the node's
@@ -256,6 +256,10 @@ pub struct FunctionSpec {
     /// host, and the old version stops before the new one starts. A worker gets the volumes of its app that it lists.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<VolumeSpec>,
+    /// Whether what instances write outside of volumes may end with them. Otherwise an instance hands such files to its
+    /// successor, and a deployment that would drop them is refused. In a function file, `volumes = []` sets it too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disposable_files: bool,
     /// An app may have at most 32 workers. The cluster runs `workers.mail` of `shop` as the function `shop-mail`, from the newest
     /// version of `shop` that has been ready.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -288,7 +292,7 @@ printed! {
         labels, serve_without_quorum, services, egress, placement, disk_mb, body_max_bytes, startup_probe,
         reuse_connections, affinity, anonymous_in_flight, anonymous_requests_per_second, sends_events_to,
         secret_env, release_timeout_ms, allowed_paths, stream_idle_ms, public_paths,
-        close_old_versions, worker_of, connector, cancel_on_disconnect, compress, units, volumes, workers, stop_grace_ms, commit,
+        close_old_versions, worker_of, connector, cancel_on_disconnect, compress, units, volumes, disposable_files, workers, stop_grace_ms, commit,
         accessories, accessory_of, tenants;
     hidden: command, env, annotations, release
 }

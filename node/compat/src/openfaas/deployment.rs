@@ -89,6 +89,8 @@ impl Deployment {
         spec.port = setting(&env, "PORT", number)?.unwrap_or(PORT);
         env.remove("PORT");
         spec.secrets = self.secrets.clone().unwrap_or_default();
+        // Its functions are stateless, and its clients cannot name a consequence.
+        spec.disposable_files |= spec.volumes.is_empty();
         (spec.memory_mb, spec.cpu_millis) = verbatim.resources()?;
         let timeouts = [setting(&env, "exec_timeout", millis)?, setting(&env, "write_timeout", millis)?];
         spec.timeout_ms = timeouts.into_iter().flatten().find(|ms| *ms > 0).unwrap_or(60_000);

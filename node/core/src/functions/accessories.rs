@@ -11,6 +11,7 @@ use super::{
     Source, Spec, TCP_CONCURRENCY, check, within,
 };
 use crate::ids::{FunctionName, PackageDigest};
+use crate::layout::Since;
 use crate::secrets::SecretName;
 use crate::services::is_host_name;
 use crate::units::Millis;
@@ -52,6 +53,8 @@ pub struct AccessorySpec {
     pub volumes: Vec<VolumeSpec>,
     pub startup_timeout: Millis,
     pub stop_grace: Option<Millis>,
+    #[serde(with = "Since::<20>")]
+    pub has_disposable_files: bool,
 }
 
 impl AccessorySpec {
@@ -90,7 +93,11 @@ impl AccessorySpec {
             cpu_millis: self.cpu_millis,
             scaling: self.scaling.clone(),
             startup_timeout: self.startup_timeout,
-            hosting: Box::new(Hosting { volumes: self.volumes.clone(), ..Hosting::default() }),
+            hosting: Box::new(Hosting {
+                volumes: self.volumes.clone(),
+                has_disposable_files: self.has_disposable_files,
+                ..Hosting::default()
+            }),
             annotations,
             app: Box::new(App {
                 accessory_of: Some(app.clone()),

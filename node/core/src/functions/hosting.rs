@@ -31,6 +31,9 @@ pub struct Hosting {
     pub skips_probe: bool,
     #[serde(with = "Since::<15>")]
     pub volumes: Vec<VolumeSpec>,
+    /// Whether what instances write outside of volumes ends with them.
+    #[serde(with = "Since::<20>")]
+    pub has_disposable_files: bool,
 }
 
 impl Hosting {

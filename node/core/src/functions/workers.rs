@@ -152,7 +152,7 @@ impl Functions {
     }
 
     /// The functions that follow an app.
-    pub(crate) fn parts_of(&self, app: &FunctionName) -> Vec<FunctionName> {
+    pub fn parts_of(&self, app: &FunctionName) -> Vec<FunctionName> {
         // No character of a name sorts before `-`.
         let later = self.by_name.range(app.clone()..).map(|(name, _)| name).skip(1);
         let below = later.take_while(|name| is_below(name, app));

@@ -115,6 +115,8 @@ pub enum DrainReason {
     TenantDeleted,
     /// Another tenant needs its place below `scaling.max`.
     GaveWay,
+    /// Its successor waits for what it has written outside of volumes.
+    Handover,
 }
 
 impl fmt::Display for DrainReason {
@@ -134,6 +136,7 @@ impl fmt::Display for DrainReason {
             DrainReason::Volume => "its volume is being replaced",
             DrainReason::TenantDeleted => "its tenant was deleted",
             DrainReason::GaveWay => "idle longest when another tenant needed its place",
+            DrainReason::Handover => "its successor takes over its files",
             DrainReason::Unsupervised => {
                 "it may still run an async invocation from before its node restarted"
             }

@@ -223,6 +223,7 @@ impl ClusterState {
         self.volumes.iter().filter(move |(_, volume)| {
             volume.accessory_of.as_ref() == Some(app)
                 && volume.deleted_at.is_none()
+                && volume.outside.is_none()
                 && volume.owner == function.owner
                 && volume.created_at >= function.created_at
         })

@@ -1,10 +1,13 @@
 //! Finds the [consequences](crate::consequences) of a change, by comparing the states before and after it.
 
 mod apps;
+mod files;
 mod money;
 
 use super::{Actor, ClusterState, Command, CommandResult};
 use crate::consequences::{Allowed, Harm};
+use crate::functions::Spec;
+use crate::ids::FunctionName;
 use crate::tickets::Ticket;
 use crate::{accounts, functions, plans};
 
@@ -16,6 +19,19 @@ impl Command {
             *allowed = Some(given);
         }
         self
+    }
+
+    /// The function whose instances it may replace, with its next spec if it has one. `is_deployment`: as for
+    /// [`ClusterState::harms`].
+    pub fn redeploys(&self, is_deployment: bool) -> Option<(&FunctionName, Option<&Spec>)> {
+        use functions::Command as F;
+        match self {
+            Command::Functions(F::Put { name, spec, .. }) => Some((name, Some(spec))),
+            Command::Functions(F::Seeded(put)) => Some((&put.name, Some(&put.spec))),
+            Command::Functions(F::Edit { name, .. } | F::RollBack { name, .. }) => Some((name, None)),
+            Command::Functions(F::Delete { name, .. }) if is_deployment => Some((name, None)),
+            _ => None,
+        }
     }
 
     /// Whether [`ClusterState::harms`] can find any.
@@ -55,7 +71,9 @@ impl ClusterState {
             Command::Functions(F::Edit { name, .. } | F::RollBack { name, .. }) => {
                 self.harms_of_spec(name, after)
             }
-            Command::Functions(F::Delete { name, .. }) if is_deployment => self.volumes_left(name, None),
+            Command::Functions(F::Delete { name, .. }) if is_deployment => {
+                [self.volumes_left(name, None), self.files_dropped(name, after)].concat()
+            }
             Command::Functions(F::Transfer(transfer)) => self.prices_left(&transfer.name, after),
             Command::Accounts(accounts::Command::SetLimits { name, limits }) => {
                 self.budget_dropped(name, limits).into_iter().collect()

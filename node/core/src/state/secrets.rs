@@ -125,7 +125,8 @@ impl ClusterState {
             self.former_access.get(app.as_str()).is_some_and(|(_, last)| last.secrets.iter().any(is_given))
         };
         let left = self.volumes.iter().filter(|(_, volume)| {
-            volume.is_detached && volume.deleted_at.is_none() && volume.owner == *owner
+            let is_data = volume.deleted_at.is_none() && volume.outside.is_none();
+            volume.is_detached && is_data && volume.owner == *owner
         });
         running.map(|(name, _)| name).or_else(|| left.map(|(_, volume)| &volume.app).find(had_password))
     }

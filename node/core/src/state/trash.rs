@@ -39,7 +39,8 @@ impl ClusterState {
 
     /// Whether [`Command::Expire`] would erase something. A trial restore keeps everything.
     pub(crate) fn has_due_trash(&self, now: Timestamp) -> bool {
-        !self.paused && self.trash.ended(now).any(|(_, entry)| self.is_unused(entry))
+        let has_due_entry = self.trash.ended(now).any(|(_, entry)| self.is_unused(entry));
+        !self.paused && (has_due_entry || self.has_expired_outside(now))
     }
 
     pub(super) fn trash_command(&mut self, command: &Command) -> CommandResult {
@@ -58,7 +59,7 @@ impl ClusterState {
                 }
                 self.trash.end(self.clock, |_, entry| entry.own_volumes().contains(volume));
             }
-            Command::Expire => {}
+            Command::Expire => self.expire_outside(),
         }
         self.erase_ended();
         Ok(Reply::Done)

@@ -322,6 +322,7 @@ impl ClusterState {
 
     /// Makes the volumes of a function follow a new version, a new owner or its deletion. None is ever deleted here.
     pub(super) fn settle_volumes(&mut self, name: &FunctionName) {
+        self.settle_outside(name);
         if self.volumes.count() == 0
             && self.functions.get(name.as_str()).is_none_or(|it| it.current().spec.hosting.volumes.is_empty())
         {

@@ -1,11 +1,13 @@
 //! Applies the commands of [`volumes`](crate::volumes).
 
+mod outside;
 mod seeds;
 mod succession;
 mod tenants;
 
 use std::sync::Arc;
 
+pub use self::outside::Minded;
 use super::{ClusterState, CommandResult, Reply};
 use crate::accounts::Action;
 use crate::ids::{AccountName, ChangeId, CopyId, InstanceId, VolumeId};
@@ -172,6 +174,7 @@ impl ClusterState {
                 volume.active_at = now;
                 Ok(())
             }),
+            Command::Outside { instance, ref step } => self.report_outside(instance, step),
             Command::Vacate { volume, revision } => self.vacate(volume, revision),
             Command::Replicate { volume, revision, content, at } => {
                 self.change_volume(volume, |volume, now| {
@@ -239,6 +242,11 @@ impl ClusterState {
         if volume.is_shared {
             return Err(Rejection::Conflict(format!(
                 "volume {id} is shared, and has no snapshots: use the tools of its file system"
+            )));
+        }
+        if volume.outside.is_some() {
+            return Err(Rejection::Conflict(format!(
+                "volume {id} has what instances have written outside of volumes, and can only be exported or deleted"
             )));
         }
         self.stranding(id).map_or(Ok(()), |stranding| Err(Rejection::Conflict(stranding.to_string())))

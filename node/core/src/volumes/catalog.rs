@@ -31,6 +31,8 @@ pub struct Volumes {
     /// The tenants' volumes that are in the trash. A new tenant with the same id gets another one.
     #[serde(with = "Since::<20>")]
     unlinked: Map<VolumeId, ()>,
+    #[serde(with = "Since::<20>")]
+    outside: Map<VolumeId, ()>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,6 +66,11 @@ impl Volumes {
     /// Those that are not [resting](Volume::is_resting).
     pub fn iter(&self) -> impl Iterator<Item = (VolumeId, &Arc<Volume>)> {
         self.by_id.iter().map(|(id, volume)| (*id, volume))
+    }
+
+    /// Those that keep [what is in no other volume](Volume::outside).
+    pub fn outside(&self) -> impl Iterator<Item = (VolumeId, &Arc<Volume>)> {
+        self.outside.keys().map(|id| (*id, &self.by_id[id]))
     }
 
     /// Also those of stopped tenants, of which there may be thousands.
@@ -161,9 +168,9 @@ impl Volumes {
         self.counted().filter(|(it, _)| it.app == *app && !it.is_detached).map(|(_, bytes)| bytes).sum()
     }
 
-    /// Without those of tenants.
+    /// Those that apps have asked for, without the copies of tenants.
     pub(crate) fn count(&self) -> usize {
-        self.by_id.len() + self.tenants.resting.len() - self.count_of_tenants()
+        self.by_id.len() + self.tenants.resting.len() - self.count_of_tenants() - self.outside.len()
     }
 
     pub fn count_of_tenants(&self) -> usize {
@@ -238,6 +245,7 @@ impl Volumes {
             Some((original, tenant)) => {
                 self.tenants.by_original.entry(original).or_default().ids.insert(tenant, id)
             }
+            None if volume.outside.is_some() => self.outside.insert(id, ()).and(None),
             None => self.by_app.entry(volume.app.clone()).or_default().insert(volume.name.clone(), id),
         };
         self.put(id, Arc::new(volume));
@@ -304,7 +312,10 @@ impl Volumes {
             let Some(volume) = self.take(id) else { continue };
             self.unlink(&volume);
             self.unlinked.remove(&id);
-            self.deleted.insert(id, now);
+            // No host has a copy of such a volume.
+            if self.outside.remove(&id).is_none() {
+                self.deleted.insert(id, now);
+            }
         }
         if self.deleted.len() > DELETED_MAX {
             let mut by_age: Vec<_> = self.deleted.iter().map(|(id, at)| (*at, *id)).collect();

@@ -119,6 +119,19 @@ impl History {
         }
     }
 
+    /// Adds a snapshot, and removes none. Returns its number.
+    pub(crate) fn push(&mut self, cause: Cause, content: Content, at: Timestamp) -> u64 {
+        let (number, at) = self.0.last().map_or((1, at), |last| (last.number + 1, last.at.max(at)));
+        self.0.push(Snapshot { number, at, cause, content });
+        number
+    }
+
+    pub(super) fn set_aside(&mut self, number: u64) {
+        if let Some(snapshot) = self.0.iter_mut().find(|snapshot| snapshot.number == number) {
+            snapshot.cause = Cause::SetAside;
+        }
+    }
+
     pub(super) fn mark_replaced(&mut self) {
         let latest = self.0.iter_mut().rfind(|snapshot| snapshot.cause != Cause::SetAside);
         if let Some(routine) = latest.filter(|latest| !latest.cause.is_marked()) {
@@ -135,9 +148,9 @@ impl History {
         budget_bytes: u64,
         version: Version,
     ) {
-        let (number, at) = self.0.last().map_or((1, at), |last| (last.number + 1, last.at.max(at)));
+        let at = self.0.last().map_or(at, |last| last.at.max(at));
         let replicated = self.0.iter().position(|snapshot| snapshot.cause == Cause::Replicated);
-        self.0.push(Snapshot { number, at, cause, content });
+        self.push(cause, content, at);
         if let Some(place) = replicated
             && cause != Cause::SetAside
         {

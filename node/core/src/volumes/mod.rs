@@ -5,23 +5,28 @@
 //! host only if someone accepts the loss of what was written since.
 //!
 //! [`spec`] is what a function asks for, [`history`] decides which snapshots are kept, and [`succession`] is how one copy
-//! replaces another. `state/volume_use.rs` has the rules for instances.
+//! replaces another. [`outside`] has the files that are in no volume. `state/volume_use.rs` has the rules for instances.
 
 mod catalog;
 mod history;
+mod outside;
 mod spec;
 mod succession;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::catalog::Volumes;
 pub use self::history::{Cause, Content, History, Snapshot};
+pub use self::outside::{DATA_PATHS_MAX, Legacy, OUTSIDE, Outside, OutsideStep, Writer};
+pub(crate) use self::outside::{Setup, WRITERS_MAX};
 pub use self::spec::{
     Durability, Failover, MOUNTS_MAX, SIZE_MB_DEFAULT, SIZE_MB_MAX, VolumeSpec, is_database,
 };
 pub use self::succession::{Attempt, Previous, RestoreStep, Room, SUCCESSION_SINCE, Setback};
+use crate::functions::Function;
 use crate::ids::{
     AccountName, ChangeId, CopyId, FunctionName, InstanceId, NodeId, TenantId, VolumeId, VolumeName,
 };
@@ -138,6 +143,11 @@ pub enum Command {
         content: Content,
         at: Timestamp,
     },
+    /// By the host of an instance, about its files outside of volumes.
+    Outside {
+        instance: InstanceId,
+        step: OutsideStep,
+    },
 }
 
 /// Where the content of a restore comes from.
@@ -227,6 +237,9 @@ pub struct Volume {
     /// Set while it is in the [trash](crate::trash). It is then detached. [`Volumes::is_gone`] also covers its tenants' copies.
     #[serde(with = "Since::<20>")]
     pub deleted_at: Option<Timestamp>,
+    /// Set if it keeps what instances write outside of volumes. It is then detached, and as old as its function.
+    #[serde(with = "Since::<20>")]
+    pub outside: Option<Arc<Outside>>,
 }
 
 impl Volume {
@@ -263,7 +276,21 @@ impl Volume {
             original: None,
             replicated_since: None,
             deleted_at: None,
+            outside: None,
         }
+    }
+
+    pub(crate) fn for_outside(name: &FunctionName, function: &Function) -> Volume {
+        let spec = VolumeSpec {
+            name: OUTSIDE.parse().expect("it is a valid name"),
+            path: String::new(),
+            size_mb: Some(0),
+            failover: Failover::default(),
+            shared: false,
+            durability: Durability::default(),
+        };
+        let volume = Volume::new(name, &function.owner, &spec, function.created_at);
+        Volume { is_detached: true, outside: Some(Arc::default()), ..volume }
     }
 
     /// The app's own volume, if this is the present copy of a tenant.

@@ -86,6 +86,7 @@ fn database(edition: u8) -> AccessorySpec {
         scaling: ScalingPolicy { min: 1, max: 1, ..ScalingPolicy::default() },
         volumes: vec![volume],
         startup_timeout: Millis(1000),
+        has_disposable_files: false,
         stop_grace: None,
     }
 }

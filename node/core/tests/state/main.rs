@@ -17,6 +17,7 @@ mod imports;
 mod jobs;
 mod month_end;
 mod oracle;
+mod outside;
 mod past;
 mod references;
 mod releases;

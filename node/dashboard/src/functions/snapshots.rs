@@ -18,7 +18,7 @@ use crate::visitor::{VerifiedForm, Visitor, name, parse};
 pub(super) async fn show(visitor: Visitor, Path(id): Path<String>) -> Result<Html, Failure> {
     let volume: Volume = visitor.get(&volume_path(&id)?).await?;
     if volume.detached {
-        return Err(Failure::not_found(format!("the app of volume {id} was deleted: use `muster volume`")));
+        return Err(Failure::not_found(format!("no app has volume {id}: use `muster volume`")));
     }
     let function: Function = visitor.get(&api_path(&volume.function)?).await?;
     let may_change = volume.may_change;

@@ -75,7 +75,7 @@ pub(super) async fn unsaved(visitor: &Visitor, function: &str) -> Result<Html, F
                     @if at > 0 { ", " }
                     code { (written.path) } " (" (number(written.bytes.div_ceil(1 << 10))) " KiB)"
                 }
-                " outside of a volume. That is lost when they end, as at a deployment or a rollback. "
+                " outside of a volume. A crash, a lost host or a deployment would take that. "
                 code { "muster up --keep PATH" } " moves such files into a volume."
             }
         }

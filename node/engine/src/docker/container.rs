@@ -245,6 +245,28 @@ pub(super) fn add_adapter(
     container.entrypoint = Some(words);
 }
 
+/// Puts `words`, which run the adapter, before the container's whole command.
+pub(super) fn precede(
+    container: &mut ContainerCreateBody,
+    adapter: &MountedAdapter,
+    mut words: Vec<String>,
+    image: &ImageInspect,
+) {
+    let mounts = container.host_config.get_or_insert_default().mounts.get_or_insert_default();
+    for (inside, file) in adapter.files() {
+        if mounts.iter().all(|mount| mount.target.as_ref() != Some(&inside)) {
+            mounts.push(read_only_mount(file, &inside));
+        }
+    }
+    // Docker's own rules: another entry point does not get the image's arguments, and `[""]` means none.
+    let image = image.config.clone().unwrap_or_default();
+    let inherited = if container.entrypoint.as_ref().is_none_or(Vec::is_empty) { image.cmd } else { None };
+    let arguments = container.cmd.take().filter(|words| !words.is_empty()).or(inherited);
+    let entrypoint = container.entrypoint.take().or(image.entrypoint).filter(|words| words != &[""]);
+    words.extend(entrypoint.into_iter().chain(arguments).flatten());
+    container.entrypoint = Some(words);
+}
+
 pub(super) fn read_only_mount(source: &Path, target: &str) -> Mount {
     Mount {
         typ: Some(MountType::BIND),

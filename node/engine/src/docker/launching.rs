@@ -204,7 +204,7 @@ impl DockerEngine {
             env.push(start + &value);
         }
         let protocol = if launch.spec.source.image().is_some() { launch.spec.adapted() } else { None };
-        if protocol.is_some() || !launch.secret_env.is_empty() {
+        if protocol.is_some() || !launch.secret_env.is_empty() || launch.inherited.is_some() {
             let found =
                 self.mounted_adapter.get_or_try_init(|| MountedAdapter::find(self.adapter.clone())).await;
             let missing = |error: std::io::Error| EngineError::Unexpected {
@@ -216,7 +216,12 @@ impl DockerEngine {
                 container::add_adapter(&mut body, adapter, protocol, &config);
             }
             if !launch.secret_env.is_empty() {
-                crate::secret_env::load_in(&mut body, adapter, &config);
+                container::precede(&mut body, adapter, crate::secret_env::loading(adapter), &config);
+            }
+            if let Some(tar) = &launch.inherited {
+                container::precede(&mut body, adapter, adapter.inheriting(), &config);
+                let mounts = body.host_config.get_or_insert_default().mounts.get_or_insert_default();
+                mounts.push(container::read_only_mount(tar, MountedAdapter::INHERITED));
             }
         }
         self.add_overlays(&mut body, launch, &config, &inherited).await?;

@@ -47,6 +47,7 @@ use std::time::Duration;
 use bollard::Docker;
 use bollard::models::{ContainerInspectResponse, ContainerSummary};
 use bollard::query_parameters::ListContainersOptionsBuilder;
+use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use muster_core::functions::{EngineKind, ImageDigest, PinnedImage, Source, Spec};
@@ -394,7 +395,16 @@ impl Engine for DockerEngine {
     }
 
     async fn stop(&self, instance: InstanceId, grace: Millis) -> Result<(), EngineError> {
-        self.stop_instance(instance, grace).await?;
+        self.stop_and(instance, grace, Box::pin(async {})).await
+    }
+
+    async fn stop_and(
+        &self,
+        instance: InstanceId,
+        grace: Millis,
+        ended: BoxFuture<'_, ()>,
+    ) -> Result<(), EngineError> {
+        self.stop_instance(instance, grace, ended).await?;
         self.secrets.remove(instance);
         if let Some(overlays) = &self.overlays {
             overlays.remove(instance).await;

@@ -6,6 +6,7 @@ use bollard::query_parameters::{
     KillContainerOptionsBuilder, RemoveContainerOptionsBuilder, WaitContainerOptionsBuilder,
 };
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use muster_core::ids::InstanceId;
 use muster_core::units::Millis;
 use nix::sys::signal::{Signal, kill};
@@ -20,7 +21,12 @@ use crate::error::{EngineError, status};
 const LAUNCHES_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl DockerEngine {
-    pub(super) async fn stop_instance(&self, instance: InstanceId, grace: Millis) -> Result<(), EngineError> {
+    pub(super) async fn stop_instance(
+        &self,
+        instance: InstanceId,
+        grace: Millis,
+        ended: BoxFuture<'_, ()>,
+    ) -> Result<(), EngineError> {
         let name = container::name(self.cluster, instance);
         let permit = self.stops.acquire().await.expect("the semaphore is never closed");
         let inspection = self.docker.inspect_container(&name, None);
@@ -56,7 +62,13 @@ impl DockerEngine {
                 if paused && let Err(error) = self.resume_instance(instance).await {
                     tracing::debug!(%instance, reason = error.reason(), "an instance to stop may still be paused");
                 }
-                self.wait_for_end(&name, grace).await;
+                if !self.ends_within(&name, grace.to_duration()).await {
+                    // The forced removal that follows is right in any case.
+                    let _may_have_ended =
+                        within("kill the container", READ_DEADLINE, self.docker.kill_container(&name, None))
+                            .await;
+                    self.ends_within(&name, READ_DEADLINE).await;
+                }
             }
             Err(error) => match docker_status(&error) {
                 Some(404) => return Ok(()),
@@ -65,6 +77,7 @@ impl DockerEngine {
                 _ => return Err(error),
             },
         }
+        ended.await;
         self.pacing.detach(id);
         if let Some(origin) = container::origin(&labels) {
             let _permit = self.stops.acquire().await.expect("the semaphore is never closed");
@@ -101,12 +114,10 @@ impl DockerEngine {
         within("remove the container", REMOVE_DEADLINE, removal).await
     }
 
-    /// Returns when the container has ended or `grace` has passed. This replaces `docker stop`, whose grace is in
-    /// seconds.
-    async fn wait_for_end(&self, name: &str, grace: Millis) {
+    /// This replaces `docker stop`, whose grace is in seconds.
+    async fn ends_within(&self, name: &str, limit: Duration) -> bool {
         let options = WaitContainerOptionsBuilder::new().condition("not-running").build();
         let mut ended = std::pin::pin!(self.docker.wait_container(name, Some(options)));
-        // The forced removal that follows is right in any case.
-        let _ = timeout(grace.to_duration(), ended.next()).await;
+        timeout(limit, ended.next()).await.is_ok()
     }
 }

@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use muster_core::functions::{EngineKind, Source, Spec};
 use muster_core::ids::{ClusterId, FunctionName, InstanceId, NodeId, PackageDigest};
 use muster_core::units::{Millis, Timestamp};
@@ -265,6 +266,15 @@ impl Engine for ProcessEngine {
     }
 
     async fn stop(&self, instance: InstanceId, grace: Millis) -> Result<(), EngineError> {
+        self.stop_and(instance, grace, Box::pin(async {})).await
+    }
+
+    async fn stop_and(
+        &self,
+        instance: InstanceId,
+        grace: Millis,
+        ended: BoxFuture<'_, ()>,
+    ) -> Result<(), EngineError> {
         let Some(child) = self.table.get(instance) else { return Ok(()) };
         child.terminate();
         if grace > Millis::ZERO {
@@ -278,12 +288,13 @@ impl Engine for ProcessEngine {
         }
         if child.has_volumes {
             // Processes outside of its group are otherwise killed in the background, and could write beside its replacement.
-            let ended = [(instance, child.mark)];
-            let _runtime_has_ended = tokio::task::spawn_blocking(move || strays::kill_all(ended)).await;
+            let marked = [(instance, child.mark)];
+            let _runtime_has_ended = tokio::task::spawn_blocking(move || strays::kill_all(marked)).await;
             if child.is_killed() {
-                Killed::now(ended.to_vec()).reaped().await;
+                Killed::now(marked.to_vec()).reaped().await;
             }
         }
+        ended.await;
         // This blocks only briefly, since the folder has few files.
         if let Err(error) = std::fs::remove_dir_all(self.table.folder(instance)) {
             tracing::warn!(%instance, %error, "the working directory of an instance cannot be removed");

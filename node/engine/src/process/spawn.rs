@@ -155,6 +155,9 @@ fn spawn(
     let adapter = table.adapter.get_or_init(adapter::default_path);
     let path = packaged.unwrap_or_else(|| absolute(program));
     let mut command = adapter::command(adapter, &launch.spec, path.clone())?;
+    if let Some(tar) = &launch.inherited {
+        command = adapter::inheriting(adapter, tar, &folder, &command)?;
+    }
     command
         .args(arguments)
         .env_clear()

@@ -193,7 +193,7 @@ impl Instance {
         Some(Activity { has_open_transaction, ..Activity::of(self.search_processes().await?).await? })
     }
 
-    pub(super) async fn stop(&self, grace: Duration) -> Result<(), EngineError> {
+    pub(super) async fn end(&self, grace: Duration) -> Result<(), EngineError> {
         let operation = "stop the sandbox";
         self.is_stopping.store(true, Relaxed);
         let mut steps = vec![(Request::Kill, STEP_LIMIT)];
@@ -205,7 +205,6 @@ impl Instance {
         for (request, limit) in steps {
             self.folder.ask(request).await.map_err(refused(operation))?;
             if timeout(limit, self.exit.subscribe().wait_for(Option::is_some)).await.is_ok() {
-                self.folder.remove().await;
                 return Ok(());
             }
             self.is_late.fetch_or(!grace.is_zero(), Relaxed);

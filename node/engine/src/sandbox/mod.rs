@@ -35,7 +35,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::OptionFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use muster_core::functions::{EngineKind, ImageDigest, PinnedImage, Source, Spec};
 use muster_core::ids::{FunctionName, InstanceId, PackageDigest};
 use muster_core::load::cpu::CpuTimes;
@@ -391,10 +391,21 @@ impl Engine for SandboxEngine {
         Ok(self.inner.instances.lock().values().map(|instance| instance.describe()).collect())
     }
 
-    async fn stop(&self, id: InstanceId, grace: Millis) -> Result<(), EngineError> {
+    async fn stop(&self, instance: InstanceId, grace: Millis) -> Result<(), EngineError> {
+        self.stop_and(instance, grace, Box::pin(async {})).await
+    }
+
+    async fn stop_and(
+        &self,
+        id: InstanceId,
+        grace: Millis,
+        ended: BoxFuture<'_, ()>,
+    ) -> Result<(), EngineError> {
         drop(self.inner.launch_lock(id).await);
         if let Some(instance) = self.inner.get(id) {
-            instance.stop(grace.to_duration()).await?;
+            instance.end(grace.to_duration()).await?;
+            ended.await;
+            instance.folder.remove().await;
             self.inner.instances.lock().remove(&id);
         }
         Ok(())

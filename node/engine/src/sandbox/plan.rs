@@ -143,12 +143,18 @@ impl Planner {
         plan.owns_stacked = host.has_many_users;
         plan.has_shared_users = launch.volumes.iter().any(|volume| volume.is_shared);
         plan.mounts = launch.volumes.iter().map(|volume| mount(volume, &plan.working_dir)).collect();
-        if let Some(protocol) = launch.spec.adapted() {
+        if launch.spec.adapted().is_some() || launch.inherited.is_some() {
             let adapter =
                 self.adapter.get_or_try_init(|| MountedAdapter::find(self.adapter_path.clone())).await;
             let adapter = adapter.map_err(refused("find the adapter"))?;
             plan.shared.extend(adapter.files().map(|(inside, file)| (inside.into(), file.to_owned())));
-            plan.command.splice(..0, adapter.command(protocol));
+            if let Some(protocol) = launch.spec.adapted() {
+                plan.command.splice(..0, adapter.command(protocol));
+            }
+            if let Some(tar) = &launch.inherited {
+                plan.shared.insert(MountedAdapter::INHERITED.into(), tar.clone());
+                plan.command.splice(..0, adapter.inheriting());
+            }
         }
         Ok(plan)
     }

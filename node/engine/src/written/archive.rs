@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, BufWriter, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -28,7 +28,7 @@ type Visitor<'a> = dyn FnMut(&Entry, &File, &Path) -> io::Result<()> + 'a;
 
 /// The first path of each file that has several, by its device and inode.
 #[derive(Default)]
-struct Links(HashMap<(u64, u64), PathBuf>);
+pub(super) struct Links(HashMap<(u64, u64), PathBuf>);
 
 impl Links {
     /// The earlier path of the same file. Equal files of a package may share an inode, but must stay separate files.
@@ -74,37 +74,50 @@ impl InstanceFiles {
         let mut tar = tar::Builder::new(BufWriter::new(out));
         let mut links = Links::default();
         self.visit(path, &mut |entry, directory, path| {
-            let Entry { name, metadata, .. } = entry;
-            let mut header = Header::new_gnu();
-            header.set_mode(metadata.mode() & 0o7777);
-            header.set_uid(self.id_inside(metadata.uid()));
-            header.set_gid(self.id_inside(metadata.gid()));
-            header.set_mtime(metadata.mtime().try_into().unwrap_or(0));
-            header.set_size(0);
-            if metadata.is_dir() {
-                header.set_entry_type(EntryType::Directory);
-                tar.append_data(&mut header, path, io::empty())
-            } else if metadata.is_symlink() {
-                header.set_entry_type(EntryType::Symlink);
-                let target = rustix::fs::readlinkat(directory, name.as_os_str(), Vec::new())?;
-                tar.append_link(&mut header, path, OsStr::from_bytes(target.as_bytes()))
-            } else if let Some(first) = links.target(entry, path) {
-                header.set_entry_type(EntryType::Link);
-                tar.append_link(&mut header, path, first)
-            } else if metadata.is_file() {
-                header.set_size(metadata.len());
-                let mut content = open(directory, name, OFlags::RDONLY)?.take(metadata.len());
-                tar.append_data(&mut header, path, &mut content)?;
-                if content.limit() == 0 {
-                    Ok(())
-                } else {
-                    Err(io::Error::other("a file has shrunk meanwhile"))
-                }
-            } else {
-                Ok(())
-            }
+            self.append(&mut tar, &mut links, entry, directory, path)
         })?;
         tar.into_inner()?.flush()
+    }
+
+    /// Adds an entry of `directory` under the name `path`. Special files are left out.
+    pub(super) fn append(
+        &self,
+        tar: &mut tar::Builder<impl Write>,
+        links: &mut Links,
+        entry: &Entry,
+        directory: &File,
+        path: &Path,
+    ) -> io::Result<()> {
+        let Entry { name, metadata, .. } = entry;
+        let mut header = self.header_of(metadata);
+        if metadata.is_dir() {
+            header.set_entry_type(EntryType::Directory);
+            tar.append_data(&mut header, path, io::empty())
+        } else if metadata.is_symlink() {
+            header.set_entry_type(EntryType::Symlink);
+            let target = rustix::fs::readlinkat(directory, name.as_os_str(), Vec::new())?;
+            tar.append_link(&mut header, path, OsStr::from_bytes(target.as_bytes()))
+        } else if let Some(first) = links.target(entry, path) {
+            header.set_entry_type(EntryType::Link);
+            tar.append_link(&mut header, path, first)
+        } else if metadata.is_file() {
+            header.set_size(metadata.len());
+            let mut content = open(directory, name, OFlags::RDONLY)?.take(metadata.len());
+            tar.append_data(&mut header, path, &mut content)?;
+            if content.limit() == 0 { Ok(()) } else { Err(io::Error::other("a file has shrunk meanwhile")) }
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(super) fn header_of(&self, metadata: &Metadata) -> Header {
+        let mut header = Header::new_gnu();
+        header.set_mode(metadata.mode() & 0o7777);
+        header.set_uid(self.id_inside(metadata.uid()));
+        header.set_gid(self.id_inside(metadata.gid()));
+        header.set_mtime(metadata.mtime().try_into().unwrap_or(0));
+        header.set_size(0);
+        header
     }
 
     fn visit(&self, path: &str, visitor: &mut Visitor<'_>) -> io::Result<()> {

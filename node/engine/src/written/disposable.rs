@@ -6,12 +6,13 @@ use std::path::Path;
 /// Marks a directory as a cache: <https://bford.info/cachedir/>.
 pub(super) const CACHE_TAG: &str = "CACHEDIR.TAG";
 
-/// The system's logs, and what ends with each boot.
-const SYSTEM: [&str; 4] = ["/run", "/var/run", "/var/lock", "/var/log"];
-/// Installed packages, and Laravel's caches.
-const DIRECTORIES: [&str; 5] = [".npm", ".venv", "node_modules", "site-packages", "storage/framework"];
+/// What ends with each boot.
+const OF_ONE_BOOT: [&str; 3] = ["/run", "/var/run", "/var/lock"];
+const INSTALLED: [&str; 3] = [".venv", "node_modules", "site-packages"];
+/// The caches of npm, Next.js, Nuxt and Laravel.
+const DIRECTORIES: [&str; 4] = [".npm", ".next", ".nuxt", "storage/framework"];
 const CACHE_WORDS: [&str; 5] = ["cache", "caches", "pycache", "opcache", "hsperfdata"];
-const ENDINGS: [&str; 8] = ["cache", "lck", "lock", "pid", "pyc", "swp", "temp", "tmp"];
+const ENDINGS: [&str; 7] = ["cache", "lck", "lock", "pyc", "swp", "temp", "tmp"];
 /// A number with this many digits is random or a time, and no date.
 const GENERATED_DIGITS: usize = 9;
 
@@ -20,18 +21,36 @@ pub(super) fn is_disposable(path: &Path, is_directory: bool) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let lowercase = name.to_lowercase();
     let is_conventional = if is_directory {
-        DIRECTORIES.iter().any(|known| path.ends_with(known))
+        is_installed(path)
+            || DIRECTORIES.iter().any(|known| path.ends_with(known))
             || words(&lowercase).any(|word| CACHE_WORDS.contains(&word))
     } else {
         is_log(&lowercase) || lowercase.rsplit_once('.').is_some_and(|(_, it)| ENDINGS.contains(&it))
     };
     let is_scratch = |word: &str| word == "temp" || word.starts_with("tmp") || word.starts_with("scratch");
     is_conventional
-        || name.starts_with(".muster")
-        || SYSTEM.iter().any(|known| path.starts_with(known))
+        || is_of_one_run(path)
+        || path.starts_with("/var/log")
         || path.ancestors().skip(1).any(is_temporary_directory) && words(&lowercase).any(is_scratch)
         // Deeper down, such names are those of uploads and of the blocks of databases.
         || path.parent().is_some_and(is_temporary_directory) && words(&name).any(is_generated)
+}
+
+pub(super) fn is_installed(directory: &Path) -> bool {
+    INSTALLED.iter().any(|known| directory.ends_with(known))
+}
+
+/// Whether a file only says that a process holds something. The lock files of package managers are larger.
+pub(super) fn is_lock(path: &Path, bytes: u64) -> bool {
+    const BYTES_MAX: u64 = 64;
+    path.extension().is_some_and(|ending| ending == "lock" || ending == "lck") && bytes <= BYTES_MAX
+}
+
+/// Whether it would mislead a later instance.
+pub(super) fn is_of_one_run(path: &Path) -> bool {
+    path.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("pid"))
+        || path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".muster"))
+        || OF_ONE_BOOT.iter().any(|known| path.starts_with(known))
 }
 
 /// Apps keep data there too, under names that someone has chosen.
@@ -81,6 +100,7 @@ mod tests {
             "/app/__pycache__/a.cpython-313.pyc",
             "/root/.cache/pip/http/1",
             "/app/.next/cache/images/a.webp",
+            "/app/.next/server/app/page.html",
             "/var/cache/nginx/proxy_temp/1",
             "/var/log/dpkg",
             "/run/nginx/state",

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::archive::SQLITE_ENDINGS;
 use super::disposable::{CACHE_TAG, is_disposable, is_temporary_directory};
-use super::{DEPTH_MAX, Entry, HOME, InstanceFiles, Place, is_gone, open};
+use super::{DEPTH_MAX, Entry, HOME, InstanceFiles, Place, changed_at, is_gone, is_setup, open};
 
 /// A deployment waits for the listing.
 const TIME_MAX: Duration = Duration::from_secs(2);
@@ -40,6 +40,9 @@ pub struct WrittenPath {
     pub path: String,
     pub files: u64,
     pub bytes: u64,
+    /// The latest change, by the [clock of files](super::file_clock).
+    #[serde(default)]
+    pub changed_at: Duration,
 }
 
 struct Search<'a> {
@@ -54,8 +57,8 @@ struct Search<'a> {
 /// What the instance has written in one directory.
 #[derive(Default)]
 struct Found {
-    /// The size of each file in the directory itself.
-    own: BTreeMap<PathBuf, u64>,
+    /// The size and the latest change of each file in the directory itself.
+    own: BTreeMap<PathBuf, (u64, Duration)>,
     below: Vec<WrittenPath>,
     /// Whether the directory, or one below it, also has something of the package or image, such as code.
     has_shipped: bool,
@@ -66,7 +69,7 @@ impl InstanceFiles {
     pub fn written(&self, ready: i64, skipped: &[String]) -> Written {
         let mut search = Search {
             files: self,
-            ready: ready.max(self.started + 1),
+            ready: self.ready_after_start(ready),
             skipped: skipped.iter().map(|path| self.working_dir.join(path)).collect(),
             deadline: Instant::now() + TIME_MAX,
             visited: 0,
@@ -85,7 +88,7 @@ impl InstanceFiles {
         Written { paths, is_partial }
     }
 
-    fn shown(&self, path: &Path) -> String {
+    pub(super) fn shown(&self, path: &Path) -> String {
         let relative = path.strip_prefix(&self.working_dir).unwrap_or(path);
         let is_relative = self.working_dir != Path::new("/") && path != self.working_dir;
         let text = if is_relative { relative } else { path }.to_string_lossy();
@@ -106,8 +109,12 @@ impl Search<'_> {
         self.is_partial |= self.read(place, directory, path, &mut found).is_err();
         parent.has_shipped |= found.has_shipped;
         let is_whole = self.is_whole(place, directory, path, &found);
-        let single =
-            |(file, bytes): (PathBuf, u64)| WrittenPath { path: self.files.shown(&file), files: 1, bytes };
+        let single = |(file, (bytes, changed_at)): (PathBuf, _)| WrittenPath {
+            path: self.files.shown(&file),
+            files: 1,
+            bytes,
+            changed_at,
+        };
         let paths: Vec<_> = found.own.into_iter().map(single).chain(found.below).collect();
         if !is_whole || paths.is_empty() {
             return parent.below.extend(paths);
@@ -116,6 +123,7 @@ impl Search<'_> {
             path: self.files.shown(path) + "/",
             files: paths.iter().map(|it| it.files).sum(),
             bytes: paths.iter().map(|it| it.bytes).fold(0, u64::saturating_add),
+            changed_at: paths.iter().map(|it| it.changed_at).max().unwrap_or_default(),
         });
     }
 
@@ -166,8 +174,7 @@ impl Search<'_> {
             // A hidden file such as `.gitkeep` or `.htaccess` often comes with a directory for data.
             found.has_shipped |= !is_written && !name.as_encoded_bytes().starts_with(b".");
             let own = path.join(&name);
-            // A write gives each directory above it a new copy in the top layer of an overlay.
-            let is_untouched = place.is_overlay && metadata.ctime() < files.started - 1;
+            let is_untouched = files.is_untouched(place, &metadata);
             if metadata.is_dir() && metadata.dev() == place.device && !is_untouched && !self.skips(&own, true)
             {
                 match open(directory, &name, OFlags::DIRECTORY) {
@@ -176,12 +183,13 @@ impl Search<'_> {
                     _ => self.is_partial = true,
                 }
             } else if metadata.is_file() && is_written && metadata.len() > 0 {
-                // Entry points and the engines write settings at each start.
-                let is_setup = own.starts_with("/etc") && metadata.mtime() <= self.ready;
+                let is_setup = is_setup(&own, &metadata, self.ready);
                 let file = with_journals(own);
                 if !is_setup && !self.skips(&file, false) {
+                    let (bytes, latest) = found.own.entry(file).or_default();
                     // The holes of a sparse file do not count.
-                    *found.own.entry(file).or_default() += metadata.len().min(metadata.blocks().max(1) * 512);
+                    *bytes += metadata.len().min(metadata.blocks().max(1) * 512);
+                    *latest = changed_at(&metadata).max(*latest);
                 }
             }
         }

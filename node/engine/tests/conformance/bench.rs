@@ -152,6 +152,7 @@ impl Bench {
             by_admin: true,
             file_time: 1_700_000_000,
             volumes: Vec::new(),
+            inherited: None,
             reach: muster_engine::Reach::default(),
         }
     }

@@ -24,6 +24,7 @@ fn deploy(world: &mut World, edition: &str, image: &str) {
         scaling: ScalingPolicy { min: 1, max: 1, ..ScalingPolicy::default() },
         volumes: Vec::new(),
         startup_timeout: Millis(5000),
+        has_disposable_files: false,
         stop_grace: None,
     };
     world.put("f", |spec| {

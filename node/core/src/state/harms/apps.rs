@@ -37,7 +37,9 @@ impl ClusterState {
     }
 
     pub(super) fn harms_of_spec(&self, name: &FunctionName, after: &ClusterState) -> Vec<Harm> {
-        let Some((function, new)) = self.with_new_spec(name, after) else { return Vec::new() };
+        // The same spec may get another image.
+        let files = self.files_dropped(name, after);
+        let Some((function, new)) = self.with_new_spec(name, after) else { return files };
         let mut effects: BTreeSet<_> =
             function.admitting_specs().flat_map(|old| guards_dropped(old, new)).collect();
         if function.confining_spec().hosting.egress.is_some() && new.hosting.egress.is_none() {
@@ -48,7 +50,7 @@ impl ClusterState {
         }
         let opened =
             effects.iter().map(|effect| Consequence::Open.because(format!("`{name}` would lose {effect}")));
-        opened.chain(self.volumes_left(name, Some(new))).collect()
+        opened.chain(self.volumes_left(name, Some(new))).chain(files).collect()
     }
 
     /// The function with its spec in `after`, if that is another one.

@@ -1,0 +1,235 @@
+//! No stop that the cluster chooses erases what an app has written outside of volumes, and no deployment does so unasked.
+
+use anyhow::ensure;
+use muster_chaos::{Engine, Settings};
+use muster_testing::DOCKER;
+use muster_testing::wait::until;
+
+use super::super::projects::{Desk, PYTHON};
+use super::keep::{ONE, WRITER};
+use crate::needs::SANDBOX;
+
+/// Runs the commands in its input.
+const SHELL: &str = "command = ['sh']\nprotocol = 'stdio'\n";
+const LOSS: &str = "would lose what it has written outside of volumes (media/)";
+
+impl Desk {
+    fn deploy_runner(&self, settings: &str) {
+        self.write("shop", &[("function.toml", &format!("{SHELL}{settings}")), ("code/main", "packed")]);
+        self.cli("muster up shop");
+    }
+
+    fn run(&self, commands: &str) -> String {
+        self.cli(&format!("muster invoke shop -d '{commands}'")).0.trim().to_owned()
+    }
+
+    async fn live_instances(
+        &self,
+        is_wanted: impl Fn(&[muster_api::Instance]) -> bool,
+    ) -> Vec<muster_api::Instance> {
+        let found = || async {
+            let mut all = self.cluster.client().instances(Some("shop")).await?;
+            all.retain(|it| !["stopped", "failed", "lost"].contains(&it.phase.as_str()));
+            ensure!(all.iter().all(|it| it.phase == "ready") && is_wanted(&all), "{all:?}");
+            Ok(all)
+        };
+        until("the instances are as wanted", found).await.unwrap()
+    }
+
+    async fn only_instance(&self) -> muster_api::Instance {
+        self.live_instances(|all| all.len() == 1).await.remove(0)
+    }
+
+    /// Runs a command, and waits until it has replaced the only instance.
+    async fn replace(&self, line: &str) -> String {
+        let before = self.only_instance().await;
+        let printed = self.cli(&line.replace("HOST", &before.node.to_string())).0;
+        self.live_instances(|all| matches!(all, [only] if only.id != before.id)).await;
+        printed
+    }
+}
+
+async fn files_are_handed_over(engine: Engine) {
+    let desk = Desk::new(engine).await;
+    desk.cli("echo 1 | muster secret set token");
+    desk.deploy_runner(&format!("{ONE}secret_env.TOKEN = 'token'\n"));
+    desk.run(
+        "mkdir -p media/empty media/cache __pycache__; echo a >media/photo; echo b >media/cache/notes.log; echo c >$HOME/notes; \
+         echo d >code/main; chmod 750 media/photo; touch -d @1000 media/photo; ln -s photo media/link; ln media/photo media/twin; \
+         echo e >__pycache__/a.pyc; echo 7 >media/server.pid; touch media/repo.lock; echo f >app.log",
+    );
+    let describe = "cat media/link media/cache/notes.log $HOME/notes code/main; ls -l --time-style=+%s media/twin | cut -d\" \" -f1,2,6; \
+                    ls media; ls -d app.log __pycache__ 2>/dev/null; true";
+    let expected = "a\nb\nc\nd\n-rwxr-x--- 2 1000\ncache\nempty\nlink\nphoto\ntwin";
+    for line in ["muster deploy shop --restart", "echo 2 | muster secret set token"] {
+        desk.replace(line).await;
+        assert_eq!(desk.run(describe), expected, "{line}");
+    }
+    let said = desk.cli("! muster up shop --env A=1").1;
+    assert!(
+        said.contains("outside of volumes") && said.contains("--keep media"),
+        "inherited files are data: {said}"
+    );
+
+    desk.run("rm -r media $HOME/notes");
+    desk.replace("muster deploy shop --restart").await;
+    assert_eq!(desk.run("cat code/main; ls -d media 2>/dev/null; true"), "d");
+}
+
+#[test]
+async fn a_process_hands_its_files_over() {
+    files_are_handed_over(Engine::Process).await;
+}
+
+#[test(needs(SANDBOX))]
+async fn a_sandbox_hands_its_files_over() {
+    files_are_handed_over(Engine::Sandbox).await;
+}
+
+#[test(slow, needs(DOCKER))]
+#[ignore = "left to .ci/full: builds an image"]
+async fn a_container_hands_its_files_over() {
+    files_are_handed_over(Engine::Docker).await;
+}
+
+#[test(needs(PYTHON))]
+async fn a_drain_and_a_restart_lose_no_acknowledged_write_and_fail_no_request() {
+    let desk = Desk::of_three(Settings::default().engine(Engine::Process).patient()).await;
+    desk.write(".", &[("writer.py", WRITER)]);
+    desk.deploy(&format!("{ONE}env.DATABASE = 'shop.db'\n"));
+    let node = desk.cluster.url(1);
+    let rows =
+        desk.replace(&format!("MUSTER_URL={node} python3 writer.py muster nodes drain HOST --wait")).await;
+    assert_eq!(desk.get("").await, rows);
+
+    desk.get("add/last").await;
+    let host = desk.only_instance().await.node;
+    desk.cluster.terminate(host).unwrap();
+    desk.cluster.ended(host).await.unwrap();
+    assert_eq!(desk.get("").await, format!("{rows},last"));
+}
+
+#[test]
+async fn files_outlast_an_idle_stop_and_the_restart_of_the_only_node() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.deploy_runner("scaling = { keep_alive_ms = 500, window_ms = 500 }\n");
+    desk.run("echo a >list");
+    desk.live_instances(<[_]>::is_empty).await;
+    assert_eq!(desk.run("echo b >>list; cat list"), "a\nb");
+    desk.live_instances(<[_]>::is_empty).await;
+    assert!(desk.cli("! muster up shop --env A=1").1.contains("outside of volumes (list)"));
+
+    desk.write("shop", &[("function.toml", &format!("{SHELL}{ONE}"))]);
+    desk.cli("muster deploy shop");
+    desk.only_instance().await;
+    desk.run("echo c >>list");
+    desk.cluster.terminate(1).unwrap();
+    desk.cluster.ended(1).await.unwrap();
+    desk.cluster.restart(1).await.unwrap();
+    desk.live_instances(|all| all.len() == 1).await;
+    assert_eq!(desk.run("cat list"), "a\nb\nc");
+}
+
+#[test]
+async fn files_outlast_a_stop_of_all_nodes_at_once_or_in_turn() {
+    let desk = Desk::of_three(Settings::default().engine(Engine::Process).patient()).await;
+    desk.deploy_runner(ONE);
+    let mut expected = Vec::new();
+    for round in ["at-once", "in-turn"] {
+        desk.run(&format!("echo {round} >>list"));
+        expected.push(round);
+        // The host is the last, so the others must wait for it.
+        let host = desk.only_instance().await.node;
+        let mut nodes = desk.cluster.running();
+        nodes.sort_by_key(|node| *node == host);
+        for node in &nodes {
+            desk.cluster.terminate(*node).unwrap();
+            if round == "in-turn" {
+                desk.cluster.ended(*node).await.unwrap();
+            }
+        }
+        for node in nodes.iter().filter(|_| round == "at-once") {
+            desk.cluster.ended(*node).await.unwrap();
+        }
+        desk.cluster.start_all().await.unwrap();
+        assert_eq!(desk.run("cat list"), expected.join("\n"), "{round}");
+    }
+}
+
+#[test]
+async fn a_worker_hands_over_what_it_saves_at_its_exit() {
+    let desk = Desk::new(Engine::Process).await;
+    let worker = "echo had $(cat state); echo x >>state; trap 'echo y >>state; exit' TERM; sleep 999 & wait";
+    desk.write(
+        "shop",
+        &[("function.toml", "command = ['sh', 'work']\nprotocol = 'none'\n"), ("work", worker)],
+    );
+    desk.cli("muster up shop");
+    desk.replace("muster deploy shop --restart").await;
+    assert!(desk.cli("muster logs shop").0.contains("had x y"));
+}
+
+#[test]
+async fn each_way_to_drop_files_needs_erase_and_leaves_them_for_export() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.deploy_runner(ONE);
+    desk.run("mkdir __pycache__ logs; echo a >__pycache__/a.pyc; echo a >logs/app.log; echo a >upload.tmp");
+    desk.replace("muster up shop --env HARMLESS=1").await;
+    assert_eq!(desk.cli("muster volume list -o json").0.trim(), "[]");
+
+    let lines = [
+        "muster up shop --env A=1",
+        "muster deploy shop --env A=2",
+        "muster rollback shop --to 1",
+        "echo newer >shop/code/main; muster up shop",
+        "echo newest >shop/code/main; muster apply shop",
+    ];
+    for (number, line) in lines.into_iter().enumerate() {
+        desk.run(&format!("mkdir media; echo {number} >media/photo"));
+        let before = desk.only_instance().await;
+        let said = desk.cli(&format!("! {{ {line} --yes; }}")).1;
+        assert!(said.contains(LOSS) && said.contains("--allow erase"), "{line}: {said}");
+        assert_eq!(desk.only_instance().await.id, before.id, "{line}");
+        desk.replace(&format!("{line} --allow erase")).await;
+        assert_eq!(desk.run("ls -d media 2>/dev/null; true"), "", "{line}");
+        let exported = desk.cli("muster volume export shop/outside - | tar xO app/media/photo").0;
+        assert_eq!(exported.trim(), number.to_string(), "{line}");
+    }
+    desk.replace("muster rollback shop").await;
+    assert_eq!(desk.run("cat media/photo"), "4", "a rollback undoes the loss");
+}
+
+#[test]
+async fn disposable_files_end_with_their_instance_in_silence() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.deploy_runner(ONE);
+    desk.run("mkdir media; echo a >media/photo");
+    desk.write("shop", &[("function.toml", &format!("{SHELL}{ONE}volumes = []\n"))]);
+    for line in ["muster up shop", "muster deploy shop --restart", "muster up shop --env A=1"] {
+        desk.replace(line).await;
+        assert_eq!(desk.run("ls -d media 2>/dev/null; mkdir media; echo a >media/photo"), "", "{line}");
+    }
+    assert!(!desk.cli("muster status").0.contains("outside of volumes"));
+}
+
+#[test(needs(PYTHON))]
+async fn what_a_start_makes_refuses_no_deployment_and_outlasts_a_drain() {
+    let desk = Desk::of_three(Settings::default().engine(Engine::Process).patient()).await;
+    let start = "test -e key || echo $MUSTER_INSTANCE >key; exec python3 -m http.server -b $MUSTER_BIND_ADDRESS $PORT";
+    desk.write("shop", &[("function.toml", &format!("command = ['sh', 'start']\n{ONE}")), ("start", start)]);
+    assert!(desk.cli("muster up shop").1.contains("has written key"));
+    let key = desk.get("key").await;
+    desk.replace("muster nodes drain HOST --wait").await;
+    assert_eq!(desk.get("key").await, key);
+    desk.replace("muster up shop --env A=1").await;
+    assert_ne!(desk.get("key").await, key);
+    let key = desk.get("key").await;
+    desk.replace("muster deploy shop --restart").await;
+    assert_eq!(desk.get("key").await, key);
+
+    desk.cli("echo 1 | muster secret set token; echo \"secrets = ['token']\" >>shop/function.toml");
+    desk.replace("muster up shop").await;
+    let key = desk.get("key").await;
+    desk.replace("echo 2 | muster secret set token").await;
+    assert_ne!(desk.get("key").await, key, "it could contain the old secret");
+}

@@ -1,0 +1,57 @@
+//! Looks for the first data that an instance writes outside of its volumes, so that its owner learns of it before a host is lost.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_core::ids::InstanceId;
+use muster_core::instances::Phase;
+use muster_net::tasks::every;
+use tokio::time::{Instant, sleep};
+
+use super::context::Context;
+use super::remarks::remark;
+
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// After a look, the next one at the same instance waits this many times as long as it took, and any other a tenth of that.
+const REST: u32 = 200;
+
+struct Watch {
+    busy_ms: Option<u64>,
+    next_at: Instant,
+}
+
+/// Never returns.
+pub(super) async fn run(context: Arc<Context>) {
+    let mut watches: BTreeMap<InstanceId, Watch> = BTreeMap::new();
+    every(LOOK_EVERY, async move || {
+        let state = context.consensus.cluster_state();
+        watches.retain(|id, _| state.instances.get(*id).is_some_and(|it| it.phase == Phase::Ready));
+        let loads = context.gateway.instances().loads();
+        let busy: BTreeMap<_, _> = loads.iter().map(|load| (load.instance, load.busy_ms)).collect();
+        for (id, instance) in state.instances.on_node(context.node) {
+            if instance.phase != Phase::Ready || instance.sleep.is_asleep() || state.has_data(id) {
+                continue;
+            }
+            let began = Instant::now();
+            let busy_ms = busy.get(&id).copied();
+            let has_rested = |it: &Watch| began < it.next_at || !instance.is_task && it.busy_ms == busy_ms;
+            if state.minded(id).is_none() || watches.get(&id).is_some_and(has_rested) {
+                continue;
+            }
+            let data = context.volumes.note_data(id).await;
+            let rest = began.elapsed() * REST;
+            watches.insert(id, Watch { busy_ms, next_at: began + rest });
+            if data.is_empty() {
+                sleep(rest / 10).await;
+            } else {
+                let text = format!(
+                    "the instance has written outside of volumes ({}). A crash or the loss of its host would take that",
+                    data.join(", ")
+                );
+                remark(&context, id, text);
+            }
+        }
+    })
+    .await;
+}

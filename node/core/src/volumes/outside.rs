@@ -1,0 +1,150 @@
+//! The files that instances write outside of volumes. They are kept in a volume that no instance mounts.
+//!
+//! An instance leaves its files there when it stops, and the next one inherits the latest snapshot. A snapshot that is replaced
+//! by anything but its own continuation is set aside for a week.
+//!
+//! *Data* is what an instance has changed since it began to serve. What it has made while it started, it can make again. So that is
+//! no reason to refuse a deployment. It may contain the values of secrets, so with those it stays within its version.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Cause, Content, History};
+use crate::functions::{Container, PinnedImage, Protocol, Source, Spec, Version};
+use crate::ids::{InstanceId, PackageDigest};
+use crate::trash::KEPT_FOR;
+use crate::units::Timestamp;
+
+/// The name of such a volume.
+pub const OUTSIDE: &str = "outside";
+/// Instances of one function whose files are known.
+pub(crate) const WRITERS_MAX: usize = 32;
+/// Paths that are recorded for one of them. They serve only for messages.
+pub const DATA_PATHS_MAX: usize = 8;
+const SET_ASIDE_MAX: usize = 32;
+
+/// What a host reports about the files of an instance.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OutsideStep {
+    /// It starts with this snapshot.
+    Inherit(PackageDigest),
+    /// It has data at these paths.
+    Note(Vec<String>),
+    /// Its files at this moment. The latest note says whether they have data.
+    Leave(Content),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outside {
+    pub writers: BTreeMap<InstanceId, Writer>,
+    /// Describes the latest snapshot.
+    pub legacy: Option<Legacy>,
+    /// When each of the other snapshots goes.
+    pub(crate) set_aside_until: BTreeMap<u64, Timestamp>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Writer {
+    /// The snapshot that its files continue.
+    pub base: Option<PackageDigest>,
+    pub data: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Legacy {
+    pub(crate) version: u64,
+    pub(crate) setup: Setup,
+    pub data: Vec<String>,
+    /// Since when the current version does not get it.
+    pub(crate) unused_since: Option<Timestamp>,
+}
+
+/// What a version must have in common with another one to get its files. Otherwise these could hide new code or settings.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Setup {
+    source: Source,
+    image: Option<PinnedImage>,
+    container: Container,
+    env: BTreeMap<String, String>,
+    volume_paths: Vec<String>,
+}
+
+impl Spec {
+    /// Whether its instances' files outside of volumes matter. Lambda promises that `/tmp` is scratch space.
+    pub fn minds_files(&self) -> bool {
+        !self.hosting.has_disposable_files && self.protocol != Protocol::Lambda
+    }
+
+    /// The files of one tenant must not reach another.
+    pub fn hands_over_files(&self) -> bool {
+        self.minds_files() && self.app.tenants.is_none()
+    }
+
+    pub fn volume_paths(&self) -> Vec<String> {
+        self.hosting.volumes.iter().map(super::VolumeSpec::clean_path).collect()
+    }
+}
+
+impl Setup {
+    pub(crate) fn of(version: &Version) -> Setup {
+        let spec = &version.spec;
+        Setup {
+            source: spec.source.clone(),
+            image: version.image,
+            container: (*spec.container).clone(),
+            env: spec.env.clone(),
+            volume_paths: spec.volume_paths(),
+        }
+    }
+
+    /// An image that is not resolved yet counts as the same.
+    pub(crate) fn suits(&self, spec: &Spec, image: Option<PinnedImage>) -> bool {
+        spec.hands_over_files()
+            && self.source == spec.source
+            && self.image.zip(image).is_none_or(|(own, other)| own.is_same(&other))
+            && self.container == *spec.container
+            && self.env == spec.env
+            && self.volume_paths == spec.volume_paths()
+    }
+}
+
+impl Legacy {
+    pub(crate) fn goes_to(&self, version: &Version) -> bool {
+        let may_be_outdated =
+            self.version != version.number && version.spec.revealed_secrets().next().is_some();
+        self.setup.suits(&version.spec, version.image) && (!self.data.is_empty() || !may_be_outdated)
+    }
+}
+
+impl Outside {
+    /// Makes `content` the latest snapshot. `continues`: its instance had the present one.
+    pub(crate) fn replace_latest(
+        &mut self,
+        history: &mut History,
+        content: Content,
+        legacy: Legacy,
+        continues: bool,
+        now: Timestamp,
+    ) {
+        let previous = history.latest().map(|latest| latest.number);
+        history.push(Cause::Stop, content, now);
+        let version = legacy.version;
+        let Some((number, former)) = previous.zip(self.legacy.replace(legacy)) else { return };
+        if continues || former.data.is_empty() && former.version == version {
+            history.omit(number);
+        } else {
+            self.set_aside(history, number, now);
+        }
+    }
+
+    pub(crate) fn set_aside(&mut self, history: &mut History, number: u64, now: Timestamp) {
+        history.set_aside(number);
+        self.set_aside_until.insert(number, now + KEPT_FOR);
+        if self.set_aside_until.len() > SET_ASIDE_MAX
+            && let Some((oldest, _)) = self.set_aside_until.pop_first()
+        {
+            history.omit(oldest);
+        }
+    }
+}

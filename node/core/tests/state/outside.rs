@@ -1,0 +1,257 @@
+//! Which files outside of volumes an instance inherits, which are set aside, and for how long.
+
+use muster_core::functions::{self, Program, Spec};
+use muster_core::ids::{ChangeId, FunctionName, Incarnation, InstanceId, NodeId, PackageDigest};
+use muster_core::instances::{self, DrainReason, LaunchCause, Trigger};
+use muster_core::nodes::{self, Condition};
+use muster_core::volumes::{self, Cause, Content, OutsideStep};
+use muster_core::{Command, trash};
+use proptest::prelude::*;
+
+use crate::world::{World, account, without_usage};
+use crate::{bytes, decoded};
+
+const DAY_MS: u64 = 24 * 3_600_000;
+
+/// Plays the hosts of the function `app`. Files are known by one byte.
+struct Hosts {
+    world: World,
+    count: u64,
+}
+
+fn app() -> FunctionName {
+    FunctionName::new("app").unwrap()
+}
+
+impl Hosts {
+    fn new() -> Hosts {
+        let mut hosts = Hosts { world: without_usage().upgraded(), count: 100 };
+        hosts.deploy(|_| {});
+        hosts
+    }
+
+    fn apply(&mut self, command: Command) {
+        self.world.apply(self.world.state.clock.0 + 1, command);
+    }
+
+    fn deploy(&mut self, change: impl FnOnce(&mut Spec)) {
+        let mut spec =
+            Spec { memory_mb: 16, cpu_millis: 10, ..Spec::new(Program::Command(vec!["a".into()]).into()) };
+        change(&mut spec);
+        self.count += 1;
+        self.apply(Command::Functions(functions::Command::Put {
+            name: app(),
+            spec,
+            owner: account("alice"),
+            change: ChangeId(self.count),
+            image: None,
+            restart: true,
+            if_version: None,
+        }));
+    }
+
+    /// Returns the instance, and the files that it has inherited.
+    fn start(&mut self) -> (InstanceId, Option<u8>) {
+        self.count += 1;
+        let instance = InstanceId(self.count);
+        self.apply(Command::Instances(instances::Command::Place {
+            instance,
+            function: app(),
+            version: self.world.state.functions.get("app").unwrap().current().number,
+            by_version: false,
+            node: NodeId(1),
+            cause: LaunchCause { trigger: Trigger::Minimum, accounts: Vec::new() },
+            tenant: None,
+        }));
+        let inherited = self.world.state.inheritance(instance).map(|(_, content)| content.manifest);
+        if let Some(manifest) = inherited {
+            self.report(instance, OutsideStep::Inherit(manifest));
+        }
+        let generation = self.world.state.instances.get(instance).unwrap().generation;
+        self.apply(Command::Instances(instances::Command::MarkReady { instance, generation }));
+        (instance, inherited.map(|manifest| manifest.0[0]))
+    }
+
+    /// Sends it twice, because a host may repeat it.
+    fn report(&mut self, instance: InstanceId, step: OutsideStep) {
+        let command = Command::Volumes(volumes::Command::Outside { instance, step });
+        self.apply(command.clone());
+        let once = self.world.state.volumes.clone();
+        self.apply(command);
+        assert_eq!(self.world.state.volumes, once);
+    }
+
+    fn leave(&mut self, instance: InstanceId, files: u8, has_data: bool) {
+        self.report(instance, OutsideStep::Note(Vec::from_iter(has_data.then(|| "uploads/".to_owned()))));
+        let content =
+            Content { manifest: PackageDigest([files; 32]), added_bytes: 1 << 20, ..Content::default() };
+        self.report(instance, OutsideStep::Leave(content));
+    }
+
+    fn stop(&mut self, instance: InstanceId) {
+        let generation = self.world.state.instances.get(instance).unwrap().generation;
+        self.apply(Command::Instances(instances::Command::Drain { instance, reason: DrainReason::Idle }));
+        self.apply(Command::Instances(instances::Command::MarkStopped { instance, generation }));
+    }
+
+    /// An instance that starts, writes and stops. Returns what it has inherited.
+    fn run(&mut self, files: u8, has_data: bool) -> Option<u8> {
+        let (instance, inherited) = self.start();
+        self.leave(instance, files, has_data);
+        self.stop(instance);
+        inherited
+    }
+
+    fn pass_days(&mut self, days: u64) {
+        self.world.apply(self.world.state.clock.0 + days * DAY_MS, Command::Trash(trash::Command::Expire));
+    }
+
+    fn stored(&self, cause: Cause) -> Vec<u8> {
+        let snapshots = self.world.state.volumes.outside().flat_map(|(_, volume)| volume.history.iter());
+        snapshots.filter(|it| it.cause == cause).map(|it| it.content.manifest.0[0]).collect()
+    }
+}
+
+#[test]
+fn data_goes_from_instance_to_instance_until_the_code_or_its_settings_change() {
+    type Change = fn(&mut Spec);
+    let changes: [(Change, bool); 5] = [
+        (|_| {}, true),
+        (|spec| spec.memory_mb = 32, true),
+        (|spec| drop(spec.env.insert("A".into(), "1".into())), false),
+        (|spec| spec.source = Program::Command(vec!["b".into()]).into(), false),
+        (|spec| spec.hosting.has_disposable_files = true, false),
+    ];
+    for (row, (change, is_kept)) in changes.into_iter().enumerate() {
+        let mut hosts = Hosts::new();
+        assert_eq!([hosts.run(1, true), hosts.run(2, true)], [None, Some(1)]);
+        hosts.pass_days(30);
+        assert_eq!([hosts.stored(Cause::Stop), hosts.stored(Cause::SetAside)], [vec![2], vec![]]);
+        hosts.deploy(change);
+        assert_eq!(hosts.start().1, is_kept.then_some(2), "row {row}");
+        hosts.pass_days(6);
+        assert_eq!(hosts.stored(Cause::Stop), [2], "row {row}");
+        hosts.pass_days(1);
+        assert_eq!(hosts.world.state.volumes.outside().count(), usize::from(is_kept), "row {row}");
+    }
+}
+
+#[test]
+fn what_a_start_has_made_is_handed_over_but_displaces_no_data() {
+    let mut hosts = Hosts::new();
+    assert_eq!([hosts.run(1, false), hosts.run(2, false)], [None, Some(1)]);
+    assert!(hosts.world.state.data_outside(&app()).is_empty());
+    hosts.deploy(|_| {});
+    let (writer, inherited) = hosts.start();
+    let (idler, _) = hosts.start();
+    assert_eq!(inherited, Some(2));
+    hosts.leave(writer, 3, true);
+    hosts.leave(idler, 4, false);
+    assert_eq!([hosts.stored(Cause::Stop), hosts.stored(Cause::SetAside)], [vec![3], vec![]]);
+}
+
+#[test]
+fn the_files_of_several_writers_are_set_aside_for_a_week() {
+    let mut hosts = Hosts::new();
+    for (files, (instance, _)) in (1..).zip([hosts.start(), hosts.start(), hosts.start()]) {
+        hosts.leave(instance, files, true);
+        hosts.stop(instance);
+    }
+    hosts.pass_days(6);
+    assert_eq!([hosts.stored(Cause::Stop), hosts.stored(Cause::SetAside)], [vec![3], vec![1, 2]]);
+    assert_eq!(hosts.world.state.volumes.owned_bytes(&account("alice")), 3 << 20);
+    hosts.pass_days(1);
+    assert_eq!([hosts.stored(Cause::Stop), hosts.stored(Cause::SetAside)], [vec![3], vec![]]);
+}
+
+#[test]
+fn a_lost_instance_does_not_overwrite_its_successor() {
+    for has_successor in [false, true] {
+        let mut hosts = Hosts::new();
+        hosts.run(1, true);
+        let (lost, _) = hosts.start();
+        for condition in [Condition::Down, Condition::Ready] {
+            let (node, incarnation) = (NodeId(1), Incarnation(1));
+            let reason = String::new();
+            hosts.apply(Command::Nodes(nodes::Command::SetCondition {
+                node,
+                incarnation,
+                condition,
+                reason,
+            }));
+        }
+        if has_successor {
+            hosts.start();
+        }
+        hosts.leave(lost, 2, true);
+        let expected = if has_successor { [vec![1], vec![2]] } else { [vec![2], vec![]] };
+        assert_eq!([hosts.stored(Cause::Stop), hosts.stored(Cause::SetAside)], expected);
+    }
+}
+
+#[test]
+fn files_come_back_with_their_app_and_reach_no_other_one() {
+    for purges in [false, true] {
+        let mut hosts = Hosts::new();
+        let (instance, _) = hosts.start();
+        hosts.apply(Command::Functions(functions::Command::Delete { name: app(), force: true }));
+        hosts.leave(instance, 1, true);
+        hosts.stop(instance);
+        if purges {
+            let purge = trash::Command::PurgeApp { owner: account("alice"), name: app(), force: false };
+            hosts.apply(Command::Trash(purge));
+            assert_eq!(hosts.world.state.volumes.iter().count(), 0);
+            continue;
+        }
+        let (entry, _) = hosts.world.state.trash.iter().next().unwrap();
+        hosts.deploy(|_| {});
+        let (stranger, inherited) = hosts.start();
+        assert_eq!(inherited, None);
+        hosts.stop(stranger);
+        hosts.apply(Command::Functions(functions::Command::Delete { name: app(), force: true }));
+        hosts.apply(Command::Trash(trash::Command::Undelete { app: app(), entry }));
+        assert_eq!(hosts.start().1, Some(1));
+    }
+}
+
+#[test]
+fn an_instance_that_stops_after_its_app_is_back_still_leaves_its_files() {
+    let mut hosts = Hosts::new();
+    let (instance, _) = hosts.start();
+    hosts.apply(Command::Functions(functions::Command::Delete { name: app(), force: true }));
+    let (entry, _) = hosts.world.state.trash.iter().next().unwrap();
+    hosts.apply(Command::Trash(trash::Command::Undelete { app: app(), entry }));
+    hosts.leave(instance, 1, true);
+    hosts.stop(instance);
+    assert_eq!(hosts.start().1, Some(1));
+}
+
+proptest! {
+    /// Each instance adds its number to the files that it has inherited.
+    #[test]
+    fn no_order_of_starts_stops_and_deployments_loses_data(steps in prop::collection::vec((0..5_u8, any::<usize>()), 1..25)) {
+        let mut hosts = Hosts::new();
+        let mut running = Vec::new();
+        let mut parents = std::collections::BTreeMap::new();
+        for (files, (step, choice)) in (1_u8..).zip(steps) {
+            match step {
+                0 => hosts.deploy(|spec| drop(spec.env.insert("A".into(), (choice % 2).to_string()))),
+                1 | 2 if running.len() < 3 => running.push(hosts.start()),
+                _ if running.is_empty() => {}
+                _ => {
+                    let (instance, inherited) = running.swap_remove(choice % running.len());
+                    if hosts.world.state.minded(instance).is_some() {
+                        hosts.leave(instance, files, true);
+                        parents.insert(files, inherited);
+                    }
+                    hosts.stop(instance);
+                }
+            }
+        }
+        let stored = [hosts.stored(Cause::Stop), hosts.stored(Cause::SetAside)].concat();
+        let within = stored.into_iter().flat_map(|last| std::iter::successors(Some(last), |it| parents[it]));
+        let within: std::collections::BTreeSet<_> = within.collect();
+        prop_assert!(within.iter().eq(parents.keys()));
+        prop_assert_eq!(&decoded(&bytes(&hosts.world.state)), &hosts.world.state);
+    }
+}
