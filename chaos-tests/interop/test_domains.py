@@ -27,7 +27,9 @@ def test_routes(cluster):
     assert [claim("t", "shop.example", "/"), claim("t", "shop.example", "/pay"), claim("t", "new.example", "/")] == [409, 403, 403]
     assert [claim("t", host, "/", None) for host in ("127.0.0.1", "localhost", "*.example", "a.example:80")] == [400] * 4
     cluster.script("t", "true", key=key)
-    assert [claim("t", "shop.example", "/t", None), claim("u", "shop.example", "/t/u")] == [200, 201]
+    assert claim("t", "shop.example", "/t", None) == 409, "an admin has replaced another account's function unasked"
+    routed = {"command": ["sh", "-c", "true"], "protocol": "stdio", **cluster.resources, "routes": route("shop.example", "/t")}
+    assert [cluster.http("PUT", "/v1/functions/t?allow=replace", routed).status_code, claim("u", "shop.example", "/t/u")] == [200, 201]
     assert get("shop.example", "/t").status_code == 401, "a route does not make a function public"
     assert cluster.api("GET", "/v1/domains", key=key)[0]["routes"] == {"/t": "t", "/t/u": "u"}
     cluster.script("t", "true", key=key)
