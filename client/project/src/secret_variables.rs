@@ -83,12 +83,24 @@ pub(super) fn remove(files: &mut Files, file: &FunctionFile) -> Result<(), Failu
 fn secret_values(dir: &Path, paths: &BTreeSet<&Path>, file: &FunctionFile) -> Vec<(String, String)> {
     let paths = paths.iter().copied().chain([Path::new(".env")]);
     let variables = paths.filter_map(|path| Dotenv::read(&dir.join(path)).ok()).flat_map(|it| it.variables);
-    let is_secret = |(name, value): &(String, String)| {
-        (file.spec.secret_env.contains_key(name) || file.withheld.contains(name))
-            && value.len() >= DISTINCT_MIN
-            && is_value(value, name, Kind::Variables)
+    let mut found = Vec::new();
+    for (name, value) in variables {
+        let is_secret = file.spec.secret_env.contains_key(&name) || file.withheld.contains(&name);
+        if is_secret && is_value(&value, &name, Kind::Variables) {
+            found.extend(distinctive_parts(&value).map(|part| (name.clone(), part.to_owned())));
+        }
+    }
+    found
+}
+
+/// Of a URL, only a login or a long path can be secret. Other addresses begin with the same host.
+fn distinctive_parts(value: &str) -> impl Iterator<Item = &str> {
+    let parts = match value.split_once("://").map(|(_, rest)| (rest, rest.rsplit_once('@'))) {
+        None => [Some(value), None],
+        Some((_, Some((login, _)))) => [Some(value), login.split_once(':').map(|(_, password)| password)],
+        Some((rest, None)) => [rest.split_once(['/', '?']).map(|(_, path)| path), None],
     };
-    variables.filter(is_secret).collect()
+    parts.into_iter().flatten().filter(|part| part.len() >= DISTINCT_MIN)
 }
 
 /// Also as a URL has it.

@@ -251,6 +251,9 @@ async fn the_value_of_a_secret_is_not_packed_in_another_file_of_variables() {
         ("sesame/0123456", "export URL=pg://me:sesame%2F0123456@db", true),
         ("sesame/0123456", "WORD=sesame/0123456", false),
         ("sesame/0123456", "URL=pg://me:other@db", false),
+        ("pg://me:sesame-0123456@db", "PASSWORD=sesame-0123456", true),
+        ("https://hooks.example/sesame-0123456", "HOOK=https://hooks.example/sesame-0123456", true),
+        ("http://localhost:3000", "CALLBACK=http://localhost:3000/back", false),
         ("postgres", "URL=pg://postgres:postgres@db", false),
     ] {
         for name in [".env.production", ".envrc"] {
