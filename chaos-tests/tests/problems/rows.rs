@@ -51,6 +51,7 @@ pub(super) const WITHOUT_A_ROW: &[(&str, &str)] = &[
         "disk_read_only",
         "a disk with open files cannot be made read-only, and the node would exit at its next sync",
     ),
+    ("files_set_aside", "it comes only beside `files_outside_volumes`, as in the tests of volumes"),
     ("jobs_stalled", "it needs a hang inside the leader"),
     ("list_incomplete", "an election ends it within seconds"),
     ("month_unclosed", "it needs a hang inside the leader, for an hour"),

@@ -1,6 +1,6 @@
 //! No stop that the cluster chooses erases what an app has written outside of volumes, and no deployment does so unasked.
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use muster_chaos::{Engine, Settings};
 use muster_testing::DOCKER;
 use muster_testing::wait::until;
@@ -215,21 +215,94 @@ async fn disposable_files_end_with_their_instance_in_silence() {
 #[test(needs(PYTHON))]
 async fn what_a_start_makes_refuses_no_deployment_and_outlasts_a_drain() {
     let desk = Desk::of_three(Settings::default().engine(Engine::Process).patient()).await;
-    let start = "test -e key || echo $MUSTER_INSTANCE >key; exec python3 -m http.server -b $MUSTER_BIND_ADDRESS $PORT";
+    let start = "test -e stamp || echo $MUSTER_INSTANCE >stamp; exec python3 -m http.server -b $MUSTER_BIND_ADDRESS $PORT";
     desk.write("shop", &[("function.toml", &format!("command = ['sh', 'start']\n{ONE}")), ("start", start)]);
-    assert!(desk.cli("muster up shop").1.contains("has written key"));
-    let key = desk.get("key").await;
+    assert!(desk.cli("muster up shop").1.contains("has written stamp"));
+    let stamp = desk.get("stamp").await;
     desk.replace("muster nodes drain HOST --wait").await;
-    assert_eq!(desk.get("key").await, key);
+    assert_eq!(desk.get("stamp").await, stamp);
     desk.replace("muster up shop --env A=1").await;
-    assert_ne!(desk.get("key").await, key);
-    let key = desk.get("key").await;
+    assert_ne!(desk.get("stamp").await, stamp);
+    let stamp = desk.get("stamp").await;
     desk.replace("muster deploy shop --restart").await;
-    assert_eq!(desk.get("key").await, key);
+    assert_eq!(desk.get("stamp").await, stamp);
 
     desk.cli("echo 1 | muster secret set token; echo \"secrets = ['token']\" >>shop/function.toml");
     desk.replace("muster up shop").await;
-    let key = desk.get("key").await;
+    let stamp = desk.get("stamp").await;
     desk.replace("echo 2 | muster secret set token").await;
-    assert_ne!(desk.get("key").await, key, "it could contain the old secret");
+    assert_ne!(desk.get("stamp").await, stamp, "it could contain the old secret");
+}
+
+#[test(needs(PYTHON))]
+async fn a_key_that_a_start_makes_is_data() {
+    let desk = Desk::new(Engine::Process).await;
+    let start = "test -e .secret_key || echo $MUSTER_INSTANCE >.secret_key; exec python3 -m http.server -b $MUSTER_BIND_ADDRESS $PORT";
+    let settings = format!("command = ['sh', 'start']\nsecrets = ['token']\n{ONE}");
+    desk.write("shop", &[("function.toml", &settings), ("start", start)]);
+    desk.cli("echo 1 | muster secret set token; muster up shop");
+    let key = desk.get(".secret_key").await;
+    let said = desk.cli("! muster up shop --env A=1").1;
+    assert!(said.contains("outside of volumes (.secret_key)"), "{said}");
+    desk.replace("echo 2 | muster secret set token").await;
+    assert_eq!(desk.get(".secret_key").await, key);
+}
+
+#[test]
+async fn each_tenant_gets_its_own_files_after_an_idle_stop() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.deploy_runner("tenants.from = 'header'\nscaling = { keep_alive_ms = 500, window_ms = 500 }\n");
+    let add = |tenant: &str, word: &str| {
+        desk.cli(&format!("muster invoke shop --tenant {tenant} -d 'echo {word} >>list; cat list'")).0
+    };
+    assert_eq!([add("ada", "a"), add("bob", "b")], ["a\n", "b\n"]);
+    desk.live_instances(<[_]>::is_empty).await;
+    assert_eq!([add("ada", "c"), add("bob", "d"), add("eve", "e")], ["a\nc\n", "b\nd\n", "e\n"]);
+    desk.live_instances(<[_]>::is_empty).await;
+    let said = desk.cli("! muster up shop --env A=1").1;
+    assert!(said.contains("(files of its tenants)") && !said.contains("--keep"), "{said}");
+    assert_eq!(desk.cli("muster volume export shop/outside --tenant bob - | tar xO app/list").0, "b\nd\n");
+
+    desk.cli("muster tenants shop --tenant bob --delete --yes; muster undelete shop --tenant bob");
+    assert_eq!(add("bob", "f"), "b\nd\nf\n");
+    desk.cli("muster tenants shop --tenant ada --delete --purge --yes");
+    assert_eq!(add("ada", "g"), "g\n");
+}
+
+#[test]
+async fn a_first_write_during_a_drain_reaches_a_successor() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.deploy_runner(ONE);
+    let gate = desk.dir.path().join("gate").display().to_string();
+    // The request writes only when its instance has been replaced.
+    desk.cli(&format!(
+        "muster invoke shop -d 'touch {gate}.in; until test -e {gate}; do sleep 0.02; done; echo late >list' &
+         until test -e {gate}.in; do sleep 0.02; done; muster deploy shop --restart --wait; touch {gate}; wait $!"
+    ));
+    let has_it = || async {
+        ensure!(desk.run("cat list 2>/dev/null; true") == "late");
+        Ok(())
+    };
+    until("an instance has the file", has_it).await.unwrap();
+}
+
+#[test]
+async fn the_owner_is_told_of_the_files_of_a_second_writer() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.deploy_runner("scaling = { min = 2, max = 2 }\n");
+    desk.live_instances(|all| all.len() == 2).await;
+    let gate = desk.dir.path().join("gate").display().to_string();
+    // Each request waits for the other, so they get different instances.
+    let write = format!(
+        "muster invoke shop -d 'echo a >list; echo >>{gate}; until test $(wc -l <{gate}) = 2; do sleep 0.02; done; echo $MUSTER_INSTANCE >list'"
+    );
+    desk.cli(&format!("{write} & {write}; wait $!; muster deploy shop --restart --wait"));
+    let is_told = || async {
+        let problems = desk.cluster.client().cluster().await?.problems;
+        let found = problems.into_iter().find(|problem| problem.code == "files_set_aside");
+        Ok(found.context("no such problem")?.message)
+    };
+    let message = until("the owner is told", is_told).await.unwrap();
+    let export = message.split('`').find(|part| part.starts_with("muster volume export")).unwrap();
+    assert!(desk.cli(&format!("{export}; tar xOf files.tar app/list")).0.starts_with("i-"), "{message}");
 }

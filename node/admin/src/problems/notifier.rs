@@ -34,13 +34,14 @@ const OUTAGE_FOUND_WITHIN: Millis = Millis::from_secs(300);
 const RETURNS_MAX: u32 = 3;
 const FORGOTTEN_AFTER: Millis = Millis::from_secs(3600);
 /// These are listed only once they have lasted.
-const SENT_AT_ONCE: [&str; 8] = [
+const SENT_AT_ONCE: [&str; 9] = [
     "deployment_failed",
     "crash_loop",
     "requests_failing",
     UNITS_UNREPORTED,
     "volume_full",
     "files_outside_volumes",
+    "files_set_aside",
     "drain_forgotten",
     "membership_stuck",
 ];

@@ -39,6 +39,7 @@ pub(super) fn problems(app: &App) -> Vec<ClusterProblem> {
         *count += 1;
     }
     problems.extend(data_outside(&state));
+    problems.extend(data_set_aside(&state));
     for (mut problem, count) in of_tenants.into_values() {
         if count > 1 {
             problem.message += &format!(". {count} tenants have this problem");
@@ -59,6 +60,28 @@ fn data_outside(state: &ClusterState) -> impl Iterator<Item = ClusterProblem> {
         let owner = &state.functions.get(name.as_str())?.owner;
         Some(ClusterProblem::warning("files_outside_volumes", None, message).of_function(name, owner))
     })
+}
+
+/// One problem for each app, whichever of its tenants it concerns.
+fn data_set_aside(state: &ClusterState) -> impl Iterator<Item = ClusterProblem> {
+    let mut by_app = BTreeMap::new();
+    for (id, volume) in state.volumes.unsettled_outside().filter(|(_, it)| !state.volumes.is_gone(it)) {
+        let Some(number) = volume.outside.as_ref().and_then(|outside| outside.conflict()) else { continue };
+        let Volume { app, owner, .. } = &**volume;
+        if state
+            .functions
+            .get(app.as_str())
+            .is_none_or(|it| it.owner != *owner || !it.current().spec.minds_files())
+        {
+            continue;
+        }
+        let message = format!(
+            "several instances of `{app}` have written outside of volumes, and it has continued without the files of one. \
+             For a week, `muster volume export {id} --snapshot {number} files.tar` has them"
+        );
+        by_app.insert(app, ClusterProblem::warning("files_set_aside", None, message).of_function(app, owner));
+    }
+    by_app.into_values()
 }
 
 fn worst(

@@ -1,11 +1,12 @@
 //! Looks for the first data that an instance writes outside of its volumes, so that its owner learns of it before a host is lost.
+//! An instance that has none gives way if its predecessor's data has arrived late.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use muster_core::ids::InstanceId;
-use muster_core::instances::Phase;
+use muster_core::instances::{Command, DrainReason, Phase};
 use muster_net::tasks::every;
 use tokio::time::{Instant, sleep};
 
@@ -30,7 +31,15 @@ pub(super) async fn run(context: Arc<Context>) {
         let loads = context.gateway.instances().loads();
         let busy: BTreeMap<_, _> = loads.iter().map(|load| (load.instance, load.busy_ms)).collect();
         for (id, instance) in state.instances.on_node(context.node) {
-            if instance.phase != Phase::Ready || instance.sleep.is_asleep() || state.has_data(id) {
+            if instance.phase != Phase::Ready || state.has_data(id) {
+                continue;
+            }
+            if state.lacks_inheritance(id) && context.volumes.note_data(id).await.is_empty() {
+                let drain = Command::Drain { instance: id, reason: DrainReason::Handover };
+                let _repeated_next_time = context.consensus.propose(muster_core::Command::Instances(drain)).await;
+                continue;
+            }
+            if instance.sleep.is_asleep() {
                 continue;
             }
             let began = Instant::now();

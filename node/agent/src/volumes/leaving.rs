@@ -9,7 +9,7 @@ use std::time::Duration;
 use muster_core::ids::InstanceId;
 use muster_core::instances::{Phase, Trigger};
 use muster_core::volumes::{Command, DATA_PATHS_MAX, OutsideStep, SIZE_MB_MAX};
-use muster_engine::{Engine, InstanceFiles, Written, file_clock};
+use muster_engine::{Engine, InstanceFiles, Written, WrittenPath, file_clock};
 use tokio::time::{Instant, sleep};
 
 use super::{HostVolumes, VolumeError, Volumes, blocking};
@@ -19,8 +19,6 @@ const START_FILES_BYTES_MAX: u64 = 16 << 20;
 /// For how long a node with a quorum tries to store the files. Its successor waits meanwhile.
 const STORED_WITHIN: Duration = Duration::from_secs(120);
 const RETRY: Duration = Duration::from_millis(500);
-/// Who reads about the files of an app may not know its tenants.
-const OF_TENANTS: &str = "files of its tenants";
 
 /// What this host knows of an instance whose files matter.
 #[derive(Debug, Default)]
@@ -136,9 +134,7 @@ impl HostVolumes {
     /// A failed instance has left its files before its failure was reported.
     pub(super) fn may_leave(&self, id: InstanceId) -> bool {
         let may_leave = self.with_minded(id, |it| {
-            it.version.spec.hands_over_files()
-                && it.instance.ready_at.is_some()
-                && !matches!(it.instance.phase, Phase::Failed | Phase::Stopped)
+            it.instance.ready_at.is_some() && !matches!(it.instance.phase, Phase::Failed | Phase::Stopped)
         });
         may_leave == Some(true)
     }
@@ -162,13 +158,12 @@ impl HostVolumes {
         let since = if instance.is_task { Duration::ZERO } else { known.unwrap_or(guessed) };
         let noted = self.consensus.with_state(|state| state.writer(id).map(|writer| writer.data.clone()));
         let noted = noted.unwrap_or_default();
-        let changed = written.paths.iter().filter(|it| it.changed_at >= since || noted.contains(&it.path));
-        let mut data: Vec<_> = changed.map(|it| it.path.clone()).take(DATA_PATHS_MAX).collect();
+        let is_data = |it: &&WrittenPath| it.changed_at >= since || it.has_key || noted.contains(&it.path);
+        let mut data: Vec<_> =
+            written.paths.iter().filter(is_data).map(|it| it.path.clone()).take(DATA_PATHS_MAX).collect();
         data.sort();
         if data.is_empty() && written.is_partial {
             data.clone_from(&noted);
-        } else if !data.is_empty() && instance.tenant.is_some() {
-            data = vec![OF_TENANTS.to_owned()];
         }
         if data != noted {
             self.report_outside(id, OutsideStep::Note(data.clone())).await?;
@@ -189,11 +184,14 @@ impl HostVolumes {
         let _alone = storing.lock().await;
         // An heir that has removed its files must leave that too.
         let is_known = self.consensus.with_state(|state| state.writer(id).is_some());
-        if written == Written::default() && !is_known {
+        let is_start_only = data.is_empty() && !written.is_partial;
+        // Thousands of tenants would each store what their start makes.
+        let is_tenant = self.with_minded(id, |it| it.instance.tenant.is_some()) == Some(true);
+        let is_worthless = written == Written::default() || is_start_only && is_tenant;
+        if is_worthless && !is_known {
             return Ok(());
         }
 
-        let is_start_only = data.is_empty() && !written.is_partial;
         let bytes_max = if is_start_only { START_FILES_BYTES_MAX } else { u64::from(SIZE_MB_MAX) << 20 };
         let directory = self.own_directory()?.to_owned();
         let disk = self.disk.clone();

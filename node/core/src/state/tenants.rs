@@ -185,7 +185,7 @@ impl ClusterState {
         }
         // Its last requests may have added some.
         self.cancel_jobs_of_tenant(function, tenant);
-        let volumes: Vec<_> = self.volumes.of_tenant(function, tenant).map(|(id, _)| id).collect();
+        let volumes = self.all_volumes_of_tenant(function, tenant);
         let is_purging = self.tenants.get(function, tenant).is_some_and(|known| known.is_purging);
         if is_purging || self.version < SAFE_DEFAULTS_SINCE {
             self.erase_volumes(&volumes);

@@ -33,6 +33,9 @@ pub struct Volumes {
     unlinked: Map<VolumeId, ()>,
     #[serde(with = "Since::<20>")]
     outside: Map<VolumeId, ()>,
+    /// The tenants' copies of those in `outside`, while something in them [waits to expire](super::Outside::is_settled).
+    #[serde(with = "Since::<20>")]
+    unsettled: Map<VolumeId, ()>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,6 +74,11 @@ impl Volumes {
     /// Those that keep [what is in no other volume](Volume::outside).
     pub fn outside(&self) -> impl Iterator<Item = (VolumeId, &Arc<Volume>)> {
         self.outside.keys().map(|id| (*id, &self.by_id[id]))
+    }
+
+    /// As [`outside`](Self::outside), with those of tenants that have more than the files for their next instance.
+    pub fn unsettled_outside(&self) -> impl Iterator<Item = (VolumeId, &Arc<Volume>)> {
+        self.outside().chain(self.unsettled.keys().filter_map(|id| Some((*id, self.get(*id)?))))
     }
 
     /// Also those of stopped tenants, of which there may be thousands.
@@ -112,7 +120,13 @@ impl Volumes {
         copies.into_iter().flat_map(|copies| &copies.ids).map(|(tenant, id)| (tenant, *id))
     }
 
-    fn copy_for(&self, original: VolumeId, tenant: &TenantId) -> Option<(VolumeId, &Arc<Volume>)> {
+    /// Also in the trash.
+    pub(crate) fn has_copies(&self, original: VolumeId) -> bool {
+        let mut deleted = self.unlinked.keys().filter_map(|id| self.get(*id));
+        self.tenants.by_original.contains_key(&original) || deleted.any(|it| it.original == Some(original))
+    }
+
+    pub(crate) fn copy_for(&self, original: VolumeId, tenant: &TenantId) -> Option<(VolumeId, &Arc<Volume>)> {
         let id = *self.tenants.by_original.get(&original)?.ids.get(tenant)?;
         Some((id, self.get(id)?))
     }
@@ -236,7 +250,7 @@ impl Volumes {
     }
 
     /// `random`: any number, from which the id is derived.
-    pub(crate) fn create(&mut self, mut random: u64, volume: Volume) {
+    pub(crate) fn create(&mut self, mut random: u64, volume: Volume) -> VolumeId {
         while self.get(VolumeId(random)).is_some() || self.was_deleted(VolumeId(random)) {
             random = random.rotate_left(29).wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1);
         }
@@ -249,6 +263,7 @@ impl Volumes {
             None => self.by_app.entry(volume.app.clone()).or_default().insert(volume.name.clone(), id),
         };
         self.put(id, Arc::new(volume));
+        id
     }
 
     /// For a change that leaves its name as it is. Does nothing if it is gone.
@@ -270,6 +285,9 @@ impl Volumes {
         if let Some(original) = volume.linked_original() {
             self.tenants.by_original[&original].used_bytes += volume.used_bytes();
         }
+        if volume.tenant.is_some() && volume.outside.as_ref().is_some_and(|it| !it.is_settled()) {
+            self.unsettled.insert(id, ());
+        }
         let shelf = if volume.is_resting() { &mut self.tenants.resting } else { &mut self.by_id };
         shelf.insert(id, volume);
     }
@@ -277,6 +295,7 @@ impl Volumes {
     fn take(&mut self, id: VolumeId) -> Option<Arc<Volume>> {
         let shelf = if self.get(id)?.is_resting() { &mut self.tenants.resting } else { &mut self.by_id };
         let volume = shelf.remove(&id)?;
+        self.unsettled.remove(&id);
         if let Some(original) = volume.linked_original() {
             self.tenants.by_original[&original].used_bytes -= volume.used_bytes();
         }
@@ -312,8 +331,9 @@ impl Volumes {
             let Some(volume) = self.take(id) else { continue };
             self.unlink(&volume);
             self.unlinked.remove(&id);
+            self.outside.remove(&id);
             // No host has a copy of such a volume.
-            if self.outside.remove(&id).is_none() {
+            if volume.outside.is_none() {
                 self.deleted.insert(id, now);
             }
         }

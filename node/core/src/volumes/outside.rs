@@ -1,10 +1,10 @@
 //! The files that instances write outside of volumes. They are kept in a volume that no instance mounts.
 //!
 //! An instance leaves its files there when it stops, and the next one inherits the latest snapshot. A snapshot that is replaced
-//! by anything but its own continuation is set aside for a week.
+//! by anything but its own continuation is set aside for a week. Each tenant has a copy of that volume, as of any other.
 //!
-//! *Data* is what an instance has changed since it began to serve. What it has made while it started, it can make again. So that is
-//! no reason to refuse a deployment. It may contain the values of secrets, so with those it stays within its version.
+//! *Data* is what an instance has changed since it began to serve, and its keys. What else it has made while it started, it can make
+//! again. So that is no reason to refuse a deployment. It may contain the values of secrets, so with those it stays within its version.
 
 use std::collections::BTreeMap;
 
@@ -42,6 +42,8 @@ pub struct Outside {
     pub legacy: Option<Legacy>,
     /// When each of the other snapshots goes.
     pub(crate) set_aside_until: BTreeMap<u64, Timestamp>,
+    /// The newest of these with data that was set aside only because another instance had written too.
+    pub(crate) conflict: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,17 +70,13 @@ pub(crate) struct Setup {
     container: Container,
     env: BTreeMap<String, String>,
     volume_paths: Vec<String>,
+    has_tenants: bool,
 }
 
 impl Spec {
     /// Whether its instances' files outside of volumes matter. Lambda promises that `/tmp` is scratch space.
     pub fn minds_files(&self) -> bool {
         !self.hosting.has_disposable_files && self.protocol != Protocol::Lambda
-    }
-
-    /// The files of one tenant must not reach another.
-    pub fn hands_over_files(&self) -> bool {
-        self.minds_files() && self.app.tenants.is_none()
     }
 
     pub fn volume_paths(&self) -> Vec<String> {
@@ -95,17 +93,19 @@ impl Setup {
             container: (*spec.container).clone(),
             env: spec.env.clone(),
             volume_paths: spec.volume_paths(),
+            has_tenants: spec.app.tenants.is_some(),
         }
     }
 
     /// An image that is not resolved yet counts as the same.
     pub(crate) fn suits(&self, spec: &Spec, image: Option<PinnedImage>) -> bool {
-        spec.hands_over_files()
+        spec.minds_files()
             && self.source == spec.source
             && self.image.zip(image).is_none_or(|(own, other)| own.is_same(&other))
             && self.container == *spec.container
             && self.env == spec.env
             && self.volume_paths == spec.volume_paths()
+            && self.has_tenants == spec.app.tenants.is_some()
     }
 }
 
@@ -118,6 +118,17 @@ impl Legacy {
 }
 
 impl Outside {
+    /// Whether it has only the files for the next instance.
+    pub(crate) fn is_settled(&self) -> bool {
+        let is_used = self.legacy.as_ref().is_some_and(|legacy| legacy.unused_since.is_none());
+        is_used && self.writers.is_empty() && self.set_aside_until.is_empty()
+    }
+
+    /// The snapshot with data that the app has gone on without, although no deployment has dropped it.
+    pub fn conflict(&self) -> Option<u64> {
+        self.conflict.filter(|number| self.set_aside_until.contains_key(number))
+    }
+
     /// Makes `content` the latest snapshot. `continues`: its instance had the present one.
     pub(crate) fn replace_latest(
         &mut self,
@@ -129,12 +140,14 @@ impl Outside {
     ) {
         let previous = history.latest().map(|latest| latest.number);
         history.push(Cause::Stop, content, now);
-        let version = legacy.version;
-        let Some((number, former)) = previous.zip(self.legacy.replace(legacy)) else { return };
-        if continues || former.data.is_empty() && former.version == version {
+        let Some((number, former)) = previous.zip(self.legacy.replace(legacy.clone())) else { return };
+        if continues || former.data.is_empty() && former.version == legacy.version {
             history.omit(number);
-        } else {
-            self.set_aside(history, number, now);
+            return;
+        }
+        self.set_aside(history, number, now);
+        if !former.data.is_empty() && former.setup == legacy.setup {
+            self.conflict = Some(number);
         }
     }
 

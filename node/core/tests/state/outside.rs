@@ -1,9 +1,10 @@
 //! Which files outside of volumes an instance inherits, which are set aside, and for how long.
 
 use muster_core::functions::{self, Program, Spec};
-use muster_core::ids::{ChangeId, FunctionName, Incarnation, InstanceId, NodeId, PackageDigest};
+use muster_core::ids::{ChangeId, FunctionName, Incarnation, InstanceId, NodeId, PackageDigest, TenantId};
 use muster_core::instances::{self, DrainReason, LaunchCause, Trigger};
 use muster_core::nodes::{self, Condition};
+use muster_core::tenants::{self, Tenancy, TenantSource};
 use muster_core::volumes::{self, Cause, Content, OutsideStep};
 use muster_core::{Command, trash};
 use proptest::prelude::*;
@@ -52,6 +53,10 @@ impl Hosts {
 
     /// Returns the instance, and the files that it has inherited.
     fn start(&mut self) -> (InstanceId, Option<u8>) {
+        self.start_for(None)
+    }
+
+    fn start_for(&mut self, tenant: Option<TenantId>) -> (InstanceId, Option<u8>) {
         self.count += 1;
         let instance = InstanceId(self.count);
         self.apply(Command::Instances(instances::Command::Place {
@@ -61,7 +66,7 @@ impl Hosts {
             by_version: false,
             node: NodeId(1),
             cause: LaunchCause { trigger: Trigger::Minimum, accounts: Vec::new() },
-            tenant: None,
+            tenant,
         }));
         let inherited = self.world.state.inheritance(instance).map(|(_, content)| content.manifest);
         if let Some(manifest) = inherited {
@@ -82,7 +87,8 @@ impl Hosts {
     }
 
     fn leave(&mut self, instance: InstanceId, files: u8, has_data: bool) {
-        self.report(instance, OutsideStep::Note(Vec::from_iter(has_data.then(|| "uploads/".to_owned()))));
+        let data = if has_data { vec!["uploads/".to_owned()] } else { Vec::new() };
+        self.report(instance, OutsideStep::Note(data));
         let content =
             Content { manifest: PackageDigest([files; 32]), added_bytes: 1 << 20, ..Content::default() };
         self.report(instance, OutsideStep::Leave(content));
@@ -102,12 +108,38 @@ impl Hosts {
         inherited
     }
 
+    /// The same for a tenant, which is created if need be.
+    fn run_for(&mut self, tenant: &str, files: u8) -> Option<u8> {
+        let tenant = TenantId::new(tenant).unwrap();
+        self.apply(Command::Tenants(tenants::Command::Create { function: app(), tenant: tenant.clone() }));
+        let (instance, inherited) = self.start_for(Some(tenant));
+        self.leave(instance, files, true);
+        self.stop(instance);
+        inherited
+    }
+
+    fn lose_host(&mut self) {
+        for condition in [Condition::Down, Condition::Ready] {
+            self.apply(Command::Nodes(nodes::Command::SetCondition {
+                node: NodeId(1),
+                incarnation: Incarnation(1),
+                condition,
+                reason: String::new(),
+            }));
+        }
+    }
+
+    fn has_conflict(&self) -> bool {
+        let mut volumes = self.world.state.volumes.unsettled_outside();
+        volumes.any(|(_, volume)| volume.outside.as_ref().unwrap().conflict().is_some())
+    }
+
     fn pass_days(&mut self, days: u64) {
         self.world.apply(self.world.state.clock.0 + days * DAY_MS, Command::Trash(trash::Command::Expire));
     }
 
     fn stored(&self, cause: Cause) -> Vec<u8> {
-        let snapshots = self.world.state.volumes.outside().flat_map(|(_, volume)| volume.history.iter());
+        let snapshots = self.world.state.volumes.all().flat_map(|(_, volume)| volume.history.iter());
         snapshots.filter(|it| it.cause == cause).map(|it| it.content.manifest.0[0]).collect()
     }
 }
@@ -160,7 +192,9 @@ fn the_files_of_several_writers_are_set_aside_for_a_week() {
     hosts.pass_days(6);
     assert_eq!([hosts.stored(Cause::Stop), hosts.stored(Cause::SetAside)], [vec![3], vec![1, 2]]);
     assert_eq!(hosts.world.state.volumes.owned_bytes(&account("alice")), 3 << 20);
+    assert!(hosts.has_conflict());
     hosts.pass_days(1);
+    assert!(!hosts.has_conflict());
     assert_eq!([hosts.stored(Cause::Stop), hosts.stored(Cause::SetAside)], [vec![3], vec![]]);
 }
 
@@ -170,23 +204,110 @@ fn a_lost_instance_does_not_overwrite_its_successor() {
         let mut hosts = Hosts::new();
         hosts.run(1, true);
         let (lost, _) = hosts.start();
-        for condition in [Condition::Down, Condition::Ready] {
-            let (node, incarnation) = (NodeId(1), Incarnation(1));
-            let reason = String::new();
-            hosts.apply(Command::Nodes(nodes::Command::SetCondition {
-                node,
-                incarnation,
-                condition,
-                reason,
-            }));
-        }
+        hosts.lose_host();
         if has_successor {
             hosts.start();
         }
         hosts.leave(lost, 2, true);
         let expected = if has_successor { [vec![1], vec![2]] } else { [vec![2], vec![]] };
         assert_eq!([hosts.stored(Cause::Stop), hosts.stored(Cause::SetAside)], expected);
+        assert_eq!(hosts.has_conflict(), has_successor);
     }
+}
+
+#[test]
+fn what_a_deployment_has_dropped_is_no_conflict() {
+    let mut hosts = Hosts::new();
+    hosts.run(1, true);
+    hosts.deploy(|spec| drop(spec.env.insert("A".into(), "1".into())));
+    assert_eq!(hosts.run(2, true), None);
+    assert_eq!(hosts.stored(Cause::SetAside), [1]);
+    assert!(!hosts.has_conflict());
+}
+
+#[test]
+fn an_only_instance_without_data_gives_way_to_data_that_arrives_late() {
+    for (late_has_data, successors, has_written, gives_way) in
+        [(true, 1, false, true), (false, 1, false, false), (true, 2, false, false), (true, 1, true, false)]
+    {
+        let mut hosts = Hosts::new();
+        let (late, _) = hosts.start();
+        hosts.lose_host();
+        let started: Vec<_> = (0..successors).map(|_| hosts.start().0).collect();
+        if has_written {
+            hosts.report(started[0], OutsideStep::Note(vec!["own".to_owned()]));
+        }
+        hosts.leave(late, 1, late_has_data);
+        assert_eq!(hosts.world.state.lacks_inheritance(started[0]), gives_way);
+        if gives_way {
+            hosts.leave(started[0], 2, false);
+            hosts.stop(started[0]);
+            let (heir, inherited) = hosts.start();
+            assert_eq!(inherited, Some(1));
+            assert!(!hosts.world.state.lacks_inheritance(heir));
+        }
+    }
+}
+
+fn with_tenants(spec: &mut Spec) {
+    spec.app.tenants = Some(Tenancy { from: TenantSource::Header, max: None, delete_after: None });
+}
+
+/// Hosts whose app serves tenants.
+fn serving_tenants() -> Hosts {
+    let mut hosts = Hosts::new();
+    hosts.deploy(with_tenants);
+    let (proof, _) = hosts.start();
+    hosts.stop(proof);
+    hosts
+}
+
+#[test]
+fn each_tenant_gets_its_own_files_until_a_week_after_the_code_has_changed() {
+    let mut hosts = serving_tenants();
+    assert_eq!([hosts.run_for("a", 1), hosts.run_for("b", 2)], [None, None]);
+    hosts.pass_days(30);
+    assert_eq!(hosts.world.state.volumes.unsettled_outside().count(), 1, "stopped tenants cost no work");
+    assert_eq!(
+        [hosts.run_for("a", 3), hosts.run_for("b", 4), hosts.run_for("c", 5)],
+        [Some(1), Some(2), None]
+    );
+    assert_eq!(hosts.world.state.data_outside(&app()), ["files of its tenants"].into());
+    assert_eq!(decoded(&bytes(&hosts.world.state)), hosts.world.state);
+
+    hosts.deploy(|spec| {
+        with_tenants(spec);
+        spec.env.insert("A".into(), "1".into());
+    });
+    let (proof, _) = hosts.start();
+    hosts.stop(proof);
+    hosts.pass_days(6);
+    assert_eq!(hosts.stored(Cause::Stop).len(), 3);
+    hosts.pass_days(1);
+    hosts.pass_days(0);
+    assert_eq!(hosts.world.state.volumes.all().count(), 0);
+}
+
+#[test]
+fn the_files_of_a_deleted_tenant_come_back_with_it_and_reach_no_other_one() {
+    let a = || TenantId::new("a").unwrap();
+    let delete = || Command::Tenants(tenants::Command::Delete { function: app(), tenant: a() });
+    let mut hosts = serving_tenants();
+    hosts.run_for("a", 1);
+    let (lost, _) = hosts.start_for(Some(a()));
+    hosts.lose_host();
+    hosts.apply(delete());
+    let (entry, _) = hosts.world.state.trash.iter().next().unwrap();
+    hosts.pass_days(1);
+    assert_eq!(hosts.run_for("a", 2), None);
+    assert!(hosts.world.state.minded(lost).is_none());
+
+    hosts.apply(delete());
+    hosts.apply(Command::Trash(trash::Command::Undelete { app: app(), entry }));
+    assert_eq!(hosts.run_for("a", 3), Some(1));
+    let purge = trash::Command::PurgeTenant { owner: account("alice"), function: app(), tenant: a() };
+    hosts.apply(Command::Trash(purge));
+    assert!(hosts.stored(Cause::Stop).is_empty());
 }
 
 #[test]

@@ -46,6 +46,18 @@ pub(super) fn is_lock(path: &Path, bytes: u64) -> bool {
     path.extension().is_some_and(|ending| ending == "lock" || ending == "lck") && bytes <= BYTES_MAX
 }
 
+/// Such as `.secret_key`, `jwt.key` and `rsa_key.pem`. Apps make one at their first start, and encrypt or sign their data with it.
+pub(super) fn is_key(path: &Path, bytes: u64) -> bool {
+    const BYTES_MAX: u64 = 16 << 10;
+    const WORDS: [&str; 4] = ["key", "salt", "secret", "secretkey"];
+    const KEY_ENDINGS: [&str; 7] = ["bin", "dat", "key", "pem", "salt", "secret", "txt"];
+    let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+    bytes <= BYTES_MAX
+        && words(&name).any(|word| WORDS.contains(&word))
+        && path.extension().is_none_or(|ending| KEY_ENDINGS.iter().any(|known| ending == *known))
+        && !path.ancestors().skip(1).any(is_temporary_directory)
+}
+
 /// Whether it would mislead a later instance.
 pub(super) fn is_of_one_run(path: &Path) -> bool {
     path.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("pid"))
@@ -92,6 +104,17 @@ mod tests {
     fn is_skipped(file: &str) -> bool {
         let path = Path::new(file);
         is_disposable(path, false) || path.ancestors().skip(1).any(|above| is_disposable(above, true))
+    }
+
+    #[test]
+    fn keys_are_known_by_their_names() {
+        for file in [".webui_secret_key", "/data/rsa_key.pem", "conf/jwt.key", "SECRET_KEY.txt", "salt"] {
+            assert!(is_key(Path::new(file), 64), "{file}");
+        }
+        for file in ["static/key.svg", "gcp-key.json", "keyboard", "tmp/local_secret.txt", "nginx.conf"] {
+            assert!(!is_key(Path::new(file), 64), "{file}");
+        }
+        assert!(!is_key(Path::new("key.dat"), 1 << 20));
     }
 
     #[test]

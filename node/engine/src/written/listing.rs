@@ -13,7 +13,7 @@ use rustix::fs::{AtFlags, OFlags};
 use serde::{Deserialize, Serialize};
 
 use super::archive::SQLITE_ENDINGS;
-use super::disposable::{CACHE_TAG, is_disposable, is_temporary_directory};
+use super::disposable::{CACHE_TAG, is_disposable, is_key, is_temporary_directory};
 use super::{DEPTH_MAX, Entry, HOME, InstanceFiles, Place, changed_at, is_gone, is_setup, open};
 
 /// A deployment waits for the listing.
@@ -43,6 +43,9 @@ pub struct WrittenPath {
     /// The latest change, by the [clock of files](super::file_clock).
     #[serde(default)]
     pub changed_at: Duration,
+    /// Whether one of the files is a key, which a later start could not make again.
+    #[serde(default)]
+    pub has_key: bool,
 }
 
 struct Search<'a> {
@@ -111,6 +114,7 @@ impl Search<'_> {
         let is_whole = self.is_whole(place, directory, path, &found);
         let single = |(file, (bytes, changed_at)): (PathBuf, _)| WrittenPath {
             path: self.files.shown(&file),
+            has_key: is_key(&file, bytes),
             files: 1,
             bytes,
             changed_at,
@@ -123,6 +127,7 @@ impl Search<'_> {
             path: self.files.shown(path) + "/",
             files: paths.iter().map(|it| it.files).sum(),
             bytes: paths.iter().map(|it| it.bytes).fold(0, u64::saturating_add),
+            has_key: paths.iter().any(|it| it.has_key),
             changed_at: paths.iter().map(|it| it.changed_at).max().unwrap_or_default(),
         });
     }

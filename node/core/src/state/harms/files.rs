@@ -20,7 +20,8 @@ impl ClusterState {
         let workers = new.as_ref().and_then(|new| new.spec.workers(name).ok()).unwrap_or_default();
         let accessories = new.as_ref().and_then(|new| new.spec.accessories(name).ok()).unwrap_or_default();
         let image = new.as_ref().and_then(|new| new.image);
-        let mut harms = Vec::from_iter(self.files_not_for(name, new.as_ref().map(|new| &*new.spec), image));
+        let mut harms = Vec::new();
+        harms.extend(self.files_not_for(name, new.as_ref().map(|new| &*new.spec), image));
         for part in self.functions.parts_of(name) {
             let is_part = |(other, _): &&(FunctionName, Spec)| *other == part;
             harms.extend(match (workers.iter().find(is_part), accessories.iter().find(is_part)) {
@@ -43,16 +44,16 @@ impl ClusterState {
         image: Option<PinnedImage>,
     ) -> Option<Harm> {
         let data = self.data_outside(name);
-        let serving = self.functions.get(name.as_str())?.in_service().filter(|_| !data.is_empty())?;
-        let is_kept = |next: &Spec| serving.spec.hands_over_files() && Setup::of(serving).suits(next, image);
-        if next.is_some_and(|next| !next.minds_files() || is_kept(next)) {
+        let serving = self.functions.get(name.as_str())?.in_service()?;
+        let is_kept = |next: &Spec| Setup::of(serving).suits(next, image);
+        if data.is_empty() || next.is_some_and(|next| !next.minds_files() || is_kept(next)) {
             return None;
         }
         let shown: Vec<_> = data.iter().copied().take(DATA_PATHS_MAX).collect();
         // Other names would need quotes in a shell.
         let is_plain = |path: &str| path.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it));
         let may_keep =
-            next.is_some() && serving.spec.hands_over_files() && self.functions.app_of(name).is_none();
+            next.is_some() && serving.spec.app.tenants.is_none() && self.functions.app_of(name).is_none();
         let can_be_volume =
             |path: &str| may_keep && is_plain(path) && (path.ends_with('/') || is_database(path));
         let options: String = shown

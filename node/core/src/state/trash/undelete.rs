@@ -128,13 +128,14 @@ impl ClusterState {
         }
         let volumes: Vec<_> =
             tenant.volumes.iter().filter_map(|id| Some((*id, self.volumes.get(*id)?.original?))).collect();
-        let is_of_app = |original: &VolumeId| self.volumes.of_app(app).any(|(own, _)| own == *original);
+        let own: Vec<_> =
+            self.volumes.of_app(app).map(|(id, _)| id).chain(self.outside_of_app(app)).collect();
         let function = self
             .functions
             .get(app.as_str())
             .filter(|it| it.tenancy().is_some_and(|it| it.from == tenant.from));
         let Some(function) =
-            function.filter(|_| volumes.iter().any(|(_, original)| is_of_app(original))).cloned()
+            function.filter(|_| volumes.iter().any(|(_, original)| own.contains(original))).cloned()
         else {
             return Err(Rejection::Conflict(format!(
                 "`{app}` no longer has the `[tenants]` or the volumes of this tenant: bring those back first"
@@ -145,9 +146,10 @@ impl ClusterState {
             self.volumes.unmark_deleted(volume)?;
         }
         self.add_tenant(app, id);
-        for volume in self.volumes.of_tenant(app, id).map(|(id, _)| id).collect::<Vec<_>>() {
+        for volume in self.all_volumes_of_tenant(app, id) {
             self.volumes.update(volume, |volume| volume.owner = function.owner.clone());
         }
+        self.settle_outside(app);
         // The new record has passed no release, so those that it has missed run first.
         let is_orphaned =
             tenant.record.is_orphaned || self.has_lost_account(app, id.as_str(), entry.deleted_at);

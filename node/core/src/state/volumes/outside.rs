@@ -1,19 +1,25 @@
-//! Applies the rules for [files outside of volumes](crate::volumes::Outside).
+//! Applies the rules for [files outside of volumes](crate::volumes::Outside). [`expiry`] removes those that no instance will get.
+
+mod expiry;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::functions::{Function, Version};
-use crate::ids::{FunctionName, InstanceId, VolumeId};
+use crate::ids::{FunctionName, InstanceId, TenantId, VolumeId};
 use crate::instances::{Instance, Phase, Trigger};
 use crate::rejection::{Rejection, ResourceKind};
 use crate::state::{ClusterState, CommandResult, Reply};
-use crate::trash::{Item, KEPT_FOR};
-use crate::units::Timestamp;
+use crate::tenants::Tenant;
+use crate::trash::Item;
 use crate::version::SAFE_DEFAULTS_SINCE;
 use crate::volumes::{
-    Cause, Content, DATA_PATHS_MAX, History, Legacy, Outside, OutsideStep, Setup, Volume, WRITERS_MAX, Writer,
+    Cause, Content, DATA_PATHS_MAX, History, Legacy, Outside, OutsideStep, Setup, TENANT_VOLUMES_MAX, Volume,
+    WRITERS_MAX, Writer,
 };
+
+/// Stands for the paths of tenants, because a reader of a message about an app may not know its tenants.
+const OF_TENANTS: &str = "files of its tenants";
 
 /// An instance whose files outside of volumes matter.
 #[derive(Clone, Copy, Debug)]
@@ -43,14 +49,42 @@ impl ClusterState {
         let function = candidates.find(|it| it.created_at <= instance.placed_at);
         let function = function.or(present.filter(|it| is_back(it)))?;
         let version = function.version(instance.version)?;
-        let is_minded = self.version >= SAFE_DEFAULTS_SINCE && version.spec.minds_files();
+        let has_user = match &instance.tenant {
+            // A tenant is deleted only after its live instances. A lost one may be that of a former tenant.
+            Some(tenant) => {
+                let owns_it = |known: &Tenant| known.owns(instance.generation);
+                !instance.phase.is_ended()
+                    || self.tenants.get(&instance.function, tenant).is_some_and(owns_it)
+            }
+            // With tenants, it only proves that its version starts.
+            None => version.spec.app.tenants.is_none(),
+        };
+        let is_minded = self.version >= SAFE_DEFAULTS_SINCE && version.spec.minds_files() && has_user;
         is_minded.then_some(Minded { instance, function, version })
     }
 
-    /// The volume for the files of an instance, once one of its function has had some.
+    /// The volume for the files of an instance, once one of its function or tenant has had some.
     pub fn outside_for(&self, id: InstanceId) -> Option<(VolumeId, &Arc<Volume>)> {
         let Minded { instance, function, .. } = self.minded(id)?;
-        self.outside_of(&instance.function, function)
+        let own = self.outside_of(&instance.function, function)?;
+        match &instance.tenant {
+            Some(tenant) => self.volumes.copy_for(own.0, tenant),
+            None => Some(own),
+        }
+    }
+
+    /// The volumes of a tenant, and that with its files outside of them.
+    pub(in crate::state) fn all_volumes_of_tenant(
+        &self,
+        app: &FunctionName,
+        tenant: &TenantId,
+    ) -> Vec<VolumeId> {
+        let outside = self.outside_of_app(app).and_then(|own| self.volumes.copy_for(own, tenant));
+        self.volumes.of_tenant(app, tenant).chain(outside).map(|(id, _)| id).collect()
+    }
+
+    pub(in crate::state) fn outside_of_app(&self, app: &FunctionName) -> Option<VolumeId> {
+        Some(self.outside_of(app, self.functions.get(app.as_str())?)?.0)
     }
 
     pub fn writer(&self, id: InstanceId) -> Option<&Writer> {
@@ -69,6 +103,20 @@ impl ClusterState {
         legacy.goes_to(self.minded(id)?.version).then_some((volume_id, volume.history.latest()?.content))
     }
 
+    /// Whether an instance serves alone and without data, although an earlier one has left some since it started. That happens when
+    /// the earlier one wrote only during its drain, or when its node has returned.
+    pub fn lacks_inheritance(&self, id: InstanceId) -> bool {
+        let Some((_, volume)) = self.outside_for(id) else { return false };
+        let legacy = volume.outside.as_ref().and_then(|outside| outside.legacy.as_ref());
+        let is_alone =
+            |it: Minded<'_>| self.instances.serving(&it.instance.callee()).all(|(other, _)| other == id);
+        let base = self.writer(id).and_then(|writer| writer.base);
+        legacy.is_some_and(|legacy| !legacy.data.is_empty())
+            && self.inheritance(id).is_some_and(|(_, content)| Some(content.manifest) != base)
+            && !self.has_data(id)
+            && self.minded(id).is_some_and(is_alone)
+    }
+
     /// The instance whose files a new one should get, if it replaces exactly one.
     pub fn predecessor_of(&self, id: InstanceId) -> Option<InstanceId> {
         let Minded { instance, version, .. } = self.minded(id)?;
@@ -83,17 +131,25 @@ impl ClusterState {
         let mut replaced = others.filter(|(other, it)| it.ready_at.is_some() && is_replaced(*other, it));
         let (only, _) = replaced.next().filter(|_| replaced.next().is_none())?;
         let former = self.minded(only)?.version;
-        (former.spec.hands_over_files() && Setup::of(former).suits(&version.spec, version.image))
-            .then_some(only)
+        Setup::of(former).suits(&version.spec, version.image).then_some(only)
     }
 
     /// The paths at which the version in service has data outside of volumes, in its instances or from an earlier one.
     pub fn data_outside(&self, name: &FunctionName) -> BTreeSet<&str> {
-        let found = self.functions.get(name.as_str()).and_then(|function| {
-            let (_, volume) = self.outside_of(name, function)?;
-            Some((volume, volume.outside.as_ref()?, function.in_service()?))
-        });
-        let Some((volume, outside, serving)) = found else { return BTreeSet::new() };
+        let Some(function) = self.functions.get(name.as_str()) else { return BTreeSet::new() };
+        let Some(((id, own), serving)) = self.outside_of(name, function).zip(function.in_service()) else {
+            return BTreeSet::new();
+        };
+        let mut paths = self.data_in(own, serving);
+        let mut of_tenants = self.volumes.copies_of(id).filter_map(|(_, copy)| self.volumes.get(copy));
+        if of_tenants.any(|volume| !self.data_in(volume, serving).is_empty()) {
+            paths.insert(OF_TENANTS);
+        }
+        paths
+    }
+
+    fn data_in<'s>(&self, volume: &'s Volume, serving: &Version) -> BTreeSet<&'s str> {
+        let Some(outside) = &volume.outside else { return BTreeSet::new() };
         let is_serving = |id: InstanceId| {
             self.minded(id).is_some_and(|Minded { instance, version, .. }| {
                 let is_alike = Setup::of(version).suits(&serving.spec, serving.image);
@@ -120,15 +176,8 @@ impl ClusterState {
     }
 
     pub(super) fn report_outside(&mut self, id: InstanceId, step: &OutsideStep) -> CommandResult {
-        let minded = self.minded(id).ok_or_else(|| Rejection::missing(ResourceKind::Instance, id))?;
-        let name = minded.instance.function.clone();
         if self.outside_for(id).is_none() {
-            let mut volume = Volume::for_outside(&name, minded.function);
-            volume.accessory_of = minded.function.current().spec.followed_app().filter(|app| {
-                self.functions.app_of(&name).as_ref() == Some(app)
-                    || self.functions.get(name.as_str()).is_none()
-            });
-            self.volumes.create(id.0, volume);
+            self.create_outside(id)?;
         }
         let (volume_id, volume) = self.outside_for(id).expect("it was just created");
         let mut outside = Outside::clone(volume.outside.as_ref().expect("it was found by this"));
@@ -149,8 +198,33 @@ impl ClusterState {
         }
         outside.writers.insert(id, writer);
         self.store_outside(volume_id, outside, history)?;
-        self.settle_outside(&name);
+        self.note_use_of_legacy(volume_id);
         Ok(Reply::Done)
+    }
+
+    fn create_outside(&mut self, id: InstanceId) -> Result<(), Rejection> {
+        let missing = || Rejection::missing(ResourceKind::Instance, id);
+        let Minded { instance, function, .. } = self.minded(id).ok_or_else(missing)?;
+        let name = &instance.function;
+        let tenant = instance.tenant.clone();
+        if tenant.is_some() && self.volumes.count_of_tenants() >= TENANT_VOLUMES_MAX {
+            return Err(Rejection::Limit {
+                what: "volumes of tenants".into(),
+                max: TENANT_VOLUMES_MAX as u64,
+            });
+        }
+        let mut volume = Volume::for_outside(name, function);
+        volume.accessory_of = function.current().spec.followed_app().filter(|app| {
+            self.functions.app_of(name).as_ref() == Some(app) || self.functions.get(name.as_str()).is_none()
+        });
+        let own = match self.outside_of(name, function) {
+            Some((own, _)) => own,
+            None => self.volumes.create(id.0, volume.clone()),
+        };
+        if tenant.is_some() {
+            self.volumes.create(id.0, Volume { tenant, original: Some(own), ..volume });
+        }
+        Ok(())
     }
 
     fn leave(
@@ -163,7 +237,7 @@ impl ClusterState {
     ) {
         let Some(Minded { instance, function, version }) = self.minded(id) else { return };
         let latest = history.latest().map(|latest| latest.content.manifest);
-        if latest == Some(content.manifest) || !version.spec.hands_over_files() {
+        if latest == Some(content.manifest) {
             return;
         }
         let data = writer.data.clone();
@@ -185,6 +259,9 @@ impl ClusterState {
         } else if !own.data.is_empty() && history.iter().all(|it| it.content.manifest != content.manifest) {
             let number = history.push(Cause::SetAside, content, self.clock);
             outside.set_aside(history, number, self.clock);
+            if own.goes_to(function.current()) {
+                outside.conflict = Some(number);
+            }
         }
     }
 
@@ -200,80 +277,4 @@ impl ClusterState {
         self.charge_packages();
         Ok(Reply::Done)
     }
-
-    /// Makes the files of a function follow a new version, a new owner or its deletion.
-    pub(in crate::state) fn settle_outside(&mut self, name: &FunctionName) {
-        let present = self.functions.get(name.as_str()).cloned();
-        let now = self.clock;
-        let named = self.volumes.outside().filter(|(_, it)| it.app == *name && it.deleted_at.is_none());
-        for id in named.map(|(id, _)| id).collect::<Vec<_>>() {
-            self.volumes.update(id, |volume| {
-                let function = present.as_ref().filter(|it| it.created_at == volume.created_at);
-                if let Some(function) = function {
-                    volume.owner = function.owner.clone();
-                }
-                if let Some(legacy) = volume.outside.as_mut().and_then(|it| Arc::make_mut(it).legacy.as_mut())
-                {
-                    let is_used = function.is_some_and(|function| legacy.goes_to(function.current()));
-                    legacy.unused_since = (!is_used).then(|| legacy.unused_since.unwrap_or(now));
-                }
-            });
-        }
-    }
-
-    pub(in crate::state) fn has_expired_outside(&self, now: Timestamp) -> bool {
-        self.volumes.outside().any(|(_, volume)| self.expired(volume, now) != Expired::default())
-    }
-
-    pub(in crate::state) fn expire_outside(&mut self) {
-        let volumes: Vec<_> = self.volumes.outside().map(|(id, volume)| (id, Arc::clone(volume))).collect();
-        for (id, volume) in volumes {
-            let expired = self.expired(&volume, self.clock);
-            let Some(outside) = volume.outside.as_ref().filter(|_| expired != Expired::default()) else {
-                continue;
-            };
-            let mut outside = Outside::clone(outside);
-            let mut history = volume.history.clone();
-            outside.writers.retain(|writer, _| !expired.writers.contains(writer));
-            for number in expired.snapshots {
-                history.omit(number);
-                outside.set_aside_until.remove(&number);
-            }
-            outside.legacy = outside.legacy.filter(|_| history.latest().is_some());
-            if outside.writers.is_empty() && history.iter().next().is_none() {
-                self.erase_volumes(&[id]);
-            } else {
-                self.store_outside(id, outside, history).expect("only new snapshots need room");
-            }
-        }
-    }
-
-    /// A volume in the trash goes with its entry.
-    fn expired(&self, volume: &Volume, now: Timestamp) -> Expired {
-        let Some(outside) = volume.outside.as_ref().filter(|_| volume.deleted_at.is_none()) else {
-            return Expired::default();
-        };
-        // A lost instance may return.
-        let has_ended = |id: &InstanceId| {
-            self.instances.get(*id).is_none_or(|it| matches!(it.phase, Phase::Stopped | Phase::Failed))
-        };
-        let is_obsolete = outside.legacy.as_ref().is_some_and(|legacy| {
-            let function =
-                || self.functions.get(volume.app.as_str()).filter(|it| it.created_at == volume.created_at);
-            legacy.unused_since.is_some_and(|since| now >= since + KEPT_FOR)
-                && !function().and_then(|it| it.in_service()).is_some_and(|serving| legacy.goes_to(serving))
-        });
-        let set_aside = outside.set_aside_until.iter().filter(|(_, until)| now >= **until);
-        let obsolete = volume.history.latest().filter(|_| is_obsolete).map(|latest| latest.number);
-        Expired {
-            writers: outside.writers.keys().copied().filter(has_ended).collect(),
-            snapshots: set_aside.map(|(number, _)| *number).chain(obsolete).collect(),
-        }
-    }
-}
-
-#[derive(Default, PartialEq, Eq)]
-struct Expired {
-    writers: Vec<InstanceId>,
-    snapshots: Vec<u64>,
 }
