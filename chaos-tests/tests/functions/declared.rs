@@ -49,7 +49,7 @@ async fn the_volume_of_an_image_lasts_unless_the_file_declines_it() {
 
     desk.write("declined", &[("function.toml", "volumes = []\nconcurrency = 1")]);
     let (_, said) = with_image(&desk, "muster deploy declined --image-archive image.tar");
-    assert!(said.contains("/data end with each instance"), "{said}");
+    assert!(said.contains("/data gets no volume"), "{said}");
     assert_eq!(settings_of(&desk, "declined"), json!([[], 10, 1]));
 }
 

@@ -1,10 +1,10 @@
-//! Keeps the credentials of package indexes out of a package. They are needed only to install.
+//! Keeps the credentials of package indexes and of Hugging Face out of a package. They are needed only to install.
 
 use std::fs;
 use std::path::Path;
 
-use super::Files;
 use super::tools::{self, cannot_write};
+use super::{Files, IGNORE_FILE, Rules};
 use crate::detect::regex;
 use crate::failure::Failure;
 use crate::terminal::note;
@@ -19,7 +19,16 @@ const SECRET_SETTINGS: [&str; 5] = ["_auth", "password", "npmauthtoken", "npmaut
 
 /// Packs copies without credentials in place of the files that have some.
 pub(super) fn remove(files: &mut Files) -> Result<(), Failure> {
+    let mut rules = Rules::new(&files.dir, IGNORE_FILE);
     for path in std::mem::take(&mut files.own) {
+        let file = files.dir.join(&path);
+        if is_login_for_models(&file) && !rules.matched(&file, false).is_whitelist() {
+            let path = path.display();
+            note(&format!(
+                "leaving out {path}, a login of Hugging Face: `!{path}` in {IGNORE_FILE} packs it"
+            ));
+            continue;
+        }
         match cleaned(&files.dir, &path) {
             None => files.own.push(path),
             Some(text) => {
@@ -29,6 +38,11 @@ pub(super) fn remove(files: &mut Files) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// Its library keeps the token beside the models that it has downloaded.
+fn is_login_for_models(file: &Path) -> bool {
+    (file.ends_with("token") || file.ends_with("stored_tokens")) && file.with_file_name("hub").is_dir()
 }
 
 /// For a copy of one of a project's files in `dir`.
@@ -105,6 +119,21 @@ pub(super) fn without_logins(text: &str) -> String {
 mod tests {
     use super::super::tests::folder;
     use super::*;
+
+    #[test]
+    fn a_login_of_hugging_face_is_packed_only_by_name() {
+        let dir = folder(&[
+            (".musterignore", "!/own/token"),
+            ("hf/hub/a", ""),
+            ("hf/token", ""),
+            ("lib/token", ""),
+            ("own/hub/a", ""),
+            ("own/token", ""),
+        ]);
+        let mut files = Files::list(dir.path(), crate::Built::default()).unwrap();
+        remove(&mut files).unwrap();
+        assert_eq!(files.own, ["hf/hub/a", "lib/token", "own/hub/a", "own/token"].map(Path::new));
+    }
 
     #[test]
     fn only_the_files_of_package_managers_lose_their_credentials() {

@@ -20,8 +20,8 @@ pub(super) fn of_package(files: &Files, command: &[String]) {
             private.iter().take(SHOWN_MAX).map(|path| path.display().to_string()).collect();
         names.extend((private.len() > SHOWN_MAX).then(|| format!("and {} more", private.len() - SHOWN_MAX)));
         note(&format!(
-            "warning: uploading files that may hold secrets: {}\n  \
-             list them in {IGNORE_FILE} to leave them out, or as `!NAME` to upload them without this warning",
+            "packing {}, which nodes store unencrypted\n  \
+             `muster secret import` makes secrets of the variables, and a line in {IGNORE_FILE} leaves a file out",
             names.join(", ")
         ));
     }
@@ -48,15 +48,11 @@ fn absent(files: &Files) -> Vec<String> {
     caches.chain(pointers).collect()
 }
 
-/// `.env` and the login of Hugging Face, unless `.musterignore` includes them by name.
+/// The `.env` files, unless `.musterignore` includes them by name.
 fn private_files(dir: &Path, files: &[PathBuf]) -> BTreeSet<PathBuf> {
     let mut own = Rules::new(dir, IGNORE_FILE);
-    let is_private = |file: &&PathBuf| {
-        let absolute = dir.join(file);
-        let is_token = file.ends_with("token") || file.ends_with("stored_tokens");
-        let is_login = is_token && absolute.with_file_name("hub").is_dir();
-        (is_login || file.ends_with(".env")) && !own.matched(&absolute, false).is_whitelist()
-    };
+    let is_private =
+        |file: &&PathBuf| file.ends_with(".env") && !own.matched(&dir.join(file), false).is_whitelist();
     files.iter().filter(is_private).cloned().collect()
 }
 
@@ -89,16 +85,9 @@ mod tests {
 
     #[test]
     fn files_that_usually_hold_secrets_are_named() {
-        let dir = folder(&[
-            (".musterignore", "!/.env"),
-            (".env", ""),
-            ("hf/hub/a", ""),
-            ("hf/token", ""),
-            ("lib/token", ""),
-            ("lib/.env", ""),
-        ]);
+        let dir = folder(&[(".musterignore", "!/.env"), (".env", ""), ("lib/.env", "")]);
         let found = private_files(dir.path(), &walk::sources(dir.path(), &[]).unwrap());
-        assert_eq!(found, ["hf/token", "lib/.env"].map(PathBuf::from).into());
+        assert_eq!(found, [PathBuf::from("lib/.env")].into());
     }
 
     #[test]

@@ -77,10 +77,7 @@ pub(super) fn detect(tree: &Tree) -> Option<Detected> {
         Scope { tree, file, directory: root }.path(before, name)
     });
     if has_uploads && media.is_none() && matches("^MEDIA_ROOT", &settings) {
-        found.notes.push(
-            "warning: uploads are lost with their instance, unless you add a volume for MEDIA_ROOT"
-                .to_owned(),
-        );
+        found.notes.push("uploads are in no volume: add one for MEDIA_ROOT".to_owned());
     }
     if has_uploads && !matches("^DEFAULT_FILE_STORAGE", &settings) {
         found.uploads.extend(media);

@@ -45,7 +45,7 @@ pub(super) fn apply_sources(tree: &Tree, dockerfile: &str, found: &mut Detected)
             Some(path) => volumes::add(&mut found.volumes, &path),
             None if found.volumes.iter().any(|kept| Path::new(&kept.path).ends_with(&volume.path)) => {}
             None => found.notes.push(format!(
-                "warning: the app's files in `{}` end with each instance: add a volume for that path in the image",
+                "the app's files in `{}` are in no volume: add one for that path in the image",
                 volume.path
             )),
         }

@@ -135,7 +135,7 @@ fn data_outside_of_the_project_gets_a_warning_and_no_wrong_volume() {
     );
     check(
         &[needs, FLASK, ("settings.py", "URI = 'sqlite:////tmp/shop.db'")],
-        &["![[volumes]]", "SQLite database is lost", "scaling.max = 1"],
+        &["![[volumes]]", "put the path of its database", "scaling.max = 1"],
     );
     let compose = ("compose.yaml", "services: {app: {volumes: ['data:/store']}}");
     check(&[NEEDS, FLASK, compose], &["![[volumes]]", "container keeps /store"]);
@@ -288,8 +288,13 @@ fn the_sources_still_count_beside_a_dockerfile() {
     }
     for unknown in ["FROM a\nWORKDIR $HOME\nCOPY . .", "FROM a\nCOPY . /src\nFROM b\nCOPY --from=0 /out /app"]
     {
-        let parts =
-            ["!release = ", "set `release`", "`w/db.sqlite3` end with", "scaling.max = 1", "!volumes]]"];
+        let parts = [
+            "!release = ",
+            "set `release`",
+            "`w/db.sqlite3` are in no volume",
+            "scaling.max = 1",
+            "!volumes]]",
+        ];
         check(&django(unknown), &parts);
     }
     check(&[NEEDS, FLASK, ("Dockerfile", "FROM a\nCOPY . /app")], &["!release", "!DJANGO", "!scaling.max"]);
@@ -555,8 +560,11 @@ fn the_database_and_the_uploads_of_a_framework_are_kept() {
     keeps(&[list, manage, wsgi, fly, ("w/a/settings.py", nested)], &["w/a/media"]);
     keeps(&django("ImageField()"), &["w/db.sqlite3", "w/media"]);
     keeps(&django("FileSystemStorage()"), &["w/db.sqlite3", "w/media"]);
-    check(&django("ImageField()"), &["!uploads are lost"]);
-    check(&[list, manage, wsgi, ("w/a/settings.py", "MEDIA_ROOT = own.MEDIA")], &["uploads are lost"]);
+    check(&django("ImageField()"), &["!uploads are in no volume"]);
+    check(
+        &[list, manage, wsgi, ("w/a/settings.py", "MEDIA_ROOT = own.MEDIA")],
+        &["uploads are in no volume"],
+    );
     check(&django(""), &["release = \"cd w && python manage.py migrate", "\"hosts,static\"", "!is lost"]);
     let database =
         ("config/database.yml", "production:\n  primary:\n    database: storage/production.sqlite3\n");

@@ -69,7 +69,7 @@ pub(super) fn apply(tree: &Tree, found: &mut Detected) {
     let is_kept = |file: &String| found.volumes.iter().any(|volume| covers(volume, file));
     if found.uses_sqlite && !found.database.as_ref().is_some_and(is_kept) {
         found.notes.push(
-            "warning: an SQLite database is lost whenever its instance ends, unless its path is in one of the `volumes`".to_owned(),
+            "the project may use SQLite: put the path of its database in one of the `volumes`".to_owned(),
         );
     }
 }

@@ -55,8 +55,8 @@ fn read(file: &mut File, image: &str, architecture: &str) -> io::Result<Option<I
         let command: Vec<&str> = strings(&config["Entrypoint"]).chain(strings(&config["Cmd"])).collect();
         for path in volumes_with_code(file, &parts, &facts, &command)? {
             note(&format!(
-                "warning: the image's VOLUME {path} contains its code, so the files that are written there end with each \
-                 instance: list the directories with data in `volumes`"
+                "the image's VOLUME {path} contains its code, so it gets no volume: list the directories with \
+                 data in `volumes`"
             ));
             facts.volumes.retain(|other| *other != path);
         }

@@ -65,9 +65,7 @@ fn add(
             obstacle
         };
         if let Some(why) = why {
-            messages.push(format!(
-                "warning: the files in the image's VOLUME {path} end with each instance: {why}"
-            ));
+            messages.push(format!("the image's VOLUME {path} gets no volume: {why}"));
             continue;
         }
         let name = name_for(path, |name| volumes.iter().chain(deployed).any(|other| other.name == name));
@@ -127,11 +125,11 @@ mod tests {
             // The files of an earlier volume belong to another path.
             ("/data", "", "data=/other", None, "data-2=/data", "keeps"),
             ("/data", "", "old=/data", None, "old=/data", ""),
-            ("/a /data", "", "old=/data", Some("why"), "old=/data", "VOLUME /a end with each instance: why"),
+            ("/a /data", "", "old=/data", Some("why"), "old=/data", "VOLUME /a gets no volume: why"),
             ("/pg", "", "old=/pg/data", None, "old=/pg/data", "only a part"),
             ("/data", "new=/data", "old=/data", None, "new=/data", ""),
             ("/tmp /var/log/a /run", "", "", None, "", "/var/log/a is scratch space"),
-            ("/tmpdata /a.db", "", "", None, "tmpdata=/tmpdata", "/a.db end with"),
+            ("/tmpdata /a.db", "", "", None, "tmpdata=/tmpdata", "/a.db gets no volume"),
         ] {
             let paths: Vec<_> = declared.split(' ').map(str::to_owned).collect();
             let facts = ImageFacts::new(&[], &paths, "/app");

@@ -77,6 +77,16 @@ fn settings<'d>(
             "{files} needs these variables or files: {missing}\n  set variables in .env or in the shell"
         )));
     }
+    // An empty one may admit anyone.
+    let is_password = |name: &&String| matches("(?i)(PASS|PASSWD|PASSWORD|TOKEN)$", name);
+    let passwords: BTreeSet<_> = model.trace.unset.iter().filter(is_password).cloned().collect();
+    if !passwords.is_empty() {
+        return Err(Failure::Usage(format!(
+            "{files} reads these passwords, which are not set: {}\n  set them in .env or in the shell, to an empty value if \
+             the app should have none",
+            listed(&passwords)
+        )));
+    }
     let web = stack.web();
     let mut found = Detected::new(&format!("the web service `{}` in {files}", web.name), "", MEMORY_MB, 16);
     found.notes.push(sleep::stays_off(sleep::UNKNOWN));
@@ -89,7 +99,7 @@ fn settings<'d>(
     apply(converted, &mut found);
     if !model.trace.unset.is_empty() {
         found.notes.push(format!(
-            "warning: these variables are not set, so they are empty: {}",
+            "these variables are not set, so they are empty, as in Compose: {}",
             listed(&model.trace.unset)
         ));
     }

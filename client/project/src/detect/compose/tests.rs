@@ -621,3 +621,15 @@ fn a_container_that_only_holds_volumes_does_not_run() {
     let text = "services: {web: {image: a}, data: {image: postgres, command: 'true'}, db: {image: postgres, command: postgres}}";
     assert_eq!(Written::new(&[("compose.yaml", text)]).spec.accessories.keys().collect::<Vec<_>>(), ["db"]);
 }
+
+#[test]
+fn a_password_that_is_not_set_is_refused() {
+    let services = "services: {web: {image: a, ports: ['80:80'], environment: ['A=${ADMIN_PASSWORD}', 'B=${API_TOKEN}', 'C=${TITLE}']}}";
+    let refusal = said(&[("compose.yaml", services)]);
+    assert!(
+        refusal.starts_with("refused") && refusal.contains("ADMIN_PASSWORD") && refusal.contains("API_TOKEN"),
+        "{refusal}"
+    );
+    let notes = said(&[("compose.yaml", services), (".env", "ADMIN_PASSWORD=hunter2\nAPI_TOKEN=")]);
+    assert!(!notes.starts_with("refused") && notes.contains("TITLE"), "{notes}");
+}
