@@ -93,6 +93,8 @@ async fn files_that_cannot_be_saved_are_not_replaced_and_each_request_gets_an_at
         desk.fails_with(line, "cannot be saved");
     }
     assert!(desk.lists_problem("volume_unsaved"));
+    desk.fails_with("muster volume export shop stale.tar", "would lack the latest writes");
+    desk.cli(&format!("test ! -e stale.tar && muster volume export shop --snapshot {first} first.tar"));
     assert_eq!(desk.in_shell("cat data/note"), "second");
     assert_eq!(desk.instances_so_far().await, instances);
 

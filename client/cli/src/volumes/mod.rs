@@ -365,10 +365,10 @@ async fn wait(
     Ok(volume)
 }
 
-/// Makes the latest snapshot of a volume complete, or warns that it cannot be.
+/// Makes the latest snapshot of a volume complete, or says that it cannot be.
 pub(super) async fn with_fresh_snapshot(client: &Client, volume: Volume) -> Result<Volume, Failure> {
     if let Some(problem) = &volume.problem {
-        note(&format!("warning: this is only the latest snapshot, because {problem}"));
+        note(&format!("this takes only the latest snapshot of {}, because {problem}", label(&volume)));
         return Ok(volume);
     }
     match volume.state.as_str() {
@@ -387,6 +387,11 @@ async fn export(
     file: Option<PathBuf>,
 ) -> Result<(), Failure> {
     if number.is_none() {
+        if let Some((problem, stored)) = volume.problem.as_ref().zip(latest(&volume)) {
+            return Err(Failure::failed(format!(
+                "the export would lack the latest writes, because {problem}\n  `--snapshot {stored}` exports what is stored"
+            )));
+        }
         volume = with_fresh_snapshot(client, volume).await?;
     }
     let number = number.or(latest(&volume));
