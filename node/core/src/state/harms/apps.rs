@@ -1,13 +1,13 @@
 //! What a new spec drops of an app's restrictions and data, and whose app it replaces.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::accounts::{Action, Pattern};
 use crate::consequences::{Consequence, Harm};
 use crate::functions::{Function, Spec};
 use crate::ids::{AccountName, FunctionName};
 use crate::state::{Actor, ClusterState};
-use crate::volumes::VolumeSpec;
+use crate::volumes::{Durability, VolumeSpec};
 
 impl ClusterState {
     pub(super) fn harms_of_put(
@@ -90,7 +90,7 @@ impl ClusterState {
             && self.grant_covers(account, &pattern, name)
     }
 
-    /// The volumes with files that the app or an accessory would stop using. `new`: `None` if the app is deleted.
+    /// The volumes with files that the app or an accessory would stop using, or stop replicating. `new`: `None` if the app is deleted.
     ///
     /// Only a version that has served counts, so that the volumes of a failed deployment do not hinder its rollback.
     pub(super) fn volumes_left(&self, name: &FunctionName, new: Option<&Spec>) -> Vec<Harm> {
@@ -119,10 +119,18 @@ impl ClusterState {
         old: &Spec,
         kept: impl Iterator<Item = &'s VolumeSpec>,
     ) -> Vec<Harm> {
-        let kept: BTreeSet<_> = kept.map(|volume| (&volume.name, volume.shared)).collect();
-        let left = old.hosting.volumes.iter().filter(|volume| !kept.contains(&(&volume.name, volume.shared)));
+        let kept: BTreeMap<_, _> = kept.map(|it| ((&it.name, it.shared), it.durability)).collect();
         let mut harms = Vec::new();
-        for VolumeSpec { name: volume, shared, .. } in left {
+        for VolumeSpec { name: volume, shared, durability, .. } in &old.hosting.volumes {
+            if let Some(next) = kept.get(&(volume, *shared)) {
+                if *durability == Durability::Replicated && next != durability {
+                    harms.push(Consequence::Erase.because(format!(
+                        "`{name}` would stop replicating its volume `{volume}`, so a lost host would take writes that \
+                         clients have seen"
+                    )));
+                }
+                continue;
+            }
             let Some((_, own)) = self.volumes.find(name, volume) else { continue };
             let (has_files, whose) = if old.app.tenants.is_some() && !shared {
                 (self.tenants.count(name) > 0, "its tenants' files")
