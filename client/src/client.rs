@@ -262,7 +262,7 @@ impl Client {
         self
     }
 
-    fn with_conditions(&self, mut call: Call) -> Call {
+    pub(crate) fn with_conditions(&self, mut call: Call) -> Call {
         if !self.allowed.is_empty() && !call.method.is_safe() {
             let separator = if call.path.contains('?') { '&' } else { '?' };
             call.path = format!("{}{separator}allow={}", call.path, Consequence::list(&self.allowed));

@@ -34,7 +34,6 @@ mod client;
 mod cluster;
 mod credit;
 mod deletions;
-mod deployment_plans;
 mod dry_run;
 mod error;
 mod events;

@@ -45,6 +45,6 @@ impl Client {
         call.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
         // The time grows with the size of the backup.
         call.limit = None;
-        self.transport.send(&call).await?.json()
+        self.transport.send(&self.with_conditions(call)).await?.json()
     }
 }

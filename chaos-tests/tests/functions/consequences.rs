@@ -1,6 +1,6 @@
 //! A change that does harm by omission is refused by every command and by the API, until the request names the consequence.
 
-use muster_chaos::Engine;
+use muster_chaos::{Engine, Settings};
 
 use super::projects::Desk;
 
@@ -24,15 +24,19 @@ impl Desk {
 
     /// `change` has `FLAG` or `QUERY` where it names its consequences. The output of `probe` differs once it is made.
     fn check_refused_then_allowed(&self, app: &str, needed: &str, change: &str, probe: &str) {
-        let allowing = |names: &str| {
-            change.replace("FLAG", &format!("--allow {names}")).replace("QUERY", &format!("allow={names}"))
-        };
+        let before = self.check_refused(app, needed, change, probe);
+        self.script(app, &allowing(change, needed));
+        assert_ne!(self.script(app, probe), before, "{change}");
+    }
+
+    /// Returns the output of `probe`, which no refusal has changed.
+    fn check_refused(&self, app: &str, needed: &str, change: &str, probe: &str) -> String {
         let before = self.script(app, probe);
         let others: Vec<_> =
             ["open", "erase", "replace", "money"].into_iter().filter(|it| !needed.starts_with(it)).collect();
         for refused in [
             change.replace(" --yes", "").replace("FLAG", "--yes").replace("QUERY", ""),
-            allowing(&others.join(",")),
+            allowing(change, &others.join(",")),
         ] {
             let said = self.script(app, &format!("if {refused} 2>&1; then echo ACCEPTED; fi"));
             assert!(
@@ -53,9 +57,12 @@ impl Desk {
             }
             assert_eq!(self.script(app, probe), before, "{refused}");
         }
-        self.script(app, &allowing(needed));
-        assert_ne!(self.script(app, probe), before, "{change}");
+        before
     }
+}
+
+fn allowing(change: &str, names: &str) -> String {
+    change.replace("FLAG", &format!("--allow {names}")).replace("QUERY", &format!("allow={names}"))
 }
 
 #[test(slow)]
@@ -104,6 +111,34 @@ async fn a_deployment_names_what_it_drops_and_whose_app_it_replaces() {
         prune,
         "muster functions -o json | grep -c '\"APP\"' || true",
     );
+}
+
+#[test(slow)]
+async fn a_way_back_and_a_promotion_name_what_they_drop() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.shell("muster accounts create ada --role developer --key-file ada.key");
+    let plain = "write APP; muster up APP; muster cluster backup APP.backup";
+    let limited = format!("{plain}; write APP 'rate.in_flight = 5'; muster up APP");
+    let with_volume = format!("{plain}; write APP VOLUME; muster up APP; muster invoke APP -d kept");
+    let replicated = "write APP VOLUME; muster up APP; sed -i \"s/16 }/16, durability = 'replicated' }/\" APP/function.toml; \
+                      muster up APP; write APP VOLUME";
+    let of_ada = "write APP; muster up APP --key-file ada.key; write APP 'timeout_ms = 9000'; \
+                  muster up APP --environment staging --key-file ada.key";
+    let restore = "muster restore APP.backup --app APP FLAG";
+    let rows = [
+        ("open", limited.as_str(), "muster rollback APP FLAG"),
+        ("open", &limited, restore),
+        ("erase", &with_volume, restore),
+        ("erase", replicated, "muster rollback APP FLAG"),
+        ("erase", replicated, "muster up APP FLAG"),
+        ("replace", of_ada, "muster promote APP --from staging FLAG"),
+    ];
+    for (row, (needed, setup, change)) in rows.into_iter().enumerate() {
+        let app = format!("app{row}");
+        desk.script(&app, setup);
+        desk.check_refused_then_allowed(&app, needed, change, "version APP");
+        desk.script(&app, "muster delete APP --force");
+    }
 }
 
 #[test(slow)]
@@ -167,6 +202,31 @@ async fn what_is_stated_outright_or_loses_nothing_needs_no_flag() {
     .enumerate()
     {
         desk.script(&format!("fine{row}"), line);
+    }
+}
+
+/// The log has no room for the consequences yet, so the node that gets the request checks them.
+#[test]
+async fn changes_are_refused_during_the_upgrade_too() {
+    let desk = Desk::with(Settings::default().engine(Engine::Process).versions("1..19")).await;
+    for (app, needed, setup) in [
+        ("opened", "open", "write APP PATHS; muster up APP; write APP"),
+        ("erased", "erase", "write APP VOLUME; muster up APP; muster invoke APP -d kept; write APP"),
+    ] {
+        desk.script(app, setup);
+        assert!(desk.script(app, "! muster up APP --plan").contains(&format!("{needed}: `{app}` would")));
+        desk.check_refused_then_allowed(app, needed, "muster deploy APP FLAG", "version APP");
+    }
+    assert_eq!(desk.cluster.metric(1, "muster_cluster_version").await.unwrap(), 19);
+}
+
+#[test]
+async fn a_refused_deployment_stores_no_package_and_no_secret() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.script("early", "write APP PATHS; muster up APP; write APP \"secret_env.KEY = 'random.APP.KEY'\"");
+    let stored = "muster packages -o json; muster secret list -o json";
+    for command in ["up", "deploy", "apply"] {
+        desk.check_refused("early", "open", &format!("muster {command} APP FLAG"), stored);
     }
 }
 

@@ -43,3 +43,38 @@ async fn each_command_prints_its_plan_and_changes_nothing() {
     write("echo two", "allowed_paths = ['/a']\nsecret_env.OTHER = 'unset'");
     check("! muster up all/cart --plan", &["has no secret `unset`"]);
 }
+
+#[test]
+async fn each_command_creates_the_random_secrets_that_its_plan_names() {
+    let desk = Desk::new(Engine::Process).await;
+    for command in ["up", "deploy", "apply"] {
+        let settings = format!(
+            "command = ['printenv', 'KEY']\nprotocol = 'stdio'\nsecret_env.KEY = 'random.{command}.KEY'"
+        );
+        desk.write(command, &[("function.toml", &settings)]);
+        desk.shell(&format!("muster {command} {command} --plan; ! muster secret show random.{command}.KEY"));
+        let key = || {
+            desk.shell(&format!("muster {command} {command} >/dev/null; muster invoke {command} -X GET")).0
+        };
+        let first = key();
+        assert!(first.len() > 20 && key() == first, "{command}: {first}");
+    }
+}
+
+#[test]
+async fn the_plan_of_a_limited_key_meets_its_limits() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.shell("echo 1 | muster secret set of-others; muster keys create root --only cart >cart.key");
+    for (app, settings, refusal) in [
+        ("cart", "", None),
+        ("cart", "secrets = ['of-others']", Some("the secret `of-others`")),
+        ("other", "", Some("`other`")),
+    ] {
+        desk.write(app, &[("function.toml", &format!("command = ['cat']\nprotocol = 'stdio'\n{settings}"))]);
+        for command in ["up", "apply"] {
+            let negation = if refusal.is_some() { "!" } else { "" };
+            let said = desk.shell(&format!("{negation} muster {command} {app} --plan --key-file cart.key")).1;
+            assert!(said.contains(refusal.unwrap_or("nothing was changed")), "{command} {app}: {said}");
+        }
+    }
+}

@@ -62,11 +62,19 @@ impl Consent {
         }
     }
 
-    /// Fails unless the person at a terminal agrees to what a dry run has found.
-    pub(super) fn require(&self, harms: &[&Harm]) -> Result<(), Failure> {
+    /// Fails unless what a plan has found is `allowed`, or the person at a terminal agrees to it. `allowed` then gains that.
+    pub(super) fn require(
+        &self,
+        harms: &[&Harm],
+        allowed: &mut BTreeSet<Consequence>,
+    ) -> Result<(), Failure> {
         let needed: BTreeSet<_> = harms.iter().map(|harm| harm.consequence).collect();
         let refusal = refusal_of(harms);
-        if self.asks(&refusal, &needed)? { Ok(()) } else { Err(Failure::failed(refusal)) }
+        if !needed.is_subset(allowed) && !self.asks(&refusal, &needed)? {
+            return Err(Failure::failed(refusal));
+        }
+        allowed.extend(needed);
+        Ok(())
     }
 
     /// Whether a person at a terminal agrees to what the `refusal` describes.

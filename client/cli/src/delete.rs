@@ -3,9 +3,9 @@
 use super::completion;
 use super::confirm::Confirmation;
 use super::context::Context;
+use super::deployment::accessories::declared;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
-use super::up::accessories::declared;
 
 /// Delete a function, with its workers and accessories. Their volumes are kept, and `undelete` works for seven days
 #[derive(clap::Args)]
@@ -42,7 +42,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     result.changing(format_args!("delete function `{name}`"))?;
     note(&format!("function `{name}` deleted"));
     // The function is deleted, whether or not they can be listed.
-    for worker in super::up::workers::deployed(&context.client, &name).await.unwrap_or_default() {
+    for worker in super::deployment::workers::deployed(&context.client, &name).await.unwrap_or_default() {
         note(&format!("its worker still runs: `muster delete {} --force` stops it", worker.name));
     }
     let mut volumes = context.client.volumes(Some(&name)).await.unwrap_or_default();

@@ -1,30 +1,22 @@
 //! `muster deploy`: create or change a function from a file.
 
-pub(super) mod image;
-
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use muster_client::Error;
-use muster_client::PutOptions;
-use muster_client::api::{Function, FunctionSpec, ImageFacts};
+use muster_client::api::FunctionSpec;
 use muster_core::functions::ImageRef;
 
-use super::consent::Consent;
 use super::context::Context;
-use super::failure::{ErrorContext, Failure};
+use super::deployment::accessories::Images;
+use super::deployment::keep::Keep;
+use super::deployment::source::{Archive, Packed, platform};
+use super::deployment::{Deployment, Flags, Owners, image};
+use super::failure::Failure;
 use super::output::note;
-use super::ownership::Owners;
-use super::plan::{self, Plan};
 use super::project::package::PackageFile;
-use super::up::accessories::{self, Images};
-use super::up::keep::Keep;
-use super::up::volumes;
-use super::{function_file, functions, packages};
-
-/// `--wait` waits this much longer than the function's own start-up timeout.
-const WAIT_MARGIN: Duration = Duration::from_secs(30);
+use super::ticket::Ticket;
+use super::{function_file, functions};
 
 /// Deploy a function without building it: prefer this to `up` for a finished image or package
 ///
@@ -63,9 +55,7 @@ pub(super) struct Arguments {
     #[command(flatten)]
     owners: Owners,
     #[command(flatten)]
-    consent: Consent,
-    #[command(flatten)]
-    plan: Plan,
+    flags: Flags,
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
@@ -76,135 +66,44 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     }
     let mut file = function_file::read(&path, true)?;
     let variables: Vec<_> = arguments.env.iter().map(|text| variable_of(text)).collect::<Result<_, _>>()?;
-    let facts = pack(context, &arguments, &file.name, &mut file.spec).await?;
-    let name = &file.name.clone();
-    let before = image::deployed(&context.client, name).await?;
-    if archive.is_none()
-        && let Some(before) = &before
-    {
-        keep_package(&before.spec, &mut file.spec);
-    }
+    let client = &context.client;
+    let Arguments { keep, owners, flags, .. } = &arguments;
+    let ticket = Ticket::unless_plan(client, flags.plan, false).await?;
+    let archive = open_archive(context, &arguments, &file.name, &mut file.spec).await?;
+    let has_archive = archive.is_some();
+    let before = image::deployed(client, &file.name).await?;
     if let Some(before) = &before {
         super::up::overrides::keep(&before.spec, &mut file)?;
     }
     file.spec.env.extend(variables);
-    file.check_source()?;
-    let given = image::Given::of(&file);
-    image::complete(&context.client, name, &mut file.spec, given, facts, before.as_ref()).await?;
-    let client = &context.client;
-    let Arguments { keep, restart, consent, .. } = &arguments;
-    let prepared = accessories::prepare(client, path.parent().unwrap_or(&path), &file, Images::Keep).await?;
-    file.spec.accessories = prepared.accessories;
-    let mut options = PutOptions::default();
-    options.restart = *restart;
-    if arguments.plan.is_asked {
-        let planned =
-            client.clone().allowing(consent.allowed()).plan_function(name, &file.spec, &options).await;
-        let planned = planned.doing(format_args!("deploy function `{name}`"))?;
-        return plan::show(context, planned, consent, arguments.owners.allowed(before.as_ref()));
-    }
-    for package in prepared.packages {
-        packages::upload(client, package).await?;
-    }
-    let mut kept = keep.choose(client, before.as_ref(), &file.spec).await?;
-    if let Some(before) = &before {
-        super::up::guarantees::note_weaker(name, &before.spec, &file.spec);
-    }
-    kept.apply(client, name, &path, None, &mut file.spec).await?;
-    super::unknown::warn_of_reset(client);
-    let putting = client.clone().allowing(arguments.owners.allowed(before.as_ref()));
-    let put = consent
-        .send(&putting, async |client| client.replace_function(name, &file.spec, &options).await)
-        .await;
-    if let Err(error) = &put
-        && let Some(field) = error.problem().and_then(|problem| problem.subject.field.as_ref())
-        && let Some(place) = file.location_of(field)
+    let dir = path.parent().unwrap_or(&path);
+    let packed = Packed::of_file(client, dir, file.clone(), archive, before.as_ref(), Images::Keep).await?;
+    let kept = keep.choose(client, before.as_ref(), &packed.spec, &path, None).await?;
+    let mut deployment = Deployment::of_spec(packed, before);
+    deployment.kept = kept;
+    deployment.options.restart = arguments.restart;
+
+    let result = deployment.run(context, &ticket, flags, owners).await;
+    if let Err(Failure::Request { error: Error::Problem { problem, .. }, .. }) = &result
+        && let Some(place) = problem.subject.field.as_ref().and_then(|field| file.location_of(field))
     {
         note(&place);
     }
-    let (created, mut function) =
-        put.changing(format_args!("deploy function `{name}` from {}", path.display()))?;
-    kept.save()?;
-    let version = function.version;
-    let done = match &before {
-        Some(before) if before.version == version => format!("is unchanged, version {version}"),
-        _ if created => format!("created, version {version}"),
-        _ => format!("deployed, version {version}"),
+    let Some(deployed) = result? else { return Ok(()) };
+    let done = match &deployed.before {
+        Some(_) if deployed.is_unchanged() => "is unchanged,",
+        Some(_) => "deployed,",
+        None => "created,",
     };
-    note(&format!("function `{name}` {done}"));
-    if let Some(warning) = &function.warning {
-        note(&format!("warning: {warning}"));
-        if archive.is_none() && function.spec.package.is_some() {
-            note("  if its package is lost, give it again with --image-archive or --package");
-        }
+    let mut function = deployed.function.clone();
+    if function.warning.is_some() && function.spec.package.is_some() && !has_archive {
+        note("  if its package is lost, give it again with --image-archive or --package");
     }
-    // The files move only when the new version starts.
-    if arguments.wait || !kept.is_empty() {
-        let ready = wait(context, &function).await;
-        function = ready.inspect_err(|_| volumes::after_failure(name, &file.spec, &kept))?;
+    note(&format!("function `{}` {done} version {}", function.name, function.version));
+    if arguments.wait || deployed.moves_files() {
+        function = deployed.wait(context).await?;
     }
     context.output.show(&function, || functions::table([&function]).to_string())
-}
-
-/// Waits until the current version serves, and its workers run.
-pub(super) async fn wait(context: &Context, function: &Function) -> Result<Function, Failure> {
-    let ready = wait_for_one(context, function).await?;
-    for name in super::up::workers::declared(&ready.name, &ready.spec) {
-        let worker = context.client.function(&name).await;
-        wait_for_one(context, &worker.doing(format_args!("look at worker `{name}`"))?).await?;
-        note(&format!("its worker `{name}` is ready"));
-    }
-    Ok(ready)
-}
-
-pub(super) async fn wait_for_one(context: &Context, function: &Function) -> Result<Function, Failure> {
-    let name = &function.name;
-    accessories::wait(context, name, function.version, &function.spec).await?;
-    let startup = Duration::from_millis(function.spec.startup_timeout_ms);
-    let within = context.timeout.unwrap_or(startup + WAIT_MARGIN);
-    note(&match function.spec.scaling.min {
-        0 | 1 => "waiting for a ready instance".to_owned(),
-        count => format!("waiting for {count} ready instances"),
-    });
-    let observed = |why: &str| note(&format!("not ready yet: {why}"));
-    match context.client.wait_ready_observed(name, within, observed).await {
-        Err(error @ Error::NotReady { .. }) => Err(Failure::failed(format!(
-            "{error}\n  `muster logs {name}` shows its output; the function stays deployed"
-        ))),
-        Err(error) => Err(unobserved(name, function.version, error)),
-        Ok(ready) => unless_overtaken(ready, function),
-    }
-}
-
-/// A wait ends when the current version is ready, which may be another than the `deployed` one. A new secret makes one with the
-/// same spec, and that counts.
-pub(super) fn unless_overtaken(ready: Function, deployed: &Function) -> Result<Function, Failure> {
-    let Function { name, version, .. } = deployed;
-    // The versions of a new function with the same name begin at 1 again.
-    let is_same_function = ready.created_at == deployed.created_at;
-    if is_same_function && ready.version == *version || ready.spec == deployed.spec {
-        return Ok(ready);
-    }
-    if !is_same_function {
-        return Err(Failure::failed(format!(
-            "`{name}` was deleted meanwhile: another function with its name serves instead"
-        )));
-    }
-    let later = ready.version;
-    Err(Failure::failed(format!(
-        "version {version} of `{name}` was overtaken: version {later} serves instead\n  `muster versions {name}` shows what differs"
-    )))
-}
-
-/// For a wait that ends early, as when the token of a CI job expires. That does not stop the deployment.
-pub(super) fn unobserved(name: &str, version: u64, error: Error) -> Failure {
-    if error.status() != Some(404) {
-        note(&format!(
-            "the cluster has version {version} of `{name}`, and puts it into service if it starts: `muster versions {name}` shows \
-             the result"
-        ));
-    }
-    Failure::Request { what: format!("wait for function `{name}`"), changes: false, error }
 }
 
 /// `NAME=VALUE`, or a `NAME` whose value is in this program's environment, where other users cannot read it.
@@ -221,21 +120,13 @@ pub(super) fn variable_of(text: &str) -> Result<(String, String), Failure> {
     }
 }
 
-/// Uploads the image archive or package, if there is one, and names it in the spec. Returns what the image declares.
-async fn pack(
+/// The image archive or the package that the arguments name. The spec gets the name of the image.
+async fn open_archive(
     context: &Context,
     arguments: &Arguments,
     name: &str,
     spec: &mut FunctionSpec,
-) -> Result<Option<ImageFacts>, Failure> {
-    let store = async |mut file: PackageFile| {
-        if arguments.plan.is_asked {
-            Ok(file.measure()?.0)
-        } else {
-            packages::upload_file(&context.client, file).await
-        }
-    };
-    let mut facts = None;
+) -> Result<Option<Archive>, Failure> {
     if let Some(archive) = &arguments.image_archive {
         if spec.command.is_some() {
             return Err(Failure::Usage(
@@ -263,18 +154,17 @@ async fn pack(
                 )));
             }
         }
-        let architecture = super::up::platform(&context.client).await?.architecture;
-        facts = archive.facts(spec.image.as_deref().unwrap_or_default(), &architecture)?;
-        spec.package = Some(store(archive).await?);
-    } else if let Some(package) = &arguments.package {
-        if spec.command.is_none() {
-            return Err(Failure::Usage(
-                "`--package` needs a function with a `command`, but this one has an `image`".into(),
-            ));
-        }
-        spec.package = Some(store(PackageFile::open(package)?).await?);
+        let architecture = platform(&context.client, &BTreeMap::new()).await?.architecture;
+        let facts = archive.facts(spec.image.as_deref().unwrap_or_default(), &architecture)?;
+        return Ok(Some(Archive { file: archive, facts }));
     }
-    Ok(facts)
+    let Some(package) = &arguments.package else { return Ok(None) };
+    if spec.command.is_none() {
+        return Err(Failure::Usage(
+            "`--package` needs a function with a `command`, but this one has an `image`".into(),
+        ));
+    }
+    Ok(Some(Archive { file: PackageFile::open(package)?, facts: None }))
 }
 
 /// As nodes select an image: by its exact name, or else by the only name that adds a host to it, as Podman's `localhost/` does.
@@ -282,27 +172,6 @@ fn has_image(names: &BTreeSet<String>, image: &str) -> bool {
     let Ok(wanted) = image.parse::<ImageRef>() else { return names.contains(image) };
     let names: Vec<_> = names.iter().filter_map(|name| name.parse::<ImageRef>().ok()).collect();
     names.contains(&wanted) || names.iter().filter(|name| name.in_default_registry() == wanted).count() == 1
-}
-
-/// Without a new package, a function keeps the present one, and with it the image that it contains. A function with
-/// another image, or with another program outside of the package, does not keep it.
-pub(super) fn keep_package(before: &FunctionSpec, spec: &mut FunctionSpec) {
-    if spec.package.is_some() || before.package.is_none() {
-        return;
-    }
-    if spec.image.is_none() && spec.command.is_none() {
-        spec.image.clone_from(&before.image);
-    }
-    let program = |spec: &FunctionSpec| spec.command.as_ref().and_then(|command| command.first().cloned());
-    let keeps = match (&spec.image, program(spec)) {
-        (Some(image), _) => before.image.as_ref() == Some(image),
-        (None, Some(new)) => program(before).is_some_and(|old| old == new || !Path::new(&new).is_absolute()),
-        (None, None) => false,
-    };
-    if keeps {
-        spec.package.clone_from(&before.package);
-        spec.commit = spec.commit.take().or_else(|| before.commit.clone());
-    }
 }
 
 #[cfg(test)]
@@ -316,27 +185,6 @@ mod tests {
             [("shop", true), ("shop:2", false), ("a.test/shop", false), ("b:1", false), ("a.test/b:1", true)]
         {
             assert_eq!(has_image(&names, image), found, "{image}");
-        }
-    }
-
-    #[test]
-    fn a_package_is_kept_until_the_program_changes() {
-        let spec = |source: &str, package: &str| -> FunctionSpec {
-            serde_json::from_str(&format!("{{{source}{package}}}")).unwrap()
-        };
-        for (before, after, kept) in [
-            (r#""image":"a""#, r#""image":"a","memory_mb":64"#, true),
-            (r#""image":"a""#, r#""memory_mb":64"#, true),
-            (r#""image":"a""#, r#""image":"b""#, false),
-            (r#""image":"a""#, r#""command":["./b"]"#, false),
-            (r#""command":["./a"]"#, r#""command":["./b","-v"]"#, true),
-            (r#""command":["/a"]"#, r#""command":["/a","-v"]"#, true),
-            (r#""command":["./a"]"#, r#""command":["/b"]"#, false),
-        ] {
-            let before = spec(before, r#","package":"sha256:1""#);
-            let mut after = spec(after, "");
-            keep_package(&before, &mut after);
-            assert_eq!(after.package.is_some(), kept, "{before:?} {after:?}");
         }
     }
 }

@@ -20,7 +20,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
             "muster functions --limit 100 --after hello",
         ],
     ),
-    ("apply", &["muster apply cluster --dry-run --prune", "muster apply cluster --prune --wait"]),
+    ("apply", &["muster apply cluster --plan --prune", "muster apply cluster --prune --wait"]),
     ("status", &["muster status", "muster status -o json"]),
     ("sessions", &["muster sessions list dave", "muster sessions delete dave ID"]),
     ("delete", &["muster delete hello", "muster delete hello --force --yes"]),

@@ -206,7 +206,7 @@ fn details(function: &Function) -> String {
     let part_of = (function.environment.as_ref())
         .map(|it| format!("{}, as {}", it.app, it.name.as_deref().unwrap_or("a preview")))
         .or(spec.accessory_of.as_ref().map(|app| format!("{app}, as an accessory")));
-    let accessories: Vec<_> = super::up::accessories::declared(&function.name, spec).collect();
+    let accessories: Vec<_> = super::deployment::accessories::declared(&function.name, spec).collect();
     let protocol = match spec.protocol {
         Protocol::None => "none (a worker)".to_owned(),
         Protocol::Tcp => format!("tcp, port {}", spec.port),

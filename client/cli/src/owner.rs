@@ -6,9 +6,9 @@ use muster_core::functions::Environment;
 use super::completion;
 use super::consent::Consent;
 use super::context::Context;
+use super::deployment::workers;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
-use super::up::workers;
 
 /// Transfer an app to another account, with its environments, secrets, services, workers, accessories and volumes
 #[derive(clap::Args)]

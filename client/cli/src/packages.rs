@@ -89,24 +89,24 @@ pub(super) fn short(digest: &str) -> String {
 
 pub(super) async fn upload(client: &Client, package: Upload) -> Result<(), Failure> {
     match package {
-        Upload::File(file) => upload_file(client, file).await.map(drop),
+        Upload::File(file) => upload_file(client, file).await,
         Upload::Pieces(package) => pieces::upload(client, package).await,
     }
 }
 
-/// Uploads a package, unless the cluster has it. Returns its digest.
-pub(super) async fn upload_file(client: &Client, mut package: PackageFile) -> Result<String, Failure> {
+/// Uploads a package, unless the cluster has it.
+async fn upload_file(client: &Client, mut package: PackageFile) -> Result<(), Failure> {
     let (digest, bytes) = package.measure()?;
     let shown = &package.shown;
     if client.package(&digest).await.doing(format_args!("look for {shown}"))?.is_some() {
         note(&format!("the cluster already has {shown}"));
-        return Ok(digest);
+        return Ok(());
     }
     let file = Arc::new(Mutex::new(package.file));
     let stored = client.put_package_with(&digest, bytes, move || content(Arc::clone(&file), bytes)).await;
     stored.changing(format_args!("store {shown}"))?;
     note(&format!("stored {shown}, {bytes} bytes, as {digest}"));
-    Ok(digest)
+    Ok(())
 }
 
 /// The file from its beginning. Each stream keeps its own position, because that of a failed attempt may still be read.

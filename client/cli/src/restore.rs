@@ -1,13 +1,14 @@
 //! `muster restore`: bring back one app or tenant from a backup.
 
+use std::cell::Cell;
 use std::io::{self, Read};
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use muster_client::api::{Function, RestoredApp};
-use muster_client::{Client, RestoreOptions};
+use muster_client::{Client, Error, RestoreOptions};
 
-use super::confirm::Confirmation;
+use super::consent::Consent;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 
@@ -38,16 +39,16 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "ID", conflicts_with = "name", value_parser = crate::tenants::parse)]
     tenant: Option<String>,
     #[command(flatten)]
-    confirmation: Confirmation,
+    consent: Consent,
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
-    let Arguments { backup, app, name, owner, with_workers, tenant, confirmation } = arguments;
+    let Arguments { backup, app, name, owner, with_workers, tenant, consent } = arguments;
     let client = &context.client;
     let target = name.clone().unwrap_or_else(|| app.clone());
     let previous = match client.function(&target).await {
         Ok(present) => {
-            confirmation.ask(&match &tenant {
+            consent.confirmation.ask(&match &tenant {
                 Some(tenant) => format!("replace the files of the tenant `{tenant}` of `{target}`"),
                 None if present.tenants.is_some() => {
                     format!("replace the code of `{target}`, and the files of all its tenants in the backup")
@@ -66,7 +67,18 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     options.with_workers = with_workers;
     options.tenant = tenant;
     let input = crate::backup::input::open(&backup).await?;
-    let restored = client.restore_app(&app, &options, chunks(input)).await;
+    let input = Cell::new(Some(input));
+    let restore = async |client: &Client| {
+        // Only a terminal is asked, and the request repeated, so the backup is not on standard input then.
+        let input = match input.take() {
+            Some(input) => input,
+            None => crate::backup::input::open(&backup)
+                .await
+                .map_err(|why| Error::Invalid { what: "the backup".to_owned(), why: why.to_string() })?,
+        };
+        client.restore_app(&app, &options, chunks(input)).await
+    };
+    let restored = consent.send(client, restore).await;
     let restored = restored.changing(format_args!("restore `{app}` from {backup}"))?;
     if options.tenant.is_some() {
         check_tenants(&restored)?;
@@ -79,7 +91,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     context.output.show(&restored, || describe(&restored))?;
     check_tenants(&restored)?;
     let function = with_version(client, &target, restored.version).await?;
-    super::deploy::wait(context, &function).await.map(drop)
+    super::deployment::wait::for_app(context, &function).await.map(drop)
 }
 
 /// The function with the version that the restore has made, although a deployment may have followed.

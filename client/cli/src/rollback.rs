@@ -3,11 +3,11 @@
 use muster_client::api::ScheduleStatus;
 
 use super::changes::changes;
-use super::consent::Consent;
 use super::context::Context;
+use super::deployment::{Deployment, Flags, Origin, Owners};
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
-use super::plan::{self, Plan};
+use super::ticket::Ticket;
 
 /// Roll back to an earlier version of a function, and wait until it serves
 #[derive(clap::Args)]
@@ -20,21 +20,20 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "VERSION")]
     to: Option<u64>,
     #[command(flatten)]
-    consent: Consent,
-    #[command(flatten)]
-    plan: Plan,
+    flags: Flags,
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
-    let Arguments { name, to, consent, plan } = arguments;
-    let doing = format!("roll back function `{name}`");
-    if plan.is_asked {
-        let planned = context.client.plan_rollback(&name, to).await.doing(&doing)?;
-        return plan::show(context, planned, &consent, None);
-    }
-    let before = context.client.function(&name).await.doing(&doing)?.spec;
-    let rolled_back = consent.send(&context.client, async |client| client.roll_back(&name, to).await).await;
-    let function = rolled_back.changing(&doing)?;
+    let Arguments { name, to, flags } = arguments;
+    let present = context.client.function(&name).await.doing(format_args!("roll back function `{name}`"))?;
+    let before = present.spec.clone();
+    // Nothing is built, so no later deployment can overtake it.
+    let ticket = Ticket { client: context.client.clone(), account: None };
+    let deployment = Deployment::new(name.clone(), Origin::Earlier(to), Some(present));
+    let Some(deployed) = deployment.run(context, &ticket, &flags, &Owners::default()).await? else {
+        return Ok(());
+    };
+    let function = &deployed.function;
     let restored =
         function.restores.map_or("an earlier version".to_owned(), |number| format!("version {number}"));
     note(&format!("function `{name}` goes back: version {} is a copy of {restored}", function.version));
@@ -42,13 +41,9 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     if !changes.is_empty() {
         note(&format!("  changed: {}", changes.join(", ")));
     }
-    super::up::guarantees::note_weaker(&name, &before, &function.spec);
     let routes = function.spec.routes.iter().map(|route| format!("{}{}", route.host, route.path));
     if !function.spec.routes.is_empty() {
         note(&format!("  routes: {}", routes.into_iter().collect::<Vec<_>>().join(", ")));
-    }
-    if let Some(warning) = &function.warning {
-        note(&format!("warning: {warning}"));
     }
     if function.spec.schedules.iter().any(|schedule| !before.schedules.contains(schedule)) {
         let schedules = context.client.schedules(&name).await;
@@ -59,5 +54,5 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
             ));
         }
     }
-    super::deploy::wait(context, &function).await.map(drop)
+    deployed.wait(context).await.map(drop)
 }

@@ -16,14 +16,17 @@ pub(super) struct Ticket {
 }
 
 impl Ticket {
-    /// For a plan, which must not stop a deployment that is under way.
-    pub(super) async fn blank(client: &Client) -> Result<Ticket, Failure> {
+    /// A plan gets none, because it must not stop a deployment that is under way.
+    pub(super) async fn unless_plan(client: &Client, is_plan: bool, force: bool) -> Result<Ticket, Failure> {
+        if !is_plan {
+            return Ticket::take(client, force).await;
+        }
         let caller = client.caller().await.doing("look up your account")?;
         Ok(Ticket { client: client.clone(), account: Some(caller.account) })
     }
 
     /// `force`: whether what has unfinished invocations may be deleted.
-    pub(super) async fn take(client: &Client, force: bool) -> Result<Ticket, Failure> {
+    async fn take(client: &Client, force: bool) -> Result<Ticket, Failure> {
         let issued = match patiently(|| client.take_ticket()).await {
             // An account that may not deploy gets a more exact reason from the attempt.
             Err(error) if error.status() == Some(403) => None,

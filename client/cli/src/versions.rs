@@ -133,7 +133,7 @@ fn table(versions: &[Version], all: &[Version], public: &[String], health: &str)
             version.author(),
             moment(&version.created_at),
             code(version),
-            version.spec.commit.as_deref().map(super::up::commit::short).unwrap_or_default(),
+            version.spec.commit.as_deref().map(super::deployment::commit::short).unwrap_or_default(),
             if is_public { format!("{state}, public") } else { state.to_owned() },
             changed,
         ]);

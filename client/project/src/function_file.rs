@@ -24,7 +24,7 @@ use own_keys::{OwnKeys, split};
 /// The function file in a folder.
 pub const NAME: &str = "function.toml";
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct FunctionFile {
     /// The function's name: 1 to 64 of `A-Z`, `a-z`, `0-9`, `-` and `_`, case-sensitive. Only the file has this key;
     /// the HTTP API takes the name from the path.
@@ -52,6 +52,8 @@ pub struct FunctionFile {
     pub environment: Option<String>,
     /// The variables for which a copy has its own value. A `.env` file in the package must not bring that of production back.
     pub withheld: BTreeSet<String>,
+    /// Whether it is deployed as an environment or a preview. Its text has the variables of production, so it is not packed then.
+    pub is_copy: bool,
     /// The file's path, for messages.
     shown: String,
     text: String,

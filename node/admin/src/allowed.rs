@@ -9,7 +9,7 @@ pub(super) const PARAMETER: &str = "allow";
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "it is only described")]
-pub(super) struct AllowParam {
+pub(crate) struct AllowParam {
     /// The consequences that the change may have, separated by commas: `open`, `erase`, `replace` and `money`. With another one, it
     /// returns 409 `consequence_not_allowed`.
     allow: Option<String>,

@@ -9,30 +9,28 @@ use axum::extract::State;
 use http::StatusCode;
 use muster_api::{self as api};
 use muster_core::accounts::{Action, Right};
-use muster_core::consequences::Consequence;
-use muster_core::functions::{Command, Function, PinnedImage, PutOutcome, Spec};
-use muster_core::ids::{AccountName, ChangeId, FunctionName};
+use muster_core::functions::{Command, Function, PutOutcome, Spec};
+use muster_core::ids::FunctionName;
 use muster_core::instances::{DecidedAction, Phase};
 use muster_core::rejection::{Rejection, ResourceKind};
 use muster_core::units::Timestamp;
 use muster_core::version::SAFE_DEFAULTS_SINCE;
-use muster_core::{ClusterState, Command as Any, Reply, trash};
+use muster_core::{ClusterState, Command as Any, trash};
 use muster_gateway::Refusal;
 use muster_problem::ApiError;
-use muster_util::random;
 use muster_util::time::time;
 use serde::Deserialize;
 use utoipa_axum::router::OpenApiRouter;
 
 use super::app::App;
 use super::app_hosts::Origin;
-use super::deployment;
+use super::deployment::{Cloning, Deployment};
 use super::endpoints::routes;
 use super::extract::{Caller, Consistency, JsonBody, Params, Path, Read};
 use super::paging::{Page, PageParams, Paged};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new().routes(routes!(list_functions)).routes(routes!(plan_function)).routes(routes!(
+    OpenApiRouter::new().routes(routes!(list_functions)).routes(routes!(
         put_function,
         get_function,
         delete_function
@@ -86,146 +84,14 @@ async fn put_function(
     JsonBody(given): JsonBody<api::FunctionSpec>,
 ) -> Result<(StatusCode, Json<api::Function>), ApiError> {
     let name = FunctionName::new(&name)?;
-    let Admitted { spec, withheld } = admit(&app, &caller, &name, &params, given.clone()).await?;
-    let deploying = async {
-        let deadline = deployment::deadline();
-        let looked_up = app.images.look_up(&name, &spec, &caller.account, deadline).await;
-        app.packages.examine_before_deployment(&spec.source, &caller.account, deadline).await;
-        for (_, accessory) in &spec.accessories(&name).map_err(Rejection::Invalid)? {
-            app.packages.examine_before_deployment(&accessory.source, &caller.account, deadline).await;
-        }
-        let deployed = spec.clone();
-        let command = params.command(&caller, &name, spec, looked_up.image);
-        let (command, clone_warnings) = match &params.clone_data {
-            Some(source) => {
-                super::cloning::with_data_of(&app, &caller, command, source, params.replace_data).await?
-            }
-            None => (command, Vec::new()),
-        };
-        let reply = caller.change(&app, Any::Functions(command)).await.map_err(|error| {
-            let ApiError::Rejected(rejection) = &error else { return error };
-            let coded =
-                app.consensus.with_state(|state| missing_grant(state, &caller, &name, &deployed, rejection));
-            coded.unwrap_or(error)
-        })?;
-        let (status, version) = match reply {
-            Reply::Put { outcome: PutOutcome::Created, version } => (StatusCode::CREATED, version),
-            Reply::Put { version, .. } => (StatusCode::OK, version),
-            _ => unreachable!("the reply to a put function is its version"),
-        };
-        deployment::record_version(version);
-        if app.consensus.with_state(|state| was_public(state, &name)) {
-            app.consensus.wait_for_revocations().await;
-        }
-        let warning = looked_up
-            .warning
-            .or(app.packages.check_usable(&deployed, deadline).await)
-            .or_else(|| ignored_by_worker(&given));
-        let published = app.consensus.state();
-        let mut function = find_deployed(&published.state, &caller, &name, version, app.consensus.now())
-            .unwrap_or_else(|_gone| {
-                // The function was put, so the answer is not "not found" even if it was deleted since.
-                deleted_function(&name, &caller.account, version, published.state.clock, given)
-            });
-        function.warning = function
-            .warning
-            .take()
-            .into_iter()
-            .chain(warning)
-            .chain(clone_warnings)
-            .chain(withheld)
-            .reduce(|first, next| format!("{first}; {next}"));
-        Ok((status, function))
-    };
-    let (status, mut function) = deployment::traced(&name, &caller, deploying).await?;
+    let PutParams { restart, if_version, clone_data, replace_data, keep_access } = params;
+    let options = api::DeployOptions { restart, if_version, keep_access, look_up_image: true };
+    let mut deployment = Deployment::of_spec(&app, &caller, &name, given, options).await?;
+    deployment.cloning = clone_data.map(|source| Cloning { source, replaces: replace_data });
+    let (outcome, mut function) = deployment.execute(&app, &caller).await?;
     function.url = if function.spec.is_worker() { None } else { origin.url_of(&app, &name) };
+    let status = if outcome == PutOutcome::Created { StatusCode::CREATED } else { StatusCode::OK };
     Ok((status, Json(function)))
-}
-
-/// What a deployment would do.
-///
-/// Takes the request that deploys a function, and fails as that would. Nothing is changed. Its packages, and the secrets that `muster up`
-/// creates, are assumed to exist.
-#[utoipa::path(
-    post,
-    path = "/v1/functions/{name}/plan",
-    params(PutParams, super::allowed::AllowParam),
-    request_body(content = api::FunctionSpec, description = "The whole spec."),
-    responses((status = 200, description = "The plan.", body = api::DeploymentPlan), (status = 404), (status = 409), (status = 507))
-)]
-async fn plan_function(
-    State(app): State<App>,
-    caller: Caller,
-    Path(name): Path<String>,
-    Params(params): Params<PutParams>,
-    JsonBody(given): JsonBody<api::FunctionSpec>,
-) -> Result<Json<api::DeploymentPlan>, ApiError> {
-    let name = FunctionName::new(&name)?;
-    if params.clone_data.is_some() {
-        return Err(ApiError::BadRequest("`clone_data`: a plan cannot clone data".into()));
-    }
-    let Admitted { spec, withheld } = admit(&app, &caller, &name, &params, given).await?;
-    let looked_up = app.images.look_up(&name, &spec, &caller.account, deployment::deadline()).await;
-    let command = params.command(&caller, &name, spec, looked_up.image);
-    let plan = deployment::plan::of(&app, &caller, &name, command).await?;
-    Ok(Json(api::DeploymentPlan { warning: looked_up.warning.or(withheld), ..plan }))
-}
-
-/// A spec that has passed the checks that the state machine cannot make.
-struct Admitted {
-    spec: Spec,
-    /// How `keep_access` has changed it.
-    withheld: Option<String>,
-}
-
-async fn admit(
-    app: &App,
-    caller: &Caller,
-    name: &FunctionName,
-    params: &PutParams,
-    given: api::FunctionSpec,
-) -> Result<Admitted, ApiError> {
-    let mut spec = checked(app, given)?;
-    must_be_allowed(app, caller, name, |state| state.may_put(&caller.account, name)).await?;
-    must_pass_protection(app, caller, name).await?;
-    // Before the image is looked up: that may take seconds and ask a registry.
-    caller.must_have_changes_left(app)?;
-    let keeps_access = params.keep_access && !caller.allowed.0.contains(&Consequence::Open);
-    let withheld =
-        if keeps_access { super::versions::keep_access(app, name, &mut spec).await? } else { None };
-    app.disk.room_for_change()?;
-    launchable::check_secret_env(app, name, &spec, &caller.account).await?;
-    for (_, accessory) in &spec.accessories(name).map_err(Rejection::Invalid)? {
-        launchable::check_secret_env(app, name, accessory, &caller.account).await?;
-    }
-    Ok(Admitted { spec, withheld })
-}
-
-impl PutParams {
-    fn command(
-        &self,
-        caller: &Caller,
-        name: &FunctionName,
-        spec: Spec,
-        image: Option<PinnedImage>,
-    ) -> Command {
-        Command::Put {
-            name: name.clone(),
-            spec,
-            owner: caller.account.clone(),
-            change: ChangeId(random::id()),
-            image,
-            restart: self.restart,
-            if_version: self.if_version,
-        }
-    }
-}
-
-/// These settings do no harm, and often come from a template or an option that was meant for the app.
-fn ignored_by_worker(spec: &api::FunctionSpec) -> Option<String> {
-    let is_set = spec.public || spec.scaling.sleep_after_ms.is_some();
-    (spec.is_worker() && is_set)
-        .then(|| "`public` and `scaling.sleep_after_ms` have no effect on a worker".to_owned())
 }
 
 /// A stored `scaling.max` does not say whether it was chosen. A worker's number of instances always was.
@@ -238,30 +104,6 @@ fn several_writers(spec: &Spec) -> Option<String> {
             spec.scaling.max
         )
     })
-}
-
-/// An error that names the missing grant, if `spec` was rejected for a target that its owner may not invoke. Nodes send
-/// rejections to each other in a released format that has no room for this cause, so the state is asked again.
-fn missing_grant(
-    state: &ClusterState,
-    caller: &Caller,
-    name: &FunctionName,
-    spec: &Spec,
-    rejection: &Rejection,
-) -> Option<ApiError> {
-    // Others must not learn what the owner may invoke.
-    let owner = state.functions.get(name.as_str()).map_or(&caller.account, |function| &function.owner);
-    if *owner != caller.account && !caller.admin {
-        return None;
-    }
-    let ungranted = state.ungranted_target(name, spec, owner)?;
-    // The deployment may have been refused for another reason.
-    if ungranted.rejection() != *rejection {
-        return None;
-    }
-    let role = state.accounts.get(owner.as_str())?.role;
-    let cause = Refusal::of_action(owner, role, Action::Invoke, Some(ungranted.target));
-    Some(ApiError::caused_by(cause, rejection.to_string()))
 }
 
 /// The spec of a request, if it is valid on this node.
@@ -586,24 +428,4 @@ fn function(
     };
     accessories::show_wait(state, caller, name, &mut shown);
     shown
-}
-
-/// A function that was deleted right after it was put. Made from what the request contained.
-fn deleted_function(
-    name: &FunctionName,
-    owner: &AccountName,
-    version: u64,
-    put_at: Timestamp,
-    spec: api::FunctionSpec,
-) -> api::Function {
-    api::Function {
-        name: name.to_string(),
-        owner: owner.to_string(),
-        version,
-        created_at: time(put_at),
-        changed_at: time(put_at),
-        spec,
-        health: "ok".to_owned(),
-        ..api::Function::default()
-    }
 }

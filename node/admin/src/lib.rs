@@ -24,7 +24,6 @@ mod decisions;
 mod deployment;
 mod disclosure;
 mod domains;
-mod dry_run;
 mod endpoints;
 mod events;
 mod exec;
@@ -121,8 +120,8 @@ const ADMIN: &[Resource] = &[
     cluster::routes,
     credit::routes,
     decisions::routes,
+    deployment::planning::routes,
     domains::routes,
-    dry_run::routes,
     exec::routes,
     function_settings::routes,
     functions::routes,

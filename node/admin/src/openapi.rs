@@ -74,11 +74,7 @@ pub(super) fn complete_admin(paths: &mut Paths) {
         for change in [put, post, delete, patch].into_iter().flatten() {
             complete_keyed(path, change, &[400, 401, 403, 429, 503], false);
             add_applied_header(change);
-            if path == "/v1/dry-run"
-                || path.starts_with("/v1/functions/") && path.ends_with("/plan")
-                || path == super::batches::RESULTS_PATH
-                || path.contains("/exec")
-            {
+            if path == "/v1/dry-run" || path == super::batches::RESULTS_PATH || path.contains("/exec") {
                 continue;
             }
             let note = "Returns once the change is committed and applied on this node.";

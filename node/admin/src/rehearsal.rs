@@ -8,14 +8,7 @@ use super::app::App;
 
 /// The state after the commands, or the first refusal. The caller's rights are not checked.
 pub(super) fn rehearse(app: &App, commands: Vec<Command>) -> Result<ClusterState, ApiError> {
-    rehearse_on(app, app.consensus.with_state(ClusterState::clone), commands)
-}
-
-pub(super) fn rehearse_on(
-    app: &App,
-    mut state: ClusterState,
-    commands: Vec<Command>,
-) -> Result<ClusterState, ApiError> {
+    let mut state = app.consensus.with_state(ClusterState::clone);
     for command in &commands {
         app.consensus.check(command)?;
     }

@@ -54,7 +54,7 @@ struct RestoreParams {
 #[utoipa::path(
     post,
     path = "/v1/functions/{name}/restore",
-    params(RestoreParams),
+    params(RestoreParams, super::allowed::AllowParam),
     request_body(content_type = "application/octet-stream", description = "The backup."),
     responses(
         (status = 200, description = "What was restored.", body = api::RestoredApp),
@@ -104,13 +104,13 @@ async fn restore_all(
     let needed = snapshots.chain(spec.packages()).collect();
     let files = upload.find_files(app, owner, needed).await?;
     trial.restore.packages.clone_from(&files.packages);
-    rehearse(app, &trial, &tenants)?;
+    rehearse(app, caller, &trial, &tenants).await?;
     let _held = upload.store(app, &files).await?;
 
     // Storing may take long, so secrets and routes may have changed. The tenants stay those whose files were stored.
     let mut plan = Plan::new(app, &upload.backup, wanted).await?;
     plan.restore.packages.clone_from(&files.packages);
-    rehearse(app, &plan, &tenants)?;
+    rehearse(app, caller, &plan, &tenants).await?;
     let mut report = commit(app, caller, plan).await?;
     tenants.wait_for_version(app, report.version).await;
     tenants.commit(app, caller, &mut report).await?;
@@ -148,11 +148,17 @@ async fn restore_tenant(
     Ok(report)
 }
 
-fn rehearse(app: &App, plan: &Plan, tenants: &TenantPlan) -> Result<(), ApiError> {
+/// Also refuses the consequences that the request does not name, before any secret is set.
+async fn rehearse(app: &App, caller: &Caller, plan: &Plan, tenants: &TenantPlan) -> Result<(), ApiError> {
+    let restore = command_of(plan.restore.clone());
+    super::deployment::note_files(app, &restore, false).await;
+    app.consensus.linearize().await?;
+    let before = app.consensus.cluster_state();
     let mut commands = plan.secrets.clone();
-    commands.push(command_of(plan.restore.clone()));
+    commands.push(restore.clone());
     commands.extend(tenants.commands());
-    rehearsal::rehearse(app, commands).map(drop)
+    let after = rehearsal::rehearse(app, commands)?;
+    Ok(caller.allowed.check(before.harms(&restore, &after, &caller.actor(), false))?)
 }
 
 /// The secrets do not fit into one command with the rest. After an interruption they stay, and a repetition finds them.

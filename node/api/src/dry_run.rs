@@ -1,9 +1,9 @@
-//! Dry runs: what a sequence of changes would do.
+//! Plans: what a deployment, or any sequence of changes, would do.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{Action, FunctionSpec, Limits, Plan, Role};
+use crate::{Action, ErrorCode, FunctionSpec, Limits, Plan, Role};
 
 /// `POST /v1/dry-run`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -26,10 +26,19 @@ pub enum Change {
         digest: String,
         bytes: u64,
     },
-    /// An image's tag is not looked up.
+    /// Assumes that the caller has a secret with this name.
+    PutSecret {
+        name: String,
+    },
     PutFunction {
         name: String,
         spec: Box<FunctionSpec>,
+        #[serde(default, skip_serializing_if = "DeployOptions::is_default")]
+        options: DeployOptions,
+    },
+    RollBack {
+        name: String,
+        to: Option<u64>,
     },
     /// As with `force=true`.
     DeleteFunction {
@@ -80,6 +89,25 @@ pub enum Change {
     },
 }
 
+/// The parameters of `PUT /v1/functions/{name}` that a plan can try.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields, default)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
+pub struct DeployOptions {
+    pub restart: bool,
+    pub if_version: Option<u64>,
+    pub keep_access: bool,
+    /// Looks up the image behind a tag, as the real request does. Otherwise an unchanged spec changes nothing.
+    pub look_up_image: bool,
+}
+
+impl DeployOptions {
+    fn is_default(&self) -> bool {
+        *self == DeployOptions::default()
+    }
+}
+
 /// The result of a dry run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -91,7 +119,7 @@ pub struct DryRunResult {
     pub effects: Vec<Effect>,
 }
 
-/// What one change would do. Without any field, it would be accepted and change no function, plan or account.
+/// What one change would do. Without `before`, `after` and `refused`, it would be accepted and change no settings.
 ///
 /// Beyond the first 128 KiB of a response, only the first and the last effect on an account or plan show all of it. Those in
 /// between may omit what they leave alone.
@@ -111,6 +139,26 @@ pub struct Effect {
     /// What the real request must allow.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub harms: Vec<crate::Harm>,
+    /// For a spec that is deployed, and for a rollback.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deployment: Option<DeploymentPlan>,
+}
+
+/// The version that a deployment or a rollback would make.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
+pub struct DeploymentPlan {
+    /// The current version. Absent if the function would be created.
+    pub present_version: Option<u64>,
+    /// The version afterwards. It is the present one if nothing would change.
+    pub version: u64,
+    /// The earlier version that a rollback would restore.
+    pub restores: Option<u64>,
+    /// Whether `release` would run.
+    pub runs_release: bool,
+    /// How the result would differ from what was asked for.
+    pub warning: Option<String>,
 }
 
 /// The error that the request would return.
@@ -120,5 +168,6 @@ pub struct Effect {
 pub struct RefusedChange {
     /// The HTTP status.
     pub status: u16,
+    pub code: Option<ErrorCode>,
     pub detail: String,
 }

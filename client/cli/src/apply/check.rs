@@ -1,14 +1,14 @@
 //! Lets a node try the steps.
 
-use muster_client::api::{DryRun, DryRunResult};
-
 use super::steps::{Kind, Step};
 use crate::context::Context;
-use crate::failure::{ErrorContext, Failure};
+use crate::deployment::plan;
+use crate::failure::Failure;
 
 /// Records what each step changes, and removes the requests that change nothing.
 pub(super) async fn all(context: &Context, steps: &mut [Step]) -> Result<(), Failure> {
-    let mut effects = dry_run(context, steps).await?.effects.into_iter();
+    let requests = steps.iter().flat_map(Step::requests).cloned().collect();
+    let mut effects = plan::effects(&context.client, requests).await?.into_iter();
     let mut refusals = Vec::new();
     for step in steps {
         let own: Vec<_> = effects.by_ref().take(step.requests().count()).collect();
@@ -42,14 +42,4 @@ pub(super) async fn all(context: &Context, steps: &mut [Step]) -> Result<(), Fai
     }
     let refusals = refusals.join("\n  ");
     Err(Failure::failed(format!("nothing was changed, because the cluster would refuse:\n  {refusals}")))
-}
-
-pub(super) async fn dry_run(context: &Context, steps: &[Step]) -> Result<DryRunResult, Failure> {
-    let run = DryRun { changes: steps.iter().flat_map(Step::requests).cloned().collect() };
-    match crate::ticket::patiently(|| context.client.dry_run(&run)).await {
-        Ok(result) if result.effects.len() != run.changes.len() => {
-            Err(Failure::failed("the node has not checked all changes"))
-        }
-        result => result.doing("check the changes"),
-    }
 }

@@ -22,9 +22,5 @@ pub(super) fn check(
         let of_owner = arguments.owners.allowed(present.function(step));
         harms.extend(step.harms.iter().filter(|harm| Some(harm.consequence) != of_owner));
     }
-    if !harms.iter().all(|harm| allowed.contains(&harm.consequence)) {
-        arguments.consent.require(&harms)?;
-        allowed.extend(harms.iter().map(|harm| harm.consequence));
-    }
-    Ok(())
+    arguments.consent.require(&harms, allowed)
 }

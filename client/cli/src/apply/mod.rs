@@ -1,13 +1,14 @@
 //! `muster apply`: makes the cluster match a directory.
 //!
-//! [`directory`] reads the files. [`steps`] turns them into requests, in the [`order`] of their dependencies, [`prune`] adds
+//! [`directory`] reads the files, and [`builds`] makes a deployment of each function. [`steps`] turns them into requests, in the [`order`] of their dependencies, [`prune`] adds
 //! the deletions, and [`routes`] the moves of host names. A node tries all requests on a copy of its state ([`check`]), [`drift`]
 //! adds what was set outside the specs, and [`diff`] shows the result. Unless the [`guards`] or the [`harms`] object, [`perform`] sends them.
 //!
 //! **Invariant.** Nothing is uploaded or changed before every file is read, every project is built, and the node has accepted
-//! every request in the dry run.
+//! every request in its plan.
 
 mod account_file;
+mod builds;
 mod check;
 mod diff;
 mod directory;
@@ -25,15 +26,18 @@ mod workers;
 
 use std::path::PathBuf;
 
+use muster_client::api::DryRun;
+
 use super::consent::Consent;
 use super::context::Context;
-use super::failure::Failure;
+use super::deployment::Owners;
+use super::failure::{ErrorContext, Failure};
 use super::output::note;
-use super::ownership::Owners;
 use super::ticket::Ticket;
+use builds::Builds;
 use directory::Directory;
 use present::Present;
-use steps::{Builds, Step};
+use steps::Step;
 
 /// Make the cluster match a directory of function, connector, plan and account files
 ///
@@ -70,27 +74,26 @@ struct Run<'a> {
     arguments: Arguments,
     directory: Directory,
     caller: String,
-    /// `None` in a dry run.
-    ticket: Option<Ticket>,
+    ticket: Ticket,
 }
 
 pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
     let directory = Directory::read(&arguments.dir)?;
-    let caller = check::dry_run(context, &[]).await?.account;
-    let ticket =
-        if arguments.dry_run { None } else { Some(Ticket::take(&context.client, arguments.force).await?) };
+    // An empty plan refuses a caller who may apply nothing, before anything is built.
+    let caller = context.client.dry_run(&DryRun::default()).await.doing("check the changes")?.account;
+    let ticket = Ticket::unless_plan(&context.client, arguments.dry_run, arguments.force).await?;
     let mut builds = Builds::of(context, &directory).await?;
     let run = Run { context, arguments, directory, caller, ticket };
     let (mut present, mut steps) = run.prepare(&mut builds).await?;
     let mut allowed = run.arguments.consent.allowed();
-    let Some(ticket) = &run.ticket else {
+    if run.arguments.dry_run {
         report::show(context, &steps, true)?;
         guards::check(&run, &present, &steps).await?;
         harms::check(&run.arguments, &present, &steps, &mut allowed)?;
-        note_weaker(&present, &steps);
-        note("this was a dry run: nothing was changed");
+        note("this was a plan: nothing was changed");
         return Ok(());
-    };
+    }
+    let ticket = &run.ticket;
     guards::check(&run, &present, &steps).await?;
     harms::check(&run.arguments, &present, &steps, &mut allowed)?;
     // Only a valid run stops the earlier ones. These may have changed something until now, so it looks again.
@@ -106,8 +109,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         }
     }
     report::show(context, &steps, false)?;
-    note_weaker(&present, &steps);
-    let performed = perform::all(&run, ticket, &present, &steps, builds).await;
+    let performed = perform::all(&run, &present, &steps, builds).await;
     // A later run may have pruned what this one waits for.
     if performed.as_ref().is_err_and(|failure| failure.has_status(404))
         && let Err(overtaken) = perform::claim(ticket, &steps).await
@@ -118,20 +120,12 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     performed
 }
 
-fn note_weaker(present: &Present, steps: &[Step]) {
-    for step in steps.iter().filter(|step| step.has_effect()) {
-        if let Some((function, spec)) = present.function(step).zip(step.spec()) {
-            super::up::guarantees::note_weaker(&function.name, &function.spec, spec);
-        }
-    }
-}
-
 impl Run<'_> {
     /// Reads the cluster, and finds what each file changes.
     async fn prepare(&self, builds: &mut Builds) -> Result<(Present, Vec<Step>), Failure> {
         let client = &self.context.client;
         let present = Present::read(self.context, self.caller.clone()).await?;
-        let mut steps = steps::of(&self.directory, builds, &present)?;
+        let mut steps = steps::of(&self.directory, builds, &present, &self.ticket).await?;
         if self.arguments.prune {
             steps.extend(prune::steps(&self.directory, &steps, &present)?);
         }

@@ -9,7 +9,7 @@ use super::steps::{Kind, Step};
 
 /// Plans, accounts, functions and connectors, then the deletions in the opposite order. A function comes after the new
 /// functions that it invokes or connects to, and after those that take over its routes, which its new code may not serve. A cycle is broken
-/// anywhere, and the dry run decides whether that works.
+/// anywhere, and the plan decides whether that works.
 pub(super) fn sorted(mut steps: Vec<Step>, present: &[Function]) -> Vec<Step> {
     steps.sort_by(|a, b| match (a.file.is_none(), b.file.is_none()) {
         (true, true) => b.kind.cmp(&a.kind),

@@ -4,10 +4,11 @@ use muster_client::api::{Change, Function, TicketClaim};
 use muster_client::{Client, Error};
 use muster_core::tickets::CLAIMED_MAX;
 
-use super::steps::{Builds, Kind, Step, send};
+use super::builds::Builds;
+use super::steps::{Kind, Step, send};
 use super::{Present, Run, drift, guards};
 use crate::context::Context;
-use crate::deploy;
+use crate::deployment::{Origin, wait};
 use crate::failure::{ErrorContext, Failure};
 use crate::output::note;
 use crate::ticket::{Ticket, patiently};
@@ -33,12 +34,12 @@ pub(super) async fn claim(ticket: &Ticket, steps: &[Step]) -> Result<(), Failure
 
 pub(super) async fn all(
     run: &Run<'_>,
-    ticket: &Ticket,
     present: &Present,
     steps: &[Step],
     mut builds: Builds,
 ) -> Result<(), Failure> {
     let context = run.context;
+    let ticket = &run.ticket;
     let client = &ticket.client;
     let (deletions, updates): (Vec<_>, Vec<_>) =
         steps.iter().filter(|step| step.has_effect()).partition(|step| step.deletes());
@@ -47,12 +48,12 @@ pub(super) async fn all(
     let stopped = |done: usize| note(&format!("{done} of {total} changes were completed"));
     let mut awaited = Vec::new();
     for (done, step) in updates.iter().enumerate() {
-        let deployed = one(context, client, step, &mut builds).await.inspect_err(|_| stopped(done))?;
+        let deployed = one(run, step, &mut builds).await.inspect_err(|_| stopped(done))?;
         // Scripts expect that the workers exist when the command ends.
         if let Some(app) =
             deployed.as_ref().filter(|it| it.spec.release.is_some() && !it.spec.workers.is_empty())
         {
-            deploy::wait_for_one(context, app).await.inspect_err(|_| stopped(done + 1))?;
+            wait::for_one(context, app, false).await.inspect_err(|_| stopped(done + 1))?;
         }
         if deployed.is_some() && prunes {
             // Now, so that a repeated run finds it starting or failing. The wait below reports an error.
@@ -66,13 +67,13 @@ pub(super) async fn all(
     }
     if run.arguments.wait || prunes {
         for function in awaited.iter() {
-            let ready = deploy::wait(context, function).await;
+            let ready = wait::for_app(context, function).await;
             if ready.is_err() && prunes {
                 note(
                     "nothing was pruned: to prune anyway, repeat the command with --force and without --wait",
                 );
             }
-            note(&format!("function `{}` is ready", ready?.name));
+            ready?;
         }
     }
     if prunes {
@@ -80,7 +81,7 @@ pub(super) async fn all(
         guards::check_deletions(run, present, steps, "nothing was deleted").await?;
     }
     for (step, done) in deletions.iter().zip(updates.len()..) {
-        one(context, client, step, &mut builds).await.inspect_err(|_| stopped(done))?;
+        one(run, step, &mut builds).await.inspect_err(|_| stopped(done))?;
     }
     Ok(())
 }
@@ -117,15 +118,9 @@ async fn unsettled(client: &Client, present: &Present, steps: &[Step]) -> Result
 }
 
 /// Returns the function that it has deployed.
-async fn one(
-    context: &Context,
-    client: &Client,
-    step: &Step,
-    builds: &mut Builds,
-) -> Result<Option<Function>, Failure> {
-    for package in builds.take_packages(step) {
-        crate::packages::upload(client, package).await?;
-    }
+async fn one(run: &Run<'_>, step: &Step, builds: &mut Builds) -> Result<Option<Function>, Failure> {
+    let context = run.context;
+    let client = &run.ticket.client;
     if let Some(spec) = step.spec()
         && step.has_drift
     {
@@ -133,9 +128,15 @@ async fn one(
             .await
             .changing(format_args!("reset the settings of {step}"))?;
     }
-    let mut deployed = send_all(client, step, &step.changes).await?;
-    if let Some(warning) = deployed.as_ref().and_then(|function| function.warning.as_ref()) {
-        note(&format!("warning: {step}: {warning}"));
+    let mut deployed = None;
+    if let Some(Change::PutFunction { spec, .. }) = step.changes.last() {
+        let mut deployment = builds.by_name.remove(&step.name).expect("all are built");
+        // Without the routes that follow in the handover.
+        deployment.origin = Origin::Spec(spec.clone());
+        let allowed = step.harms.iter().map(|harm| harm.consequence).collect();
+        deployed = Some(deployment.execute(&run.ticket, &run.arguments.consent, allowed).await?.function);
+    } else {
+        send_all(client, step, &step.changes).await?;
     }
     if !step.handover.is_empty() {
         let unfinished = |failure: &Failure| {
@@ -155,19 +156,18 @@ async fn one(
 /// Moves routes to the step's function once that is ready.
 async fn hand_over(context: &Context, client: &Client, step: &Step) -> Result<Function, Failure> {
     let function = client.function(&step.name).await.doing(format_args!("look at {step}"))?;
-    let ready = deploy::wait(context, &function).await;
+    let ready = wait::for_app(context, &function).await;
     let ready = ready.inspect_err(|_| note(&format!("no route was moved to {step}: if a limit keeps it from starting beside the old function, raise that with `muster limit`")))?;
     send_all(client, step, &step.handover).await?;
     Ok(ready)
 }
 
-async fn send_all(client: &Client, step: &Step, changes: &[Change]) -> Result<Option<Function>, Failure> {
+async fn send_all(client: &Client, step: &Step, changes: &[Change]) -> Result<(), Failure> {
     let verb = if step.deletes() { "delete" } else { "apply" };
     // The run has checked that these are allowed.
     let client = client.clone().allowing(step.harms.iter().map(|harm| harm.consequence));
-    let mut deployed = None;
     for change in changes {
-        deployed = patiently(|| send(&client, change)).await.changing(format_args!("{verb} {step}"))?;
+        patiently(|| send(&client, change)).await.changing(format_args!("{verb} {step}"))?;
     }
-    Ok(deployed)
+    Ok(())
 }

@@ -1,5 +1,6 @@
 //! What the cluster has, as far as the caller may see it.
 
+use muster_client::Error;
 use muster_client::api::{Account, Function, NamedPlan};
 
 use super::steps::{Kind, Step};
@@ -20,8 +21,12 @@ impl Present {
     pub(super) async fn read(context: &Context, caller: String) -> Result<Present, Failure> {
         // A stale list could prune what was just created.
         let client = context.client.clone().with_consistency(muster_client::Consistency::Linearizable);
-        let lists =
-            tokio::try_join!(client.functions(), client.plans(), client.accounts(), Scheduled::read(&client));
+        let lists = tokio::try_join!(
+            client.functions(),
+            if_permitted(client.plans()),
+            if_permitted(client.accounts()),
+            if_permitted(Scheduled::read(&client))
+        );
         let (mut functions, plans, accounts, scheduled) =
             lists.doing("list the functions, plans and accounts")?;
         functions.sort_by(|a, b| a.name.cmp(&b.name));
@@ -41,5 +46,13 @@ impl Present {
             Kind::Account => self.accounts.iter().any(|account| account.name == step.name),
             Kind::Function | Kind::Connector => self.function(step).is_some(),
         }
+    }
+}
+
+/// A limited key sees no plans and accounts. If the directory has some, the node refuses their changes.
+async fn if_permitted<T: Default>(list: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    match list.await {
+        Err(error) if error.status() == Some(403) => Ok(T::default()),
+        listed => listed,
     }
 }

@@ -1,23 +1,20 @@
 //! A step has the requests that bring one function, plan or account into line with its file.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-use muster_client::api::{Change, Function, FunctionSpec};
-use muster_client::{Client, Error, PutOptions};
+use muster_client::api::{Change, DeployOptions, FunctionSpec};
+use muster_client::{Client, Error};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::Present;
+use super::builds::Builds;
 use super::directory::{Content, Directory, Resource};
-use crate::context::Context;
+use crate::deployment::source::keep_package;
+use crate::deployment::{Deployment, Origin};
 use crate::failure::Failure;
-use crate::output::note;
-use crate::project::package::Upload;
-use crate::up::accessories::{self, Images, Prepared};
-use crate::up::{self, Packed};
-use crate::{deploy, project};
+use crate::ticket::Ticket;
 
 /// In the order of creation: each kind may refer to those before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -56,69 +53,14 @@ pub(super) struct Step {
     /// What its requests must allow.
     pub(super) harms: Vec<muster_client::api::Harm>,
     spec: Option<FunctionSpec>,
-    uploads: bool,
-}
-
-/// The built projects and connectors.
-#[derive(Default)]
-pub(super) struct Builds {
-    by_name: BTreeMap<String, Packed>,
-    /// Those of the function files that are no project.
-    accessories: BTreeMap<String, Prepared>,
-    /// The generated projects of connectors, which have their packages.
-    generated: Vec<tempfile::TempDir>,
-    /// The specs of the images that are not built, with what each image declares.
-    images: BTreeMap<String, FunctionSpec>,
-}
-
-impl Builds {
-    pub(super) async fn of(context: &Context, directory: &Directory) -> Result<Builds, Failure> {
-        let mut builds = Builds::default();
-        for Resource { name, file, content } in &directory.resources {
-            if let Content::Function(function) = content {
-                let dir = file.parent().unwrap_or(file);
-                let prepared = accessories::prepare(&context.client, dir, function, Images::Build).await?;
-                builds.accessories.insert(name.clone(), prepared);
-            }
-            if let Content::Function(function) = content
-                && function.spec.image.is_some()
-            {
-                builds.images.insert(name.clone(), deploy::image::spec_of(context, function).await?);
-            }
-            let dir = match content {
-                Content::Project(dir) => dir.clone(),
-                Content::Connector(connector) => {
-                    let generated = connector.write_project()?;
-                    let dir = project::folder(generated.path())?;
-                    builds.generated.push(generated);
-                    dir
-                }
-                _ => continue,
-            };
-            let failed = |_: &Failure| {
-                note(&format!("nothing was changed, because {} cannot be built", file.display()))
-            };
-            builds.by_name.insert(name.clone(), up::pack(context, &dir).await.inspect_err(failed)?);
-        }
-        Ok(builds)
-    }
-
-    /// The packages that a step must upload.
-    pub(super) fn take_packages(&mut self, step: &Step) -> Vec<Upload> {
-        if !step.uploads {
-            return Vec::new();
-        }
-        let built = self.by_name.get_mut(&step.name).map(|built| &mut built.packages);
-        let of_accessories = self.accessories.get_mut(&step.name).map(|prepared| &mut prepared.packages);
-        built.or(of_accessories).map(std::mem::take).unwrap_or_default()
-    }
 }
 
 /// One step for each file.
-pub(super) fn of(
+pub(super) async fn of(
     directory: &Directory,
     builds: &mut Builds,
     present: &Present,
+    ticket: &Ticket,
 ) -> Result<Vec<Step>, Failure> {
     let mut steps = Vec::new();
     for resource @ Resource { name, file, content } in &directory.resources {
@@ -137,15 +79,9 @@ pub(super) fn of(
                 }
                 (step.changes, step.note) = account.changes(known, &present.scheduled);
             }
-            Content::Function(function) => {
-                let mut spec = builds.images.get(name).unwrap_or(&function.spec).clone();
-                let prepared = builds.accessories.get_mut(name).expect("all are prepared");
-                spec.accessories.clone_from(&prepared.accessories);
-                step.put_function(spec, &mut prepared.packages, present)?;
-            }
-            Content::Project(_) | Content::Connector(_) => {
-                let Packed { spec, packages, .. } = builds.by_name.get_mut(name).expect("all are built");
-                step.put_function(spec.clone(), packages, present)?;
+            Content::Function(_) | Content::Project(_) | Content::Connector(_) => {
+                let deployment = builds.by_name.get_mut(name).expect("all are built");
+                step.deploy(deployment, present, ticket).await?;
             }
         }
         steps.push(step);
@@ -158,26 +94,20 @@ impl Step {
         Step { kind, name: name.to_owned(), changes, ..Step::default() }
     }
 
-    pub(super) fn put_function(
+    async fn deploy(
         &mut self,
-        mut spec: FunctionSpec,
-        packages: &mut [Upload],
+        deployment: &mut Deployment,
         present: &Present,
+        ticket: &Ticket,
     ) -> Result<(), Failure> {
-        let known = present.function(self);
-        if let Some(known) = known {
-            deploy::keep_package(&known.spec, &mut spec);
+        deployment.before = present.function(self).cloned();
+        let Origin::Spec(spec) = &mut deployment.origin else { unreachable!("a file has a spec") };
+        if let Some(known) = &deployment.before {
+            keep_package(&known.spec, spec);
             self.retries_release = known.health == "release_failed";
         }
-        self.uploads = known.is_none_or(|known| !packages_of(&known.spec).eq(packages_of(&spec)));
-        if self.uploads {
-            for package in packages.iter_mut() {
-                let (digest, bytes) = package.measure()?;
-                self.changes.push(Change::PutPackage { digest, bytes });
-            }
-        }
-        self.changes.push(put(&self.name, &spec));
-        self.spec = Some(spec);
+        self.spec = Some(FunctionSpec::clone(spec));
+        self.changes = deployment.changes(ticket).await?;
         Ok(())
     }
 
@@ -212,20 +142,17 @@ impl fmt::Display for Step {
     }
 }
 
-fn packages_of(spec: &FunctionSpec) -> impl Iterator<Item = &String> {
-    spec.package.iter().chain(spec.accessories.values().flat_map(|accessory| &accessory.package))
-}
-
 pub(super) fn put(name: &str, spec: &FunctionSpec) -> Change {
-    Change::PutFunction { name: name.to_owned(), spec: Box::new(spec.clone()) }
+    Change::PutFunction {
+        name: name.to_owned(),
+        spec: Box::new(spec.clone()),
+        options: DeployOptions::default(),
+    }
 }
 
-/// Returns the function that it has deployed.
-pub(super) async fn send(client: &Client, change: &Change) -> Result<Option<Function>, Error> {
+/// For a change that is no part of a deployment.
+pub(super) async fn send(client: &Client, change: &Change) -> Result<(), Error> {
     match change {
-        Change::PutFunction { name, spec } => {
-            return Ok(Some(client.replace_function(name, spec, &PutOptions::default()).await?.1));
-        }
         Change::TakeRoutes { name, routes } => client.take_routes(name, routes).await?,
         Change::DeleteFunction { name } => client.delete_function(name, true).await?,
         Change::PutPlan { name, plan } => drop(client.put_plan(name, plan).await?),
@@ -241,9 +168,9 @@ pub(super) async fn send(client: &Client, change: &Change) -> Result<Option<Func
         Change::PutGrant { name, pattern, actions } => drop(client.put_grant(name, pattern, actions).await?),
         Change::DeleteGrant { name, pattern } => client.delete_grant(name, pattern).await?,
         Change::DeleteAccount { name } => client.delete_account(name).await?,
-        _ => unreachable!("no other change of a step has an effect in the dry run"),
+        _ => unreachable!("no other change of a step has an effect in the plan"),
     }
-    Ok(None)
+    Ok(())
 }
 
 impl Kind {

@@ -2,7 +2,7 @@
 
 use super::Present;
 use super::steps::{Kind, Step};
-use crate::up::workers::{app_of, declared};
+use crate::deployment::workers::{app_of, declared};
 
 /// Whether the cluster keeps or deletes a function, because it is a worker of an app before or after the run.
 pub(super) fn is_declared(name: &str, steps: &[Step], present: &Present) -> bool {

@@ -20,9 +20,9 @@ pub(super) use project::is_connector;
 use super::confirm::Confirmation;
 use super::consent::Consent;
 use super::context::Context;
+use super::deployment::Owners;
 use super::failure::{ErrorContext, Failure};
 use super::output::note;
-use super::ownership::Owners;
 use super::{completion, up};
 use connector::{Settings, own_secret};
 
@@ -152,10 +152,7 @@ async fn deploy(
     match client.function(name).await {
         Ok(function) if !is_connector(&function.spec) => return Err(no_connector(name)),
         Err(error) if error.status() == Some(404) => {}
-        found => {
-            let found = found.doing(format_args!("look up connector `{name}`"))?;
-            owners.check(client, consent, Some(&found)).await?;
-        }
+        found => drop(found.doing(format_args!("look up connector `{name}`"))?),
     }
     match client.function(target).await {
         // Invoking needs less permission than reading.
@@ -168,13 +165,9 @@ async fn deploy(
             found => drop(found.doing(format_args!("look up alias `{target}:{alias}`"))?),
         }
     }
-    if let Some(password) = &connector.source.password {
-        let secret = own_secret(name);
-        client.set_secret(&secret, password.clone()).await.changing(format_args!("set secret `{secret}`"))?;
-        note(&format!("the password is in the secret `{secret}`"));
-    }
+    let password = connector.source.password.clone().map(|password| (own_secret(name), password.into()));
     let project = connector.write_project()?;
-    up::deploy(context, project.path(), owners, consent).await?;
+    up::deploy(context, project.path(), owners, consent, password).await?;
     let status = after_handover(context, name).await?;
     status.check()?;
     if let Some(messages) = connector.source.serial_messages() {

@@ -7,6 +7,7 @@ use muster_client::api::{FunctionSpec, Protocol, TenantSource};
 
 use super::DeployedFunction;
 use crate::context::Context;
+use crate::human::duration;
 use crate::output::note;
 use crate::shell::quoted;
 
@@ -74,7 +75,13 @@ fn announce_tenants(spec: &FunctionSpec) {
         "  each account is a tenant with an instance of its own: `muster grant` admits one"
     });
     if spec.scaling.max == 1 {
-        note("warning: with `scaling.max = 1`, only one tenant runs at a time");
+        note("  with `scaling.max = 1`, only one tenant runs at a time");
+    }
+    if let Some(idle_ms) = spec.tenants.and_then(|tenants| tenants.delete_after_ms) {
+        note(&format!(
+            "  it deletes the tenants that are unused for {}, with their files",
+            duration(idle_ms)
+        ));
     }
 }
 

@@ -48,12 +48,17 @@ pub(super) fn find(dir: &Path, file: &mut FunctionFile) -> Result<Vec<Variable>,
     }
     let of_accessories = spec.accessories.values().flat_map(|accessory| accessory.secret_env.keys());
     let replaced: BTreeSet<_> = spec.env.keys().chain(spec.secret_env.keys()).chain(of_accessories).collect();
+    let mut lacking = BTreeSet::new();
     for (path, dotenv) in &dotenv_files {
         let is_own = |name: &String, value: &str| replaced.contains(name) || leads_to_own(name, value);
         add(path.display().to_string(), &dotenv.variables, &is_own);
-        let withheld = dotenv.variables.keys().filter(|name| replaced.contains(name));
-        file.withheld.extend(withheld.filter(|name| !file.shared_env.contains(*name)).cloned());
+        let is_withheld = |name: &&String| {
+            spec.secret_env.contains_key(*name) || replaced.contains(name) && !file.shared_env.contains(*name)
+        };
+        lacking.extend(dotenv.variables.keys().filter(is_withheld).cloned());
     }
+    file.spec.note_withheld(&lacking);
+    file.withheld.extend(lacking);
     Ok(found)
 }
 
@@ -73,33 +78,6 @@ pub(super) fn refuse(copy: &str, inherited: &[Variable], remedy: &str) -> Result
          list those that are the same everywhere in function.toml, as in `shared_env = [\"LOG_LEVEL\"]`",
         lines.concat()
     )))
-}
-
-/// Refuses to promote a package that lacks a variable which `target` has only in a `.env` file. `ran` is the spec with which the
-/// environment `source` got that package.
-pub(super) fn check_promotion(
-    dir: &Path,
-    source: &FunctionFile,
-    ran: &FunctionSpec,
-    target: &FunctionFile,
-) -> Result<(), Failure> {
-    let is_withheld = |name: &String| {
-        ran.secret_env.contains_key(name) || ran.env.contains_key(name) && !source.shared_env.contains(name)
-    };
-    let is_set =
-        |name: &String| target.spec.env.contains_key(name) || target.spec.secret_env.contains_key(name);
-    for (path, dotenv) in production_dotenv::read(dir, source)? {
-        if let Some(name) = dotenv.variables.keys().find(|name| is_withheld(name) && !is_set(name)) {
-            return Err(Failure::Usage(format!(
-                "nothing was changed: `{}` sets {name} itself, so its package lacks the value in {}\n  move that value to `env` or \
-                 `secret_env` of `{}`",
-                source.name,
-                path.display(),
-                target.name
-            )));
-        }
-    }
-    Ok(())
 }
 
 /// Whether the value is one host or URL, and that is an accessory's.

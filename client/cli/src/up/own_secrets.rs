@@ -6,7 +6,7 @@ use std::path::Path;
 use muster_client::api::FunctionSpec;
 use muster_project::random_secrets::{compose_name_in, is_of_compose, is_random, name_for, name_in};
 
-use super::random_secrets::named_in;
+use crate::deployment::secrets::named_in;
 use crate::failure::Failure;
 use crate::function_file::FunctionFile;
 

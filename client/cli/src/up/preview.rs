@@ -9,10 +9,12 @@ use serde_json::{Value, json};
 
 use super::inheritance::{self, Variable};
 use super::isolation::{self, REACHING};
-use super::{chosen_name, own_secrets, random_secrets};
+use super::{chosen_name, own_secrets};
+use crate::deployment::secrets::named_in;
 use crate::failure::{ErrorContext, Failure};
 use crate::function_file::FunctionFile;
 use crate::output::note;
+use crate::project::random_secrets;
 
 /// Its value is the name in the file.
 const ANNOTATION: &str = Environment::PREVIEW_OF;
@@ -190,7 +192,6 @@ pub(crate) fn created_secrets(function: &Function) -> BTreeSet<&String> {
         .secret_env
         .iter()
         .filter(|(variable, secret)| **secret == random_secrets::name_for(name, variable));
-    let others =
-        random_secrets::named_in(spec).into_keys().filter(|secret| random_secrets::is_made_for(name, secret));
+    let others = named_in(spec).into_keys().filter(|secret| random_secrets::is_made_for(name, secret));
     keys.map(|(_, secret)| secret).chain(others).collect()
 }

@@ -5,15 +5,14 @@ use std::path::{Path, PathBuf};
 use muster_client::Client;
 use muster_client::api::FunctionSpec;
 
-use super::{Options, Packed, commit, inheritance};
-use crate::consent::Consent;
+use super::Options;
 use crate::context::Context;
-use crate::deploy::image;
+use crate::deployment::accessories::{self, Images};
+use crate::deployment::source::Packed;
+use crate::deployment::{Flags, Owners, commit, image};
 use crate::failure::{ErrorContext, Failure};
 use crate::function_file::FunctionFile;
 use crate::output::note;
-use crate::ownership::Owners;
-use crate::plan::Plan;
 
 /// Deploy the package that an environment runs to production, without building it again
 ///
@@ -36,18 +35,16 @@ pub(crate) struct Arguments {
     #[command(flatten)]
     owners: Owners,
     #[command(flatten)]
-    consent: Consent,
-    #[command(flatten)]
-    plan: Plan,
+    flags: Flags,
 }
 
 pub(crate) async fn run(context: &Context, arguments: Arguments) -> Result<(), Failure> {
-    let Arguments { dir, from, to, owners, consent, plan } = arguments;
+    let Arguments { dir, from, to, owners, flags } = arguments;
     if to.as_ref() == Some(&from) {
         return Err(Failure::Usage("--from and --to name the same environment".into()));
     }
-    let options = Options { environment: to, promoted_from: Some(from), consent, plan, ..Options::default() };
-    super::deploy_and_report(context, &dir, &owners, &options).await
+    let options = Options { environment: to, promoted_from: Some(from), flags, owners, ..Options::default() };
+    super::deploy_and_report(context, &dir, &options).await
 }
 
 /// `file` with the code of `source`, which is the file of another environment.
@@ -55,12 +52,12 @@ pub(super) async fn pack(
     client: &Client,
     dir: &Path,
     source: &FunctionFile,
-    file: FunctionFile,
+    mut file: FunctionFile,
 ) -> Result<Packed, Failure> {
     let from = &source.name;
     let versions = client.versions(from).await.doing(format_args!("list the versions of `{from}`"))?;
     let ran = versions.first().ok_or_else(|| Failure::failed(format!("`{from}` has no version")))?;
-    inheritance::check_promotion(dir, source, &ran.spec, &file)?;
+    let packages = accessories::prepare(client, dir, &mut file, Images::Promote(from)).await?;
     let given = image::Given::of(&file);
     let mut spec = file.spec;
     ran.promote_into(&mut spec)
@@ -79,10 +76,10 @@ pub(super) async fn pack(
     ));
     let commands = |spec: &FunctionSpec| (spec.command.clone(), spec.release.clone(), spec.workers.clone());
     if commands(&source.spec) != commands(&ran.spec) {
-        note(&format!("warning: function.toml has other commands than `{from}` has run with"));
+        note(&format!("  function.toml has other commands than `{from}` has run with"));
     }
     if source.build.is_some() && (source.build != file.build || ran.spec.env != spec.env) {
         note(&format!("  `build` does not run again, so its output has the variables of `{from}`"));
     }
-    Ok(Packed { name: file.name, spec, packages: Vec::new() })
+    Ok(Packed { name: file.name, spec, packages, dir: dir.to_owned() })
 }

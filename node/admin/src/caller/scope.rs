@@ -18,13 +18,12 @@ use crate::app::App;
 
 const FUNCTION: &str = "/v1/functions/{name}";
 /// What may follow [`FUNCTION`], up to the next slash.
-const OF_FUNCTION: [&str; 16] = [
+const OF_FUNCTION: [&str; 15] = [
     "",
     "aliases",
     "exec",
     "inspect-image",
     "logs",
-    "plan",
     "requests",
     "rollback",
     "routes",

@@ -28,7 +28,7 @@ pub(super) fn check_disk(app: &App, spec: &Spec) -> Result<(), Rejection> {
 }
 
 /// Only for the owner, because others must learn nothing about its secrets.
-pub(super) async fn check_secret_env(
+pub(crate) async fn check_secret_env(
     app: &App,
     name: &FunctionName,
     spec: &Spec,

@@ -1,9 +1,14 @@
 //! Gives one environment the code that another has run.
 
+use std::collections::BTreeSet;
+
 use crate::{FunctionSpec, Version};
 
+/// The annotation that lists the variables which were left out of the `.env` files in a copy's package.
+const WITHHELD: &str = "muster/withheld";
+
 /// Each message follows the name of the function that has the version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum NotPromotable {
     #[error("has never been ready with its current version: deploy it again, or roll it back")]
@@ -14,6 +19,28 @@ pub enum NotPromotable {
         "has no package: only a package, or an image with a digest in its name, is sure to be the same code"
     )]
     Unpinned,
+    #[error(
+        "sets {0} itself, so its package lacks the value in `.env`: move that value to `env` or `secret_env` of this environment"
+    )]
+    Withheld(String),
+}
+
+impl FunctionSpec {
+    /// Records the variables that its package lacks, so that no promotion leaves another environment without them.
+    #[doc(hidden)]
+    pub fn note_withheld(&mut self, variables: &BTreeSet<String>) {
+        if !variables.is_empty() {
+            let names: Vec<_> = variables.iter().map(String::as_str).collect();
+            self.annotations.insert(WITHHELD.to_owned(), names.join(" "));
+        }
+    }
+
+    fn sets(&self, variable: &str) -> bool {
+        let mut accessories = self.accessories.values();
+        self.env.contains_key(variable)
+            || self.secret_env.contains_key(variable)
+            || accessories.any(|accessory| accessory.secret_env.contains_key(variable))
+    }
 }
 
 impl Version {
@@ -33,6 +60,13 @@ impl Version {
         // A tag may have moved since.
         if package.is_none() && !image.as_ref().is_some_and(|image| image.contains('@')) {
             return Err(NotPromotable::Unpinned);
+        }
+        spec.annotations.remove(WITHHELD);
+        if let Some(withheld) = self.spec.annotations.get(WITHHELD) {
+            if let Some(variable) = withheld.split(' ').find(|variable| !spec.sets(variable)) {
+                return Err(NotPromotable::Withheld(variable.to_owned()));
+            }
+            spec.annotations.insert(WITHHELD.to_owned(), withheld.clone());
         }
         spec.package.clone_from(package);
         spec.image.clone_from(image);

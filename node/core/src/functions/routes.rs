@@ -28,7 +28,7 @@ pub struct Route {
 }
 
 impl Route {
-    pub(crate) fn has_address_of(&self, other: &Route) -> bool {
+    pub fn has_address_of(&self, other: &Route) -> bool {
         self.host == other.host && self.prefix == other.prefix
     }
 

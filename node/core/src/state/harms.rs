@@ -8,6 +8,7 @@ use super::{Actor, ClusterState, Command, CommandResult};
 use crate::consequences::{Allowed, Harm};
 use crate::functions::Spec;
 use crate::ids::FunctionName;
+use crate::rejection::Rejection;
 use crate::tickets::Ticket;
 use crate::{accounts, functions, plans};
 
@@ -28,6 +29,7 @@ impl Command {
         match self {
             Command::Functions(F::Put { name, spec, .. }) => Some((name, Some(spec))),
             Command::Functions(F::Seeded(put)) => Some((&put.name, Some(&put.spec))),
+            Command::Functions(F::Restore(restore)) => Some((&restore.name, Some(&restore.spec))),
             Command::Functions(F::Edit { name, .. } | F::RollBack { name, .. }) => Some((name, None)),
             Command::Functions(F::Delete { name, .. }) if is_deployment => Some((name, None)),
             _ => None,
@@ -44,6 +46,7 @@ impl Command {
                     | F::Seeded(_)
                     | F::Edit { .. }
                     | F::RollBack { .. }
+                    | F::Restore(_)
                     | F::Delete { .. }
                     | F::Transfer(_)
             ) | Command::Accounts(accounts::Command::SetLimits { .. } | accounts::Command::Delete { .. })
@@ -71,6 +74,7 @@ impl ClusterState {
             Command::Functions(F::Edit { name, .. } | F::RollBack { name, .. }) => {
                 self.harms_of_spec(name, after)
             }
+            Command::Functions(F::Restore(restore)) => self.harms_of_spec(&restore.name, after),
             Command::Functions(F::Delete { name, .. }) if is_deployment => {
                 [self.volumes_left(name, None), self.files_dropped(name, after)].concat()
             }
@@ -86,6 +90,18 @@ impl ClusterState {
             }
             _ => Vec::new(),
         }
+    }
+
+    /// Makes a change on a copy of the state, for a plan. Returns what its request would have to allow. It is not counted against
+    /// the changes per minute, as if all of a plan came at once.
+    ///
+    /// # Errors
+    /// The refusal that the request would get, whatever it allows.
+    pub fn try_out(&mut self, actor: &Actor, command: &Command) -> Result<Vec<Harm>, Rejection> {
+        let before = self.clone();
+        self.actor(&actor.caller(), actor.acting()).and_then(|actor| self.check_rights(&actor, command))?;
+        self.execute_in_scope(actor.key, |state| state.execute(command))?;
+        Ok(before.harms(command, self, actor, true))
     }
 
     /// Executes a request, and takes it back if it has a consequence that is not `allowed`.

@@ -133,8 +133,6 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("GET", "/v1/functions/f/settings", "", "operator auditor admin"),
     ("PATCH", "/v1/functions/f/settings", r#"{"if_revision":0}"#, "admin"),
     ("POST", "/v1/functions/f/rollback", "{}", "admin"),
-    ("POST", "/v1/functions/f/rollback/plan", "{}", "admin"),
-    ("POST", "/v1/functions/f/plan", FUNCTION, "admin"),
     ("POST", "/v1/functions/f/start", "", "admin"),
     ("POST", "/v1/functions/f/exec", r#"{"command":[]}"#, "admin"),
     ("POST", "/v1/functions/f/exec/i-0000000000000001", "{}", "admin"),

@@ -79,6 +79,7 @@ fn another_owners_function_is_replaced_only_on_request() {
     // Neither a grant nor a deployment for an earlier owner counts.
     live.ok("owner api root");
     live.ok("revoke ci api");
+    live.write("c/api/function.toml", &function("api", "env.A = 'd'"));
     live.fails("up c/api --key-file ci.key", 1, "--owner root");
     live.ok("grant ci api --action manage");
     live.ok("delete api --force");

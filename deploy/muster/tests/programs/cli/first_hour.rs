@@ -87,6 +87,7 @@ fn deploy_finds_the_file_and_says_what_changed() {
         let mut function = fake::function("alpha", 3);
         function["spec"]["package"] = "sha256:1".into();
         match (seen.method.as_str(), seen.target.as_str()) {
+            ("POST", "/v1/tickets") => Reply::json(200, &json!({"id": 1, "account": "root"})),
             ("GET", "/v1/functions/alpha") => Reply::json(200, &function),
             ("PUT", "/v1/functions/alpha") if seen.json()["memory_mb"] == 0 => Reply::coded(
                 ErrorCode::InvalidField,
@@ -194,6 +195,7 @@ fn an_image_archive_comes_from_standard_input() {
             201,
             &json!({"digest": "sha256:1", "bytes": 1, "unpacked_bytes": 1, "stored_at": fake::THEN, "functions": []}),
         ),
+        ("POST", "/v1/tickets") => Reply::json(200, &json!({"id": 1, "account": "root"})),
         ("GET", "/v1/platform") => Reply::json(200, &json!({"architecture": "x86_64"})),
         _ => Reply::problem(404, "not found", "no"),
     });

@@ -23,7 +23,7 @@ fn deploy_reads_function_files() {
     assert_eq!(ran.status, 0, "{}", ran.stderr);
     let (warning, rest) = ran.stderr.split_once('\n').expect("two lines");
     assert!(warning.ends_with("the nodes are too old to tell"), "{}", ran.stderr);
-    assert!(rest.starts_with("function `alpha` created, version 1"), "{}", ran.stderr);
+    assert!(rest.starts_with("function `alpha` deployed, version 1"), "{}", ran.stderr);
     assert!(ran.stdout.contains("alpha"), "{}", ran.stdout);
     let seen = node.seen();
     let put = seen.iter().find(|seen| seen.line() == "PUT /v1/functions/alpha").expect("it deploys");

@@ -18,6 +18,7 @@ pub(crate) fn reply(seen: &fake::RecordedRequest) -> Reply {
         ("GET", "/v1/functions") => Reply::json(200, &json!([fake::function("alpha", 3)])),
         ("GET", "/v1/functions/alpha") => Reply::json(200, &fake::function("alpha", 3)),
         ("PUT", "/v1/functions/alpha") => Reply::json(201, &fake::function("alpha", 1)),
+        ("POST", "/v1/tickets") => Reply::json(200, &json!({"id": 1, "account": "root"})),
         ("GET", "/v1/instances") if seen.target.contains("all=true") => Reply::json(200, &instances()),
         ("GET", "/v1/instances") => Reply::json(200, &json!([instances()[0]])),
         ("GET", "/v1/nodes") => Reply::json(200, &json!([nodes()])),

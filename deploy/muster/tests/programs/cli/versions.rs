@@ -56,7 +56,8 @@ fn versions_can_be_listed_restored_and_named() {
     // The command, what it prints, and the body that it sends.
     for (line, printed, sent) in [
         ("rollback hello", "version 9 is a copy of version 6", Some(json!({"to": null}))),
-        ("rollback hello", "changed: image hello:1, schedules.nightly\nwarning: signatures are not", None),
+        ("rollback hello", "changed: image hello:1, schedules.nightly\n", None),
+        ("rollback hello", "warning: function `hello`: signatures are not", None),
         ("rollback hello --to 6", "schedule `nightly` is still paused", Some(json!({"to": 6}))),
         ("alias hello", "7=90 8=10", None),
         ("alias hello live", "0.01", None),

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use muster_client::api::{Function, FunctionSpec};
 use muster_client::{Client, Error, LogFilter, LogQuery};
 
-pub(crate) use images::{Images, Prepared, prepare};
+pub(crate) use images::{Images, prepare};
 
-use super::WAIT_MARGIN;
+use super::wait::{MARGIN, unobserved};
 use super::workers::name_of;
 use crate::context::Context;
 use crate::failure::Failure;
@@ -26,7 +26,7 @@ pub(crate) fn declared<'a>(app: &'a str, spec: &'a FunctionSpec) -> impl Iterato
 }
 
 /// Waits until the cluster lets this version of an app start, which it does once each accessory has been ready.
-pub(crate) async fn wait(
+pub(super) async fn wait(
     context: &Context,
     app: &str,
     version: u64,
@@ -35,13 +35,13 @@ pub(crate) async fn wait(
     // One that has a volume starts only after its previous instance has stopped.
     let needed_ms = spec.accessories.values().map(|it| it.startup_timeout_ms + it.stop_grace_ms.unwrap_or(0));
     let Some(needed_ms) = needed_ms.max() else { return Ok(()) };
-    let within = context.timeout.unwrap_or(Duration::from_millis(needed_ms) + 2 * WAIT_MARGIN);
+    let within = context.timeout.unwrap_or(Duration::from_millis(needed_ms) + 2 * MARGIN);
     let began = Instant::now();
     let mut reported = String::new();
     loop {
         let found = context.client.function(app).await;
         let Function { waits_for, health, last_failure, blocked, fallback_version, .. } =
-            found.map_err(|error| crate::deploy::unobserved(app, version, error))?;
+            found.map_err(|error| unobserved(app, version, error))?;
         let Some(accessory) = waits_for else { return Ok(()) };
         let why =
             last_failure.or(blocked).unwrap_or_else(|| format!("its accessory `{accessory}` is starting"));

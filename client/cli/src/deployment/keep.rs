@@ -18,7 +18,7 @@ use crate::{file, function_file};
 pub(crate) struct Keep {
     /// Make this directory or SQLite file a volume that begins with the files of the running instance, and add it to
     /// function.toml. Can be repeated
-    #[arg(long, value_name = "PATH", conflicts_with = "is_asked")]
+    #[arg(long, value_name = "PATH", conflicts_with = "plan")]
     keep: Vec<String>,
 }
 
@@ -26,19 +26,26 @@ pub(crate) struct Keep {
 #[derive(Default)]
 pub(crate) struct Kept {
     volumes: Vec<VolumeSpec>,
-    /// The function file and its new text, if it lacks some of them.
-    edit: Option<(PathBuf, String)>,
+    /// The function file, and the environment in it that is deployed.
+    path: PathBuf,
+    environment: Option<String>,
+    /// The new text of that file, if it lacks some of the volumes.
+    edit: Option<String>,
 }
 
 impl Keep {
-    /// A path that is in a volume already is left out, so that a script can repeat the option.
+    /// A path that is in a volume already is left out, so that a script can repeat the option. `spec` is from the function
+    /// file at `file`.
     pub(crate) async fn choose(
         &self,
         client: &Client,
         deployed: Option<&Function>,
         spec: &FunctionSpec,
+        file: &Path,
+        environment: Option<&str>,
     ) -> Result<Kept, Failure> {
-        let mut kept = Kept::default();
+        let mut kept =
+            Kept { path: file.to_owned(), environment: environment.map(str::to_owned), ..Kept::default() };
         if self.keep.is_empty() {
             return Ok(kept);
         }
@@ -97,13 +104,11 @@ impl Kept {
         checked.doing(format_args!("keep the files of `{name}`, so nothing was deployed"))
     }
 
-    /// Adds the volumes to `spec`, which is from the function file at `path`. Call it right before the deployment.
+    /// Adds the volumes to `spec`. Call it right before the deployment.
     pub(crate) async fn apply(
         &mut self,
         client: &Client,
         name: &str,
-        path: &Path,
-        environment: Option<&str>,
         spec: &mut FunctionSpec,
     ) -> Result<(), Failure> {
         if self.is_empty() {
@@ -140,7 +145,7 @@ impl Kept {
             )));
         }
         if !added.is_empty() {
-            self.edit = Some((path.to_owned(), add_to_file(path, environment, &added, spec)?));
+            self.edit = Some(add_to_file(&self.path, self.environment.as_deref(), &added, spec)?);
         }
         Ok(())
     }
@@ -150,9 +155,9 @@ impl Kept {
         for VolumeSpec { name, path, .. } in &self.volumes {
             note(&format!("the files in `{path}` move into the volume `{name}` when their instance stops"));
         }
-        let Some((path, text)) = &self.edit else { return Ok(()) };
-        let shown = file::shown(path);
-        std::fs::write(path, text).map_err(|error| {
+        let Some(text) = &self.edit else { return Ok(()) };
+        let shown = file::shown(&self.path);
+        std::fs::write(&self.path, text).map_err(|error| {
             Failure::failed(format!(
                 "it is deployed, but {shown} cannot be written: {error}\n  it should be:\n{text}"
             ))

@@ -5,7 +5,7 @@ use std::path::Path;
 use tokio::process::Command;
 
 /// `None` if Git is missing, or tracks no file of the directory.
-pub(super) async fn of(dir: &Path) -> Option<String> {
+pub(crate) async fn of(dir: &Path) -> Option<String> {
     git(dir, "ls-tree HEAD .").await.filter(|files| !files.is_empty())?;
     let commit = git(dir, "rev-parse --verify HEAD").await?;
     let changes = git(dir, "--no-optional-locks status --porcelain --untracked-files=no .").await?;

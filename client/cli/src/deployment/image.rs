@@ -2,6 +2,7 @@
 //!
 //! An annotation keeps the facts, for the deployments that bring no archive or cannot reach the registry.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use muster_client::Client;
@@ -9,7 +10,6 @@ use muster_client::api::{Function, FunctionSpec, ImageFacts, ImageInspection, Pl
 use muster_project::image::add_volumes;
 use tokio::time::{Instant, sleep};
 
-use crate::context::Context;
 use crate::failure::{ErrorContext, Failure};
 use crate::function_file::FunctionFile;
 use crate::output::note;
@@ -57,17 +57,6 @@ pub(crate) async fn deployed(client: &Client, name: &str) -> Result<Option<Funct
     }
 }
 
-/// The completed spec of a file that is deployed without a build or an archive.
-pub(crate) async fn spec_of(context: &Context, file: &FunctionFile) -> Result<FunctionSpec, Failure> {
-    let mut spec = file.spec.clone();
-    let before = deployed(&context.client, &file.name).await?;
-    if let Some(before) = &before {
-        super::keep_package(&before.spec, &mut spec);
-    }
-    complete(&context.client, &file.name, &mut spec, Given::of(file), None, before.as_ref()).await?;
-    Ok(spec)
-}
-
 /// `facts`: those of the image's archive, if the deployment has one. `before`: the function that it replaces.
 pub(crate) async fn complete(
     client: &Client,
@@ -84,7 +73,7 @@ pub(crate) async fn complete(
     if facts.ports.is_empty() && facts.volumes.is_empty() {
         return Ok(());
     }
-    let nodes = crate::up::platform(client).await?;
+    let nodes = super::source::platform(client, &BTreeMap::new()).await?;
     fit_server(spec, given, &facts, &nodes, before.map(|function| &function.spec));
     if !facts.volumes.is_empty() {
         let has_aliases = before.is_some() && client.aliases(name).await.is_ok_and(|all| !all.is_empty());

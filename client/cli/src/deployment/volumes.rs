@@ -8,7 +8,7 @@ use crate::human::size;
 use crate::output::{escaped, note};
 
 /// Says what a new version has written while it started. No deployment is refused for that, so nothing else would tell.
-pub(super) async fn note_files_outside(client: &Client, name: &str, spec: &FunctionSpec) {
+pub(crate) async fn note_files_outside(client: &Client, name: &str, spec: &FunctionSpec) {
     if spec.disposable_files {
         return;
     }

@@ -13,14 +13,14 @@ use crate::output::note;
 use crate::volumes;
 
 #[derive(clap::Args, Default)]
-pub(super) struct CloneData {
+pub(crate) struct CloneData {
     /// Begin the volumes of an environment or a preview, and of its accessories, with production's data. If it has data already,
     /// replacing that needs confirmation
-    #[arg(long, conflicts_with_all = ["keep", "is_asked"])]
-    pub(super) clone_data: bool,
+    #[arg(long, conflicts_with_all = ["keep", "plan"])]
+    pub(crate) clone_data: bool,
 }
 
-pub(super) struct Cloning {
+pub(crate) struct Cloning {
     source: Function,
     /// Whether the user has agreed that present data is replaced.
     replaces: bool,
@@ -28,7 +28,7 @@ pub(super) struct Cloning {
 
 impl CloneData {
     /// `app`: the name of production. `file`: what is deployed.
-    pub(super) async fn choose(
+    pub(crate) async fn choose(
         &self,
         client: &Client,
         app: &str,
@@ -57,7 +57,7 @@ impl CloneData {
 
 impl Cloning {
     /// Takes the snapshots, and returns the options of the deployment. Call it right before that.
-    pub(super) async fn begin(&self, client: &Client) -> Result<PutOptions, Failure> {
+    pub(crate) async fn begin(&self, client: &Client) -> Result<PutOptions, Failure> {
         let Function { name, spec, .. } = &self.source;
         let mut used = volumes::of_app(client, name, spec).await?;
         used.retain(|volume| volume.path.is_some());
@@ -69,7 +69,7 @@ impl Cloning {
     }
 
     /// Waits until the volumes of the deployed function have the data.
-    pub(super) async fn finish(
+    pub(crate) async fn finish(
         &self,
         client: &Client,
         name: &str,

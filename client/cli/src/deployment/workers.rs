@@ -36,7 +36,7 @@ pub(crate) async fn deployed(client: &Client, app: &str) -> Result<Vec<Function>
 }
 
 /// Deletes the workers that are not `wanted`, which would go on running old code.
-pub(super) async fn remove_others(
+pub(crate) async fn remove_others(
     client: &Client,
     consent: &Consent,
     app: &Function,

@@ -6,12 +6,13 @@ use std::path::Path;
 use muster_client::Client;
 use muster_client::api::{Accessory, ImageFacts};
 
+use crate::deployment::source::platform;
+use crate::deployment::workers::name_of;
 use crate::failure::Failure;
 use crate::function_file::{FunctionFile, Source};
 use crate::output::note;
 use crate::project::image;
 use crate::project::package::{PackageFile, Upload};
-use crate::up::workers::name_of;
 
 type Accessories = BTreeMap<String, Accessory>;
 
@@ -25,25 +26,18 @@ pub(crate) enum Images<'a> {
     Promote(&'a str),
 }
 
-#[derive(Default)]
-pub(crate) struct Prepared {
-    /// In place of those of the file.
-    pub(crate) accessories: Accessories,
-    pub(crate) packages: Vec<Upload>,
-}
-
-/// Changes no function. `dir`: the directory of the file.
+/// Completes the accessories of the file, whose directory is `dir`. Returns the archives of their images.
 pub(crate) async fn prepare(
     client: &Client,
     dir: &Path,
-    file: &FunctionFile,
+    file: &mut FunctionFile,
     images: Images<'_>,
-) -> Result<Prepared, Failure> {
-    let mut prepared = Prepared::default();
+) -> Result<Vec<Upload>, Failure> {
+    let mut packages = Vec::new();
     if file.spec.accessories.is_empty() {
-        return Ok(prepared);
+        return Ok(packages);
     }
-    let nodes = crate::up::platform(client).await?;
+    let nodes = platform(client, &BTreeMap::new()).await?;
     let architecture = &nodes.architecture;
     let deployed = accessories_of(client, &file.name).await?;
     let built = match images {
@@ -64,7 +58,7 @@ pub(crate) async fn prepare(
                 facts = archive.facts(&name, architecture)?;
                 accessory.package = Some(archive.measure()?.0);
                 accessory.image = Some(name);
-                prepared.packages.push(Upload::File(archive));
+                packages.push(Upload::File(archive));
             }
             (Some(_), _) => {
                 let origin = built.get(&key).filter(|origin| origin.package.is_some()).ok_or_else(|| {
@@ -83,7 +77,7 @@ pub(crate) async fn prepare(
             accessory = before.clone();
         } else if let Some(name) = accessory.image.clone() {
             if accessory.package.is_none() {
-                facts = crate::deploy::image::inspect(client, &file.name, &name).await;
+                facts = crate::deployment::image::inspect(client, &file.name, &name).await;
             }
             let facts = facts.or(before.map(facts_of)).unwrap_or_default();
             complete(&name_of(&file.name, &key), &mut accessory, &facts, before, lists_volumes);
@@ -93,13 +87,13 @@ pub(crate) async fn prepare(
                 )));
             }
         }
-        prepared.accessories.insert(key, accessory);
+        file.spec.accessories.insert(key, accessory);
     }
-    Ok(prepared)
+    Ok(packages)
 }
 
 async fn accessories_of(client: &Client, app: &str) -> Result<Accessories, Failure> {
-    let found = crate::deploy::image::deployed(client, app).await?;
+    let found = crate::deployment::image::deployed(client, app).await?;
     Ok(found.map(|function| function.spec.accessories).unwrap_or_default())
 }
 
