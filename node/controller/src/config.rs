@@ -7,7 +7,8 @@ use serde::Deserialize;
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Controller {
-    /// How often the leader makes scaling decisions. It also does so at once when a request has to wait.
+    /// How often the leader makes scaling decisions. It also does so when a request has to wait, or a function or an
+    /// instance changes.
     pub plan_every_ms: u64,
     /// A node is declared down, and its instances are replaced, if the leader has not heard from it for this long. Must
     /// be more than twice `agent.report_every_ms`.

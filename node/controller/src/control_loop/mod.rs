@@ -14,16 +14,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_consensus::{Consensus, Transport};
-use muster_core::Command;
 use muster_core::ids::{InstanceId, NodeId};
 use muster_core::ledger::{Retention, RollupScan, next_closing};
 use muster_core::observation::NodeReport;
 use muster_core::planner::{self, Limits, Memory};
 use muster_core::quota::{Grant, Request};
 use muster_core::units::Millis;
+use muster_core::{ClusterState, Command};
 use muster_net::tasks::Tasks;
 use muster_util::random;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use crate::config;
 use crate::health::Health;
@@ -41,6 +42,9 @@ const CONFIRMATION_AGE_FRACTION: u32 = 4;
 const QUORUM_AGE_MAX: Duration = Duration::from_secs(1);
 /// The pause between plans while an instance is stopped to make room for another. The function may have none meanwhile.
 const PLAN_SOON: Duration = Duration::from_millis(50);
+/// A change of a function or an instance causes a plan only after this many times the duration of the last one. So such plans
+/// take a small share of the leader's time, however large the cluster is.
+const REST_PER_PLAN: u32 = 10;
 
 /// Clones share the same state.
 #[derive(Clone, Debug)]
@@ -237,19 +241,41 @@ impl Controller {
         let mut memory = Memory::new(self.0.limits);
         let mut rollup_scan = RollupScan::default();
         let mut again = false;
+        let mut seen = consensus.cluster_state();
+        let mut rest = self.0.plan_every;
         loop {
             if !again {
-                // Both the end of the pause and a waiting request cause a plan.
                 let pause =
                     if memory.is_preempting() { self.0.plan_every.min(PLAN_SOON) } else { self.0.plan_every };
-                let _elapsed = tokio::time::timeout(pause, self.0.urgent.notified()).await;
+                tokio::select! {
+                    () = tokio::time::sleep(pause) => {}
+                    () = self.0.urgent.notified() => {}
+                    () = self.changed_since(&seen, rest) => {}
+                }
             }
             if !self.leads(term) {
                 tracing::info!(term, "this node is no longer the leader");
                 return;
             }
+            seen = consensus.cluster_state();
+            let began = Instant::now();
             again = self.plan(&mut memory).await;
+            rest = began.elapsed() * REST_PER_PLAN;
             self.maintain_ledger(&mut rollup_scan).await;
+        }
+    }
+
+    /// Returns when a function or an instance has changed, so that each step of a deployment follows the last one at once.
+    async fn changed_since(&self, seen: &ClusterState, rest: Duration) {
+        tokio::time::sleep(rest).await;
+        let mut changes = self.0.consensus.changes();
+        let is_as_seen = |state: &ClusterState| {
+            state.functions.is_clone_of(&seen.functions) && state.instances.is_clone_of(&seen.instances)
+        };
+        while self.0.consensus.with_state(is_as_seen) {
+            if changes.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
         }
     }
 

@@ -307,6 +307,11 @@ struct ByTenant(
 );
 
 impl Instances {
+    /// A quick check that no instance has changed since `earlier` was cloned.
+    pub fn is_clone_of(&self, earlier: &Instances) -> bool {
+        self.by_id.ptr_eq(&earlier.by_id)
+    }
+
     pub fn get(&self, id: InstanceId) -> Option<&Arc<Instance>> {
         self.by_id.get(&id)
     }

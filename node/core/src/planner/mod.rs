@@ -1,8 +1,8 @@
 //! Computes the leader's next commands from the replicated state and the reports of the nodes.
 //!
-//! The leader runs it several times a second, and at once when requests begin to wait. The next plan may only be made
-//! when the commands of the previous one have been applied. Each command is checked again when it is applied, so a
-//! leader that was replaced can do no harm.
+//! The leader runs it several times a second, when requests begin to wait, and when functions or instances change. The next
+//! plan may only be made when the commands of the previous one have been applied. Each command is checked again when it is
+//! applied, so a leader that was replaced can do no harm.
 //!
 //! Functions, tenants, and versions that are called by number or alias are planned alike: each is a *callee* with its own
 //! instances and demand.
