@@ -270,7 +270,6 @@ impl Options {
         is_preview: bool,
         deployed: Option<&Function>,
     ) -> Result<(), Failure> {
-        file.is_copy = true;
         let mut inherited = inheritance::find(dir, file)?;
         if let Some(environment) = &self.environment {
             let unset: Vec<_> =

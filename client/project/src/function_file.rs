@@ -52,8 +52,6 @@ pub struct FunctionFile {
     pub environment: Option<String>,
     /// The variables for which a copy has its own value. A `.env` file in the package must not bring that of production back.
     pub withheld: BTreeSet<String>,
-    /// Whether it is deployed as an environment or a preview. Its text has the variables of production, so it is not packed then.
-    pub is_copy: bool,
     /// The file's path, for messages.
     shown: String,
     text: String,

@@ -208,7 +208,19 @@ fn list_package(dir: &Path, file: &FunctionFile, mut built: Built) -> Result<Fil
     }
     needs.check(&files.ignored, &files.own)?;
     credentials::remove(&mut files)?;
+    leave_out_settings(&mut files)?;
     Ok(files)
+}
+
+/// Packs the function file without its text. So a change of a setting is no change of the code, and the package of a copy does not have
+/// the variables of production.
+fn leave_out_settings(files: &mut Files) -> Result<(), Failure> {
+    let path = Path::new(FUNCTION_FILE);
+    let is_wanted = Rules::new(&files.dir, IGNORE_FILE).matched(&files.dir.join(path), false).is_whitelist();
+    if is_wanted || files.own.extract_if(.., |own| own == path).count() == 0 {
+        return Ok(());
+    }
+    files.built.add_file(path, b"# `muster function show` has the settings.\n")
 }
 
 /// Runs a build for this machine, before there is a function file.

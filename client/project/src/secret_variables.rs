@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use super::{FUNCTION_FILE, Files, tools};
+use super::{Files, tools};
 use crate::detect::{matches, regex};
 use crate::dotenv::Dotenv;
 use crate::failure::Failure;
@@ -52,10 +52,6 @@ pub(super) fn remove(files: &mut Files, file: &FunctionFile) -> Result<(), Failu
     let with_variables: BTreeSet<_> = with_variables.map(|(path, _)| path.as_path()).collect();
     let values = secret_values(&files.dir, &with_variables, file);
     for path in std::mem::take(&mut files.own) {
-        if file.is_copy && path == Path::new(FUNCTION_FILE) {
-            files.built.add_file(&path, b"# Left out, because it has the variables of production.\n")?;
-            continue;
-        }
         let clean = |(kind, secrets): &(Kind, _)| cleaned(&files.dir.join(&path), *kind, secrets);
         let cleaned = kinds.get(&path).map_or(Ok(None), clean)?;
         if with_variables.contains(path.as_path()) {
