@@ -40,6 +40,11 @@ async fn each_command_prints_its_plan_and_changes_nothing() {
     write("echo two", "");
     check("! muster up all/cart --plan", &["open: `cart` would lose `allowed_paths`", "--allow open"]);
     check("muster up all/cart --plan --allow open", &["allowed_paths removed"]);
+    write("echo two", "allowed_paths = ['/a']");
+    desk.shell("sed -i 's/^memory_mb.*/memory_mb = 900000/' all/cart/function.toml");
+    for line in ["muster up all/cart --plan", "muster apply all --plan"] {
+        check(line, &["no node can run it"]);
+    }
     write("echo two", "allowed_paths = ['/a']\nsecret_env.OTHER = 'unset'");
     check("! muster up all/cart --plan", &["has no secret `unset`"]);
 }

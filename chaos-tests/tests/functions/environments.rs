@@ -149,8 +149,7 @@ async fn a_copy_gets_only_the_variables_that_are_shared_or_its_own() {
     let said = desk.shell("rm shop/.env; ! muster promote shop --from staging").1;
     assert!(said.contains("sets REDIS_ADDR itself"), "{said}");
     assert_eq!(served("shop"), "info live live REDIS_ADDR=live TITLE=Shop");
-    let file_of = |app: &str| desk.shell(&format!("muster exec {app} -- cat function.toml")).0;
-    assert!(file_of("shop").contains("live") && !file_of("shop-staging").contains("live"));
+    assert!(!desk.shell("muster exec shop-staging -- cat function.toml").0.contains("live"));
 }
 
 #[test]

@@ -45,7 +45,7 @@ impl Builds {
                     if file.spec.image.is_some() { image::deployed(client, &file.name).await? } else { None };
                 Packed::of_file(client, dir, (**file).clone(), None, before.as_ref(), Images::Build).await?
             }
-            Content::Project(dir) => build(client, dir).await?,
+            Content::Project(dir, _) => build(client, dir).await?,
             Content::Connector(connector) => {
                 let generated = connector.write_project()?;
                 let dir = project::folder(generated.path())?;

@@ -23,6 +23,8 @@ pub(super) async fn all(context: &Context, steps: &mut [Step]) -> Result<(), Fai
             }
             continue;
         }
+        let planned = own.iter().find_map(|effect| effect.deployment.as_ref()?.warning.as_ref());
+        step.note = step.note.take().or(planned.map(|warning| format!("{step}: {warning}")));
         step.harms = own.iter().flat_map(|effect| effect.harms.clone()).collect();
         let shown: Vec<_> = own.iter().filter(|effect| effect.before != effect.after).collect();
         step.views =

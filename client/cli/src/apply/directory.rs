@@ -39,8 +39,8 @@ pub(super) struct Resource {
 pub(super) enum Content {
     /// A function file without code.
     Function(Box<function_file::FunctionFile>),
-    /// The absolute path of a directory with a `function.toml`.
-    Project(PathBuf),
+    /// The absolute path of a directory with a `function.toml`, and that file.
+    Project(PathBuf, Box<function_file::FunctionFile>),
     Connector(Box<Connector>),
     Plan(Box<Plan>),
     Account(Box<AccountFile>),
@@ -49,7 +49,7 @@ pub(super) enum Content {
 impl Resource {
     pub(super) fn kind(&self) -> Kind {
         match self.content {
-            Content::Function(_) | Content::Project(_) => Kind::Function,
+            Content::Function(_) | Content::Project(..) => Kind::Function,
             Content::Connector(_) => Kind::Connector,
             Content::Plan(_) => Kind::Plan,
             Content::Account(_) => Kind::Account,
@@ -89,6 +89,14 @@ impl Directory {
             )));
         }
         Ok(Directory { path: path.to_owned(), resources })
+    }
+
+    /// Whether a function is an environment of one of its files, which `muster up` deploys.
+    pub(super) fn declares_environment(&self, function: &str) -> bool {
+        self.resources.iter().any(|resource| match &resource.content {
+            Content::Function(file) | Content::Project(_, file) => file.environment_named(function).is_some(),
+            _ => false,
+        })
     }
 
     pub(super) fn has(&self, kind: Kind) -> bool {
@@ -142,8 +150,8 @@ fn read(path: &Path) -> Result<Option<(String, Content)>, Failure> {
     let dir = path.parent().unwrap_or(path);
     let kind = match path.file_name().and_then(OsStr::to_str) {
         Some(function_file::NAME) => {
-            let name = function_file::read(path, false)?.name;
-            return Ok(Some((name, Content::Project(project::folder(dir)?))));
+            let file = Box::new(function_file::read(path, false)?);
+            return Ok(Some((file.name.clone(), Content::Project(project::folder(dir)?, file))));
         }
         Some(connect::FILE) => Some(Kind::Connector),
         _ if has_extension(path, "json") => file::read(path, kind_of_json)?,

@@ -30,7 +30,9 @@ pub(super) fn steps(directory: &Directory, wanted: &[Step], present: &Present) -
         candidates(present).filter(|step| !named.contains(&(step.kind.namespace(), step.name.as_str())));
     let is_worker =
         |step: &Step| step.kind == Kind::Function && super::workers::is_declared(&step.name, wanted, present);
-    let mut steps: Vec<_> = unlisted.filter(|step| !is_worker(step)).collect();
+    let is_environment =
+        |step: &Step| step.kind == Kind::Function && directory.declares_environment(&step.name);
+    let mut steps: Vec<_> = unlisted.filter(|step| !is_worker(step) && !is_environment(step)).collect();
     let covers = |kind| directory.has(kind) || kind == Kind::Connector && directory.has(Kind::Function);
     for Step { kind, changes, kept, .. } in steps.iter_mut().filter(|step| !covers(step.kind)) {
         changes.clear();

@@ -46,7 +46,7 @@ pub(super) struct Step {
     pub(super) unmanaged: Vec<String>,
     /// Why a resource without a file is not deleted.
     pub(super) kept: Option<String>,
-    /// About when a plan or its prices begin.
+    /// About when a plan or its prices begin, or how a function will differ from its file.
     pub(super) note: Option<String>,
     /// Whether the function's release has failed. Deploying the same spec runs it again.
     pub(super) retries_release: bool,
@@ -79,7 +79,7 @@ pub(super) async fn of(
                 }
                 (step.changes, step.note) = account.changes(known, &present.scheduled);
             }
-            Content::Function(_) | Content::Project(_) | Content::Connector(_) => {
+            Content::Function(_) | Content::Project(..) | Content::Connector(_) => {
                 let deployment = builds.by_name.get_mut(name).expect("all are built");
                 step.deploy(deployment, present, ticket).await?;
             }

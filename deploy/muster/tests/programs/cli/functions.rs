@@ -48,12 +48,14 @@ fn deploy_reads_function_files() {
         assert_eq!((ran.status, ran.stdout.as_str()), (2, ""), "{file}");
         assert!(ran.stderr.contains(named) && ran.stderr.contains(file), "{file}: {}", ran.stderr);
     }
-    let missing = run_with_input(&node, &["deploy", "-"], b"name = 'other'\n");
-    assert!(missing.status == 2 && missing.stderr.contains("`image`"), "{}", missing.stderr);
-    let requests = requests + 1;
     let ran = deploy(&folder.path().join("absent.toml"));
     assert!(ran.status == 2 && ran.stderr.contains("absent.toml"), "{}", ran.stderr);
     assert_eq!(node.lines().len(), requests);
+
+    // Only the cluster knows whether the function has an image already.
+    let missing = run_with_input(&node, &["deploy", "-"], b"name = 'other'\n");
+    assert!(missing.status == 2 && missing.stderr.contains("`image`"), "{}", missing.stderr);
+    assert!(!node.lines().iter().any(|line| line == "PUT /v1/functions/other"));
 }
 
 fn echo() -> FakeNode {

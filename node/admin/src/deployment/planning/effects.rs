@@ -71,12 +71,14 @@ fn plan_of(deployment: &Deployment, old: &ClusterState, new: &ClusterState) -> O
     let name = deployment.name.as_str();
     let before = old.functions.get(name).map(|function| &**function);
     let made = new.functions.get(name)?.current();
+    let mut warnings = deployment.warnings(before, Some(made));
+    warnings.extend(new.never_fits(&made.spec).map(|why| format!("no node can run it: {why}")));
     Some(api::DeploymentPlan {
         present_version: before.map(|function| function.current().number),
         version: made.number,
         restores: made.restores,
         runs_release: made.release.is_due() || matches!(made.release, Release::Waiting { is_due: true }),
-        warning: joined(deployment.warnings(before, Some(made))),
+        warning: joined(warnings),
     })
 }
 
