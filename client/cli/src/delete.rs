@@ -1,5 +1,7 @@
 //! `muster delete`: delete a function.
 
+use muster_core::volumes::OUTSIDE;
+
 use super::completion;
 use super::confirm::Confirmation;
 use super::context::Context;
@@ -53,9 +55,7 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
         volumes.extend(context.client.volumes(Some(&accessory)).await.unwrap_or_default());
     }
     // The files in a volume may need such a key or password.
-    // That goes by itself.
-    volumes.retain(|volume| volume.state != muster_core::volumes::OUTSIDE);
-    if volumes.is_empty() {
+    if volumes.iter().all(|volume| volume.state == OUTSIDE) {
         for secret in before.iter().flat_map(super::up::preview::created_secrets) {
             if context.client.delete_secret(secret, false).await.is_ok() {
                 note(&format!("its random secret `{secret}` is deleted"));
@@ -66,7 +66,8 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
     if !volumes.is_empty() {
         note(&format!("for seven days, `muster undelete {name}` brings it back with its data"));
     }
-    for volume in volumes {
+    // The files outside of volumes go by themselves.
+    for volume in volumes.iter().filter(|volume| volume.state != OUTSIDE) {
         let of = if volume.function == name { String::new() } else { format!(" of `{}`", volume.function) };
         let copies = volume.tenant_copies.map(|count| format!(", with {count} copies of tenants"));
         let copies = copies.unwrap_or_default();

@@ -1,9 +1,10 @@
-//! Restores one app from an uploaded backup. [`upload`] reads the backup, and [`plan`], [`accessories`], [`secrets`] and
-//! [`tenants`] decide what comes back.
+//! Restores one app from an uploaded backup. [`upload`] reads the backup, and [`plan`], [`accessories`], [`secrets`],
+//! [`tenants`] and [`outside`] decide what comes back.
 //!
 //! **Invariant.** Nothing is committed before all commands have succeeded on a copy of the state, and all files are on a majority.
 
 mod accessories;
+mod outside;
 mod plan;
 mod secrets;
 mod tenants;
@@ -19,6 +20,7 @@ use muster_problem::{ApiError, limit_error};
 use serde::Deserialize;
 use utoipa_axum::router::OpenApiRouter;
 
+use self::outside::OutsidePlan;
 use self::plan::{Plan, Wanted};
 use self::tenants::{Target, TenantPlan};
 use self::upload::Upload;
@@ -101,7 +103,8 @@ async fn restore_all(
     let target = Target { owner, spec, origin };
     let tenants = TenantPlan::new(&app.consensus.cluster_state(), &upload.backup, wanted, &target)?;
     let snapshots = volumes.iter().map(|volume| volume.content.manifest).chain(tenants.snapshots());
-    let needed = snapshots.chain(spec.packages()).collect();
+    let outside = OutsidePlan::new(upload.backup.state(), wanted, &tenants);
+    let needed = snapshots.chain(outside.snapshots()).chain(spec.packages()).collect();
     let files = upload.find_files(app, owner, needed).await?;
     trial.restore.packages.clone_from(&files.packages);
     rehearse(app, caller, &trial, &tenants).await?;
@@ -114,6 +117,7 @@ async fn restore_all(
     let mut report = commit(app, caller, plan).await?;
     tenants.wait_for_version(app, report.version).await;
     tenants.commit(app, caller, &mut report).await?;
+    outside.commit(app, wanted, report.version, &mut report).await?;
     Ok(report)
 }
 
@@ -133,7 +137,9 @@ async fn restore_tenant(
     let origin = plan::origin(&upload.backup, name);
     let target = Target { owner: &owner, spec: &present.of_tenants().spec, origin: &origin };
     let tenants = TenantPlan::new(&state, &upload.backup, wanted, &target)?;
-    let files = upload.find_files(app, &owner, tenants.snapshots().collect()).await?;
+    let outside = OutsidePlan::new(saved, wanted, &tenants);
+    let files =
+        upload.find_files(app, &owner, tenants.snapshots().chain(outside.snapshots()).collect()).await?;
     rehearsal::rehearse(app, tenants.commands().collect())?;
     let _held = upload.store(app, &files).await?;
 
@@ -144,6 +150,7 @@ async fn restore_tenant(
         ..api::RestoredApp::default()
     };
     tenants.commit(app, caller, &mut report).await?;
+    outside.commit(app, wanted, present.of_tenants().number, &mut report).await?;
     tracing::info!(function = %name, account = %caller.account, "a tenant was restored from a backup");
     Ok(report)
 }

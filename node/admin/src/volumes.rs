@@ -187,6 +187,15 @@ async fn snapshot_volume(
     JsonBody(body): JsonBody<api::SnapshotVolume>,
 ) -> Result<(StatusCode, Json<api::Volume>), ApiError> {
     let (volume, found) = managed(&app, &caller, &id).await?;
+    if found.outside.is_some() {
+        if !app.volumes.store_present_outside(Some(volume)).await.is_empty() {
+            return Err(ApiError::Conflict(format!(
+                "the present files of volume {volume} cannot be stored: name a snapshot"
+            )));
+        }
+        app.consensus.linearize().await?;
+        return Ok((StatusCode::ACCEPTED, present(&app, &caller, volume)?));
+    }
     // The snapshot of a closed volume is its latest one again.
     if let Some(latest) = found.history.latest()
         && !found.is_open
@@ -216,7 +225,8 @@ async fn restore_volume(
     JsonBody(body): JsonBody<api::RestoreVolume>,
 ) -> Result<(StatusCode, Json<api::Volume>), ApiError> {
     let (id, volume) = managed(&app, &caller, &id).await?;
-    let loses = app.consensus.with_state(|state| state.check_restorable(id, body.accept_loss))?;
+    let loses = volume.outside.is_none()
+        && app.consensus.with_state(|state| state.check_restorable(id, body.accept_loss))?;
     if body.accept_loss && !loses && body.snapshot.is_none() && volume.is_open {
         return Err(ApiError::Conflict(format!(
             "volume {id} has lost nothing so far, because its host counts as up. If that has just failed, repeat the \

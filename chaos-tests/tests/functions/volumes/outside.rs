@@ -303,6 +303,72 @@ async fn the_owner_is_told_of_the_files_of_a_second_writer() {
         Ok(found.context("no such problem")?.message)
     };
     let message = until("the owner is told", is_told).await.unwrap();
-    let export = message.split('`').find(|part| part.starts_with("muster volume export")).unwrap();
-    assert!(desk.cli(&format!("{export}; tar xOf files.tar app/list")).0.starts_with("i-"), "{message}");
+    let snapshot = message.split('`').find(|part| part.starts_with("vol-")).unwrap();
+    let kept = desk.cli(&format!("muster volume export {snapshot} - | tar xO app/list")).0;
+    assert!(kept.starts_with("i-"), "{message}");
+    desk.cli(&format!("muster volume restore {snapshot}"));
+    assert_eq!(desk.run("cat list"), kept.trim());
+    assert!(!desk.cli("muster status").0.contains("several instances"));
+}
+
+#[test]
+async fn a_backup_and_an_export_have_the_present_files_and_a_restore_brings_them_back() {
+    let desk = Desk::new(Engine::Process).await;
+    for (settings, tenant) in [(ONE, ""), ("tenants.from = 'header'\n", "--tenant ada")] {
+        desk.deploy_runner(settings);
+        let run =
+            |app: &str, commands: &str| desk.cli(&format!("muster invoke {app} {tenant} -d '{commands}'")).0;
+        run("shop", "echo a >list");
+        let export = format!("muster volume export shop/outside {tenant} - | tar xO app/list");
+        let is_noted = || async {
+            ensure!(desk.cli(&format!("{export} || true")).0 == "a\n");
+            Ok(())
+        };
+        until("the files are noted", is_noted).await.unwrap();
+        run("shop", "echo b >>list");
+        desk.cli("muster cluster backup - >all.backup");
+        run("shop", "echo c >>list");
+        assert_eq!(desk.cli(&export).0, "a\nb\nc\n");
+
+        desk.cli(&format!(
+            "muster restore all.backup --app shop {tenant}; muster restore all.backup --app shop --name copy"
+        ));
+        assert_eq!([run("shop", "cat list"), run("copy", "cat list")], ["a\nb\n"; 2], "{settings}");
+        assert!(
+            desk.cli("! muster up shop --env A=1").1.contains("outside of volumes"),
+            "restored files are data"
+        );
+        desk.cli("muster delete shop --force --purge --yes; muster delete copy --force --purge --yes");
+        desk.cli("muster restore all.backup --app shop");
+        assert_eq!(run("shop", "cat list"), "a\nb\n", "{settings}");
+        desk.cli("muster delete shop --force --purge --yes");
+    }
+}
+
+#[test]
+async fn work_with_the_name_of_a_cache_outlasts_an_idle_stop_and_refuses_nothing() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.deploy_runner("scaling = { keep_alive_ms = 500, window_ms = 500 }\n");
+    desk.run("mkdir -p lru-cache tmp/cs101a2; for f in lru-cache/a.c tmp/cs101a2/hw.py workout_log; do echo $f >$f; done; touch todo");
+    desk.live_instances(<[_]>::is_empty).await;
+    assert_eq!(
+        desk.run("cat lru-cache/a.c tmp/*/hw.py workout_log todo"),
+        "lru-cache/a.c\ntmp/cs101a2/hw.py\nworkout_log"
+    );
+    desk.cli("muster up shop --env A=1");
+}
+
+#[test]
+async fn a_new_setting_is_no_new_code() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.deploy_runner(ONE);
+    desk.run("echo a >list");
+    for (number, command) in ["up", "apply", "deploy"].into_iter().enumerate() {
+        desk.replace(&format!(
+            "sed -i '/timeout_ms/d; 1i timeout_ms = {}' shop/function.toml; muster {command} shop",
+            9000 + number
+        ))
+        .await;
+        assert_eq!(desk.run("cat list"), "a", "{command}");
+    }
 }

@@ -375,7 +375,7 @@ pub(super) async fn with_fresh_snapshot(client: &Client, volume: Volume) -> Resu
         "restoring" => {
             Err(Failure::failed(format!("{} is being restored: wait until that has ended", label(&volume))))
         }
-        "open" => snapshot(client, &volume, true).await,
+        "open" | OUTSIDE => snapshot(client, &volume, true).await,
         _ => Ok(volume),
     }
 }

@@ -87,6 +87,7 @@ impl Backup {
         if self.with_packages {
             let state = Arc::make_mut(&mut Arc::make_mut(&mut self.published).state);
             self.unsaved_volumes = volumes::save_open(&self.app, state).await;
+            self.unsaved_volumes.extend(volumes::save_outside(&self.app, state).await);
             self.omitted_snapshots = volumes::omit_damaged(&self.app, state).await;
         }
     }

@@ -86,6 +86,26 @@ pub(super) async fn save_open(app: &App, state: &mut ClusterState) -> Vec<Volume
     gaps
 }
 
+/// Gives `state` what running instances have outside of volumes. Returns the volumes that lack it.
+pub(super) async fn save_outside(app: &App, state: &mut ClusterState) -> Vec<VolumeGap> {
+    let before = state.volumes.clone();
+    if before.outside().next().is_none() {
+        return Vec::new();
+    }
+    let failed = app.volumes.store_present_outside(None).await;
+    let has_quorum = app.consensus.linearize().await.is_ok();
+    let later = app.consensus.cluster_state();
+    let mut gaps = Vec::new();
+    for (id, volume) in before.unsettled_outside().filter(|(_, it)| !before.is_gone(it)) {
+        let adopted = later.volumes.get(id).map(|saved| state.adopt_snapshots(id, saved));
+        if failed.contains(&id) || !has_quorum || matches!(adopted, Some(Err(_))) {
+            let detail = "lacks what its running instance has written outside of volumes".to_owned();
+            gaps.push(gap(id, volume, GapKind::Unsaved, detail));
+        }
+    }
+    gaps
+}
+
 /// Removes a replicated snapshot that is newer than the backup needs. The next write replaces it, and other nodes may then delete
 /// its pieces before this node has fetched them.
 fn omit_replicated(state: &mut ClusterState, id: VolumeId) {

@@ -12,6 +12,7 @@ use crate::app::App;
 use crate::volumes::{failed_attempt, is_overdue};
 
 const FULL_PERCENT: u64 = 90;
+const SNAPSHOTS_NAMED_MAX: usize = 20;
 
 pub(super) fn problems(app: &App) -> Vec<ClusterProblem> {
     let state = app.consensus.cluster_state();
@@ -64,24 +65,27 @@ fn data_outside(state: &ClusterState) -> impl Iterator<Item = ClusterProblem> {
 
 /// One problem for each app, whichever of its tenants it concerns.
 fn data_set_aside(state: &ClusterState) -> impl Iterator<Item = ClusterProblem> {
-    let mut by_app = BTreeMap::new();
+    let mut by_app = BTreeMap::<_, Vec<String>>::new();
     for (id, volume) in state.volumes.unsettled_outside().filter(|(_, it)| !state.volumes.is_gone(it)) {
         let Some(number) = volume.outside.as_ref().and_then(|outside| outside.conflict()) else { continue };
-        let Volume { app, owner, .. } = &**volume;
-        if state
-            .functions
-            .get(app.as_str())
-            .is_none_or(|it| it.owner != *owner || !it.current().spec.minds_files())
-        {
-            continue;
+        let function = state.functions.get(volume.app.as_str());
+        if function.is_some_and(|it| it.owner == volume.owner && it.current().spec.minds_files()) {
+            by_app
+                .entry((&volume.app, &volume.owner))
+                .or_default()
+                .push(format!("`{id} --snapshot {number}`"));
         }
+    }
+    by_app.into_iter().map(|((app, owner), mut snapshots)| {
+        let more = snapshots.drain(snapshots.len().min(SNAPSHOTS_NAMED_MAX)..).count();
+        snapshots.extend((more > 0).then(|| format!("and those of {more} more tenants")));
         let message = format!(
             "several instances of `{app}` have written outside of volumes, and it has continued without the files of one. \
-             For a week, `muster volume export {id} --snapshot {number} files.tar` has them"
+             For a week, `muster volume export` and `muster volume restore` take {}",
+            snapshots.join(", ")
         );
-        by_app.insert(app, ClusterProblem::warning("files_set_aside", None, message).of_function(app, owner));
-    }
-    by_app.into_values()
+        ClusterProblem::warning("files_set_aside", None, message).of_function(app, owner)
+    })
 }
 
 fn worst(

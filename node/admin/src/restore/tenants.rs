@@ -163,6 +163,10 @@ impl TenantPlan {
         Ok(plan)
     }
 
+    pub(super) fn ids(&self) -> BTreeSet<&TenantId> {
+        self.batches.iter().flat_map(|batch| &batch.tenants).map(|tenant| &tenant.id).collect()
+    }
+
     pub(super) fn snapshots(&self) -> impl Iterator<Item = PackageDigest> {
         let tenants = self.batches.iter().flat_map(|batch| &batch.tenants);
         tenants.flat_map(|tenant| tenant.volumes.values()).map(|content| content.manifest)

@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use muster_core::ids::InstanceId;
 use muster_core::instances::{Phase, Trigger};
-use muster_core::volumes::{Command, DATA_PATHS_MAX, OutsideStep, SIZE_MB_MAX};
+use muster_core::volumes::{Command, DATA_PATHS_MAX, OutsideStep, RESTORED, SIZE_MB_MAX};
 use muster_engine::{Engine, InstanceFiles, Written, WrittenPath, file_clock};
 use tokio::time::{Instant, sleep};
 
 use super::{HostVolumes, VolumeError, Volumes, blocking};
 
-/// Without data, more than this is not stored, because it would delay each start for something that the start makes anyway.
+/// Without data, more than this is not stored. It would delay each start for something that the start makes anyway, and the temporary
+/// files that an app forgets would pile up.
 const START_FILES_BYTES_MAX: u64 = 16 << 20;
 /// For how long a node with a quorum tries to store the files. Its successor waits meanwhile.
 const STORED_WITHIN: Duration = Duration::from_secs(120);
@@ -39,6 +40,8 @@ pub(super) struct Look {
     ready: i64,
     skipped: Vec<String>,
     pub(super) data: Vec<String>,
+    /// Whether it has changed files that are not listed, since it began to serve.
+    has_unlisted: bool,
 }
 
 impl Volumes {
@@ -68,7 +71,7 @@ impl Volumes {
         }
     }
 
-    async fn store_running(
+    pub(super) async fn store_running(
         &self,
         engine: &Arc<dyn Engine>,
         id: InstanceId,
@@ -158,7 +161,8 @@ impl HostVolumes {
         let since = if instance.is_task { Duration::ZERO } else { known.unwrap_or(guessed) };
         let noted = self.consensus.with_state(|state| state.writer(id).map(|writer| writer.data.clone()));
         let noted = noted.unwrap_or_default();
-        let is_data = |it: &&WrittenPath| it.changed_at >= since || it.has_key || noted.contains(&it.path);
+        let was_noted = |path: &String| noted.iter().any(|known| known == path || known == RESTORED);
+        let is_data = |it: &&WrittenPath| it.changed_at >= since || it.has_key || was_noted(&it.path);
         let mut data: Vec<_> =
             written.paths.iter().filter(is_data).map(|it| it.path.clone()).take(DATA_PATHS_MAX).collect();
         data.sort();
@@ -168,7 +172,8 @@ impl HostVolumes {
         if data != noted {
             self.report_outside(id, OutsideStep::Note(data.clone())).await?;
         }
-        Ok(Some(Look { files, written, ready, skipped, data }))
+        let has_unlisted = written.unlisted_at >= Some(since);
+        Ok(Some(Look { files, written, ready, skipped, data, has_unlisted }))
     }
 
     async fn store_ended(&self, id: InstanceId) -> Result<(), VolumeError> {
@@ -179,7 +184,7 @@ impl HostVolumes {
     }
 
     pub(super) async fn store_look(&self, id: InstanceId, look: Look) -> Result<(), VolumeError> {
-        let Look { files, written, ready, skipped, data } = look;
+        let Look { files, written, ready, skipped, data, has_unlisted } = look;
         let storing = Arc::clone(&self.minded.lock().entry(id).or_default().storing);
         let _alone = storing.lock().await;
         // An heir that has removed its files must leave that too.
@@ -187,8 +192,7 @@ impl HostVolumes {
         let is_start_only = data.is_empty() && !written.is_partial;
         // Thousands of tenants would each store what their start makes.
         let is_tenant = self.with_minded(id, |it| it.instance.tenant.is_some()) == Some(true);
-        let is_worthless = written == Written::default() || is_start_only && is_tenant;
-        if is_worthless && !is_known {
+        if is_start_only && !has_unlisted && !is_known && (written.paths.is_empty() || is_tenant) {
             return Ok(());
         }
 
@@ -201,7 +205,9 @@ impl HostVolumes {
         let draft = match tokio::join!(writing, reading) {
             // A broken pipe only means that the reader has stopped, which says why.
             (Err(error), _) if error.kind() != ErrorKind::BrokenPipe => return Err(error.into()),
-            (_, Err(error)) if is_start_only && error.kind() == ErrorKind::InvalidData => return Ok(()),
+            (_, Err(error)) if is_start_only && !has_unlisted && error.kind() == ErrorKind::InvalidData => {
+                return Ok(());
+            }
             (_, draft) => draft?,
         };
 

@@ -30,6 +30,7 @@ mod leaving;
 mod opening;
 mod pace;
 mod parting;
+mod present;
 mod replicating;
 mod restoring;
 mod saving;
@@ -228,6 +229,7 @@ impl Volumes {
     pub fn register(&self, router: &mut Router) {
         inheriting::register(&self.0, router);
         parting::register(&self.0, router);
+        present::register(&self.0, router);
         shared::register(&self.0, router);
         written::register(&self.0, router);
     }

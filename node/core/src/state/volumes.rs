@@ -175,6 +175,9 @@ impl ClusterState {
                 Ok(())
             }),
             Command::Outside { instance, ref step } => self.report_outside(instance, step),
+            Command::RestoreOutside { ref function, version, ref files, change } => {
+                self.restore_saved_outside(function, version, files, change)
+            }
             Command::Vacate { volume, revision } => self.vacate(volume, revision),
             Command::Replicate { volume, revision, content, at } => {
                 self.change_volume(volume, |volume, now| {
@@ -246,7 +249,7 @@ impl ClusterState {
         }
         if volume.outside.is_some() {
             return Err(Rejection::Conflict(format!(
-                "volume {id} has what instances have written outside of volumes, and can only be exported or deleted"
+                "volume {id} has what instances have written outside of volumes, and can only go back to one of its snapshots"
             )));
         }
         self.stranding(id).map_or(Ok(()), |stranding| Err(Rejection::Conflict(stranding.to_string())))
@@ -290,6 +293,9 @@ impl ClusterState {
         let volume = self.volumes.existing(id)?;
         if volume.last_restore == Some(change) {
             return Ok(Reply::Done);
+        }
+        if volume.outside.is_some() {
+            return self.restore_outside(id, from, change);
         }
         let abandons = self.check_restorable(id, accepts_loss)?;
         let next = match from {

@@ -20,7 +20,9 @@ use serde::{Deserialize, Serialize};
 
 pub use self::catalog::Volumes;
 pub use self::history::{Cause, Content, History, Snapshot};
-pub use self::outside::{DATA_PATHS_MAX, Legacy, OUTSIDE, Outside, OutsideStep, Writer};
+pub use self::outside::{
+    DATA_PATHS_MAX, Legacy, OUTSIDE, Outside, OutsideStep, RESTORED, SavedFiles, Writer,
+};
 pub(crate) use self::outside::{Setup, WRITERS_MAX};
 pub use self::spec::{
     Durability, Failover, MOUNTS_MAX, SIZE_MB_DEFAULT, SIZE_MB_MAX, VolumeSpec, is_database,
@@ -147,6 +149,13 @@ pub enum Command {
     Outside {
         instance: InstanceId,
         step: OutsideStep,
+    },
+    /// Gives a version of a function, or its tenants, the files outside of volumes that a backup has.
+    RestoreOutside {
+        function: FunctionName,
+        version: u64,
+        files: Vec<SavedFiles>,
+        change: ChangeId,
     },
 }
 

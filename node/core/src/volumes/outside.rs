@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Cause, Content, History};
 use crate::functions::{Container, PinnedImage, Protocol, Source, Spec, Version};
-use crate::ids::{InstanceId, PackageDigest};
+use crate::ids::{Generation, InstanceId, PackageDigest, TenantId};
 use crate::trash::KEPT_FOR;
 use crate::units::Timestamp;
 
@@ -22,6 +22,8 @@ pub const OUTSIDE: &str = "outside";
 pub(crate) const WRITERS_MAX: usize = 32;
 /// Paths that are recorded for one of them. They serve only for messages.
 pub const DATA_PATHS_MAX: usize = 8;
+/// Stands for the paths of a snapshot that was restored. All of its files count as data.
+pub const RESTORED: &str = "restored files";
 const SET_ASIDE_MAX: usize = 32;
 
 /// What a host reports about the files of an instance.
@@ -35,6 +37,13 @@ pub enum OutsideStep {
     Leave(Content),
 }
 
+/// What the next instance of a function or of one of its tenants would get.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedFiles {
+    pub tenant: Option<TenantId>,
+    pub content: Content,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outside {
     pub writers: BTreeMap<InstanceId, Writer>,
@@ -44,6 +53,8 @@ pub struct Outside {
     pub(crate) set_aside_until: BTreeMap<u64, Timestamp>,
     /// The newest of these with data that was set aside only because another instance had written too.
     pub(crate) conflict: Option<u64>,
+    /// The cluster's newest placement at the last restore. The files of such instances are set aside.
+    pub(crate) restored_after: Option<Generation>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,28 +12,42 @@ const INSTALLED: [&str; 3] = [".venv", "node_modules", "site-packages"];
 /// The caches of npm, Next.js, Nuxt and Laravel.
 const DIRECTORIES: [&str; 4] = [".npm", ".next", ".nuxt", "storage/framework"];
 const CACHE_WORDS: [&str; 5] = ["cache", "caches", "pycache", "opcache", "hsperfdata"];
-const ENDINGS: [&str; 7] = ["cache", "lck", "lock", "pyc", "swp", "temp", "tmp"];
+const ENDINGS: [&str; 6] = ["cache", "lck", "pyc", "swp", "temp", "tmp"];
 /// A number with this many digits is random or a time, and no date.
 const GENERATED_DIGITS: usize = 9;
 
-/// Looks at the last name of `path`. The caller has asked about the directories above it.
+/// What nobody needs. Looks at the last name of `path`. The caller has asked about the directories above it.
 pub(super) fn is_disposable(path: &Path, is_directory: bool) -> bool {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let lowercase = name.to_lowercase();
+    let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
     let is_conventional = if is_directory {
         is_installed(path)
             || DIRECTORIES.iter().any(|known| path.ends_with(known))
-            || words(&lowercase).any(|word| CACHE_WORDS.contains(&word))
+            || CACHE_WORDS.contains(&name.trim_matches(['.', '_']))
     } else {
-        is_log(&lowercase) || lowercase.rsplit_once('.').is_some_and(|(_, it)| ENDINGS.contains(&it))
+        is_log(&name, ".log") || name == "nohup.out" || has_ending(&name, &ENDINGS)
+    };
+    is_conventional || is_of_one_run(path) || path.starts_with("/var/log")
+}
+
+/// What programs call their caches and temporary files, and people sometimes their work, as in `lru-cache` and `cs101a2`. The home of a
+/// sandbox is `/tmp`. Such a file is no reason to refuse or report anything, but a successor gets it.
+pub(super) fn seems_disposable(path: &Path, is_directory: bool) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let lowercase = name.to_lowercase();
+    let is_conventional = if is_directory {
+        words(&lowercase).any(|word| CACHE_WORDS.contains(&word))
+    } else {
+        is_log(&lowercase, "_log") || has_ending(&lowercase, &["lock"])
     };
     let is_scratch = |word: &str| word == "temp" || word.starts_with("tmp") || word.starts_with("scratch");
     is_conventional
-        || is_of_one_run(path)
-        || path.starts_with("/var/log")
         || path.ancestors().skip(1).any(is_temporary_directory) && words(&lowercase).any(is_scratch)
         // Deeper down, such names are those of uploads and of the blocks of databases.
         || path.parent().is_some_and(is_temporary_directory) && words(&name).any(is_generated)
+}
+
+fn has_ending(name: &str, endings: &[&str]) -> bool {
+    name.rsplit_once('.').is_some_and(|(_, ending)| endings.contains(&ending))
 }
 
 pub(super) fn is_installed(directory: &Path) -> bool {
@@ -71,8 +85,8 @@ pub(super) fn is_temporary_directory(path: &Path) -> bool {
 }
 
 /// Such as `app.log` and `app.log.1.gz`. A log with a number for a name, such as `000003.log`, is the journal of a database.
-fn is_log(name: &str) -> bool {
-    let Some((stem, rest)) = name.split_once(".log").or_else(|| name.split_once("_log")) else {
+fn is_log(name: &str, ending: &str) -> bool {
+    let Some((stem, rest)) = name.split_once(ending) else {
         return false;
     };
     // A rotated log has a number or a date next.
@@ -103,7 +117,9 @@ mod tests {
     /// As a walk asks: about each directory, and then about the file.
     fn is_skipped(file: &str) -> bool {
         let path = Path::new(file);
-        is_disposable(path, false) || path.ancestors().skip(1).any(|above| is_disposable(above, true))
+        let is_silent =
+            |path, is_directory| is_disposable(path, is_directory) || seems_disposable(path, is_directory);
+        is_silent(path, false) || path.ancestors().skip(1).any(|above| is_silent(above, true))
     }
 
     #[test]

@@ -13,7 +13,7 @@ use rustix::fs::{AtFlags, OFlags};
 use serde::{Deserialize, Serialize};
 
 use super::archive::SQLITE_ENDINGS;
-use super::disposable::{CACHE_TAG, is_disposable, is_key, is_temporary_directory};
+use super::disposable::{CACHE_TAG, is_disposable, is_key, is_temporary_directory, seems_disposable};
 use super::{DEPTH_MAX, Entry, HOME, InstanceFiles, Place, changed_at, is_gone, is_setup, open};
 
 /// A deployment waits for the listing.
@@ -32,6 +32,9 @@ pub struct Written {
     pub paths: Vec<WrittenPath>,
     /// Whether there may be more, because a limit was reached or a directory cannot be read.
     pub is_partial: bool,
+    /// The latest change of a file that is not listed only because it is empty, or seems to be a cache or a temporary file.
+    #[serde(default)]
+    pub unlisted_at: Option<Duration>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +58,7 @@ struct Search<'a> {
     deadline: Instant,
     visited: usize,
     is_partial: bool,
+    unlisted_at: Option<Duration>,
 }
 
 /// What the instance has written in one directory.
@@ -77,6 +81,7 @@ impl InstanceFiles {
             deadline: Instant::now() + TIME_MAX,
             visited: 0,
             is_partial: false,
+            unlisted_at: None,
         };
         let mut all = Found::default();
         for place in &self.places {
@@ -88,7 +93,7 @@ impl InstanceFiles {
         paths.sort_by_cached_key(|it| (Reverse(it.bytes), it.path.clone()));
         let is_partial = search.is_partial || paths.len() > PATHS_MAX;
         paths.truncate(PATHS_MAX);
-        Written { paths, is_partial }
+        Written { paths, is_partial, unlisted_at: search.unlisted_at }
     }
 
     pub(super) fn shown(&self, path: &Path) -> String {
@@ -110,6 +115,13 @@ impl Search<'_> {
         }
         let mut found = Found::default();
         self.is_partial |= self.read(place, directory, path, &mut found).is_err();
+        let mut ancestors = path.ancestors().take(if path == place.path { DEPTH_MAX } else { 1 });
+        if ancestors.any(|it| seems_disposable(it, true)) {
+            let own = found.own.values().map(|(_, changed_at)| *changed_at);
+            let changes = own.chain(found.below.iter().map(|it| it.changed_at));
+            self.unlisted_at = self.unlisted_at.max(changes.max());
+            return;
+        }
         parent.has_shipped |= found.has_shipped;
         let is_whole = self.is_whole(place, directory, path, &found);
         let single = |(file, (bytes, changed_at)): (PathBuf, _)| WrittenPath {
@@ -187,10 +199,15 @@ impl Search<'_> {
                     Err(error) if is_gone(&error) => {}
                     _ => self.is_partial = true,
                 }
-            } else if metadata.is_file() && is_written && metadata.len() > 0 {
+            } else if metadata.is_file() && is_written {
                 let is_setup = is_setup(&own, &metadata, self.ready);
                 let file = with_journals(own);
-                if !is_setup && !self.skips(&file, false) {
+                if is_setup || self.skips(&file, false) {
+                    continue;
+                }
+                if metadata.len() == 0 || seems_disposable(&file, false) {
+                    self.unlisted_at = self.unlisted_at.max(Some(changed_at(&metadata)));
+                } else {
                     let (bytes, latest) = found.own.entry(file).or_default();
                     // The holes of a sparse file do not count.
                     *bytes += metadata.len().min(metadata.blocks().max(1) * 512);

@@ -1,6 +1,8 @@
-//! Applies the rules for [files outside of volumes](crate::volumes::Outside). [`expiry`] removes those that no instance will get.
+//! Applies the rules for [files outside of volumes](crate::volumes::Outside). [`expiry`] removes those that no instance will get,
+//! and [`restore`] brings earlier ones back.
 
 mod expiry;
+mod restore;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -103,18 +105,22 @@ impl ClusterState {
         legacy.goes_to(self.minded(id)?.version).then_some((volume_id, volume.history.latest()?.content))
     }
 
+    /// Whether no other instance serves its function or tenant.
+    pub fn serves_alone(&self, id: InstanceId) -> bool {
+        let Some(instance) = self.instances.get(id) else { return false };
+        self.instances.serving(&instance.callee()).all(|(other, _)| other == id)
+    }
+
     /// Whether an instance serves alone and without data, although an earlier one has left some since it started. That happens when
     /// the earlier one wrote only during its drain, or when its node has returned.
     pub fn lacks_inheritance(&self, id: InstanceId) -> bool {
         let Some((_, volume)) = self.outside_for(id) else { return false };
         let legacy = volume.outside.as_ref().and_then(|outside| outside.legacy.as_ref());
-        let is_alone =
-            |it: Minded<'_>| self.instances.serving(&it.instance.callee()).all(|(other, _)| other == id);
         let base = self.writer(id).and_then(|writer| writer.base);
         legacy.is_some_and(|legacy| !legacy.data.is_empty())
             && self.inheritance(id).is_some_and(|(_, content)| Some(content.manifest) != base)
             && !self.has_data(id)
-            && self.minded(id).is_some_and(is_alone)
+            && self.serves_alone(id)
     }
 
     /// The instance whose files a new one should get, if it replaces exactly one.
@@ -177,7 +183,10 @@ impl ClusterState {
 
     pub(super) fn report_outside(&mut self, id: InstanceId, step: &OutsideStep) -> CommandResult {
         if self.outside_for(id).is_none() {
-            self.create_outside(id)?;
+            let missing = || Rejection::missing(ResourceKind::Instance, id);
+            let Minded { instance, function, .. } = self.minded(id).ok_or_else(missing)?;
+            let callee = instance.callee();
+            self.provide_outside(&callee.function, &function.clone(), callee.tenant, id.0)?;
         }
         let (volume_id, volume) = self.outside_for(id).expect("it was just created");
         let mut outside = Outside::clone(volume.outside.as_ref().expect("it was found by this"));
@@ -202,11 +211,19 @@ impl ClusterState {
         Ok(Reply::Done)
     }
 
-    fn create_outside(&mut self, id: InstanceId) -> Result<(), Rejection> {
-        let missing = || Rejection::missing(ResourceKind::Instance, id);
-        let Minded { instance, function, .. } = self.minded(id).ok_or_else(missing)?;
-        let name = &instance.function;
-        let tenant = instance.tenant.clone();
+    /// The volume of a function or of its tenant, which is created if need be. `random` is for its id.
+    fn provide_outside(
+        &mut self,
+        name: &FunctionName,
+        function: &Function,
+        tenant: Option<TenantId>,
+        random: u64,
+    ) -> Result<VolumeId, Rejection> {
+        let own = self.outside_of(name, function).map(|(id, _)| id);
+        if let Some((copy, _)) = own.zip(tenant.as_ref()).and_then(|(own, it)| self.volumes.copy_for(own, it))
+        {
+            return Ok(copy);
+        }
         if tenant.is_some() && self.volumes.count_of_tenants() >= TENANT_VOLUMES_MAX {
             return Err(Rejection::Limit {
                 what: "volumes of tenants".into(),
@@ -217,14 +234,11 @@ impl ClusterState {
         volume.accessory_of = function.current().spec.followed_app().filter(|app| {
             self.functions.app_of(name).as_ref() == Some(app) || self.functions.get(name.as_str()).is_none()
         });
-        let own = match self.outside_of(name, function) {
-            Some((own, _)) => own,
-            None => self.volumes.create(id.0, volume.clone()),
-        };
-        if tenant.is_some() {
-            self.volumes.create(id.0, Volume { tenant, original: Some(own), ..volume });
+        let own = own.unwrap_or_else(|| self.volumes.create(random, volume.clone()));
+        if tenant.is_none() {
+            return Ok(own);
         }
-        Ok(())
+        Ok(self.volumes.create(random, Volume { tenant, original: Some(own), ..volume }))
     }
 
     fn leave(
@@ -253,13 +267,14 @@ impl ClusterState {
                 && present.goes_to(function.current())
                 && (has_more || !own.goes_to(function.current()))
         });
-        if !is_overtaken && !is_outranked {
+        let is_replaced = Some(instance.generation) <= outside.restored_after;
+        if !is_overtaken && !is_outranked && !is_replaced {
             outside.replace_latest(history, content, own, continues, self.clock);
             writer.base = Some(content.manifest);
         } else if !own.data.is_empty() && history.iter().all(|it| it.content.manifest != content.manifest) {
             let number = history.push(Cause::SetAside, content, self.clock);
             outside.set_aside(history, number, self.clock);
-            if own.goes_to(function.current()) {
+            if own.goes_to(function.current()) && !is_replaced {
                 outside.conflict = Some(number);
             }
         }

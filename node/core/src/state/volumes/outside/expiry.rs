@@ -110,7 +110,7 @@ impl ClusterState {
     }
 
     /// `None` if it is deleted. A later function with its name has another volume.
-    fn function_of_outside(&self, volume: &Volume) -> Option<&Arc<Function>> {
+    pub(super) fn function_of_outside(&self, volume: &Volume) -> Option<&Arc<Function>> {
         let own = volume.original.and_then(|id| self.volumes.get(id)).map_or(volume, |own| own);
         self.functions.get(volume.app.as_str()).filter(|it| it.created_at == own.created_at)
     }
