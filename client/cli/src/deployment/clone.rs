@@ -5,6 +5,7 @@
 use futures_util::future::try_join_all;
 use muster_client::api::{Function, FunctionSpec};
 use muster_client::{Client, PutOptions};
+use muster_core::volumes::OUTSIDE;
 
 use crate::confirm::Confirmation;
 use crate::failure::{ErrorContext, Failure};
@@ -82,6 +83,9 @@ impl Cloning {
         }
         let exception = if self.source.tenants.is_some() { ", without that of its tenants" } else { "" };
         note(&format!("`{name}` has a copy of the data of `{source}`{exception}"));
+        if client.volumes(Some(source)).await.is_ok_and(|all| all.iter().any(|it| it.state == OUTSIDE)) {
+            note(&format!("  it lacks what `{source}` has written outside of volumes"));
+        }
         if self.replaces {
             note("  its previous files are snapshots: see `muster volume list`");
         }
