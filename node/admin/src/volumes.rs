@@ -188,6 +188,11 @@ async fn snapshot_volume(
 ) -> Result<(StatusCode, Json<api::Volume>), ApiError> {
     let (volume, found) = managed(&app, &caller, &id).await?;
     if found.outside.is_some() {
+        if !body.routine {
+            return Err(ApiError::Conflict(format!(
+                "the next stop would replace a snapshot of volume {volume}: export the files, or move them into a volume with `--keep`"
+            )));
+        }
         if !app.volumes.store_present_outside(Some(volume)).await.is_empty() {
             return Err(ApiError::Conflict(format!(
                 "the present files of volume {volume} cannot be stored: name a snapshot"

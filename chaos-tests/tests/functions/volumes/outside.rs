@@ -312,6 +312,40 @@ async fn the_owner_is_told_of_the_files_of_a_second_writer() {
 }
 
 #[test]
+async fn the_only_writer_among_several_instances_hands_its_files_over() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.deploy_runner("scaling = { min = 3, max = 3 }\n");
+    let mut expected = String::new();
+    // From the second round on, the others have inherited the file.
+    for word in ["a", "b", "c"] {
+        let old = desk.live_instances(|all| all.len() == 3).await;
+        desk.run(&format!("echo {word} >>list"));
+        expected += &format!("{word}\n");
+        desk.cli("muster cluster backup - >all.backup; muster restore all.backup --app shop --name copy");
+        assert_eq!(desk.cli("muster invoke copy -d 'cat list'").0, expected);
+        desk.cli("muster delete copy --force --purge --yes; muster deploy shop --restart --wait");
+        desk.live_instances(|all| all.len() == 3 && all.iter().all(|it| it.version > old[0].version)).await;
+        assert_eq!(desk.run("cat list"), expected.trim());
+    }
+    assert!(!desk.cli("muster status").0.contains("several instances"));
+}
+
+#[test]
+async fn what_the_next_stop_would_undo_is_refused() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.deploy_runner(ONE);
+    desk.run("echo a >list");
+    desk.replace("muster deploy shop --restart").await;
+    assert!(desk.cli("! muster volume snapshot shop/outside").1.contains("the next stop would replace"));
+    assert!(desk.cli("! muster volume delete shop/outside --yes").1.contains("would store them again"));
+
+    desk.replace("echo 'disposable_files = true' >>shop/function.toml; muster up shop").await;
+    desk.cli("muster volume delete shop/outside --yes");
+    desk.replace("sed -i /disposable_files/d shop/function.toml; muster up shop").await;
+    assert_eq!(desk.run("cat list 2>/dev/null; true"), "");
+}
+
+#[test]
 async fn a_backup_and_an_export_have_the_present_files_and_a_restore_brings_them_back() {
     let desk = Desk::new(Engine::Process).await;
     for (settings, tenant) in [(ONE, ""), ("tenants.from = 'header'\n", "--tenant ada")] {
@@ -320,11 +354,6 @@ async fn a_backup_and_an_export_have_the_present_files_and_a_restore_brings_them
             |app: &str, commands: &str| desk.cli(&format!("muster invoke {app} {tenant} -d '{commands}'")).0;
         run("shop", "echo a >list");
         let export = format!("muster volume export shop/outside {tenant} - | tar xO app/list");
-        let is_noted = || async {
-            ensure!(desk.cli(&format!("{export} || true")).0 == "a\n");
-            Ok(())
-        };
-        until("the files are noted", is_noted).await.unwrap();
         run("shop", "echo b >>list");
         desk.cli("muster cluster backup - >all.backup");
         run("shop", "echo c >>list");

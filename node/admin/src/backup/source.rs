@@ -61,6 +61,9 @@ impl Backup {
         let mut unsettled_nodes = Vec::new();
         if consistency == Consistency::Linearizable {
             unsettled_nodes = usage::settle(app).await;
+            if with_packages {
+                app.volumes.note_present_outside().await;
+            }
             set_clock(app).await?;
         }
         // The files are held before the state is read, so that none that it refers to is removed during the backup.

@@ -80,7 +80,7 @@ fn data_set_aside(state: &ClusterState) -> impl Iterator<Item = ClusterProblem> 
         let more = snapshots.drain(snapshots.len().min(SNAPSHOTS_NAMED_MAX)..).count();
         snapshots.extend((more > 0).then(|| format!("and those of {more} more tenants")));
         let message = format!(
-            "several instances of `{app}` have written outside of volumes, and it has continued without the files of one. \
+            "several instances of `{app}` have written outside of volumes, and it has continued without some of these files. \
              For a week, `muster volume export` and `muster volume restore` take {}",
             snapshots.join(", ")
         );

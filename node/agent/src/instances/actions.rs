@@ -521,7 +521,7 @@ fn blocks_successor(state: &ClusterState, id: InstanceId) -> bool {
 fn is_awaited(state: &ClusterState, id: InstanceId, instance: &Instance) -> bool {
     let callee = instance.callee();
     let mut launching = state.instances.serving(&callee).filter(|(_, it)| it.phase.is_launching());
-    state.has_data(id) && launching.any(|(successor, _)| state.predecessor_of(successor) == Some(id))
+    state.has_data(id) && launching.any(|(successor, _)| state.predecessors_of(successor) == [id])
 }
 
 /// Whether a drain waits for responses that outlast their deadlines. Not for a tenant or with a local volume, because callers may

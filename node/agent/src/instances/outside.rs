@@ -1,5 +1,5 @@
 //! Looks for the first data that an instance writes outside of its volumes, so that its owner learns of it before a host is lost.
-//! An instance that has none gives way if its predecessor's data has arrived late.
+//! An instance that has none of its own gives way if the data of another one has arrived late.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,29 +31,27 @@ pub(super) async fn run(context: Arc<Context>) {
         let loads = context.gateway.instances().loads();
         let busy: BTreeMap<_, _> = loads.iter().map(|load| (load.instance, load.busy_ms)).collect();
         for (id, instance) in state.instances.on_node(context.node) {
-            if instance.phase != Phase::Ready || state.has_data(id) {
-                continue;
-            }
-            if state.lacks_inheritance(id) && context.volumes.note_data(id).await.is_empty() {
-                let drain = Command::Drain { instance: id, reason: DrainReason::Handover };
-                let _repeated_next_time = context.consensus.propose(muster_core::Command::Instances(drain)).await;
-                continue;
-            }
-            if instance.sleep.is_asleep() {
+            let is_behind = state.lacks_inheritance(id);
+            let is_known = state.has_data(id);
+            if instance.phase != Phase::Ready || !is_behind && (is_known || instance.sleep.is_asleep()) {
                 continue;
             }
             let began = Instant::now();
             let busy_ms = busy.get(&id).copied();
-            let has_rested = |it: &Watch| began < it.next_at || !instance.is_task && it.busy_ms == busy_ms;
+            let is_unused = |it: &Watch| !is_behind && !instance.is_task && it.busy_ms == busy_ms;
+            let has_rested = |it: &Watch| began < it.next_at || is_unused(it);
             if state.minded(id).is_none() || watches.get(&id).is_some_and(has_rested) {
                 continue;
             }
-            let data = context.volumes.note_data(id).await;
+            let data = context.volumes.note_own_data(id).await;
             let rest = began.elapsed() * REST;
             watches.insert(id, Watch { busy_ms, next_at: began + rest });
-            if data.is_empty() {
+            if data.is_empty() && is_behind {
+                let drain = Command::Drain { instance: id, reason: DrainReason::Handover };
+                let _repeated_next_time = context.consensus.propose(muster_core::Command::Instances(drain)).await;
+            } else if data.is_empty() {
                 sleep(rest / 10).await;
-            } else {
+            } else if !is_known {
                 let text = format!(
                     "the instance has written outside of volumes ({}). A crash or the loss of its host would take that",
                     data.join(", ")

@@ -1,6 +1,7 @@
 //! Gives a new instance the files that its predecessor [has left](super::leaving) outside of volumes.
 //!
-//! **Invariant.** An instance that replaces one with data starts after that one has stopped, or is lost.
+//! **Invariant.** An instance that replaces one with data, or several of which only one has written, starts after that one has
+//! stopped, or is lost.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufWriter, Write};
@@ -21,6 +22,8 @@ use super::{HostVolumes, VolumeError, Volumes, blocking};
 const BEQUEATH: Endpoint<InstanceId, bool> =
     Endpoint::new("/peer/volumes/1/bequeath", 1 << 10, Codec::json(), Codec::json());
 const ASKED_WITHIN: Duration = Duration::from_secs(5);
+/// Each new instance has the files of each old one listed.
+const PREDECESSORS_MAX: usize = 32;
 const POLL: Duration = Duration::from_millis(10);
 const RETRY: Duration = Duration::from_millis(500);
 const ATTEMPTS: u32 = 20;
@@ -37,8 +40,14 @@ impl Volumes {
         if host.with_minded(id, |_| ()).is_none() {
             return Ok(None);
         }
-        if let Some(predecessor) = host.consensus.with_state(|state| state.predecessor_of(id)) {
-            host.await_files_of(predecessor).await;
+        let mut predecessors = host.consensus.with_state(|state| state.predecessors_of(id));
+        if (2..=PREDECESSORS_MAX).contains(&predecessors.len()) {
+            predecessors = self.writers_among(predecessors, ASKED_WITHIN).await;
+            // One may have left its files a moment ago.
+            let _the_launch_needs_a_quorum_too = host.consensus.linearize().await;
+        }
+        if let [only] = predecessors[..] {
+            host.await_files_of(only).await;
         }
         for _ in 1..ATTEMPTS {
             match self.fetch_inheritance(id).await {

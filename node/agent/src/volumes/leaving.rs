@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use muster_core::ids::InstanceId;
 use muster_core::instances::{Phase, Trigger};
-use muster_core::volumes::{Command, DATA_PATHS_MAX, OutsideStep, RESTORED, SIZE_MB_MAX};
+use muster_core::volumes::{Command, DATA_PATHS_MAX, OutsideStep, RESTORED, SIZE_MB_MAX, Writer};
 use muster_engine::{Engine, InstanceFiles, Written, WrittenPath, file_clock};
 use tokio::time::{Instant, sleep};
 
@@ -42,6 +42,8 @@ pub(super) struct Look {
     pub(super) data: Vec<String>,
     /// Whether it has changed files that are not listed, since it began to serve.
     has_unlisted: bool,
+    /// Whether it has data that it has not merely inherited.
+    pub(super) has_own: bool,
 }
 
 impl Volumes {
@@ -58,9 +60,10 @@ impl Volumes {
         self.0.minded.lock().entry(id).or_default().serves_since = Some(file_clock());
     }
 
-    /// Tells the cluster where an instance has data outside of volumes, and returns these paths.
-    pub(crate) async fn note_data(&self, id: InstanceId) -> Vec<String> {
-        self.0.note(id, Vec::new()).await.ok().flatten().map(|look| look.data).unwrap_or_default()
+    /// Tells the cluster where an instance has data outside of volumes. Returns these paths, unless it has merely inherited them.
+    pub(crate) async fn note_own_data(&self, id: InstanceId) -> Vec<String> {
+        let look = self.0.note(id, Vec::new()).await.ok().flatten();
+        look.filter(|look| look.has_own).map(|look| look.data).unwrap_or_default()
     }
 
     /// Stores the present files of an instance that may be killed soon. `pauses`: whether one with data is paused meanwhile, so that
@@ -159,8 +162,8 @@ impl HostVolumes {
         // The cluster learns a moment late that an instance serves. A worker works from its start.
         let guessed = Duration::from_millis(ready_at.0.saturating_sub(1000));
         let since = if instance.is_task { Duration::ZERO } else { known.unwrap_or(guessed) };
-        let noted = self.consensus.with_state(|state| state.writer(id).map(|writer| writer.data.clone()));
-        let noted = noted.unwrap_or_default();
+        let writer = self.consensus.with_state(|state| state.writer(id).cloned());
+        let Writer { base, data: noted } = writer.unwrap_or_default();
         let was_noted = |path: &String| noted.iter().any(|known| known == path || known == RESTORED);
         let is_data = |it: &&WrittenPath| it.changed_at >= since || it.has_key || was_noted(&it.path);
         let mut data: Vec<_> =
@@ -173,7 +176,12 @@ impl HostVolumes {
             self.report_outside(id, OutsideStep::Note(data.clone())).await?;
         }
         let has_unlisted = written.unlisted_at >= Some(since);
-        Ok(Some(Look { files, written, ready, skipped, data, has_unlisted }))
+        let is_as_inherited = base.is_some()
+            && known.is_some()
+            && !written.is_partial
+            && written.paths.iter().all(|it| it.changed_at < since);
+        let has_own = !data.is_empty() && !is_as_inherited;
+        Ok(Some(Look { files, written, ready, skipped, data, has_unlisted, has_own }))
     }
 
     async fn store_ended(&self, id: InstanceId) -> Result<(), VolumeError> {
@@ -184,7 +192,11 @@ impl HostVolumes {
     }
 
     pub(super) async fn store_look(&self, id: InstanceId, look: Look) -> Result<(), VolumeError> {
-        let Look { files, written, ready, skipped, data, has_unlisted } = look;
+        let Look { files, written, ready, skipped, data, has_unlisted, has_own } = look;
+        // What it has inherited must not replace what another instance has made of that.
+        if !has_own && !data.is_empty() && self.consensus.with_state(|state| state.is_behind(id)) {
+            return Ok(());
+        }
         let storing = Arc::clone(&self.minded.lock().entry(id).or_default().storing);
         let _alone = storing.lock().await;
         // An heir that has removed its files must leave that too.

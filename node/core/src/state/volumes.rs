@@ -351,6 +351,14 @@ impl ClusterState {
             )));
         }
         let copies: Vec<_> = self.volumes.copies_of(id).map(|(_, copy)| copy).collect();
+        let is_written = |id: &VolumeId| self.volumes.get(*id).is_some_and(|it| self.has_running_writer(it));
+        if copies.iter().chain([&id]).any(is_written) {
+            return Err(Rejection::Conflict(format!(
+                "an instance of `{}` has these files, and would store them again: wait until it has stopped, or deploy with \
+                 `disposable_files = true` first",
+                volume.app
+            )));
+        }
         let is_used = |id: &VolumeId| self.volumes.get(*id).is_some_and(|it| !it.users.is_empty());
         if copies.iter().chain([&id]).any(is_used) {
             return Err(Rejection::Conflict(format!(

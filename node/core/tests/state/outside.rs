@@ -226,7 +226,7 @@ fn what_a_deployment_has_dropped_is_no_conflict() {
 }
 
 #[test]
-fn an_only_instance_without_data_gives_way_to_data_that_arrives_late() {
+fn an_only_instance_lacks_data_that_arrives_late_unless_it_has_overtaken_that() {
     for (late_has_data, successors, has_written, gives_way) in
         [(true, 1, false, true), (false, 1, false, false), (true, 2, false, false), (true, 1, true, false)]
     {

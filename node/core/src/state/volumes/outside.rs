@@ -106,26 +106,29 @@ impl ClusterState {
     }
 
     /// Whether no other instance serves its function or tenant.
-    pub fn serves_alone(&self, id: InstanceId) -> bool {
+    fn serves_alone(&self, id: InstanceId) -> bool {
         let Some(instance) = self.instances.get(id) else { return false };
         self.instances.serving(&instance.callee()).all(|(other, _)| other == id)
     }
 
-    /// Whether an instance serves alone and without data, although an earlier one has left some since it started. That happens when
-    /// the earlier one wrote only during its drain, or when its node has returned.
+    /// Whether an instance serves alone, and [is behind](Self::is_behind).
     pub fn lacks_inheritance(&self, id: InstanceId) -> bool {
+        self.is_behind(id) && self.serves_alone(id)
+    }
+
+    /// Whether another instance has left data since this one started. That happens when the other one wrote only during its drain,
+    /// when its node has returned, and when the app scales in.
+    pub fn is_behind(&self, id: InstanceId) -> bool {
         let Some((_, volume)) = self.outside_for(id) else { return false };
         let legacy = volume.outside.as_ref().and_then(|outside| outside.legacy.as_ref());
         let base = self.writer(id).and_then(|writer| writer.base);
         legacy.is_some_and(|legacy| !legacy.data.is_empty())
             && self.inheritance(id).is_some_and(|(_, content)| Some(content.manifest) != base)
-            && !self.has_data(id)
-            && self.serves_alone(id)
     }
 
-    /// The instance whose files a new one should get, if it replaces exactly one.
-    pub fn predecessor_of(&self, id: InstanceId) -> Option<InstanceId> {
-        let Minded { instance, version, .. } = self.minded(id)?;
+    /// The instances that a new one replaces, and whose files would suit it.
+    pub fn predecessors_of(&self, id: InstanceId) -> Vec<InstanceId> {
+        let Some(Minded { instance, version, .. }) = self.minded(id) else { return Vec::new() };
         let is_replaced = |other_id: InstanceId, other: &Instance| {
             other.phase == Phase::Draining
                 || other.version < instance.version
@@ -134,10 +137,9 @@ impl ClusterState {
         };
         let callee = instance.callee();
         let others = self.instances.serving(&callee);
-        let mut replaced = others.filter(|(other, it)| it.ready_at.is_some() && is_replaced(*other, it));
-        let (only, _) = replaced.next().filter(|_| replaced.next().is_none())?;
-        let former = self.minded(only)?.version;
-        Setup::of(former).suits(&version.spec, version.image).then_some(only)
+        let replaced = others.filter(|(other, it)| it.ready_at.is_some() && is_replaced(*other, it));
+        let suits = |former: Minded<'_>| Setup::of(former.version).suits(&version.spec, version.image);
+        replaced.map(|(other, _)| other).filter(|other| self.minded(*other).is_some_and(suits)).collect()
     }
 
     /// The paths at which the version in service has data outside of volumes, in its instances or from an earlier one.
@@ -169,6 +171,12 @@ impl ClusterState {
         let waiting = outside.legacy.iter().filter(|legacy| !has_heir && legacy.goes_to(serving));
         let paths = writers.iter().flat_map(|writer| &writer.data).chain(waiting.flat_map(|it| &it.data));
         paths.map(String::as_str).collect()
+    }
+
+    /// Whether an instance would store the files of this volume again.
+    pub(super) fn has_running_writer(&self, volume: &Volume) -> bool {
+        let mut writers = volume.outside.iter().flat_map(|outside| outside.writers.keys());
+        writers.any(|id| self.is_running(*id) && self.has_data(*id))
     }
 
     fn is_running(&self, id: InstanceId) -> bool {
