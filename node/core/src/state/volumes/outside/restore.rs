@@ -5,7 +5,7 @@ use crate::ids::{ChangeId, FunctionName, VolumeId};
 use crate::instances::DrainReason;
 use crate::rejection::{Rejection, ResourceKind};
 use crate::state::{ClusterState, CommandResult, Reply};
-use crate::volumes::{Content, Legacy, Origin, Outside, RESTORED, SavedFiles, Setup, Volume};
+use crate::volumes::{Content, Legacy, Origin, RESTORED, SavedFiles, Setup, Volume};
 
 impl ClusterState {
     /// The stored data that the version in service, or its tenants, would start with.
@@ -83,7 +83,7 @@ impl ClusterState {
                 "no instance of `{app}` would get these files, because of its `disposable_files` or `[tenants]`"
             )));
         }
-        let mut outside = outside.as_deref().map(Outside::clone).unwrap_or_default();
+        let mut outside = outside.as_deref().cloned().unwrap_or_default();
         let mut history = history;
         let data = vec![RESTORED.to_owned()];
         let legacy = Legacy { version: version.number, setup: Setup::of(version), data, unused_since: None };
