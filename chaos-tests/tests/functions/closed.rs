@@ -133,6 +133,18 @@ async fn no_way_back_reopens_a_closed_app() {
     }
 }
 
+#[test(needs(ROOT, SANDBOX))]
+async fn a_refused_promotion_names_all_that_its_flag_would_open() {
+    let desk = Desk::new(Engine::Sandbox).await;
+    desk.write_script("a", "echo one", "[environments.staging]");
+    desk.shell("muster up a --environment staging");
+    desk.write_script("a", "echo one", "egress = []\nallowed_paths = ['/a']\n[environments.staging]");
+    desk.shell("muster up a");
+    desk.write_script("a", "echo one", "[environments.staging]");
+    let said = desk.shell("! muster promote a --from staging").1;
+    assert!(said.contains("`egress`") && said.contains("`allowed_paths`"), "{said}");
+}
+
 #[test(slow, needs(ROOT, SANDBOX))]
 async fn no_way_back_widens_egress() {
     let desk = Desk::new(Engine::Sandbox).await;

@@ -20,8 +20,14 @@ pub(super) async fn keep(
     let keys = app.consensus.cluster_state().restrict(name, spec);
     // New code may need its new destinations, and would fail only when it calls them.
     if keys.contains(&"egress") {
-        let what = format!("`{name}` would reach destinations that its `egress` refuses now");
-        return Err(Rejection::NotAllowed(Harms(vec![Consequence::Open.because(what)])).into());
+        // Naming the consequence opens the others too.
+        let harm = |key: &&str| {
+            Consequence::Open.because(match *key {
+                "egress" => format!("`{name}` would reach destinations that its `egress` refuses now"),
+                _ => format!("`{name}` would admit what its `{key}` refuses now"),
+            })
+        };
+        return Err(Rejection::NotAllowed(Harms(keys.iter().map(harm).collect())).into());
     }
     Ok(withheld(&keys))
 }
