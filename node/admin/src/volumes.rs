@@ -195,7 +195,7 @@ async fn snapshot_volume(
         }
         if !app.volumes.store_present_outside(Some(volume)).await.is_empty() {
             return Err(ApiError::Conflict(format!(
-                "the present files of volume {volume} cannot be stored: name a snapshot"
+                "the present files of volume {volume} cannot be stored, or several instances have written them: name a snapshot"
             )));
         }
         app.consensus.linearize().await?;

@@ -296,7 +296,13 @@ async fn the_owner_is_told_of_the_files_of_a_second_writer() {
     let write = format!(
         "muster invoke shop -d 'echo a >list; echo >>{gate}; until test $(wc -l <{gate}) = 2; do sleep 0.02; done; echo $MUSTER_INSTANCE >list'"
     );
-    desk.cli(&format!("{write} & {write}; wait $!; muster deploy shop --restart --wait"));
+    desk.cli(&format!("{write} & {write}; wait $!"));
+    let is_refused = || async {
+        ensure!(desk.cli("! muster volume export shop/outside -").1.contains("several instances"));
+        Ok(())
+    };
+    until("no export stands for both", is_refused).await.unwrap();
+    desk.cli("muster deploy shop --restart --wait");
     let is_told = || async {
         let problems = desk.cluster.client().cluster().await?.problems;
         let found = problems.into_iter().find(|problem| problem.code == "files_set_aside");

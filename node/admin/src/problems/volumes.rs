@@ -81,7 +81,7 @@ fn data_set_aside(state: &ClusterState) -> impl Iterator<Item = ClusterProblem> 
         snapshots.extend((more > 0).then(|| format!("and those of {more} more tenants")));
         let message = format!(
             "several instances of `{app}` have written outside of volumes, and it has continued without some of these files. \
-             For a week, `muster volume export` and `muster volume restore` take {}",
+             For a week, `muster volume export` and `muster volume restore` take {}. `muster volume list {app}/outside` has any others",
             snapshots.join(", ")
         );
         ClusterProblem::warning("files_set_aside", None, message).of_function(app, owner)

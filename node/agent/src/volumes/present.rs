@@ -65,8 +65,8 @@ impl Volumes {
         writers
     }
 
-    /// For one volume, or for all that have data. The files of several writers cannot be one snapshot, so these are left out.
-    /// Returns the volumes that have not got the present files.
+    /// For one volume, or for all that have data. Returns the volumes that have not got the present files.
+    /// The files of several writers cannot be one snapshot. That counts only for the one volume, or else any app could spoil each backup.
     pub async fn store_present_outside(&self, only: Option<VolumeId>) -> Vec<VolumeId> {
         let state = self.0.consensus.cluster_state();
         let mut by_volume = BTreeMap::<_, Vec<_>>::new();
@@ -82,8 +82,10 @@ impl Volumes {
             if instances.len() > 1 {
                 instances = self.writers_among(instances, LISTED_WITHIN).await;
             }
-            if let [id] = instances[..] {
-                writers.push((id, volume));
+            match instances[..] {
+                [id] => writers.push((id, volume)),
+                [_, _, ..] if only.is_some() => return vec![volume],
+                _ => {}
             }
         }
         let store = |(id, volume): (InstanceId, VolumeId)| async move {
