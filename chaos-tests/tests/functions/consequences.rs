@@ -105,7 +105,6 @@ async fn a_deployment_names_what_it_drops_and_whose_app_it_replaces() {
 
     desk.script("pruned", "write APP VOLUME; muster up APP; muster invoke APP -d kept; write stays; mkdir all; mv stays all; muster apply all");
     desk.script("pruned", "muster up all/stays --environment staging");
-    desk.check_refused("pruned", "erase", "muster apply all --prune --force --plan FLAG", "version APP");
     let prune = "muster apply all --prune --force FLAG";
     desk.check_refused_then_allowed(
         "pruned",

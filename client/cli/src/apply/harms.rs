@@ -15,8 +15,10 @@ pub(super) fn check(
     steps: &[Step],
     allowed: &mut BTreeSet<Consequence>,
 ) -> Result<(), Failure> {
+    // This is how to list all that could be deleted.
+    let only_lists = arguments.dry_run && arguments.force;
     let mut harms = Vec::new();
-    for step in steps.iter().filter(|step| step.has_effect()) {
+    for step in steps.iter().filter(|step| step.has_effect() && !(only_lists && step.deletes())) {
         let of_owner = arguments.owners.allowed(present.function(step));
         harms.extend(step.harms.iter().filter(|harm| Some(harm.consequence) != of_owner));
     }
