@@ -39,6 +39,8 @@ fn a_backlog_longer_than_the_startup_timeout_fails_no_launch() {
         let daemon = cluster.host(1).containers.daemon();
         daemon.set_work(1_000);
         for function in ["f", "g", "h"] {
+            // The engine works on the earlier functions meanwhile.
+            cluster.pass(200);
             place(cluster, function, 8, json!({ "startup_timeout_ms": 6_000 }));
         }
         // The last function does not wait for all instances of the others.
