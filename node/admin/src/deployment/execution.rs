@@ -48,7 +48,8 @@ impl Deployment {
 
         let before = app.consensus.with_state(|state| state.functions.get(name.as_str()).cloned());
         let reply = caller.change(app, Any::Functions(command)).await.map_err(|error| {
-            let (ApiError::Rejected(rejection), Some(spec)) = (&error, given) else { return error };
+            let ApiError::Rejected(rejection) = &error else { return error };
+            let Some(spec) = given else { return error };
             let coded = app.consensus.with_state(|state| missing_grant(state, caller, name, spec, rejection));
             coded.unwrap_or(error)
         })?;

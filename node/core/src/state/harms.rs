@@ -112,7 +112,8 @@ impl ClusterState {
         allowed: Option<&Allowed>,
         command: &Command,
     ) -> CommandResult {
-        let Some(allowed) = allowed.filter(|_| command.may_harm()) else {
+        let allowed = if command.may_harm() { allowed } else { None };
+        let Some(allowed) = allowed else {
             return self.execute_in_order(actor, ticket, command);
         };
         let mut after = self.clone();

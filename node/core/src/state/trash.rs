@@ -67,9 +67,9 @@ impl ClusterState {
 
     /// Deletes a function with its parts, and keeps it unless it is derived from an app, or a preview without data.
     pub(super) fn delete_app(&mut self, name: &FunctionName, command: &functions::Command) -> CommandResult {
-        let kept = self.functions.get(name.as_str()).cloned();
         let is_app = self.version >= SAFE_DEFAULTS_SINCE && self.functions.app_of(name).is_none();
-        let Some(function) = kept.filter(|_| is_app) else { return self.change_with_parts(name, command) };
+        let kept = if is_app { self.functions.get(name.as_str()).cloned() } else { None };
+        let Some(function) = kept else { return self.change_with_parts(name, command) };
         let app = self.as_deleted(name);
         let is_preview = function.current().spec.claimed_environment().is_some_and(|it| it.name.is_none());
         let reply = self.change_with_parts(name, command)?;

@@ -134,9 +134,9 @@ impl ClusterState {
             .functions
             .get(app.as_str())
             .filter(|it| it.tenancy().is_some_and(|it| it.from == tenant.from));
-        let Some(function) =
-            function.filter(|_| volumes.iter().any(|(_, original)| own.contains(original))).cloned()
-        else {
+        let has_volumes = volumes.iter().any(|(_, original)| own.contains(original));
+        let function = if has_volumes { function.cloned() } else { None };
+        let Some(function) = function else {
             return Err(Rejection::Conflict(format!(
                 "`{app}` no longer has the `[tenants]` or the volumes of this tenant: bring those back first"
             )));
