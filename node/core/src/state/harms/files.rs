@@ -62,7 +62,7 @@ impl ClusterState {
             .map(|path| format!(" --keep {}", path.trim_end_matches('/')))
             .collect();
         let remedy = if options.is_empty() {
-            "only a volume outlasts a deployment".to_owned()
+            "files that must stay belong in a volume".to_owned()
         } else {
             format!("`muster up{options}` moves such files into volumes")
         };
