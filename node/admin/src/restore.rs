@@ -103,7 +103,8 @@ async fn restore_all(
     let target = Target { owner, spec, origin };
     let tenants = TenantPlan::new(&app.consensus.cluster_state(), &upload.backup, wanted, &target)?;
     let snapshots = volumes.iter().map(|volume| volume.content.manifest).chain(tenants.snapshots());
-    let outside = OutsidePlan::new(upload.backup.state(), wanted, &tenants);
+    let mut outside = OutsidePlan::new(upload.backup.state(), wanted, &tenants);
+    outside.add_parts(upload.backup.state(), wanted, spec)?;
     let needed = snapshots.chain(outside.snapshots()).chain(spec.packages()).collect();
     let files = upload.find_files(app, owner, needed).await?;
     trial.restore.packages.clone_from(&files.packages);

@@ -193,12 +193,18 @@ async fn snapshot_volume(
                 "the next stop would replace a snapshot of volume {volume}: export the files, or move them into a volume with `--keep`"
             )));
         }
-        if !app.volumes.store_present_outside(Some(volume)).await.is_empty() {
+        let writers = app.volumes.store_present_outside(Some(volume)).await;
+        app.consensus.linearize().await?;
+        if writers.iter().any(|it| !it.is_stored) {
+            let why = format!("the present files of volume {volume} cannot be stored: name a snapshot");
+            return Err(ApiError::Conflict(why));
+        }
+        if writers.len() > 1 {
             return Err(ApiError::Conflict(format!(
-                "the present files of volume {volume} cannot be stored, or several instances have written them: name a snapshot"
+                "several instances have written the files of volume {volume}, and each has a snapshot now: name one of those in \
+                 `muster volume list {volume}`"
             )));
         }
-        app.consensus.linearize().await?;
         return Ok((StatusCode::ACCEPTED, present(&app, &caller, volume)?));
     }
     // The snapshot of a closed volume is its latest one again.

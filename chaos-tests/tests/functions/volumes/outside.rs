@@ -1,5 +1,7 @@
 //! No stop that the cluster chooses erases what an app has written outside of volumes, and no deployment does so unasked.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, ensure};
 use muster_chaos::{Engine, Settings};
 use muster_testing::DOCKER;
@@ -290,7 +292,8 @@ async fn a_first_write_during_a_drain_reaches_a_successor() {
 async fn the_owner_is_told_of_the_files_of_a_second_writer() {
     let desk = Desk::new(Engine::Process).await;
     desk.deploy_runner("scaling = { min = 2, max = 2 }\n");
-    desk.live_instances(|all| all.len() == 2).await;
+    let writers: Vec<_> =
+        desk.live_instances(|all| all.len() == 2).await.into_iter().map(|it| it.id).collect();
     let gate = desk.dir.path().join("gate").display().to_string();
     // Each request waits for the other, so they get different instances.
     let write = format!(
@@ -302,7 +305,9 @@ async fn the_owner_is_told_of_the_files_of_a_second_writer() {
         Ok(())
     };
     until("no export stands for both", is_refused).await.unwrap();
-    desk.cli("muster deploy shop --restart --wait");
+    assert!(!desk.cli("muster status").0.contains("several instances"), "both still have their files");
+    desk.cli("muster cluster backup - >all.backup; muster deploy shop --restart --wait");
+    assert!(writers.contains(&desk.run("cat list")), "a successor has the files of one");
     let is_told = || async {
         let problems = desk.cluster.client().cluster().await?.problems;
         let found = problems.into_iter().find(|problem| problem.code == "files_set_aside");
@@ -311,10 +316,36 @@ async fn the_owner_is_told_of_the_files_of_a_second_writer() {
     let message = until("the owner is told", is_told).await.unwrap();
     let snapshot = message.split('`').find(|part| part.starts_with("vol-")).unwrap();
     let kept = desk.cli(&format!("muster volume export {snapshot} - | tar xO app/list")).0;
-    assert!(kept.starts_with("i-"), "{message}");
+    assert!(writers.contains(&kept.trim().to_owned()), "{message}");
+    assert_ne!(desk.run("cat list"), kept.trim());
     desk.cli(&format!("muster volume restore {snapshot}"));
     assert_eq!(desk.run("cat list"), kept.trim());
     assert!(!desk.cli("muster status").0.contains("several instances"));
+
+    desk.cli("muster delete shop --force --purge --yes; muster restore all.backup --app shop");
+    let message = until("the owner is told again", is_told).await.unwrap();
+    let snapshot = message.split('`').find(|part| part.starts_with("vol-")).unwrap();
+    let kept = desk.cli(&format!("muster volume export {snapshot} - | tar xO app/list")).0;
+    let restored = BTreeSet::from([desk.run("cat list"), kept.trim().to_owned()]);
+    assert_eq!(restored, writers.into_iter().collect(), "the backup has the files of both");
+}
+
+#[test]
+async fn a_restore_brings_back_the_files_of_a_worker() {
+    let desk = Desk::new(Engine::Process).await;
+    let worker = "test -e state || echo $MUSTER_INSTANCE >state; echo has $(cat state); exec sleep 999";
+    desk.write("shop", &[("work", worker)]);
+    desk.deploy_runner(&format!("{ONE}workers.mail.command = ['sh', 'work']\n"));
+    let has_logged = async |app: &str, text: &str| {
+        let found = || async {
+            let log = desk.cli(&format!("muster logs {app}-mail")).0;
+            Ok(log[log.find(text).context("no such line")?..].lines().next().unwrap().to_owned())
+        };
+        until("the worker has logged its file", found).await.unwrap()
+    };
+    let first = has_logged("shop", "has i-").await;
+    desk.cli("muster cluster backup - >all.backup; muster restore all.backup --app shop --name copy");
+    has_logged("copy", &first).await;
 }
 
 #[test]

@@ -92,14 +92,15 @@ pub(super) async fn save_outside(app: &App, state: &mut ClusterState) -> Vec<Vol
     if before.outside().next().is_none() {
         return Vec::new();
     }
-    let failed = app.volumes.store_present_outside(None).await;
+    let present = app.volumes.store_present_outside(None).await;
+    let failed: BTreeSet<_> = present.iter().filter(|it| !it.is_stored).map(|it| it.volume).collect();
     let has_quorum = app.consensus.linearize().await.is_ok();
     let later = app.consensus.cluster_state();
     let mut gaps = Vec::new();
     for (id, volume) in before.unsettled_outside().filter(|(_, it)| !before.is_gone(it)) {
         let adopted = later.volumes.get(id).map(|saved| state.adopt_snapshots(id, saved));
         if failed.contains(&id) || !has_quorum || matches!(adopted, Some(Err(_))) {
-            let detail = "lacks what its running instance has written outside of volumes".to_owned();
+            let detail = "lacks what a running instance has written outside of volumes".to_owned();
             gaps.push(gap(id, volume, GapKind::Unsaved, detail));
         }
     }

@@ -67,21 +67,20 @@ fn data_outside(state: &ClusterState) -> impl Iterator<Item = ClusterProblem> {
 fn data_set_aside(state: &ClusterState) -> impl Iterator<Item = ClusterProblem> {
     let mut by_app = BTreeMap::<_, Vec<String>>::new();
     for (id, volume) in state.volumes.unsettled_outside().filter(|(_, it)| !state.volumes.is_gone(it)) {
-        let Some(number) = volume.outside.as_ref().and_then(|outside| outside.conflict()) else { continue };
         let function = state.functions.get(volume.app.as_str());
         if function.is_some_and(|it| it.owner == volume.owner && it.current().spec.minds_files()) {
-            by_app
-                .entry((&volume.app, &volume.owner))
-                .or_default()
-                .push(format!("`{id} --snapshot {number}`"));
+            for number in state.conflicts_in(volume) {
+                let snapshots = by_app.entry((&volume.app, &volume.owner)).or_default();
+                snapshots.push(format!("`{id} --snapshot {number}`"));
+            }
         }
     }
     by_app.into_iter().map(|((app, owner), mut snapshots)| {
         let more = snapshots.drain(snapshots.len().min(SNAPSHOTS_NAMED_MAX)..).count();
-        snapshots.extend((more > 0).then(|| format!("and those of {more} more tenants")));
+        snapshots.extend((more > 0).then(|| format!("and {more} more")));
         let message = format!(
             "several instances of `{app}` have written outside of volumes, and it has continued without some of these files. \
-             For a week, `muster volume export` and `muster volume restore` take {}. `muster volume list {app}/outside` has any others",
+             For a week, `muster volume export` and `muster volume restore` take {}",
             snapshots.join(", ")
         );
         ClusterProblem::warning("files_set_aside", None, message).of_function(app, owner)

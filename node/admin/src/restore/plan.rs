@@ -280,10 +280,6 @@ impl Plan {
                     .push(format!("`{other}`, a function of its own: restore it with --app {other}"));
             }
         }
-        for part in saved.functions.parts_of(original).iter().filter(|it| !saved.data_outside(it).is_empty())
-        {
-            self.report.omitted.push(format!("what `{part}` has written outside of volumes"));
-        }
         self.report
             .omitted
             .push("other versions and snapshots, aliases, grants and async invocations".to_owned());

@@ -23,8 +23,8 @@ use crate::extract::Caller;
 const BATCH_BYTES: usize = 24 << 10;
 /// More than a tenant or one of its volumes takes in a command, apart from its name.
 const ENTRY_BYTES: usize = 96;
-/// How long the tenants wait for the restored version.
-const START_LIMIT: Duration = Duration::from_secs(120);
+/// How long tenants and workers wait for the restored version.
+pub(super) const START_LIMIT: Duration = Duration::from_secs(120);
 /// How long running tenants get to stop and to change their files.
 const REPLACEMENT_LIMIT: Duration = Duration::from_secs(600);
 const POLL: Duration = Duration::from_millis(100);
@@ -233,7 +233,7 @@ fn why_unsaved(backup: &DecodedBackup, volume: VolumeId) -> Option<&str> {
     unsaved.find(|gap| gap.id == volume.to_string()).map(|gap| gap.detail.as_str())
 }
 
-async fn wait_while(app: &App, limit: Duration, condition: impl Fn(&ClusterState) -> bool) {
+pub(super) async fn wait_while(app: &App, limit: Duration, condition: impl Fn(&ClusterState) -> bool) {
     let waiting = async {
         while app.consensus.with_state(&condition) && !app.stopping.is_cancelled() {
             sleep(POLL).await;

@@ -1,7 +1,7 @@
 //! Gives a new instance the files that its predecessor [has left](super::leaving) outside of volumes.
 //!
 //! **Invariant.** An instance that replaces one with data, or several of which only one has written, starts after that one has
-//! stopped, or is lost.
+//! stopped, or is lost. If several have written, they keep serving, and it starts with the present files of one.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufWriter, Write};
@@ -46,8 +46,14 @@ impl Volumes {
             // One may have left its files a moment ago.
             let _the_launch_needs_a_quorum_too = host.consensus.linearize().await;
         }
-        if let [only] = predecessors[..] {
-            host.await_files_of(only).await;
+        let serving = predecessors.iter().copied().find(|other| host.is_ready(*other));
+        match (&predecessors[..], serving) {
+            ([], _) => {}
+            (&[first], _) | (&[first, ..], None) => host.await_files_of(first).await,
+            (_, Some(writer)) => {
+                let _its_stop_stores_them_too = self.store_present(writer).await;
+                let _the_launch_needs_a_quorum_too = host.consensus.linearize().await;
+            }
         }
         for _ in 1..ATTEMPTS {
             match self.fetch_inheritance(id).await {

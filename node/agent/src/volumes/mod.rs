@@ -60,6 +60,7 @@ use tokio::time::Instant;
 
 use self::holders::Holder;
 use self::pace::{Backoff, Occasion, Work};
+pub use self::present::PresentFiles;
 use self::replicating::Replication;
 use self::restoring::Successor;
 pub use self::store::Upload;

@@ -22,6 +22,13 @@ const LISTED_WITHIN: Duration = Duration::from_secs(10);
 const STORED_WITHIN: Duration = Duration::from_secs(120);
 const STORED_AT_ONCE: usize = 8;
 
+/// What became of the files of one running instance.
+#[derive(Clone, Copy, Debug)]
+pub struct PresentFiles {
+    pub volume: VolumeId,
+    pub is_stored: bool,
+}
+
 pub(super) fn register(host: &Arc<HostVolumes>, router: &mut Router) {
     router.add(&STORE, host, async |host, _, instance| {
         Ok(Volumes(Arc::clone(&host)).store_own(instance).await)
@@ -65,9 +72,8 @@ impl Volumes {
         writers
     }
 
-    /// For one volume, or for all that have data. Returns the volumes that have not got the present files.
-    /// The files of several writers cannot be one snapshot. That counts only for the one volume, or else any app could spoil each backup.
-    pub async fn store_present_outside(&self, only: Option<VolumeId>) -> Vec<VolumeId> {
+    /// For one volume, or for all that have data. Each writer gets a snapshot.
+    pub async fn store_present_outside(&self, only: Option<VolumeId>) -> Vec<PresentFiles> {
         let state = self.0.consensus.cluster_state();
         let mut by_volume = BTreeMap::<_, Vec<_>>::new();
         for (id, _) in state.instances.live().filter(|(_, it)| it.phase == Phase::Ready) {
@@ -82,23 +88,19 @@ impl Volumes {
             if instances.len() > 1 {
                 instances = self.writers_among(instances, LISTED_WITHIN).await;
             }
-            match instances[..] {
-                [id] => writers.push((id, volume)),
-                [_, _, ..] if only.is_some() => return vec![volume],
-                _ => {}
-            }
+            writers.extend(instances.into_iter().map(|id| (id, volume)));
         }
         let store = |(id, volume): (InstanceId, VolumeId)| async move {
-            let is_stored = self.0.ask_host_of(id, &STORE, &id, STORED_WITHIN, self.store_own(id)).await;
             // One that has begun to stop meanwhile leaves its files itself.
-            let is_ready = |it: &muster_core::ClusterState| {
-                it.instances.get(id).is_some_and(|it| it.phase == Phase::Ready)
-            };
-            (is_stored != Some(true) && self.0.consensus.with_state(is_ready)).then_some(volume)
+            let is_stored = self.store_present(id).await || !self.0.is_ready(id);
+            PresentFiles { volume, is_stored }
         };
-        let outcomes: Vec<_> =
-            stream::iter(writers).map(store).buffer_unordered(STORED_AT_ONCE).collect().await;
-        outcomes.into_iter().flatten().collect()
+        stream::iter(writers).map(store).buffer_unordered(STORED_AT_ONCE).collect().await
+    }
+
+    /// Whether the files of an instance on any host were stored.
+    pub(super) async fn store_present(&self, id: InstanceId) -> bool {
+        self.0.ask_host_of(id, &STORE, &id, STORED_WITHIN, self.store_own(id)).await == Some(true)
     }
 
     async fn store_own(&self, id: InstanceId) -> bool {
@@ -115,5 +117,11 @@ impl Volumes {
             volumes.store_running(&engine, id, !is_paused).await
         });
         matches!(storing.await, Ok(Ok(())))
+    }
+}
+
+impl HostVolumes {
+    pub(super) fn is_ready(&self, id: InstanceId) -> bool {
+        self.consensus.with_state(|state| state.instances.get(id).is_some_and(|it| it.phase == Phase::Ready))
     }
 }

@@ -23,7 +23,7 @@ pub use self::history::{Cause, Content, History, Snapshot};
 pub use self::outside::{
     DATA_PATHS_MAX, Legacy, OUTSIDE, Outside, OutsideStep, RESTORED, SavedFiles, Writer,
 };
-pub(crate) use self::outside::{Setup, WRITERS_MAX};
+pub(crate) use self::outside::{SetAside, Setup, WRITERS_MAX};
 pub use self::spec::{
     Durability, Failover, MOUNTS_MAX, SIZE_MB_DEFAULT, SIZE_MB_MAX, VolumeSpec, is_database,
 };

@@ -37,11 +37,13 @@ pub enum OutsideStep {
     Leave(Content),
 }
 
-/// What the next instance of a function or of one of its tenants would get.
+/// Files of a function or of one of its tenants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedFiles {
     pub tenant: Option<TenantId>,
     pub content: Content,
+    /// Whether they are those of a further writer. Otherwise the next instance gets them.
+    pub is_set_aside: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,12 +51,18 @@ pub struct Outside {
     pub writers: BTreeMap<InstanceId, Writer>,
     /// Describes the latest snapshot.
     pub legacy: Option<Legacy>,
-    /// When each of the other snapshots goes.
-    pub(crate) set_aside_until: BTreeMap<u64, Timestamp>,
-    /// The newest of these with data that was set aside only because another instance had written too.
-    pub(crate) conflict: Option<u64>,
+    /// Describes the other snapshots.
+    pub(crate) set_aside: BTreeMap<u64, SetAside>,
     /// The cluster's newest placement at the last restore. The files of such instances are set aside.
     pub(crate) restored_after: Option<Generation>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SetAside {
+    pub(crate) until: Timestamp,
+    pub(crate) writer: Option<InstanceId>,
+    /// Whether it has data, and was set aside only because another instance had written too.
+    pub(crate) is_conflict: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +74,8 @@ pub struct Writer {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Legacy {
+    /// `None` if it was restored.
+    pub(crate) writer: Option<InstanceId>,
     pub(crate) version: u64,
     pub(crate) setup: Setup,
     pub data: Vec<String>,
@@ -128,16 +138,17 @@ impl Legacy {
     }
 }
 
+impl SetAside {
+    pub(crate) fn new(writer: Option<InstanceId>, is_conflict: bool, now: Timestamp) -> SetAside {
+        SetAside { until: now + KEPT_FOR, writer, is_conflict }
+    }
+}
+
 impl Outside {
     /// Whether it has only the files for the next instance.
     pub(crate) fn is_settled(&self) -> bool {
         let is_used = self.legacy.as_ref().is_some_and(|legacy| legacy.unused_since.is_none());
-        is_used && self.writers.is_empty() && self.set_aside_until.is_empty()
-    }
-
-    /// The snapshot with data that the app has gone on without, although no deployment has dropped it.
-    pub fn conflict(&self) -> Option<u64> {
-        self.conflict.filter(|number| self.set_aside_until.contains_key(number))
+        is_used && self.writers.is_empty() && self.set_aside.is_empty()
     }
 
     /// Makes `content` the latest snapshot. `continues`: its instance had the present one.
@@ -151,22 +162,43 @@ impl Outside {
     ) {
         let previous = history.latest().map(|latest| latest.number);
         history.push(Cause::Stop, content, now);
+        self.omit_earlier_of(history, legacy.writer);
         let Some((number, former)) = previous.zip(self.legacy.replace(legacy.clone())) else { return };
         if continues || former.data.is_empty() && former.version == legacy.version {
             history.omit(number);
             return;
         }
-        self.set_aside(history, number, now);
-        if !former.data.is_empty() && former.setup == legacy.setup {
-            self.conflict = Some(number);
+        let is_conflict = !former.data.is_empty() && former.setup == legacy.setup;
+        self.set_aside(history, number, SetAside::new(former.writer, is_conflict, now));
+    }
+
+    /// Adds `content` without making it the latest snapshot, unless some snapshot has it.
+    pub(crate) fn add_aside(
+        &mut self,
+        history: &mut History,
+        content: Content,
+        entry: SetAside,
+        now: Timestamp,
+    ) {
+        if history.iter().all(|it| it.content.manifest != content.manifest) {
+            let number = history.push(Cause::SetAside, content, now);
+            self.omit_earlier_of(history, entry.writer);
+            self.set_aside(history, number, entry);
         }
     }
 
-    pub(crate) fn set_aside(&mut self, history: &mut History, number: u64, now: Timestamp) {
+    /// Removes what was set aside of an instance, whose later files continue that.
+    fn omit_earlier_of(&mut self, history: &mut History, writer: Option<InstanceId>) {
+        for (number, _) in self.set_aside.extract_if(.., |_, it| writer.is_some() && it.writer == writer) {
+            history.omit(number);
+        }
+    }
+
+    fn set_aside(&mut self, history: &mut History, number: u64, entry: SetAside) {
         history.set_aside(number);
-        self.set_aside_until.insert(number, now + KEPT_FOR);
-        if self.set_aside_until.len() > SET_ASIDE_MAX
-            && let Some((oldest, _)) = self.set_aside_until.pop_first()
+        self.set_aside.insert(number, entry);
+        if self.set_aside.len() > SET_ASIDE_MAX
+            && let Some((oldest, _)) = self.set_aside.pop_first()
         {
             history.omit(oldest);
         }

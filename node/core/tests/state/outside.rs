@@ -131,7 +131,7 @@ impl Hosts {
 
     fn has_conflict(&self) -> bool {
         let mut volumes = self.world.state.volumes.unsettled_outside();
-        volumes.any(|(_, volume)| volume.outside.as_ref().unwrap().conflict().is_some())
+        volumes.any(|(_, volume)| !self.world.state.conflicts_in(volume).is_empty())
     }
 
     fn pass_days(&mut self, days: u64) {
@@ -196,6 +196,32 @@ fn the_files_of_several_writers_are_set_aside_for_a_week() {
     hosts.pass_days(1);
     assert!(!hosts.has_conflict());
     assert_eq!([hosts.stored(Cause::Stop), hosts.stored(Cause::SetAside)], [vec![3], vec![]]);
+}
+
+#[test]
+fn running_writers_have_one_snapshot_each_and_are_no_conflict_until_they_stop() {
+    let mut hosts = Hosts::new();
+    let writers = [hosts.start().0, hosts.start().0, hosts.start().0];
+    for round in [10, 20] {
+        for (files, instance) in (round..).zip(writers) {
+            hosts.leave(instance, files, true);
+        }
+        assert_eq!(hosts.stored(Cause::Stop), [round]);
+        assert_eq!(hosts.stored(Cause::SetAside), [round + 1, round + 2]);
+        assert!(!hosts.has_conflict());
+    }
+    let saved = hosts.world.state.saved_outside(&app());
+    let saved: Vec<_> = saved.iter().map(|it| (it.content.manifest.0[0], it.is_set_aside)).collect();
+    assert_eq!(saved, [(20, false), (21, true), (22, true)]);
+
+    assert_eq!(hosts.start().1, Some(20));
+    for (files, instance) in [20, 31, 22].into_iter().zip(writers) {
+        hosts.leave(instance, files, true);
+        hosts.stop(instance);
+    }
+    assert_eq!([hosts.stored(Cause::Stop), hosts.stored(Cause::SetAside)], [vec![20], vec![22, 31]]);
+    let (_, volume) = hosts.world.state.volumes.outside().next().unwrap();
+    assert_eq!(hosts.world.state.conflicts_in(volume).len(), 2);
 }
 
 #[test]

@@ -16,8 +16,8 @@ use crate::tenants::Tenant;
 use crate::trash::Item;
 use crate::version::SAFE_DEFAULTS_SINCE;
 use crate::volumes::{
-    Cause, Content, DATA_PATHS_MAX, History, Legacy, Outside, OutsideStep, Setup, TENANT_VOLUMES_MAX, Volume,
-    WRITERS_MAX, Writer,
+    Content, DATA_PATHS_MAX, History, Legacy, Outside, OutsideStep, SetAside, Setup, TENANT_VOLUMES_MAX,
+    Volume, WRITERS_MAX, Writer,
 };
 
 /// Stands for the paths of tenants, because a reader of a message about an app may not know its tenants.
@@ -173,6 +173,13 @@ impl ClusterState {
         paths.map(String::as_str).collect()
     }
 
+    /// The snapshots with data that an app has gone on without, although no deployment has dropped them.
+    pub fn conflicts_in(&self, volume: &Volume) -> Vec<u64> {
+        let set_aside = volume.outside.iter().flat_map(|outside| &outside.set_aside);
+        let is_left = |it: &SetAside| it.is_conflict && !it.writer.is_some_and(|id| self.is_running(id));
+        set_aside.filter(|(_, it)| is_left(it)).map(|(number, _)| *number).collect()
+    }
+
     /// Whether an instance would store the files of this volume again.
     pub(super) fn has_running_writer(&self, volume: &Volume) -> bool {
         let mut writers = volume.outside.iter().flat_map(|outside| outside.writers.keys());
@@ -263,14 +270,16 @@ impl ClusterState {
             return;
         }
         let data = writer.data.clone();
-        let own = Legacy { version: version.number, setup: Setup::of(version), data, unused_since: None };
+        let setup = Setup::of(version);
+        let own = Legacy { writer: Some(id), version: version.number, setup, data, unused_since: None };
         let continues = writer.base == latest;
         // The cluster has gone on without a lost instance.
         let is_successor = |other: &InstanceId| self.is_running(*other) && self.has_data(*other);
         let is_overtaken =
             instance.phase.is_ended() && (!continues || outside.writers.keys().any(is_successor));
+        let has_heir = outside.writers.iter().any(|(other, it)| it.base == latest && is_successor(other));
         let is_outranked = outside.legacy.as_ref().is_some_and(|present| {
-            let has_more = !present.data.is_empty() && own.data.is_empty();
+            let has_more = !present.data.is_empty() && (own.data.is_empty() || has_heir);
             !continues
                 && present.goes_to(function.current())
                 && (has_more || !own.goes_to(function.current()))
@@ -279,12 +288,9 @@ impl ClusterState {
         if !is_overtaken && !is_outranked && !is_replaced {
             outside.replace_latest(history, content, own, continues, self.clock);
             writer.base = Some(content.manifest);
-        } else if !own.data.is_empty() && history.iter().all(|it| it.content.manifest != content.manifest) {
-            let number = history.push(Cause::SetAside, content, self.clock);
-            outside.set_aside(history, number, self.clock);
-            if own.goes_to(function.current()) && !is_replaced {
-                outside.conflict = Some(number);
-            }
+        } else if !own.data.is_empty() {
+            let is_conflict = own.goes_to(function.current()) && !is_replaced;
+            outside.add_aside(history, content, SetAside::new(Some(id), is_conflict, self.clock), self.clock);
         }
     }
 

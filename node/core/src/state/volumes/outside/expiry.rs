@@ -65,7 +65,7 @@ impl ClusterState {
             outside.writers.retain(|writer, _| !expired.writers.contains(writer));
             for number in expired.snapshots {
                 history.omit(number);
-                outside.set_aside_until.remove(&number);
+                outside.set_aside.remove(&number);
             }
             if history.latest().is_none() {
                 outside.legacy = None;
@@ -86,7 +86,7 @@ impl ClusterState {
             self.instances.get(*id).is_none_or(|it| matches!(it.phase, Phase::Stopped | Phase::Failed))
         };
         let writers: Vec<_> = outside.writers.keys().copied().filter(has_ended).collect();
-        let set_aside = outside.set_aside_until.iter().filter(|(_, until)| now >= **until);
+        let set_aside = outside.set_aside.iter().filter(|(_, it)| now >= it.until);
         let mut snapshots: Vec<_> = set_aside.map(|(number, _)| *number).collect();
         if self.is_obsolete(volume, outside, now) {
             snapshots.extend(volume.history.latest().map(|latest| latest.number));

@@ -5,22 +5,15 @@ use crate::ids::{ChangeId, FunctionName, VolumeId};
 use crate::instances::DrainReason;
 use crate::rejection::{Rejection, ResourceKind};
 use crate::state::{ClusterState, CommandResult, Reply};
-use crate::volumes::{Content, Legacy, Origin, RESTORED, SavedFiles, Setup, Volume};
+use crate::volumes::{Content, Legacy, Origin, RESTORED, SavedFiles, SetAside, Setup, Volume};
 
 impl ClusterState {
-    /// The stored data that the version in service, or its tenants, would start with.
+    /// The stored data that the version in service, or its tenants, would start with, each followed by that of further writers.
     pub fn saved_outside(&self, name: &FunctionName) -> Vec<SavedFiles> {
         let serving = self.functions.get(name.as_str()).and_then(|function| function.in_service());
         let Some((own, serving)) = self.outside_of_app(name).zip(serving) else { return Vec::new() };
-        let saved = |id: VolumeId| {
-            let volume = self.volumes.get(id)?;
-            let legacy = volume.outside.as_ref()?.legacy.as_ref()?;
-            let content = volume.history.latest()?.content;
-            let content = Content { added_bytes: content.used_bytes, ..content };
-            let is_used = !legacy.data.is_empty() && legacy.goes_to(serving);
-            is_used.then(|| SavedFiles { tenant: volume.tenant.clone(), content })
-        };
-        self.volumes.copies_of(own).map(|(_, copy)| copy).chain([own]).filter_map(saved).collect()
+        let ids = self.volumes.copies_of(own).map(|(_, copy)| copy).chain([own]);
+        ids.filter_map(|id| self.volumes.get(id)).flat_map(|volume| saved_in(volume, serving)).collect()
     }
 
     /// All of the `files`, or none.
@@ -36,12 +29,16 @@ impl ClusterState {
         let replaced = || Rejection::Stale(format!("version {number} of `{name}` has been replaced already"));
         let version = function.version(number).ok_or_else(replaced)?;
         let mut after = self.clone();
-        for SavedFiles { tenant, content } in files {
+        for SavedFiles { tenant, content, is_set_aside } in files {
             if let Some(tenant) = tenant {
                 after.existing_tenant(name, tenant)?;
             }
             let id = after.provide_outside(name, &function, tenant.clone(), change.0 ^ random_of(content))?;
-            after.continue_outside(id, version, *content, change)?;
+            if *is_set_aside {
+                after.add_aside(id, *content)?;
+            } else {
+                after.continue_outside(id, version, *content, change)?;
+            }
         }
         *self = after;
         Ok(Reply::Done)
@@ -65,6 +62,14 @@ impl ClusterState {
         self.continue_outside(id, function.in_service().unwrap_or(function.current()), content, change)
     }
 
+    fn add_aside(&mut self, id: VolumeId, content: Content) -> CommandResult {
+        let volume = self.volumes.existing(id)?;
+        let mut outside = volume.outside.as_deref().cloned().unwrap_or_default();
+        let mut history = volume.history.clone();
+        outside.add_aside(&mut history, content, SetAside::new(None, true, self.clock), self.clock);
+        self.store_outside(id, outside, history)
+    }
+
     /// Stops the instances that have other files. Theirs are set aside.
     fn continue_outside(
         &mut self,
@@ -86,9 +91,12 @@ impl ClusterState {
         let mut outside = outside.as_deref().cloned().unwrap_or_default();
         let mut history = history;
         let data = vec![RESTORED.to_owned()];
-        let legacy = Legacy { version: version.number, setup: Setup::of(version), data, unused_since: None };
+        let setup = Setup::of(version);
+        let legacy = Legacy { writer: None, version: version.number, setup, data, unused_since: None };
         outside.replace_latest(&mut history, content, legacy, false, self.clock);
-        outside.conflict = None;
+        for entry in outside.set_aside.values_mut() {
+            entry.is_conflict = false;
+        }
         outside.restored_after = Some(self.instances.last_generation());
         self.store_outside(id, outside, history)?;
         self.volumes.update(id, |volume| volume.last_restore = Some(change));
@@ -100,6 +108,23 @@ impl ClusterState {
         }
         Ok(Reply::Done)
     }
+}
+
+fn saved_in(volume: &Volume, serving: &Version) -> Vec<SavedFiles> {
+    let Some(outside) = &volume.outside else { return Vec::new() };
+    let saved = |content: Content, is_set_aside: bool| SavedFiles {
+        tenant: volume.tenant.clone(),
+        content: Content { added_bytes: content.used_bytes, ..content },
+        is_set_aside,
+    };
+    let mut files = Vec::new();
+    if outside.legacy.as_ref().is_some_and(|legacy| !legacy.data.is_empty() && legacy.goes_to(serving)) {
+        files.extend(volume.history.latest().map(|latest| saved(latest.content, false)));
+    }
+    let conflicts = outside.set_aside.iter().filter(|(_, it)| it.is_conflict);
+    let conflicts = conflicts.filter_map(|(number, _)| volume.history.get(*number));
+    files.extend(conflicts.map(|snapshot| saved(snapshot.content, true)));
+    files
 }
 
 /// So that the volumes of one restore rarely try the same id.
