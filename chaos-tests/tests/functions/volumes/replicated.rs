@@ -76,6 +76,24 @@ async fn only_a_write_to_a_replicated_volume_makes_a_snapshot() {
     assert!(replicated <= 1 && volume.snapshots.len() <= written.snapshots.len() + 2, "{volume:?}");
 }
 
+#[test(needs(PYTHON))]
+async fn a_release_has_passed_only_when_its_writes_are_in_a_snapshot() {
+    let desk = Desk::new(Engine::Process).await;
+    for (schema, durability) in [("1", ""), ("2", REPLICATED)] {
+        // The worker keeps the volume open.
+        let settings = format!(
+            "release = 'echo {schema} >data/schema'\nworkers.w = ['sleep', '999']\n{DATA}{durability}"
+        );
+        for round in ["a", "b"] {
+            desk.deploy(&settings.replace(" >data", &format!("{round} >data")));
+            let number = desk.latest_snapshot().await;
+            let stored =
+                desk.cli(&format!("muster volume export shop/data --snapshot {number} - | tar xO schema")).0;
+            assert_eq!(stored.trim(), format!("{schema}{round}"));
+        }
+    }
+}
+
 #[test(slow, needs(PYTHON))]
 #[ignore = "left to .ci/full: waits for the removal of files"]
 async fn replaced_snapshots_leave_the_disks_soon() {

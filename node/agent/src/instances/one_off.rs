@@ -50,6 +50,7 @@ pub(super) async fn supervise(
     cancel: CancellationToken,
 ) -> Outcome {
     let generation = instance.generation;
+    let reach = context.volumes.reach_of_release(instance);
     let running = async {
         let token = token.ok_or("the cluster has no certificate authority yet")?;
         let _attached = context.commands.attach(id, addr, token);
@@ -60,9 +61,15 @@ pub(super) async fn supervise(
             _ => Err(exec_limit(context, id).await),
         }
     };
-    let Some(result) = cancel.run_until_cancelled(Box::pin(running)).await else { return Outcome::Cancelled };
+    let Some(mut result) = cancel.run_until_cancelled(Box::pin(running)).await else {
+        return Outcome::Cancelled;
+    };
     // The next release may begin as soon as the end is committed.
     remove(context, id, Some(instance.engine), Millis(context.settings.stop_grace_ms)).await;
+    if result.is_ok() {
+        let saved = context.volumes.save_released(id, reach).await;
+        result = saved.map_err(|why| failure(why.to_string(), ""));
+    }
     let report = match result {
         Ok(()) => Command::PassRelease { instance: id, generation },
         Err(Failure { reason, observed }) => {

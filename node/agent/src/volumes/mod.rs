@@ -6,7 +6,7 @@
 //! keeps snapshots on a majority, [`shared`] has the volumes on a network file system, and [`written`] looks for data that
 //! instances have written outside of their volumes, which [`kept`] moves into one. [`leaving`] stores it at a stop,
 //! [`parting`] when the node stops, and [`inheriting`] gives it to the next instance. [`trial`] makes a volume for the node's [proof](crate::proof).
-//! [`replicating`] takes the snapshots that responses wait for, and [`vacating`] gives up the copies of stopped tenants.
+//! [`replicating`] takes the snapshots that responses wait for, and [`released`] those that a release waits for. [`vacating`] gives up the copies of stopped tenants.
 //!
 //! Each tenant counts as an app of its own here, so nothing that happens to its volumes reaches another one.
 //!
@@ -31,6 +31,7 @@ mod opening;
 mod pace;
 mod parting;
 mod present;
+mod released;
 mod replicating;
 mod restoring;
 mod saving;
