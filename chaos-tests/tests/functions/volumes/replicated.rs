@@ -11,7 +11,7 @@ use muster_chaos::{Engine, Settings};
 use muster_testing::wait::{DEADLINE, until};
 
 use super::super::projects::{Desk, PYTHON};
-use super::DATA;
+use super::{APP, COMMAND, DATA};
 
 const REPLICATED: &str = "durability = 'replicated'\n";
 
@@ -92,6 +92,23 @@ async fn a_release_has_passed_only_when_its_writes_are_in_a_snapshot() {
             assert_eq!(stored.trim(), format!("{schema}{round}"));
         }
     }
+}
+
+#[test(slow, needs(PYTHON))]
+#[ignore = "left to .ci/full: waits for a lease"]
+async fn an_app_moves_by_itself_if_its_host_is_lost_during_its_first_release() {
+    let desk = Desk::of_three(Settings::default().engine(Engine::Process)).await;
+    let gate = desk.dir.path().join("gate").display().to_string();
+    let release =
+        format!("release = 'echo 1 >>data/runs; test -e {gate} || {{ touch {gate}; sleep 999; }}'\n");
+    desk.write(
+        "shop",
+        &[("function.toml", &format!("{COMMAND}{release}{DATA}{REPLICATED}")), ("app.py", APP)],
+    );
+    desk.cli(&format!("tar cf app.tar -C shop app.py; muster deploy shop --package app.tar; until test -e {gate}; do sleep 0.05; done"));
+    desk.lose(desk.host().await).await;
+    desk.get("").await;
+    assert_eq!(desk.cli("muster exec shop -- cat data/runs").0, "1\n");
 }
 
 #[test(slow, needs(PYTHON))]

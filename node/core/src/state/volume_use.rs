@@ -10,6 +10,7 @@ use crate::instances::{Instance, Trigger};
 use crate::mutant;
 use crate::rejection::Rejection;
 use crate::units::{Millis, Timestamp};
+use crate::version::SAFE_DEFAULTS_SINCE;
 use crate::volumes::{Cause, Durability, Trouble, VOLUMES_MAX, Volume};
 
 /// Why an instance cannot have its volumes now.
@@ -197,12 +198,17 @@ impl ClusterState {
             });
             let durability =
                 spec.as_ref().and_then(|spec| spec.hosting.volumes.get(at)).map(|it| it.durability);
+            let is_replicated = durability == Some(Durability::Replicated);
+            // No client sees the writes of a release before they are saved, so its host may be lost without a loss.
+            let is_early = is_replicated
+                && instance.cause.trigger == Trigger::Release
+                && self.version >= SAFE_DEFAULTS_SINCE;
             self.volumes.update(*volume, |volume| {
                 volume.users.insert(id);
-                // Only the instances that send responses decide.
-                if !instance.is_task {
+                // Otherwise only the instances that send responses decide.
+                if !instance.is_task || is_early {
                     let since = volume.replicated_since.unwrap_or(now);
-                    volume.replicated_since = (durability == Some(Durability::Replicated)).then_some(since);
+                    volume.replicated_since = is_replicated.then_some(since);
                 }
             });
         }
