@@ -281,11 +281,10 @@ async fn export_volume(
         ApiError::Conflict(format!("volume {id} has no snapshot{number}"))
     })?;
     let permit = app.pools.downloads.take(&caller.account).map_err(|full| limit_error("downloads", full))?;
+    let export = app.volumes.export(id, content).await.map_err(|error| unreadable(id, number, error))?;
     // Once the archive has begun, an error can only cut it short.
     app.volumes.check_readable(content).await.map_err(|error| unreadable(id, number, error))?;
     caller.disclose(&app, Disclosure::Snapshot { volume: id, number }, Consistency::Linearizable).await?;
-    let export =
-        app.volumes.export(id, content).await.map_err(|error| refusal(error, ErrorCode::Conflict))?;
     let body = written_by(move |out| {
         let _held_until_written = permit;
         let mut out = BufWriter::with_capacity(CHUNK_BYTES, out);

@@ -1,5 +1,6 @@
 //! Volumes with `durability = "replicated"`, and the copies of tenants on their hosts.
 
+use std::collections::BTreeSet;
 use std::fs;
 
 use anyhow::ensure;
@@ -109,6 +110,38 @@ async fn an_app_moves_by_itself_if_its_host_is_lost_during_its_first_release() {
     desk.lose(desk.host().await).await;
     desk.get("").await;
     assert_eq!(desk.cli("muster exec shop -- cat data/runs").0, "1\n");
+}
+
+#[test(needs(PYTHON))]
+async fn a_slow_export_or_backup_keeps_its_own_pieces_and_no_others() {
+    let settings =
+        Settings::default().nodes(1).engine(Engine::Process).set("packages.keep_unused_seconds", 1);
+    let desk = Desk::of_three(settings).await;
+    desk.deploy(&format!("{DATA}{REPLICATED}").replace("size_mb = 16", "size_mb = 64"));
+    let files = || -> BTreeSet<_> {
+        let listed = fs::read_dir(desk.cluster.data_dir(1).join("packages")).unwrap();
+        listed.map(|it| it.unwrap().file_name()).collect()
+    };
+    let key = Some(desk.cluster.root_key());
+    let volume = desk.volume(|_| true).await.id;
+    for path in [format!("/v1/volumes/{volume}/content"), "/v1/cluster/backup".to_owned()] {
+        desk.cli("muster exec shop -- sh -c 'head -c 40000000 /dev/urandom >data/large'");
+        desk.get("map/0").await;
+        let slow = desk.cluster.request(1, Method::GET, &path, key).send().await.unwrap();
+        assert_eq!(slow.status(), 200);
+        desk.cli("muster exec shop -- rm data/large");
+        let before = files();
+        desk.get("map/1").await;
+        desk.get("map/2").await;
+        let passing = &files() - &before;
+        desk.get("map/3").await;
+        let is_collected = || async {
+            ensure!(!passing.is_subset(&files()));
+            Ok(())
+        };
+        until("a later snapshot has lost a file", is_collected).await.unwrap();
+        assert!(slow.bytes().await.unwrap().len() > 40_000_000, "{path}");
+    }
 }
 
 #[test(slow, needs(PYTHON))]

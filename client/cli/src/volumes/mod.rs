@@ -394,7 +394,10 @@ async fn export(
         }
         volume = with_fresh_snapshot(client, volume).await?;
     }
-    let number = number.or(latest(&volume));
+    // The next write would replace a replicated snapshot. The one that was just taken stays.
+    let lasting =
+        volume.snapshots.iter().find(|it| !["set_aside", "replicated"].contains(&it.cause.as_str()));
+    let number = number.or(lasting.map(|snapshot| snapshot.number));
     let body =
         client.export_volume(&volume.id, number).await.doing(format_args!("export {}", label(&volume)))?;
     let number = number.unwrap_or(0);

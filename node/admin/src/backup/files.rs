@@ -1,5 +1,5 @@
 //! Writes the files that the state refers to into a backup. Each file is checked, and is fetched from another node if this one
-//! has no intact copy. All functions here block their thread.
+//! has no intact copy. Writing blocks the thread.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -27,6 +27,35 @@ const PIECES_PER_BUNDLE: usize = 2_000;
 const BUNDLE_BYTES: u64 = 512 << 20;
 /// How many files are checked or fetched at a time. Each tenant adds a few small ones.
 const FILES_AT_ONCE: usize = 8;
+
+/// Keeps the files of a backup on this node, however long it takes to write them.
+#[derive(Debug, Default)]
+pub(super) struct Held {
+    packages: BTreeMap<PackageDigest, FileGuard>,
+    bodies: Vec<FileGuard>,
+}
+
+impl Held {
+    pub(super) async fn add_packages(&mut self, packages: &Packages, state: &ClusterState) {
+        let Ok(files) = packages.files() else { return };
+        for (digest, known) in state.packages.iter() {
+            self.packages.insert(digest, files.hold(digest));
+            if known.has_pieces()
+                && let Ok(manifest) = packages.manifest(digest, known).await
+            {
+                for piece in manifest.pieces() {
+                    self.packages.entry(piece.digest).or_insert_with(|| files.hold(piece.digest));
+                }
+            }
+        }
+    }
+
+    pub(super) fn add_bodies(&mut self, contents: &Contents, state: &ClusterState) {
+        if let Ok(files) = contents.files() {
+            self.bodies.extend(state.calls.files().map(|digest| files.hold(digest)));
+        }
+    }
+}
 
 /// Adds all packages, including unused ones. Returns those that are missing.
 pub(super) fn add_packages(

@@ -32,7 +32,9 @@ pub struct Backup {
     unsettled_nodes: Vec<u64>,
     unsaved_volumes: Vec<VolumeGap>,
     omitted_snapshots: Vec<VolumeGap>,
-    _held: [Option<FolderGuard>; 2],
+    /// Until the state is final.
+    all_held: Vec<FolderGuard>,
+    held: files::Held,
 }
 
 impl Backup {
@@ -67,8 +69,8 @@ impl Backup {
             set_clock(app).await?;
         }
         // The files are held before the state is read, so that none that it refers to is removed during the backup.
-        let _held = [app.packages.files().ok(), app.calls.contents.files().ok()]
-            .map(|files| files.map(Files::hold_all));
+        let stores = [app.packages.files().ok(), app.calls.contents.files().ok()];
+        let all_held = stores.into_iter().flatten().map(Files::hold_all).collect();
         let published = app.consensus.state();
         Span::current().record("index", published.applied_index());
         let Some(cluster) = published.state.cluster else {
@@ -82,7 +84,8 @@ impl Backup {
             unsettled_nodes,
             unsaved_volumes: Vec::new(),
             omitted_snapshots: Vec::new(),
-            _held,
+            all_held,
+            held: files::Held::default(),
         })
     }
 
@@ -92,7 +95,10 @@ impl Backup {
             self.unsaved_volumes = volumes::save_open(&self.app, state).await;
             self.unsaved_volumes.extend(volumes::save_outside(&self.app, state).await);
             self.omitted_snapshots = volumes::omit_damaged(&self.app, state).await;
+            self.held.add_packages(&self.app.packages, state).await;
         }
+        self.held.add_bodies(&self.app.calls.contents, &self.published.state);
+        self.all_held.clear();
     }
 
     pub fn file_name(&self) -> String {

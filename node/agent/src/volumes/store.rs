@@ -82,7 +82,7 @@ impl Volumes {
         Ok((upload, notes))
     }
 
-    /// Returns a blocking function that writes a snapshot as a tar.
+    /// Returns a blocking function that writes a snapshot as a tar. No node removes its pieces until that is dropped.
     ///
     /// # Errors
     /// If the snapshot cannot be read.
@@ -91,8 +91,10 @@ impl Volumes {
         id: VolumeId,
         content: Content,
     ) -> Result<impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + use<>, VolumeError> {
-        let snapshot = self.0.read(content).await?;
         let mut store = self.0.store();
+        store.hold.add([manifest_of(content)]);
+        store.hold.add(self.0.pieces_of(content).await?);
+        let snapshot = self.0.read(content).await?;
         let _still_exists = self.0.volume(id)?;
         Ok(move |out: &mut dyn Write| snapshot.export(&mut store, out))
     }
