@@ -141,6 +141,11 @@ impl Decoder {
         self.head.as_ref().map(|head| &head.metadata)
     }
 
+    /// `None` until it was decoded, and if the archive has none.
+    pub fn inventory(&self) -> Option<&crate::Inventory> {
+        self.head.as_ref()?.inventory.as_ref()
+    }
+
     /// Checks that the archive is complete, and returns what it contains.
     ///
     /// # Errors

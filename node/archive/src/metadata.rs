@@ -73,6 +73,9 @@ pub struct Inventory {
     pub without_packages: bool,
     /// Nodes that did not confirm that their usage is in the ledger. Their latest usage may be missing.
     pub unsettled_nodes: Vec<u64>,
+    /// The size of the packages with their pieces, for a writer that must plan ahead. `None` if the release recorded none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub package_bytes: Option<u64>,
 }
 
 /// A [`Summary`] that also covers the bodies of async invocations.

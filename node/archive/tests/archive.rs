@@ -105,7 +105,7 @@ fn packages_follow_the_state() {
 
 /// An archive with one package and a bundle of `bodies`, which announces `announced` bytes for each.
 fn with_bodies(bodies: &[&[u8]], announced: impl Fn(usize) -> usize) -> Vec<u8> {
-    let inventory = Inventory { packages: 1, bodies: 3, without_packages: false, unsettled_nodes: vec![2] };
+    let inventory = Inventory { packages: 1, bodies: 3, unsettled_nodes: vec![2], ..Inventory::default() };
     let file = |name: &str, bytes: usize| Package { digest: format!("sha256:{name}"), bytes: bytes as u64 };
     let mut bytes = Vec::new();
     let mut writer = Writer::with_inventory(&mut bytes, &metadata(), Some(inventory)).unwrap();

@@ -45,6 +45,10 @@ impl Checker {
     pub(crate) fn metadata(&self) -> Option<&Metadata> {
         self.decoder.metadata()
     }
+
+    pub(crate) fn package_bytes(&self) -> Option<u64> {
+        self.decoder.inventory()?.package_bytes
+    }
 }
 
 impl Files {

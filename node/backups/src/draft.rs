@@ -80,7 +80,9 @@ impl<'a> Draft<'a> {
                 read_back?;
                 partial.commit(&path)?;
             }
-            Sink::Head { bucket, bytes } => written.publish(bucket, stage(bucket, &path, &bytes)?, &path)?,
+            Sink::Head { bucket, bytes } => {
+                written.publish(bucket, stage(bucket, &path, &bytes, Some(0))?, &path)?
+            }
             Sink::Object { bucket, staged } => written.publish(bucket, *staged, &path)?,
         }
         Ok((path, contents))
@@ -98,7 +100,8 @@ impl<'a> Draft<'a> {
                     && let Some(metadata) = self.checker.metadata()
                 {
                     let likely = path_for(self.destination, metadata, self.extension);
-                    let staged = Box::new(stage(bucket, &likely, &mem::take(bytes))?);
+                    let staged =
+                        Box::new(stage(bucket, &likely, &mem::take(bytes), self.checker.package_bytes())?);
                     self.sink = Sink::Object { bucket, staged };
                 }
             }
@@ -156,7 +159,8 @@ impl Written<'_> {
     }
 
     fn copy(&self, bucket: &Bucket, from: &Path, to: &Path) -> Result<(), Error> {
-        let mut upload = Upload::begin(bucket, &location(to)?.key)?;
+        let expected_bytes = self.contents.report.inventory.as_ref().and_then(|it| it.package_bytes);
+        let mut upload = Upload::begin(bucket, &location(to)?.key, expected_bytes)?;
         self.destination.read(from, self.progress, |bytes| upload.write_all(bytes).map_err(Error::Io))?;
         self.complete(bucket, upload, to)
     }
@@ -192,10 +196,10 @@ fn path_for(destination: &Destination, metadata: &Metadata, extension: &str) -> 
 }
 
 /// Begins an upload that replaces no backup.
-fn stage(bucket: &Bucket, likely: &Path, head: &[u8]) -> Result<Staged, Error> {
+fn stage(bucket: &Bucket, likely: &Path, head: &[u8], expected_bytes: Option<u64>) -> Result<Staged, Error> {
     let path =
         if is_taken(bucket, likely)? { likely.with_added_extension(PARTIAL) } else { likely.to_owned() };
-    let mut upload = Upload::begin(bucket, &location(&path)?.key)?;
+    let mut upload = Upload::begin(bucket, &location(&path)?.key, expected_bytes)?;
     upload.write_all(head)?;
     Ok(Staged { upload, path })
 }

@@ -20,7 +20,7 @@ pub enum Error {
     Refused { status: u16, code: String, explanation: String },
     #[error("the response of S3 {0}")]
     Response(&'static str),
-    #[error("an object cannot have more than 1.3 TiB")]
+    #[error("the object needs more than the 10,000 parts that S3 allows")]
     TooLarge,
 }
 

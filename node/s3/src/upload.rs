@@ -11,6 +11,8 @@ use crate::{Bucket, Error};
 
 /// A limit of S3.
 const PARTS_MAX: usize = 10_000;
+const PART_BYTES_MIN: usize = 8 << 20;
+const PART_BYTES_MAX: usize = 256 << 20;
 
 /// Writes an object, with one part in memory. Unless it is completed, it is aborted and the key keeps what it had.
 pub struct Upload {
@@ -19,11 +21,13 @@ pub struct Upload {
     id: String,
     etags: Vec<String>,
     part: Vec<u8>,
+    part_bytes: usize,
     is_complete: bool,
 }
 
 impl Upload {
-    pub fn begin(bucket: &Bucket, key: &str) -> Result<Upload, Error> {
+    /// The object may have up to 64 GiB more than `expected_bytes`. Without that, its parts are as large as they can be.
+    pub fn begin(bucket: &Bucket, key: &str, expected_bytes: Option<u64>) -> Result<Upload, Error> {
         let reply = bucket.call(&Request::new(Method::Post, key, &[("uploads", "")]))?;
         Ok(Upload {
             bucket: bucket.clone(),
@@ -31,6 +35,7 @@ impl Upload {
             id: field(&reply.text, "UploadId").ok_or(Error::Response("has no UploadId"))?,
             etags: Vec::new(),
             part: Vec::new(),
+            part_bytes: part_bytes(expected_bytes),
             is_complete: false,
         })
     }
@@ -68,17 +73,19 @@ impl Upload {
     }
 }
 
-/// The length of an object is not known in advance, so later parts are larger: 8 MiB for the first 31 GiB, up to 512 MiB.
-fn part_bytes(parts_before: usize) -> usize {
-    (8 << 20) << (2 * (parts_before / 2_000).clamp(1, 4) - 2)
+/// All parts but the last have the same size, because Cloudflare R2 accepts no others.
+fn part_bytes(expected_bytes: Option<u64>) -> usize {
+    let most_bytes = expected_bytes.map_or(u64::MAX, |bytes| bytes.saturating_add(64 << 30));
+    let needed = usize::try_from(most_bytes.div_ceil(PARTS_MAX as u64)).unwrap_or(usize::MAX);
+    needed.clamp(PART_BYTES_MIN, PART_BYTES_MAX)
 }
 
 impl Write for Upload {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.part.len() == part_bytes(self.etags.len()) {
+        if self.part.len() == self.part_bytes {
             self.send_part().map_err(io::Error::other)?;
         }
-        let room = part_bytes(self.etags.len()) - self.part.len();
+        let room = self.part_bytes - self.part.len();
         self.part.reserve_exact(room);
         self.part.write(&bytes[..bytes.len().min(room)])
     }
@@ -110,9 +117,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_parts_begin_small_and_hold_more_than_a_tebibyte() {
-        assert_eq!([0, 3_999, 4_000, PARTS_MAX].map(|before| part_bytes(before) >> 20), [8, 8, 32, 512]);
-        let total: usize = (0..PARTS_MAX).map(part_bytes).sum();
-        assert_eq!(total >> 30, 1_343);
+    fn the_parts_are_as_small_as_the_expected_size_allows() {
+        for (expected_gib, part_mib) in
+            [(Some(0), 8), (Some(10), 8), (Some(100), 16), (Some(2_000), 211), (None, 256)]
+        {
+            let part_bytes = part_bytes(expected_gib.map(|gib: u64| gib << 30));
+            assert_eq!(part_bytes >> 20, part_mib);
+            assert!(((part_bytes * PARTS_MAX) >> 30) as u64 >= expected_gib.unwrap_or(2_400) + 64);
+        }
     }
 }

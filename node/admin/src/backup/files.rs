@@ -12,7 +12,7 @@ use muster_archive::{PACKAGES_MAX, Package, Writer};
 use muster_core::ClusterState;
 use muster_core::ids::PackageDigest;
 use muster_jobs::{ContentError, Contents};
-use muster_storage::blobs::FileGuard;
+use muster_storage::blobs::{FileGuard, Files};
 use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
 
@@ -32,6 +32,7 @@ const FILES_AT_ONCE: usize = 8;
 #[derive(Debug, Default)]
 pub(super) struct Held {
     packages: BTreeMap<PackageDigest, FileGuard>,
+    pub(super) package_bytes: u64,
     bodies: Vec<FileGuard>,
 }
 
@@ -39,12 +40,12 @@ impl Held {
     pub(super) async fn add_packages(&mut self, packages: &Packages, state: &ClusterState) {
         let Ok(files) = packages.files() else { return };
         for (digest, known) in state.packages.iter() {
-            self.packages.insert(digest, files.hold(digest));
+            self.add_package(files, digest, known.sizes.bytes);
             if known.has_pieces()
                 && let Ok(manifest) = packages.manifest(digest, known).await
             {
                 for piece in manifest.pieces() {
-                    self.packages.entry(piece.digest).or_insert_with(|| files.hold(piece.digest));
+                    self.add_package(files, piece.digest, piece.bytes);
                 }
             }
         }
@@ -53,6 +54,12 @@ impl Held {
     pub(super) fn add_bodies(&mut self, contents: &Contents, state: &ClusterState) {
         if let Ok(files) = contents.files() {
             self.bodies.extend(state.calls.files().map(|digest| files.hold(digest)));
+        }
+    }
+
+    fn add_package(&mut self, files: &Files, digest: PackageDigest, bytes: u64) {
+        if self.packages.insert(digest, files.hold(digest)).is_none() {
+            self.package_bytes += bytes;
         }
     }
 }

@@ -118,6 +118,7 @@ impl Backup {
             bodies: state.calls.files().count() as u64,
             without_packages: !self.with_packages,
             unsettled_nodes: self.unsettled_nodes.clone(),
+            package_bytes: Some(self.held.package_bytes),
         };
         let node = app.consensus.node().0;
         let version = env!("CARGO_PKG_VERSION");

@@ -17,8 +17,8 @@ use crate::cli::{Run, finish, muster};
 
 const SECRET: &str = "hunter2";
 const TOKEN: &str = "session-token";
-/// More than one part.
-const LARGE: usize = 9 << 20;
+/// Three parts.
+const LARGE: usize = 17 << 20;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Flaw {
@@ -37,7 +37,8 @@ fn backup(index: u64, bytes: usize, flaw: Flaw) -> Vec<u8> {
         version: "1.1.0".into(),
         counts: Counts::default(),
     };
-    let inventory = Inventory { packages: u64::from(flaw != Flaw::None), ..Inventory::default() };
+    let inventory =
+        Inventory { packages: u64::from(flaw != Flaw::None), package_bytes: Some(0), ..Inventory::default() };
     let mut archive = Vec::new();
     let mut writer = Writer::with_inventory(&mut archive, &metadata, Some(inventory)).unwrap();
     writer.write_all(&vec![7; bytes]).unwrap();
@@ -99,6 +100,8 @@ impl Bucket {
             ("POST", true) => {
                 let parts: Vec<Vec<u8>> = self.uploads.remove(&key).unwrap().into_values().collect();
                 assert_eq!(String::from_utf8_lossy(&request.body).matches("<Part>").count(), parts.len());
+                // Like R2, this accepts only equal parts.
+                assert!(parts.iter().rev().skip(1).all(|part| part.len() == parts[0].len()));
                 self.objects.insert(key, parts.concat());
                 Reply::raw(200, "<CompleteMultipartUploadResult/>")
             }
