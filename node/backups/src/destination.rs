@@ -1,5 +1,6 @@
 //! Lists, reads and deletes backups.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek};
 use std::num::NonZeroUsize;
@@ -9,7 +10,7 @@ use std::time::SystemTime;
 use muster_files::atomic::behind_link;
 use muster_s3::{Bucket, Download, Location, Object};
 
-use crate::names::{self, PREFIX, UNVERIFIED};
+use crate::names::{self, PREFIX, UNVERIFIED, VERIFIED};
 use crate::{Checker, Contents, Error, Progress, Stored, is_url};
 
 const READ_BYTES: usize = 256 << 10;
@@ -110,10 +111,10 @@ impl Destination {
         if let Some(bucket) = &self.bucket {
             let Location { bucket: name, key } = location(&self.path)?;
             let objects = bucket.list(&(key + PREFIX))?;
-            let ending = format!(".{UNVERIFIED}");
-            let unverified: Vec<&str> =
-                objects.iter().filter_map(|it| it.key.strip_suffix(&ending)).collect();
-            for object in objects.iter().filter(|object| !unverified.contains(&object.key.as_str())) {
+            let keys: BTreeSet<&str> = objects.iter().map(|object| object.key.as_str()).collect();
+            let has =
+                |object: &Object, marker: &str| keys.contains(format!("{}.{marker}", object.key).as_str());
+            for object in objects.iter().filter(|it| !has(it, UNVERIFIED) || has(it, VERIFIED)) {
                 let url = format!("s3://{name}/{}", object.key);
                 backups.extend(Stored::new(Path::new(&url), object.bytes, object.modified));
             }
@@ -153,18 +154,23 @@ impl Destination {
     }
 
     pub fn remove(&self, path: &Path) -> Result<(), Error> {
-        match &self.bucket {
-            Some(bucket) => Ok(bucket.delete(&location(path)?.key)?),
-            None => Ok(fs::remove_file(path)?),
+        let Some(bucket) = &self.bucket else { return Ok(fs::remove_file(path)?) };
+        bucket.delete(&location(path)?.key)?;
+        if self.is_dir {
+            for kind in [VERIFIED, UNVERIFIED] {
+                let _rarely_there = bucket.delete(&marker(path, kind)?);
+            }
         }
+        Ok(())
     }
 
-    /// Deletes the backups that `newest` displaces, so that `keep` of its kind remain. Returns their paths.
+    /// Deletes the backups that `newest` displaces, so that `keep` of its kind remain. Returns their paths. The oldest go first, because
+    /// a bucket may still retain the others.
     pub fn prune(&self, newest: &Path, keep: NonZeroUsize) -> Result<Vec<PathBuf>, Error> {
         let Some(newest) = Stored::new(newest, 0, SystemTime::UNIX_EPOCH) else { return Ok(Vec::new()) };
         let stored = self.list()?;
         let surplus = names::surplus(&stored, &newest, keep);
-        surplus.into_iter().map(|old| self.remove(&old.path).map(|()| old.path.clone())).collect()
+        surplus.into_iter().rev().map(|old| self.remove(&old.path).map(|()| old.path.clone())).collect()
     }
 
     pub(crate) fn read(
@@ -183,6 +189,11 @@ impl Destination {
             }
         }
     }
+}
+
+/// The key of an object's marker.
+pub(crate) fn marker(url: &Path, kind: &str) -> Result<String, muster_s3::Error> {
+    Ok(location(&url.with_added_extension(kind))?.key)
 }
 
 pub(crate) fn location(url: &Path) -> Result<Location, muster_s3::Error> {

@@ -12,8 +12,8 @@ use muster_archive::Metadata;
 use muster_files::atomic::{PRIVATE, Partial, ensure_replaceable};
 use muster_s3::{Bucket, Upload};
 
-use crate::destination::location;
-use crate::names::{INCOMPLETE, PREFIX, UNVERIFIED};
+use crate::destination::{location, marker};
+use crate::names::{INCOMPLETE, PREFIX, UNVERIFIED, VERIFIED};
 use crate::{Checker, Contents, Destination, Error, Progress};
 
 const PARTIAL: &str = "partial";
@@ -148,12 +148,14 @@ impl Written<'_> {
     fn publish(&self, bucket: &Bucket, staged: Staged, path: &Path) -> Result<(), Error> {
         self.complete(bucket, staged.upload, &staged.path)?;
         if staged.path == path {
-            return Ok(());
+            return self.let_count(bucket, path);
         }
         let copied = self.copy(bucket, &staged.path, path);
         // After a failure, a `.partial` object may be the only good backup. Any other has a name that it does not deserve.
         if copied.is_ok() || staged.path.extension().is_none_or(|end| end != PARTIAL) {
-            return copied.and(self.destination.remove(&staged.path));
+            let removed = self.destination.remove(&staged.path);
+            // In a directory, its marker keeps it from counting.
+            return if self.destination.is_dir { copied } else { copied.and(removed) };
         }
         copied
     }
@@ -162,18 +164,27 @@ impl Written<'_> {
         let expected_bytes = self.contents.report.inventory.as_ref().and_then(|it| it.package_bytes);
         let mut upload = Upload::begin(bucket, &location(to)?.key, expected_bytes)?;
         self.destination.read(from, self.progress, |bytes| upload.write_all(bytes).map_err(Error::Io))?;
-        self.complete(bucket, upload, to)
+        self.complete(bucket, upload, to)?;
+        self.let_count(bucket, to)
+    }
+
+    /// Deletes the marker of an object that was read back, or else cancels it.
+    fn let_count(&self, bucket: &Bucket, path: &Path) -> Result<(), Error> {
+        if self.destination.is_dir && bucket.delete(&marker(path, UNVERIFIED)?).is_err() {
+            bucket.put(&marker(path, VERIFIED)?, b"The backup with this name has been read back.\n")?;
+        }
+        Ok(())
     }
 
     fn complete(&self, bucket: &Bucket, upload: Upload, path: &Path) -> Result<(), Error> {
         if !self.destination.is_dir {
             return self.complete_unmarked(upload, path);
         }
-        let marker = location(&path.with_added_extension(UNVERIFIED))?.key;
+        let marker = marker(path, UNVERIFIED)?;
         bucket.put(&marker, b"The backup with this name has not been read back.\n")?;
         let completed = self.complete_unmarked(upload, path);
-        if completed.is_ok() || is_taken(bucket, path).is_ok_and(|is_left| !is_left) {
-            return completed.and(bucket.delete(&marker).map_err(Error::from));
+        if completed.is_err() && is_taken(bucket, path).is_ok_and(|is_left| !is_left) {
+            let _first_error_matters_more = bucket.delete(&marker);
         }
         completed
     }

@@ -10,6 +10,8 @@ pub(crate) const PREFIX: &str = "muster-";
 pub(crate) const INCOMPLETE: &str = "incomplete";
 /// Added to the name of an object for a marker, which exists until the object was read back.
 pub(crate) const UNVERIFIED: &str = "unverified";
+/// The same for a marker that cancels that one, in a bucket that forbids deletion.
+pub(crate) const VERIFIED: &str = "verified";
 
 /// A backup in a directory, as its name describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]

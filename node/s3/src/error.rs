@@ -48,7 +48,7 @@ pub(crate) fn remedy(code: &str) -> Option<&'static str> {
         "InvalidAccessKeyId" => "check AWS_ACCESS_KEY_ID",
         "SignatureDoesNotMatch" => "check AWS_SECRET_ACCESS_KEY",
         "ExpiredToken" | "InvalidToken" => "check AWS_SESSION_TOKEN",
-        "AccessDenied" => "the key must be allowed to list, put, get and delete objects",
+        "AccessDenied" => "the key must be allowed to list, put and get objects, and to delete old backups",
         "NoSuchBucket" => "create the bucket, or check its name and AWS_ENDPOINT_URL",
         "PermanentRedirect" | "AuthorizationQueryParametersError" | "AuthorizationHeaderMalformed" => {
             "check AWS_REGION"

@@ -239,6 +239,32 @@ fn a_bucket_with_object_lock_gets_a_signed_checksum_with_each_upload() {
 }
 
 #[test]
+fn in_a_bucket_that_forbids_deletion_only_complete_backups_count() {
+    let store = Store::new(|request| (request.method == "DELETE").then(|| error(403, "AccessDenied")));
+    for (index, flaw, status) in [(1, Flaw::None, 0), (2, Flaw::None, 0), (3, Flaw::UnsavedVolume, 1)] {
+        let ran = store.run(&backup(index, LARGE, flaw), &["s3://b/d/"]);
+        assert_eq!(ran.status, status, "{}", ran.stderr);
+    }
+    let ran = store.run(b"", &["--verify", "s3://b/d/"]);
+    assert!(ran.status == 0 && ran.stdout.contains("2 of term 3"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("3.backup.incomplete is newer"), "{}", ran.stderr);
+}
+
+#[test]
+fn old_backups_go_with_their_markers_although_newer_ones_are_retained() {
+    let store = Store::new(|request| {
+        (request.method == "DELETE" && !request.target.contains("aa-1.")).then(|| error(403, "AccessDenied"))
+    });
+    for name in ["1.backup", "1.backup.unverified", "1.backup.verified", "2.backup"] {
+        store.put(&format!("muster-c-aa-{name}"), b"old");
+    }
+    let ran = store.run(&backup(3, 9, Flaw::None), &["s3://b", "--keep", "1"]);
+    assert!(ran.status == 1 && ran.stderr.contains("cannot delete old backups"), "{}", ran.stderr);
+    let left = ["2.backup", "3.backup", "3.backup.unverified", "3.backup.verified"];
+    assert_eq!(store.keys(), left.map(|name| format!("muster-c-aa-{name}")));
+}
+
+#[test]
 fn a_backup_that_fails_or_is_not_read_back_replaces_nothing() {
     type Fault = fn(&RecordedRequest) -> Option<Reply>;
     fn is_download(request: &RecordedRequest) -> bool {
