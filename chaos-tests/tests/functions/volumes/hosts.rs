@@ -162,3 +162,17 @@ async fn only_a_trusted_node_runs_an_app_whose_guard_cannot_start() {
     desk.cli("muster up shop --env TRUSTED=1");
     assert_eq!(desk.get("add/milk").await, "added");
 }
+
+#[test(slow, needs(PYTHON))]
+#[ignore = "left to .ci/full: waits for a fence"]
+async fn an_app_continues_when_its_lost_host_is_removed() {
+    let desk = Desk::of_three(Settings::default()).await;
+    desk.deploy(DATA);
+    desk.get("add/a").await;
+    desk.cli("muster volume snapshot shop/data");
+    let host = desk.host().await;
+    desk.lose(host).await;
+    is_refused(&desk).await;
+    desk.cli(&format!("muster cluster remove {host} --force --yes"));
+    assert_eq!(desk.get("").await, "a");
+}

@@ -40,6 +40,7 @@ impl ClusterState {
                 if self.members.expel(*node)? {
                     self.lose(*node, "its node was removed", self.clock, |_| true);
                     self.nodes.forget(*node);
+                    self.settle_volumes_of_removed(*node);
                 }
             }
         }

@@ -41,19 +41,21 @@ pub struct Stranding {
     pub node: NodeId,
     pub since: Timestamp,
     is_missing: bool,
-    /// The age of the latest snapshot when the host was lost.
-    unsaved: Millis,
+    /// The age of the latest snapshot when the host was lost. `None` if the cluster no longer knows when that was.
+    unsaved: Option<Millis>,
 }
 
 impl fmt::Display for Stranding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Stranding { volume, node, is_missing, unsaved, .. } = self;
         let what = if *is_missing { "whose disk lacks its current files" } else { "which is down" };
+        write!(f, "volume {volume} waits for node {node}, {what}. ")?;
+        if let Some(unsaved) = unsaved {
+            write!(f, "Its latest snapshot was {} s old by then. ", unsaved.0.div_ceil(1000))?;
+        }
         write!(
             f,
-            "volume {volume} waits for node {node}, {what}. Its latest snapshot was {} s old by then. To continue from \
-             that snapshot and lose later writes, run `muster volume restore {volume} --accept-loss`",
-            unsaved.0.div_ceil(1000)
+            "To continue from the latest snapshot and lose later writes, run `muster volume restore {volume} --accept-loss`"
         )
     }
 }
@@ -62,10 +64,16 @@ impl ClusterState {
     pub fn stranding(&self, id: VolumeId) -> Option<Stranding> {
         let volume = self.volumes.get(id)?;
         let (node, since) = volume.open_on().zip(self.stranded_since(volume))?;
-        let known = self.nodes.get(node).map_or(self.clock, |node| node.changed_at);
-        let lost_at = if since > Timestamp(0) { since } else { known.max(volume.saved_at) };
+        let lost_at =
+            if since > Timestamp(0) { Some(since) } else { self.nodes.get(node).map(|it| it.changed_at) };
         let is_missing = volume.trouble == Some(Trouble::Missing);
-        Some(Stranding { volume: id, node, since, is_missing, unsaved: lost_at.since(volume.saved_at) })
+        Some(Stranding {
+            volume: id,
+            node,
+            since,
+            is_missing,
+            unsaved: lost_at.map(|at| at.since(volume.saved_at)),
+        })
     }
 
     /// The volumes of an instance with this spec, in its order. Those that a tenant gets at its next placement are missing.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 pub use self::outside::Minded;
 use super::{ClusterState, CommandResult, Reply};
 use crate::accounts::Action;
-use crate::ids::{AccountName, ChangeId, CopyId, InstanceId, VolumeId};
+use crate::ids::{AccountName, ChangeId, CopyId, InstanceId, NodeId, VolumeId};
 use crate::instances::{DrainReason, truncated};
 use crate::mutant;
 use crate::nodes::Condition;
@@ -138,13 +138,7 @@ impl ClusterState {
                 if !fails_over(volume) || self.stranded_since(volume).is_none() {
                     return Err(Rejection::Stale(format!("volume {id} stays on its host")));
                 }
-                self.change_volume(id, |volume, now| {
-                    volume.abandon_copy(now, version);
-                    Ok(())
-                })?;
-                self.drain_users(id, "its volume has failed over", |_| true);
-                self.tell_of_failover(id);
-                Ok(Reply::Done)
+                self.fail_over(id)
             }
             Command::Request { volume: id, is_routine } => {
                 self.check_within_reach(id)?;
@@ -190,6 +184,26 @@ impl ClusterState {
                 })
             }
         }
+    }
+
+    /// Continues the open volumes of a node that can never return from their latest snapshots.
+    pub(super) fn settle_volumes_of_removed(&mut self, node: NodeId) {
+        if self.version >= SAFE_DEFAULTS_SINCE {
+            for id in self.volumes.open_on(node).map(|(id, _)| id).collect::<Vec<_>>() {
+                let _stays_stranded_without_room = self.fail_over(id);
+            }
+        }
+    }
+
+    fn fail_over(&mut self, id: VolumeId) -> CommandResult {
+        let version = self.version;
+        self.change_volume(id, |volume, now| {
+            volume.abandon_copy(now, version);
+            Ok(())
+        })?;
+        self.drain_users(id, "its volume has failed over", |_| true);
+        self.tell_of_failover(id);
+        Ok(Reply::Done)
     }
 
     /// Makes a change that may add or remove snapshots. After a refusal, nothing has changed.
