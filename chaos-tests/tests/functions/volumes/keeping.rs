@@ -154,3 +154,21 @@ async fn a_drain_waits_for_an_app_that_cannot_be_saved_and_says_so() {
     assert_eq!(desk.in_shell("cat data/note"), "kept");
     assert_ne!(desk.host().await, host);
 }
+
+#[test(needs(ROOT, LOOP))]
+async fn a_size_that_is_raised_during_a_command_applies_when_that_has_ended() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.deploy_shell(DATA);
+    let gate = desk.dir.path().join("gate").display().to_string();
+    desk.cli(&format!(
+        "muster exec shop -- sh -c 'touch {gate}.in; until test -e {gate}; do sleep 0.05; done' &
+         until test -e {gate}.in; do sleep 0.05; done
+         sed -i 's/size_mb = 16/size_mb = 64/' shop/function.toml; muster up shop; touch {gate}; wait $!"
+    ));
+    let has_grown = || async {
+        let size_mb: u32 = desk.in_shell("df -m --output=size data/. | tail -1").parse()?;
+        ensure!(size_mb >= 64, "{size_mb}");
+        Ok(())
+    };
+    until("the app has the new size", has_grown).await.unwrap();
+}

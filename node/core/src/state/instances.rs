@@ -414,9 +414,7 @@ impl ClusterState {
     ) -> Result<Arc<Instance>, Rejection> {
         let ended = self.instances.end(id, generation, phase, reason, observed, now)?;
         self.nodes.release(ended.node, ended.reserved());
-        for volume in &ended.volumes {
-            self.volumes.update(*volume, |volume| _ = volume.users.remove(&id));
-        }
+        self.remove_user(id, &ended);
         self.packages.replace_uses(ended.package.as_slice(), &[], now);
         self.charge(&ended, now);
         self.charge_burst(&ended, now);

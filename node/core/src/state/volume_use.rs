@@ -13,6 +13,8 @@ use crate::units::{Millis, Timestamp};
 use crate::version::SAFE_DEFAULTS_SINCE;
 use crate::volumes::{Cause, Durability, Trouble, VOLUMES_MAX, Volume};
 
+const RESIZED: &str = "its volume gets another size";
+
 /// Why an instance cannot have its volumes now.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VolumeObstacle {
@@ -374,11 +376,31 @@ impl ClusterState {
             };
             let size_mb = known.size_mb.max(wanted.size_in_effect_mb());
             let is_resized = size_mb != known.size_mb && !known.is_shared;
-            self.volumes.update(id, |volume| (volume.size_mb, volume.failover) = (size_mb, wanted.failover));
+            let is_postponed = is_resized && self.version >= SAFE_DEFAULTS_SINCE && self.has_command(known);
+            self.volumes.update(id, |volume| {
+                volume.size_mb = size_mb;
+                volume.failover = wanted.failover;
+                volume.is_resize_postponed |= is_postponed;
+            });
             if is_resized {
-                self.drain_users(id, "its volume gets another size", |user| !user.is_one_off());
+                self.drain_users(id, RESIZED, |user| !user.is_one_off());
             }
         }
+    }
+
+    /// For an instance that has ended. The app restarts if a larger size has waited for that.
+    pub(super) fn remove_user(&mut self, id: InstanceId, instance: &Instance) {
+        for &volume in &instance.volumes {
+            self.volumes.update(volume, |volume| _ = volume.users.remove(&id));
+            if self.volumes.get(volume).is_some_and(|it| it.is_resize_postponed && !self.has_command(it)) {
+                self.volumes.update(volume, |volume| volume.is_resize_postponed = false);
+                self.drain_users(volume, RESIZED, |_| true);
+            }
+        }
+    }
+
+    fn has_command(&self, volume: &Volume) -> bool {
+        self.users_of(volume).any(|(_, user)| user.is_one_off())
     }
 
     /// Refuses an alias for a version with a volume: it would soon run beside a newer one.

@@ -249,6 +249,9 @@ pub struct Volume {
     /// Set if it keeps what instances write outside of volumes. It is then detached, and as old as its function.
     #[serde(with = "Since::<20>")]
     pub outside: Option<Arc<Outside>>,
+    /// Whether its size was raised while a command had its copy, which therefore kept the old one.
+    #[serde(with = "Since::<20>")]
+    pub is_resize_postponed: bool,
 }
 
 impl Volume {
@@ -286,6 +289,7 @@ impl Volume {
             replicated_since: None,
             deleted_at: None,
             outside: None,
+            is_resize_postponed: false,
         }
     }
 

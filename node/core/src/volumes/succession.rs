@@ -102,6 +102,7 @@ impl Volume {
     pub(crate) fn move_to(&mut self, home: Home) {
         self.home = Some(home);
         self.previous = None;
+        self.is_resize_postponed = false;
         self.setback.take_if(|setback| setback.attempt != Attempt::Restore);
     }
 
