@@ -438,3 +438,43 @@ async fn a_new_setting_is_no_new_code() {
         assert_eq!(desk.run("cat list"), "a", "{command}");
     }
 }
+
+/// Adds a letter to its data at each start, and saves that only at SIGTERM.
+const FORGETFUL: &str = "import os, signal, socket, sys
+kept = open('dump').read() if os.path.exists('dump') else ''
+def save(*_):
+    with open('dump', 'w') as dump:
+        dump.write(kept)
+    sys.exit()
+signal.signal(signal.SIGTERM, save)
+server = socket.create_server((os.environ['MUSTER_BIND_ADDRESS'], int(os.environ['PORT'])))
+print('has', kept or 'nothing', flush=True)
+kept += 'x'
+while True:
+    server.accept()[0].close()
+";
+
+#[test(needs(PYTHON))]
+async fn a_server_that_saves_only_at_its_exit_keeps_its_data_or_its_owner_is_told() {
+    let settings = format!("command = ['python3', 'server.py']\nprotocol = 'tcp'\n{ONE}");
+    for line in ["muster deploy shop --restart", "stop the node", "muster up shop --env A=1"] {
+        let desk = Desk::new(Engine::Process).await;
+        desk.write("shop", &[("function.toml", &settings), ("server.py", FORGETFUL)]);
+        desk.cli("muster up shop");
+        if line.starts_with("muster") {
+            desk.replace(line).await;
+        } else {
+            desk.cluster.terminate(1).unwrap();
+            desk.cluster.ended(1).await.unwrap();
+            desk.cluster.restart(1).await.unwrap();
+            desk.only_instance().await;
+        }
+        if line.contains("--env") {
+            let told = desk.cli("muster status").0;
+            assert!(told.contains("has continued without") && told.contains("--snapshot 1"), "{told}");
+        } else {
+            let log = desk.cli("muster logs shop").0;
+            assert!(log.contains("has x") && log.matches("has nothing").count() == 1, "{line}: {log}");
+        }
+    }
+}

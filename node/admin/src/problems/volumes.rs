@@ -79,7 +79,8 @@ fn data_set_aside(state: &ClusterState) -> impl Iterator<Item = ClusterProblem> 
         let more = snapshots.drain(snapshots.len().min(SNAPSHOTS_NAMED_MAX)..).count();
         snapshots.extend((more > 0).then(|| format!("and {more} more")));
         let message = format!(
-            "several instances of `{app}` have written outside of volumes, and it has continued without some of these files. \
+            "`{app}` has continued without some of its files outside of volumes, because several instances have written, or one \
+             did so only during a deployment. \
              For a week, `muster volume export` and `muster volume restore` take {}",
             snapshots.join(", ")
         );

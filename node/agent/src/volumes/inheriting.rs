@@ -97,7 +97,10 @@ impl HostVolumes {
     }
 
     async fn await_files_of(&self, predecessor: InstanceId) {
-        if !self.consensus.with_state(|state| state.has_data(predecessor)) {
+        if !self
+            .consensus
+            .with_state(|state| state.has_data(predecessor) || state.may_save_at_exit(predecessor))
+        {
             let has_data = self.ask_host_of(
                 predecessor,
                 &BEQUEATH,
@@ -113,12 +116,15 @@ impl HostVolumes {
                 }
             }
         }
-        while let Some(old) = self.consensus.with_state(|state| state.instances.get(predecessor).cloned())
+        self.drain_and_await(predecessor).await;
+    }
+
+    pub(super) async fn drain_and_await(&self, id: InstanceId) {
+        while let Some(old) = self.consensus.with_state(|state| state.instances.get(id).cloned())
             && !old.phase.is_ended()
         {
             if old.phase.is_wanted() {
-                let drain =
-                    instances::Command::Drain { instance: predecessor, reason: DrainReason::Handover };
+                let drain = instances::Command::Drain { instance: id, reason: DrainReason::Handover };
                 let _repeated_below = self.consensus.propose(muster_core::Command::Instances(drain)).await;
             }
             sleep(POLL).await;

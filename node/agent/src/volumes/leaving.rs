@@ -163,7 +163,7 @@ impl HostVolumes {
         let guessed = Duration::from_millis(ready_at.0.saturating_sub(1000));
         let since = if instance.is_task { Duration::ZERO } else { known.unwrap_or(guessed) };
         let writer = self.consensus.with_state(|state| state.writer(id).cloned());
-        let Writer { base, data: noted } = writer.unwrap_or_default();
+        let Writer { base, data: noted, .. } = writer.unwrap_or_default();
         let was_noted = |path: &String| noted.iter().any(|known| known == path || known == RESTORED);
         let is_data = |it: &&WrittenPath| it.changed_at >= since || it.has_key || was_noted(&it.path);
         let mut data: Vec<_> =

@@ -60,7 +60,10 @@ impl Volumes {
     pub async fn store_before_parting(&self, silent: &Silent, is_cut_off: impl Future<Output = ()>) {
         let host = &self.0;
         let storing = async {
-            self.store_all().await;
+            let state = host.consensus.cluster_state();
+            let own = state.instances.on_node(host.node).map(|(id, _)| id);
+            let servers = own.filter(|id| state.may_save_at_exit(*id));
+            tokio::join!(self.store_all(), join_all(servers.map(|id| host.drain_and_await(id))));
             host.parting.send_replace(Parting::Stored);
             if !host.ask_others(&IS_RUNNING, ASKED_WITHIN, silent).await {
                 host.ask_others(&STORE_ALL, STORED_WITHIN, silent).await;
@@ -78,10 +81,16 @@ impl Volumes {
         }
     }
 
+    /// A node that stops leaves out the servers that it asks to exit.
     async fn store_all(&self) {
+        let is_stopping = *self.0.parting.borrow() != Parting::Running;
         let mut storing = Vec::new();
         for engine in self.0.engines.get().into_iter().flat_map(|engines| engines.values()) {
             for found in engine.list().await.unwrap_or_default() {
+                if is_stopping && self.0.consensus.with_state(|state| state.may_save_at_exit(found.instance))
+                {
+                    continue;
+                }
                 storing.push(self.store_or_report(Arc::clone(engine), found.instance, !found.paused));
             }
         }

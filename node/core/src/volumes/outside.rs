@@ -61,7 +61,7 @@ pub struct Outside {
 pub(crate) struct SetAside {
     pub(crate) until: Timestamp,
     pub(crate) writer: Option<InstanceId>,
-    /// Whether it has data, and was set aside only because another instance had written too.
+    /// Whether it has data, and was set aside although nobody has allowed that.
     pub(crate) is_conflict: bool,
 }
 
@@ -70,6 +70,8 @@ pub struct Writer {
     /// The snapshot that its files continue.
     pub base: Option<PackageDigest>,
     pub data: Vec<String>,
+    /// Whether its first data came after a deployment that drops it, which therefore was not refused.
+    pub(crate) is_late: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +81,8 @@ pub struct Legacy {
     pub(crate) version: u64,
     pub(crate) setup: Setup,
     pub data: Vec<String>,
+    /// See [`Writer::is_late`].
+    pub(crate) is_late: bool,
     /// Since when the current version does not get it.
     pub(crate) unused_since: Option<Timestamp>,
 }
@@ -168,7 +172,7 @@ impl Outside {
             history.omit(number);
             return;
         }
-        let is_conflict = !former.data.is_empty() && former.setup == legacy.setup;
+        let is_conflict = !former.data.is_empty() && (former.setup == legacy.setup || former.is_late);
         self.set_aside(history, number, SetAside::new(former.writer, is_conflict, now));
     }
 

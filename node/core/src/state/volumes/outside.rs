@@ -7,7 +7,7 @@ mod restore;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::functions::{Function, Version};
+use crate::functions::{Function, Protocol, Version};
 use crate::ids::{FunctionName, InstanceId, TenantId, VolumeId};
 use crate::instances::{Instance, Phase, Trigger};
 use crate::rejection::{Rejection, ResourceKind};
@@ -105,6 +105,15 @@ impl ClusterState {
         legacy.goes_to(self.minded(id)?.version).then_some((volume_id, volume.history.latest()?.content))
     }
 
+    /// Whether an instance is a lone server without a volume. Like Redis, it may write its data only when it is asked to exit.
+    pub fn may_save_at_exit(&self, id: InstanceId) -> bool {
+        self.minded(id).is_some_and(|Minded { instance, version, .. }| {
+            let spec = &version.spec;
+            let is_server = spec.protocol == Protocol::Tcp || self.functions.is_accessory(&instance.function);
+            is_server && spec.scaling.max <= 1 && spec.hosting.volumes.is_empty()
+        })
+    }
+
     /// Whether no other instance serves its function or tenant.
     fn serves_alone(&self, id: InstanceId) -> bool {
         let Some(instance) = self.instances.get(id) else { return false };
@@ -173,17 +182,32 @@ impl ClusterState {
         paths.map(String::as_str).collect()
     }
 
-    /// The snapshots with data that an app has gone on without, although no deployment has dropped them.
+    /// The snapshots with data that an app has gone on without, although nobody has allowed that.
     pub fn conflicts_in(&self, volume: &Volume) -> Vec<u64> {
         let set_aside = volume.outside.iter().flat_map(|outside| &outside.set_aside);
         let is_left = |it: &SetAside| it.is_conflict && !it.writer.is_some_and(|id| self.is_running(id));
-        set_aside.filter(|(_, it)| is_left(it)).map(|(number, _)| *number).collect()
+        let mut numbers: Vec<_> =
+            set_aside.filter(|(_, it)| is_left(it)).map(|(number, _)| *number).collect();
+        let legacy = volume.outside.as_ref().and_then(|outside| outside.legacy.as_ref());
+        let serving = self.function_of_outside(volume).and_then(|function| function.in_service());
+        if legacy.zip(serving).is_some_and(|(legacy, serving)| legacy.is_late && !legacy.goes_to(serving)) {
+            numbers.extend(volume.history.latest().map(|latest| latest.number));
+        }
+        numbers
     }
 
     /// Whether an instance would store the files of this volume again.
     pub(super) fn has_running_writer(&self, volume: &Volume) -> bool {
         let mut writers = volume.outside.iter().flat_map(|outside| outside.writers.keys());
         writers.any(|id| self.is_running(*id) && self.has_data(*id))
+    }
+
+    /// Whether the current version would not get the files of an instance.
+    fn is_superseded(&self, id: InstanceId) -> bool {
+        self.minded(id).is_some_and(|Minded { function, version, .. }| {
+            let current = function.current();
+            !Setup::of(version).suits(&current.spec, current.image)
+        })
     }
 
     fn is_running(&self, id: InstanceId) -> bool {
@@ -210,9 +234,13 @@ impl ClusterState {
         match step {
             OutsideStep::Inherit(manifest) => {
                 let data = outside.legacy.as_ref().map(|legacy| legacy.data.clone()).unwrap_or_default();
-                writer = Writer { base: Some(*manifest), data };
+                writer = Writer { base: Some(*manifest), data, is_late: false };
             }
-            OutsideStep::Note(data) => writer.data = data.iter().take(DATA_PATHS_MAX).cloned().collect(),
+            OutsideStep::Note(data) => {
+                writer.is_late =
+                    !data.is_empty() && (writer.is_late || writer.data.is_empty() && self.is_superseded(id));
+                writer.data = data.iter().take(DATA_PATHS_MAX).cloned().collect();
+            }
             OutsideStep::Leave(content) => self.leave(id, &mut writer, *content, &mut outside, &mut history),
         }
         if outside.writers.len() >= WRITERS_MAX {
@@ -271,7 +299,14 @@ impl ClusterState {
         }
         let data = writer.data.clone();
         let setup = Setup::of(version);
-        let own = Legacy { writer: Some(id), version: version.number, setup, data, unused_since: None };
+        let own = Legacy {
+            writer: Some(id),
+            version: version.number,
+            setup,
+            data,
+            is_late: writer.is_late,
+            unused_since: None,
+        };
         let continues = writer.base == latest;
         // The cluster has gone on without a lost instance.
         let is_successor = |other: &InstanceId| self.is_running(*other) && self.has_data(*other);
@@ -289,7 +324,7 @@ impl ClusterState {
             outside.replace_latest(history, content, own, continues, self.clock);
             writer.base = Some(content.manifest);
         } else if !own.data.is_empty() {
-            let is_conflict = own.goes_to(function.current()) && !is_replaced;
+            let is_conflict = (own.goes_to(function.current()) || own.is_late) && !is_replaced;
             outside.add_aside(history, content, SetAside::new(Some(id), is_conflict, self.clock), self.clock);
         }
     }

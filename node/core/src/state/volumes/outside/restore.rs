@@ -92,7 +92,8 @@ impl ClusterState {
         let mut history = history;
         let data = vec![RESTORED.to_owned()];
         let setup = Setup::of(version);
-        let legacy = Legacy { writer: None, version: version.number, setup, data, unused_since: None };
+        let legacy =
+            Legacy { writer: None, version: version.number, setup, data, is_late: false, unused_since: None };
         outside.replace_latest(&mut history, content, legacy, false, self.clock);
         for entry in outside.set_aside.values_mut() {
             entry.is_conflict = false;
