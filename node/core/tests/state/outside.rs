@@ -119,14 +119,17 @@ impl Hosts {
     }
 
     fn lose_host(&mut self) {
-        for condition in [Condition::Down, Condition::Ready] {
-            self.apply(Command::Nodes(nodes::Command::SetCondition {
-                node: NodeId(1),
-                incarnation: Incarnation(1),
-                condition,
-                reason: String::new(),
-            }));
-        }
+        self.set_host(Condition::Down);
+        self.set_host(Condition::Ready);
+    }
+
+    fn set_host(&mut self, condition: Condition) {
+        self.apply(Command::Nodes(nodes::Command::SetCondition {
+            node: NodeId(1),
+            incarnation: Incarnation(1),
+            condition,
+            reason: String::new(),
+        }));
     }
 
     fn has_conflict(&self) -> bool {
@@ -239,6 +242,17 @@ fn a_lost_instance_does_not_overwrite_its_successor() {
         assert_eq!([hosts.stored(Cause::Stop), hosts.stored(Cause::SetAside)], expected);
         assert_eq!(hosts.has_conflict(), has_successor);
     }
+}
+
+#[test]
+fn data_on_a_host_that_is_down_still_counts() {
+    let mut hosts = Hosts::new();
+    let (instance, _) = hosts.start();
+    hosts.report(instance, OutsideStep::Note(vec!["uploads/".to_owned()]));
+    hosts.set_host(Condition::Down);
+    assert_eq!(hosts.world.state.data_outside(&app()), ["uploads/"].into());
+    hosts.set_host(Condition::Ready);
+    assert!(hosts.world.state.data_outside(&app()).is_empty());
 }
 
 #[test]

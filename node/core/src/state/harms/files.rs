@@ -52,8 +52,12 @@ impl ClusterState {
         let shown: Vec<_> = data.iter().copied().take(DATA_PATHS_MAX).collect();
         // Other names would need quotes in a shell.
         let is_plain = |path: &str| path.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it));
-        let may_keep =
-            next.is_some() && serving.spec.app.tenants.is_none() && self.functions.app_of(name).is_none();
+        let has_several =
+            self.instances.of_function(name.as_str()).filter(|(_, it)| !it.is_one_off()).count() > 1;
+        let may_keep = next.is_some()
+            && !has_several
+            && serving.spec.app.tenants.is_none()
+            && self.functions.app_of(name).is_none();
         let can_be_volume =
             |path: &str| may_keep && is_plain(path) && (path.ends_with('/') || is_database(path));
         let options: String = shown

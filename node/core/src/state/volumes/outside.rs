@@ -10,6 +10,7 @@ use std::sync::Arc;
 use crate::functions::{Function, Protocol, Version};
 use crate::ids::{FunctionName, InstanceId, TenantId, VolumeId};
 use crate::instances::{Instance, Phase, Trigger};
+use crate::nodes::Condition;
 use crate::rejection::{Rejection, ResourceKind};
 use crate::state::{ClusterState, CommandResult, Reply};
 use crate::tenants::Tenant;
@@ -170,7 +171,10 @@ impl ClusterState {
         let is_serving = |id: InstanceId| {
             self.minded(id).is_some_and(|Minded { instance, version, .. }| {
                 let is_alike = Setup::of(version).suits(&serving.spec, serving.image);
-                !instance.phase.is_ended() && (is_alike || version.number == serving.number)
+                // Its files are probably still on that host.
+                let is_away = instance.phase == Phase::Lost
+                    && self.nodes.get(instance.node).is_some_and(|node| node.condition == Condition::Down);
+                (!instance.phase.is_ended() || is_away) && (is_alike || version.number == serving.number)
             })
         };
         let writers: Vec<_> =
