@@ -124,7 +124,7 @@ async fn without_room_for_a_second_copy_an_app_keeps_the_first() {
     desk.cli("muster cluster backup old.backup; muster up shop --env CODE=new");
     desk.in_shell("mkdir other; echo x >other/file");
     desk.fails_with("muster up shop --keep other", "the host has room for");
-    desk.fails_with("muster restore old.backup --app shop", "was rolled back");
+    desk.fails_with("muster restore old.backup --app shop --allow erase", "was rolled back");
     assert_eq!(desk.in_shell("rm -r other; echo $CODE"), "new");
 
     desk.deploy_shell(&DATA.replace("16", "64"));
