@@ -10,6 +10,8 @@ mod content;
 mod manifest;
 mod tally;
 
+use std::io;
+
 use muster_core::ids::PackageDigest;
 use sha2::{Digest, Sha256};
 
@@ -21,6 +23,19 @@ pub use self::tally::CountedPieces;
 
 /// The limit on the unpacked size of a package: a gzip of a gigabyte can contain a terabyte of zeros.
 pub const UNPACKED_BYTES_MAX: u64 = 8 << 30;
+
+/// Where pieces are kept.
+pub trait Store {
+    /// The file of a piece, checked against its digest.
+    ///
+    /// # Errors
+    /// If the piece is missing or damaged.
+    fn read(&mut self, piece: Piece) -> io::Result<Vec<u8>>;
+
+    /// # Errors
+    /// If the file cannot be written.
+    fn write(&mut self, digest: PackageDigest, file: &[u8]) -> io::Result<()>;
+}
 
 pub fn digest_of(bytes: &[u8]) -> PackageDigest {
     PackageDigest(Sha256::digest(bytes).into())

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::{self, Read};
 
 use muster_core::ids::PackageDigest;
+pub use muster_pieces::Store;
 use muster_pieces::{CONTENT_BYTES_MAX, Piece};
 use serde::{Deserialize, Serialize};
 
@@ -12,19 +13,6 @@ use crate::tree::{Hash, invalid};
 /// Each snapshot may leave a small pack. When there are this many, they are joined.
 const SMALL_PACKS_MAX: usize = 32;
 const SMALL_BYTES: u64 = 128 << 10;
-
-/// Where pieces are kept.
-pub trait Store {
-    /// The file of a piece, checked against its digest.
-    ///
-    /// # Errors
-    /// If the piece is missing or damaged.
-    fn read(&mut self, piece: Piece) -> io::Result<Vec<u8>>;
-
-    /// # Errors
-    /// If the file cannot be written.
-    fn write(&mut self, digest: PackageDigest, file: &[u8]) -> io::Result<()>;
-}
 
 /// Where a block is in the uncompressed content of a pack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
