@@ -37,10 +37,18 @@ impl LoopDevices {
     /// # Errors
     /// If no device is free, or this process may not open it.
     pub fn attach(&self, file: &File) -> io::Result<LoopDevice> {
+        self.attach_with_blocks(file, 0)
+    }
+
+    /// Like [`attach`](Self::attach), for a file that takes only whole blocks of this size. With 0, the kernel chooses it.
+    ///
+    /// # Errors
+    /// As for `attach`.
+    pub fn attach_with_blocks(&self, file: &File, block_bytes: u32) -> io::Result<LoopDevice> {
         for _ in 0..ATTEMPTS {
             let path = block_device(&format!("loop{}", sys::free_loop_device(&self.0)?))?;
             let device = open(&path)?;
-            match sys::attach_loop_device(&device, file) {
+            match sys::attach_loop_device(&device, file, block_bytes) {
                 Ok(()) => return Ok(LoopDevice { path, _opened: device }),
                 Err(Errno::EBUSY) => {}
                 Err(error) => return Err(error.into()),

@@ -128,14 +128,15 @@ pub(crate) fn free_loop_device(control: &File) -> Result<libc::c_int> {
 }
 
 /// Gives a loop device the content of a file, until the device is neither open nor mounted.
-pub(crate) fn attach_loop_device(device: &File, file: &File) -> Result<()> {
+pub(crate) fn attach_loop_device(device: &File, file: &File, block_bytes: u32) -> Result<()> {
     const LOOP_CONFIGURE: libc::Ioctl = 0x4c0a;
     const AUTOCLEAR: u32 = 4;
     // Otherwise the host would cache each page twice. The kernel ignores it where it is not possible.
     const DIRECT_IO: u32 = 16;
-    // `struct loop_config`, with the file and `info.lo_flags`.
+    // `struct loop_config`, with the file, the block size and `info.lo_flags`.
     let mut config = [0_u32; 76];
     config[0] = file.as_raw_fd().cast_unsigned();
+    config[1] = block_bytes;
     config[15] = AUTOCLEAR | DIRECT_IO;
     // SAFETY: the kernel only reads the array, which has the size of the struct.
     Errno::result(unsafe { libc::ioctl(device.as_raw_fd(), LOOP_CONFIGURE, config.as_ptr()) }).map(drop)
