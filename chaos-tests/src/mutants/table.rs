@@ -283,6 +283,36 @@ pub const MUTANTS: &[Mutant] = &[
         proof: Proof::Cluster { filter: "a_volume_that_fails_over_has_one_writer" },
         catchers: &[],
     },
+    Mutant {
+        name: "log-acknowledged-before-sync",
+        wrong: "a follower acknowledges a volume's writes before it has synced them",
+        proof: tests("muster-block", "simulation"),
+        catchers: &[],
+    },
+    Mutant {
+        name: "log-not-sealed",
+        wrong: "a follower takes the writes of a deposed host",
+        proof: tests("muster-block", "simulation"),
+        catchers: &[],
+    },
+    Mutant {
+        name: "log-sealed-by-minority",
+        wrong: "a failover continues from the log of a minority",
+        proof: tests("muster-block", "simulation"),
+        catchers: &[],
+    },
+    Mutant {
+        name: "log-skips-beyond-checkpoint",
+        wrong: "a follower leaves a gap that no checkpoint covers",
+        proof: tests("muster-block", "simulation"),
+        catchers: &[],
+    },
+    Mutant {
+        name: "log-changes-followers-at-once",
+        wrong: "the old followers alone acknowledge writes while new ones are proposed",
+        proof: tests("muster-block", "simulation"),
+        catchers: &[],
+    },
     // Permissions.
     Mutant {
         name: "admins-kept",
