@@ -14,9 +14,13 @@
 //! **Invariant.** The image on a host's disk is only a cache, and nothing reads it after a crash. So a crash of the server, a power
 //! cut and a lost host have the same remedy: seal the log, and turn it into a checkpoint.
 
+mod checkpoint;
 pub mod protocol;
 mod record;
+mod segments;
 
+pub use self::checkpoint::{Checkpoint, CheckpointDraft, StoredCheckpoint};
+pub use self::segments::{LogFiles, LogReader, LogWriter};
 
 /// The unit of all writes. A loop device must have this block size.
 pub const BLOCK_BYTES: usize = 4 << 10;
