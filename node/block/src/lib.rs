@@ -15,11 +15,15 @@
 //! cut and a lost host have the same remedy: seal the log, and turn it into a checkpoint.
 
 mod checkpoint;
+mod hosted;
 pub mod protocol;
 mod record;
 mod segments;
+pub mod server;
+mod wire;
 
 pub use self::checkpoint::{Checkpoint, CheckpointDraft, StoredCheckpoint};
+pub use self::hosted::{Cluster, HostedImage, Opening};
 pub use self::segments::{LogFiles, LogReader, LogWriter};
 
 /// The unit of all writes. A loop device must have this block size.
