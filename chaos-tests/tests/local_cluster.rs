@@ -221,3 +221,27 @@ async fn the_guide_works_when_pasted() {
     assert_eq!(responses, 2, "one before a node is killed and one after: {ran:?}");
     local.wait_until_healthy();
 }
+
+#[test(slow)]
+async fn what_an_app_saves_at_its_exit_outlasts_down_and_up() {
+    let local = ScriptCluster::new().await;
+    local.run("up --engine process");
+    let work = "echo had $(cat state); trap 'echo saved >state; exit' TERM; sleep 999 & wait";
+    let muster = |line: &str| {
+        let mut command = local.command("bash");
+        let output = command
+            .args(["-ec", &format!(". $MUSTER_LOCAL_DIR/env; $MUSTER_BIN_DIR/{line}")])
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    let app = tempfile::tempdir().unwrap();
+    fs::write(app.path().join("work"), work).unwrap();
+    fs::write(app.path().join("function.toml"), "name = 'w'\ncommand = ['sh', 'work']\nprotocol = 'none'\n")
+        .unwrap();
+    muster(&format!("muster up {}", app.path().display()));
+    local.run("down");
+    local.run("up");
+    muster_testing::wait::holds(|| muster("muster logs w").contains("had saved")).await;
+}

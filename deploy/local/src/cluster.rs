@@ -391,9 +391,13 @@ impl Cluster {
     /// # Errors
     /// If a node survives that.
     pub async fn stop(&self, nodes: &[u64]) -> Result<(), Error> {
+        self.stop_by(Signal::SIGTERM, nodes).await
+    }
+
+    async fn stop_by(&self, signal: Signal, nodes: &[u64]) -> Result<(), Error> {
         let processes = self.processes(nodes);
         for process in &processes {
-            process.signal(Signal::SIGTERM).during("stop a node")?;
+            process.signal(signal).during("stop a node")?;
             // A paused process acts on the first signal only once it is resumed.
             process.signal(Signal::SIGCONT).during("stop a node")?;
         }
@@ -434,7 +438,8 @@ impl Cluster {
     /// # Errors
     /// If something cannot be removed; the command can be repeated.
     pub async fn down(&self) -> Result<(), Error> {
-        self.stop(&self.numbers().collect::<Vec<_>>()).await?;
+        // The nodes then stop their instances, and keep what these save at their exit.
+        self.stop_by(Signal::SIGPWR, &self.numbers().collect::<Vec<_>>()).await?;
         // Nodes whose pid file was deleted.
         kill_nodes_with(&self.numbers().map(|n| self.config_file(n)).collect::<Vec<_>>()).await?;
         self.end_sessions()?;

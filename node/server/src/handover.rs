@@ -67,7 +67,8 @@ impl Services {
                 sleep(CHECK_EVERY).await;
             }
         };
-        Box::pin(self.volumes.store_before_parting(&self.silent, is_cut_off)).await;
+        let ends_all = crate::signals::is_host_stopping();
+        Box::pin(self.volumes.store_before_parting(&self.silent, ends_all, is_cut_off)).await;
     }
 
     /// Must be the last step before the agent stops, because the leader may drain a sleeper at any time.

@@ -80,7 +80,7 @@ fn data_set_aside(state: &ClusterState) -> impl Iterator<Item = ClusterProblem> 
         snapshots.extend((more > 0).then(|| format!("and {more} more")));
         let message = format!(
             "`{app}` has continued without some of its files outside of volumes, because several instances have written, or one \
-             did so only during a deployment. \
+             did so only while it was being replaced. \
              For a week, `muster volume export` and `muster volume restore` take {}",
             snapshots.join(", ")
         );

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use muster_core::ids::NodeId;
+use muster_core::instances::Phase;
 use muster_net::rpc::{Codec, Endpoint, Router};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -23,6 +24,8 @@ const STORE_ALL: Endpoint<(), bool> =
 const ASKED_WITHIN: Duration = Duration::from_secs(1);
 /// The whole stop of a node must fit into `TimeoutStopSec=` of the unit.
 const STORED_WITHIN: Duration = Duration::from_secs(30);
+/// The part of that in which instances may save at their exit.
+const EXITED_WITHIN: Duration = Duration::from_secs(10);
 const STORED_AT_ONCE: usize = 4;
 
 /// The members that do not respond to this node.
@@ -56,14 +59,18 @@ impl Volumes {
         !self.0.has_files_to_store() || self.0.ask_others(&IS_RUNNING, ASKED_WITHIN, silent).await
     }
 
-    /// For a node that stops, after its last request. It gives up when `is_cut_off` resolves.
-    pub async fn store_before_parting(&self, silent: &Silent, is_cut_off: impl Future<Output = ()>) {
+    /// For a node that stops, after its last request. It gives up when `is_cut_off` resolves. `ends_all`: whether no instance will
+    /// outlive it.
+    pub async fn store_before_parting(
+        &self,
+        silent: &Silent,
+        ends_all: bool,
+        is_cut_off: impl Future<Output = ()>,
+    ) {
         let host = &self.0;
         let storing = async {
-            let state = host.consensus.cluster_state();
-            let own = state.instances.on_node(host.node).map(|(id, _)| id);
-            let servers = own.filter(|id| state.may_save_at_exit(*id));
-            tokio::join!(self.store_all(), join_all(servers.map(|id| host.drain_and_await(id))));
+            self.store_all().await;
+            let _have_their_present_files_stored = timeout(EXITED_WITHIN, host.await_exits(ends_all)).await;
             host.parting.send_replace(Parting::Stored);
             if !host.ask_others(&IS_RUNNING, ASKED_WITHIN, silent).await {
                 host.ask_others(&STORE_ALL, STORED_WITHIN, silent).await;
@@ -81,16 +88,10 @@ impl Volumes {
         }
     }
 
-    /// A node that stops leaves out the servers that it asks to exit.
     async fn store_all(&self) {
-        let is_stopping = *self.0.parting.borrow() != Parting::Running;
         let mut storing = Vec::new();
         for engine in self.0.engines.get().into_iter().flat_map(|engines| engines.values()) {
             for found in engine.list().await.unwrap_or_default() {
-                if is_stopping && self.0.consensus.with_state(|state| state.may_save_at_exit(found.instance))
-                {
-                    continue;
-                }
                 storing.push(self.store_or_report(Arc::clone(engine), found.instance, !found.paused));
             }
         }
@@ -99,6 +100,20 @@ impl Volumes {
 }
 
 impl HostVolumes {
+    /// Stops the instances that may write at their exit. Without a node, nothing could reach their files afterwards.
+    async fn await_exits(&self, ends_all: bool) {
+        let state = self.consensus.cluster_state();
+        let mut exits = Vec::new();
+        for (id, instance) in state.instances.on_node(self.node) {
+            let may_write = ends_all || state.has_data(id) || state.may_save_at_exit(id);
+            let must_exit = instance.phase == Phase::Draining || may_write && !instance.sleep.is_asleep();
+            if must_exit && self.may_leave(id) {
+                exits.push(self.drain_and_await(id));
+            }
+        }
+        join_all(exits).await;
+    }
+
     /// Whether an instance on any node may have some.
     fn has_files_to_store(&self) -> bool {
         self.consensus.cluster_state().instances.live().any(|(id, _)| self.may_leave(id))
