@@ -127,8 +127,8 @@ pub struct Agent {
     /// How long a draining instance may take to finish its requests, even if their deadlines are sooner. It always gets until
     /// their deadlines.
     pub drain_grace_ms: u64,
-    /// The time between SIGTERM and SIGKILL when an instance is stopped, unless its function sets `stop_grace_ms`. A worker gets
-    /// at least 30 seconds.
+    /// The time between SIGTERM and SIGKILL when an instance is stopped, unless its function sets `stop_grace_ms`. A worker, a
+    /// TCP server and an instance with data outside of volumes get at least 30 seconds.
     pub stop_grace_ms: u64,
     /// The interval of the probes that find sick instances. Within 5 s an instance must respond to a GET of its
     /// `readiness_path`, or accept a connection if it has none. An idle one is replaced after three misses. 0 turns the

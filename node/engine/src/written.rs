@@ -44,6 +44,8 @@ pub fn file_clock() -> Duration {
 #[derive(Debug, Default)]
 pub struct InstanceFiles {
     places: Vec<Place>,
+    /// Where something else is mounted, such as a program of the host. After an exit, the placeholders below show.
+    mounts: Vec<PathBuf>,
     /// Empty for a process, whose paths are all relative.
     working_dir: PathBuf,
     /// When its program started, since the epoch.
@@ -84,13 +86,17 @@ impl InstanceFiles {
         if identity(root.metadata()?) == identity(fs::metadata("/")?) {
             return Err(io::Error::other("the process is not in a container"));
         }
-        let mounts = fs::read(format!("/proc/{pid}/mountinfo"))?;
+        let table = fs::read(format!("/proc/{pid}/mountinfo"))?;
         let mut places = Vec::new();
-        for line in String::from_utf8_lossy(&mounts).lines() {
+        let mut mounts = Vec::new();
+        for line in String::from_utf8_lossy(&table).lines() {
             places.extend(Place::of_mount(&root, line).transpose()?);
+            mounts.extend(line.split(' ').nth(4).map(mount_point));
         }
+        mounts.retain(|mount| !places.iter().any(|place| place.path.starts_with(mount)));
         Ok(InstanceFiles {
             places,
+            mounts,
             working_dir: Path::new("/").join(working_dir),
             started: since_epoch(launched.unwrap_or(started)),
             user_map: fs::read_to_string(format!("/proc/{pid}/uid_map")).unwrap_or_default(),
@@ -112,6 +118,11 @@ impl InstanceFiles {
         // The home is made just before the process. Unlike the age of a process, its date stays when the clock is set.
         let started = home.metadata()?.created().unwrap_or(running_since);
         Ok(InstanceFiles { places, started: since_epoch(started), ..InstanceFiles::default() })
+    }
+
+    /// What a walk leaves out. `volumes`: their paths, as a spec has them.
+    fn skipped(&self, volumes: &[String]) -> Vec<PathBuf> {
+        volumes.iter().map(|path| self.working_dir.join(path)).chain(self.mounts.iter().cloned()).collect()
     }
 
     /// What is removed meanwhile is left out.
@@ -180,7 +191,7 @@ impl Place {
             "ext4" => source.trim_start_matches('/').parse::<u8>().is_ok(),
             _ => false,
         };
-        let path = PathBuf::from(target.replace(r"\040", " ").replace(r"\011", "\t").replace(r"\134", r"\"));
+        let path = mount_point(target);
         let is_of_kernel = ["/dev", "/proc", "/sys"].iter().any(|own| path.starts_with(own));
         if !is_scratch || is_of_kernel || !options.starts_with("rw") {
             return None;
@@ -196,6 +207,10 @@ impl Place {
         let is_visible = directory.metadata().ok()?.dev() == device;
         is_visible.then_some(Ok(Place { path, directory, device, is_overlay: kind == "overlay" }))
     }
+}
+
+fn mount_point(escaped: &str) -> PathBuf {
+    escaped.replace(r"\040", " ").replace(r"\011", "\t").replace(r"\134", r"\").into()
 }
 
 /// The first of an instance's processes, and when it started.

@@ -56,12 +56,8 @@ impl Graces {
 
     /// `None` for an instance without volumes. One that the state does not list may have some.
     fn time_to_save(&self, id: InstanceId) -> Option<Millis> {
-        let grace = match self.state.instances.get(id) {
-            Some(instance) if instance.volumes.is_empty() => return None,
-            Some(instance) => instance.grace(self.usual),
-            None => self.usual,
-        };
-        Some(grace.min(SAVE_MAX))
+        let has_volumes = self.state.instances.get(id).is_none_or(|instance| !instance.volumes.is_empty());
+        has_volumes.then(|| self.state.grace_of(id, self.usual).min(SAVE_MAX))
     }
 }
 

@@ -159,6 +159,17 @@ async fn files_that_cannot_be_kept_are_refused_before_anything_is_deployed() {
 }
 
 #[test(needs(PYTHON))]
+async fn the_files_of_the_only_writer_among_several_instances_are_kept() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.write("shop", &[("data/seed", "packed")]);
+    desk.deploy("scaling.min = 2\nenv.DATABASE = ':memory:'\n");
+    desk.upload_to_current(2, "data/photo").await;
+    desk.write("shop", &[("function.toml", &format!("{}{ONE}", super::COMMAND))]);
+    desk.cli("muster up shop --keep data");
+    assert_eq!(desk.cli("muster exec shop cat data/photo").0, "upload");
+}
+
+#[test(needs(PYTHON))]
 async fn a_version_whose_kept_files_are_gone_does_not_start_on_those_of_its_package() {
     let desk = Desk::new(Engine::Process).await;
     let gone = "annotations = { 'muster/keep.data' = 'i-0000000000000001' }\n";

@@ -454,6 +454,19 @@ while True:
     server.accept()[0].close()
 ";
 
+#[test(slow, needs(PYTHON))]
+#[ignore = "left to .ci/full: waits for a long stop"]
+async fn a_server_may_take_longer_to_save_than_other_apps_get() {
+    let settings = format!("command = ['python3', 'server.py']\nprotocol = 'tcp'\n{ONE}");
+    let slow = FORGETFUL.replace("    with open", "    __import__('time').sleep(7)\n    with open");
+    let desk = Desk::new(Engine::Process).await;
+    desk.write("shop", &[("function.toml", &settings), ("server.py", &slow)]);
+    desk.cli("muster up shop");
+    desk.replace("muster deploy shop --restart").await;
+    let log = desk.cli("muster logs shop").0;
+    assert!(log.contains("has x"), "{log}");
+}
+
 #[test(needs(PYTHON))]
 async fn a_server_that_saves_only_at_its_exit_keeps_its_data_or_its_owner_is_told() {
     let settings = format!("command = ['python3', 'server.py']\nprotocol = 'tcp'\n{ONE}");

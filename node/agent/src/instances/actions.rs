@@ -135,8 +135,7 @@ pub(super) async fn run(
             report_stopped(&context, id, generation).await
         }
         (AgentAction::Stop { instance: id }, instance) => {
-            let usual = Millis(context.settings.stop_grace_ms);
-            let grace = instance.as_ref().map_or(usual, |instance| instance.grace(usual));
+            let grace = grace_of(&context, id);
             let kind = listed.map(|(kind, _)| kind).or(instance.map(|i| i.engine));
             // The cluster no longer counts on the instance, but callers can still get their answers.
             finish_in_flight(&context, id).await;
@@ -479,9 +478,13 @@ fn pause_after(error: &EngineError, refused_pauses: &mut impl Iterator<Item = Du
     }
 }
 
+fn grace_of(context: &Context, id: InstanceId) -> Millis {
+    context.consensus.with_state(|state| state.grace_of(id, Millis(context.settings.stop_grace_ms)))
+}
+
 async fn drain(context: &Context, id: InstanceId, instance: &Instance) -> Outcome {
     finish_in_flight(context, id).await;
-    remove(context, id, Some(instance.engine), instance.grace(Millis(context.settings.stop_grace_ms))).await;
+    remove(context, id, Some(instance.engine), grace_of(context, id)).await;
     report_stopped(context, id, instance.generation).await
 }
 

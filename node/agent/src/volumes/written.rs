@@ -113,7 +113,14 @@ impl Volumes {
                 format!("`{function}` has tenants, whose volumes always begin with the package's files");
             return Err(Rejection::Conflict(why));
         }
-        let instances = replaced(&state, function);
+        let mut instances = replaced(&state, function);
+        if instances.len() > 1 {
+            self.note_outside(function, None).await;
+            let noted = self.0.consensus.cluster_state();
+            if instances.iter().any(|id| noted.has_data(*id)) {
+                instances.retain(|id| noted.has_data(*id));
+            }
+        }
         let instance = match instances[..] {
             [instance] => instance,
             [] => {
@@ -122,7 +129,8 @@ impl Volumes {
             }
             _ => {
                 return Err(Rejection::Conflict(format!(
-                    "`{function}` has {} instances, each with files of its own, but a volume can begin with those of only one",
+                    "`{function}` has {} instances, each with files of its own, but a volume can begin with those of only one: \
+                     deploy the same code with `scaling.max = 1` first, which sets the others' files aside",
                     instances.len()
                 )));
             }

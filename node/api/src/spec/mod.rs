@@ -273,7 +273,7 @@ pub struct FunctionSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accessory_of: Option<String>,
     /// The time between SIGTERM and SIGKILL when an instance is stopped, in milliseconds: 0 to 3,600,000. If absent, the node's
-    /// `agent.stop_grace_ms`, and for a worker at least 30 seconds.
+    /// `agent.stop_grace_ms`, and at least 30 seconds for a worker, a TCP server or an instance with data outside of volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_grace_ms: Option<u64>,
     /// The Git commit of the code, with `-dirty` if tracked files differed from it. `muster up` and `muster apply` set it. Another

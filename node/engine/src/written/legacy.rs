@@ -40,7 +40,7 @@ impl InstanceFiles {
             files: self,
             listed,
             ready: self.ready_after_start(ready),
-            skipped: skipped.iter().map(|path| self.working_dir.join(path)).collect(),
+            skipped: self.skipped(skipped),
             tar: tar::Builder::new(BufWriter::new(out)),
             links: Links::default(),
             parents: Vec::new(),

@@ -77,7 +77,7 @@ impl InstanceFiles {
         let mut search = Search {
             files: self,
             ready: self.ready_after_start(ready),
-            skipped: skipped.iter().map(|path| self.working_dir.join(path)).collect(),
+            skipped: self.skipped(skipped),
             deadline: Instant::now() + TIME_MAX,
             visited: 0,
             is_partial: false,

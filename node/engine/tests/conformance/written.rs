@@ -124,6 +124,32 @@ async fn the_data_of_a_sandbox_is_listed_and_archived() {
     data_is_listed_and_archived(&Bench::sandbox().await).await;
 }
 
+#[test(needs(SANDBOX))]
+async fn a_program_of_the_host_in_tmp_is_not_among_the_written_files() {
+    let bench = Bench::sandbox().await;
+    let folder = TempDir::new_in("/tmp").unwrap();
+    let program = folder.path().join("program");
+    std::fs::copy(crate::program::path(), &program).unwrap();
+    let launch = bench.launch_of(Program::Command(vec![program.display().to_string()]).into(), "serve");
+    let address = serve(&bench, &launch).await;
+    assert_eq!(get(address, "/write/tmp/notes").await, "Ok(())");
+    let files = files_of(&bench, &launch).await;
+    let packed = || {
+        let mut archive = Vec::new();
+        files.pack(&files.written(0, &[]), 0, &[], &mut archive).unwrap();
+        let mut archive = tar::Archive::new(archive.as_slice());
+        let entries = archive.entries().unwrap().map(Result::unwrap);
+        let own = entries.filter(|entry| entry.header().entry_type().is_file());
+        own.map(|entry| entry.path().unwrap().display().to_string()).collect::<Vec<_>>()
+    };
+    assert_eq!(packed(), ["app/notes"]);
+    bench
+        .engine
+        .stop_and(launch.instance, NO_GRACE, Box::pin(async { assert_eq!(packed(), ["app/notes"]) }))
+        .await
+        .unwrap();
+}
+
 /// The CLI offers each listed directory as a volume, in which later deployments would change nothing.
 async fn a_directory_with_code_is_not_listed_whole(bench: &Bench) {
     let volume = TempDir::new().unwrap();

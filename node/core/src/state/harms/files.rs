@@ -3,6 +3,7 @@
 use crate::consequences::{Consequence, Harm};
 use crate::functions::{PinnedImage, Spec};
 use crate::ids::FunctionName;
+use crate::instances::Phase;
 use crate::state::ClusterState;
 use crate::volumes::{DATA_PATHS_MAX, Setup, is_database};
 
@@ -52,10 +53,10 @@ impl ClusterState {
         let shown: Vec<_> = data.iter().copied().take(DATA_PATHS_MAX).collect();
         // Other names would need quotes in a shell.
         let is_plain = |path: &str| path.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it));
-        let has_several =
-            self.instances.of_function(name.as_str()).filter(|(_, it)| !it.is_one_off()).count() > 1;
+        let instances = self.instances.of_function(name.as_str());
+        let writers = instances.filter(|(id, it)| it.phase == Phase::Ready && self.has_data(*id));
         let may_keep = next.is_some()
-            && !has_several
+            && writers.count() <= 1
             && serving.spec.app.tenants.is_none()
             && self.functions.app_of(name).is_none();
         let can_be_volume =

@@ -15,6 +15,7 @@ use crate::rejection::{Rejection, ResourceKind};
 use crate::state::{ClusterState, CommandResult, Reply};
 use crate::tenants::Tenant;
 use crate::trash::Item;
+use crate::units::Millis;
 use crate::version::SAFE_DEFAULTS_SINCE;
 use crate::volumes::{
     Content, DATA_PATHS_MAX, History, Legacy, Outside, OutsideStep, SetAside, Setup, TENANT_VOLUMES_MAX,
@@ -113,6 +114,16 @@ impl ClusterState {
             let is_server = spec.protocol == Protocol::Tcp || self.functions.is_accessory(&instance.function);
             is_server && spec.scaling.max <= 1 && spec.hosting.volumes.is_empty()
         })
+    }
+
+    /// The time between SIGTERM and SIGKILL. `usual`: that of its host, which is too short for an instance that saves its data then.
+    pub fn grace_of(&self, id: InstanceId, usual: Millis) -> Millis {
+        const TO_SAVE: Millis = Millis::from_secs(30);
+        let Some(instance) = self.instances.get(id) else { return usual };
+        let function = self.functions.get(instance.function.as_str());
+        let version = function.and_then(|function| function.version(instance.version));
+        let may_save = self.has_data(id) || version.is_some_and(|version| version.spec.is_tcp());
+        instance.grace(if may_save { usual.max(TO_SAVE) } else { usual })
     }
 
     /// Whether no other instance serves its function or tenant.
