@@ -173,7 +173,7 @@ pub struct HeldBack {
 pub struct CreateToken {
     /// How long the token is valid, in milliseconds. At most a week; ten minutes if absent.
     pub expires_in_ms: Option<u64>,
-    /// A node that the new one replaces. It is removed without draining once the new one has caught up.
+    /// A node that the new one replaces. It is removed once the new one has caught up, and drains only if it is up and has open volumes.
     pub replaces: Option<u64>,
 }
 

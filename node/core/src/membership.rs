@@ -196,8 +196,11 @@ pub fn check_removal(
 fn replace(state: &ClusterState, view: &View, standings: &Standings) -> Option<Step> {
     let is_due =
         |(new, old): &(NodeId, NodeId)| !view.voters.contains(old) || has_copies(view, standings, *new);
-    let (_, node) = replacements(state, view).find(is_due)?;
-    Some(Step::Propose(Members::Remove { node, force: true }))
+    // Force would take the latest writes of a node that still works.
+    let must_drain = |old: NodeId| is_up(state, old) && state.volumes.open_on(old).next().is_some();
+    let is_draining = |old: NodeId| must_drain(old) && state.members.removal(old).is_some();
+    let (_, node) = replacements(state, view).filter(is_due).find(|(_, old)| !is_draining(*old))?;
+    Some(Step::Propose(Members::Remove { node, force: !must_drain(node) }))
 }
 
 /// Each node that has caught up, with the oldest member that it has yet to replace.

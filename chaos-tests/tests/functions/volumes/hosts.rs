@@ -176,3 +176,17 @@ async fn an_app_continues_when_its_lost_host_is_removed() {
     desk.cli(&format!("muster cluster remove {host} --force --yes"));
     assert_eq!(desk.get("").await, "a");
 }
+
+#[test(slow, needs(PYTHON))]
+#[ignore = "left to .ci/full: replaces a node"]
+async fn a_host_that_still_works_saves_its_volumes_before_it_is_replaced() {
+    let mut desk = Desk::of_three(Settings::default().patient()).await;
+    desk.deploy(&format!("scaling.min = 1\n{DATA}"));
+    desk.get("add/a").await;
+    let host = desk.host().await;
+    let request = muster_api::CreateToken { replaces: Some(host), ..Default::default() };
+    let token = desk.cluster.client().create_join_token(&request).await.unwrap();
+    desk.cluster.admit(&token).await.unwrap();
+    desk.cluster.retire(host).await.unwrap();
+    assert_eq!(desk.get("").await, "a");
+}
