@@ -94,6 +94,7 @@ fn attr(disk: &Disk, inode: u64) -> Result<FileAttr, nix::errno::Errno> {
     let found = disk.inode(inode)?;
     let (kind, size) = match &found.node {
         Node::File(_) if found.target.is_some() => (FileType::Symlink, 0),
+        Node::File(_) if found.is_socket => (FileType::Socket, 0),
         Node::File(content) => (FileType::RegularFile, content.len() as u64),
         Node::Directory(_) => (FileType::Directory, u64::from(BLOCK_BYTES)),
     };
@@ -202,6 +203,28 @@ impl Filesystem for Fuse {
             }
             Err(errno) => reply.error(error(errno)),
         }
+    }
+
+    fn mknod(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
+        _: u32,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
+        if kind != FileType::Socket {
+            return reply.error(Errno::EPERM);
+        }
+        let mut disk = self.disk();
+        let file = Inode::new(Node::File(Content::default()), (mode - umask).bits(), owner.uid, owner.gid);
+        let made = disk.create(parent.0, name, Inode { is_socket: true, ..file });
+        entry(made.and_then(|inode| attr(&disk, inode)), reply);
     }
 
     fn symlink(

@@ -31,6 +31,8 @@ pub struct Inode {
     pub modified: SystemTime,
     /// Makes an empty file a symbolic link.
     pub target: Option<OsString>,
+    /// Makes an empty file the name of a socket.
+    pub is_socket: bool,
 }
 
 #[derive(Debug)]
@@ -52,7 +54,7 @@ struct EntryChange {
 
 impl Inode {
     pub fn new(node: Node, mode: u16, uid: u32, gid: u32) -> Self {
-        Inode { node, mode, uid, gid, modified: SystemTime::now(), target: None }
+        Inode { node, mode, uid, gid, modified: SystemTime::now(), target: None, is_socket: false }
     }
 }
 
