@@ -10,6 +10,7 @@ use http::Method;
 use muster_faultdisk::Command;
 use muster_testing::wait::{DEADLINE, PermanentError, until, until_within};
 use nix::sys::signal::Signal;
+use nix::unistd::Pid;
 
 use super::Cluster;
 use super::settings::data_dir;
@@ -31,6 +32,21 @@ impl Cluster {
         let thawed = self.disks.get(&n).map(|disk| disk.tell(&Command::Thaw)).transpose();
         self.node(n).kill()?;
         thawed.map(drop).context("cannot thaw the disk")
+    }
+
+    /// Kills a node's `muster-volumes` or `muster-mounts`. Returns whether that ran.
+    pub fn kill_helper(&self, n: u64, name: &str) -> Result<bool> {
+        let directory = self.data_dir(n).join("volumes");
+        let is_it = |process: &fs::DirEntry| {
+            fs::read_to_string(process.path().join("comm")).is_ok_and(|comm| comm.trim() == name)
+                && fs::read_link(process.path().join("cwd")).is_ok_and(|cwd| {
+                    // A directory that is gone has a suffix.
+                    cwd.as_os_str().as_encoded_bytes().starts_with(directory.as_os_str().as_encoded_bytes())
+                })
+        };
+        let Some(process) = fs::read_dir("/proc")?.flatten().find(is_it) else { return Ok(false) };
+        let pid = Pid::from_raw(process.file_name().to_string_lossy().parse()?);
+        Ok(nix::sys::signal::kill(pid, Signal::SIGKILL).is_ok())
     }
 
     /// Sends SIGKILL to all nodes, then waits until all have ended.

@@ -201,7 +201,10 @@ fn details(function: &Function) -> String {
     };
     let only =
         |list: Option<&[String]>| list.map_or(String::new(), |list| format!("only [{}]", list.join(", ")));
-    let replicated = spec.volumes.iter().filter(|volume| !volume.durability.is_snapshot());
+    let replicated = spec
+        .volumes
+        .iter()
+        .filter(|volume| volume.durability > Some(muster_client::api::Durability::Snapshot));
     let schedules = spec.schedules.iter().map(|schedule| schedule.name.as_str());
     let part_of = (function.environment.as_ref())
         .map(|it| format!("{}, as {}", it.app, it.name.as_deref().unwrap_or("a preview")))

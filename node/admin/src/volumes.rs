@@ -468,6 +468,7 @@ fn to_api(
     let now = app.consensus.now();
     let mut shown = api::Volume::default();
     let stranding = state.stranding(id);
+    let unrecovered = why_unrecovered(state, id, volume);
     shown.id = id.to_string();
     shown.function = volume.app.to_string();
     shown.name = volume.name.to_string();
@@ -488,8 +489,8 @@ fn to_api(
     shown.state = match () {
         () if volume.outside.is_some() => OUTSIDE,
         () if volume.is_shared => "shared",
-        () if stranding.is_some() => "stranded",
-        () if volume.restoring.is_some() => "restoring",
+        () if stranding.is_some() || unrecovered.is_some() => "stranded",
+        () if volume.restoring.is_some() || volume.is_sealed() => "restoring",
         () if volume.is_open => "open",
         () => "closed",
     }
@@ -508,6 +509,8 @@ fn to_api(
     let is_late = is_overdue(app, state, volume);
     if let Some(stranding) = stranding {
         shown.problem = Some(stranding.to_string());
+    } else if unrecovered.is_some() {
+        shown.problem = unrecovered;
     } else if let Some(Trouble::Unsaved(why)) = &volume.trouble {
         shown.problem = Some(explained("cannot be saved", why));
         shown.retrying =
@@ -520,6 +523,19 @@ fn to_api(
     shown.not_replaced = volume.recent_setback(now).map(|it| explained(&failed_attempt(it.attempt), &it.why));
     shown.snapshots = volume.history.iter().rev().map(|snapshot| snapshot_to_api(snapshot, lost)).collect();
     shown
+}
+
+/// What a volume with a sealed log waits for. Every account may read the text, so it names no app.
+pub(crate) fn why_unrecovered(state: &ClusterState, id: VolumeId, volume: &Volume) -> Option<String> {
+    let lacking: Vec<_> = state.lacking_members(volume).iter().map(ToString::to_string).collect();
+    let what = match &volume.trouble {
+        Some(Trouble::Unsaved(why)) if volume.is_sealed() => format!("cannot be recovered yet: {why}"),
+        _ if lacking.is_empty() => return None,
+        _ => format!("waits for the log of node {}", lacking.join(" or ")),
+    };
+    Some(format!(
+        "volume {id} {what}. To continue without its last writes, run `muster volume restore {id} --accept-loss`"
+    ))
 }
 
 /// `None` if the volume has nothing to do with tenants.

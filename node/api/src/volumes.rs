@@ -17,7 +17,7 @@ pub struct Volume {
     /// Of an app's own volume: how many tenants have a volume with its name. These are deleted with it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant_copies: Option<u64>,
-    /// Whether it has `durability = "replicated"`.
+    /// Whether it has `durability = "replicated"` or `"synced"`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replicated: bool,
     pub owner: String,

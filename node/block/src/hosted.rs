@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use muster_core::ids::NodeId;
@@ -15,25 +16,28 @@ use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{Mutex, watch};
 use tokio::task::{JoinSet, spawn_blocking};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::protocol::{Append, Epoch, Primary};
 use crate::segments::{LogFiles, LogReader};
 use crate::wire::{self, FromNode, FromServer, Greeting, Welcome};
-use crate::{Checkpoint, Position, server};
+use crate::{Checkpoint, Position, helper, server};
 
 /// Writes wait while the log is this far beyond its checkpoint. That bounds the disk of each member, and the time of a failover.
 const LOG_BYTES_MAX: u64 = 512 << 20;
 /// So little of the log is still in the page cache, and is read without another thread.
 const FRESH_BYTES_MAX: u64 = 256 << 10;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// For how long a read waits for a piece, whose nodes may be restarting.
+const UNREADABLE_MAX: Duration = Duration::from_secs(30);
+const UNREADABLE_PAUSE: Duration = Duration::from_millis(500);
 
 /// What a hosted image needs of its node.
 pub trait Cluster: Send + Sync + 'static {
     /// What [`take`](crate::protocol::take) returns on a follower. `None` if that refuses, fails or takes too long.
     fn append(&self, follower: NodeId, append: Append) -> impl Future<Output = Option<Position>> + Send;
 
-    /// It is used on a thread that may block. If it fails, so does the image.
+    /// It is used on a thread that may block. If it keeps failing, so does the image.
     fn store(&self) -> Box<dyn Store + Send>;
 }
 
@@ -61,6 +65,7 @@ struct Shared {
     /// Any of the epoch's has the blocks that were not written in it. But only the pieces of the latest one stay.
     checkpoint: watch::Sender<Arc<Checkpoint>>,
     failure: watch::Sender<Option<String>>,
+    holds_writes: AtomicBool,
     server: Mutex<OwnedWriteHalf>,
 }
 
@@ -75,7 +80,7 @@ impl HostedImage {
         opening: Opening,
         cluster: impl Cluster,
     ) -> io::Result<(HostedImage, File)> {
-        let mut server = server::connect_or_start(&program, &opening.server_directory).await?;
+        let mut server = server::HELPER.connect_or_start(&program, &opening.server_directory).await?;
         let greeting = Greeting::Create {
             epoch: opening.epoch.id,
             directory: opening.log_directory.clone(),
@@ -94,8 +99,8 @@ impl HostedImage {
     /// # Errors
     /// If that is not known.
     pub async fn resume(opening: Opening, cluster: impl Cluster) -> io::Result<Option<HostedImage>> {
-        let mut server = match server::connect(&opening.server_directory).await {
-            Err(error) if server::is_absent(&error) => return Ok(None),
+        let mut server = match server::HELPER.connect(&opening.server_directory).await {
+            Err(error) if helper::is_absent(&error) => return Ok(None),
             connected => connected?,
         };
         let welcome = greet(&mut server, &Greeting::Resume { epoch: opening.epoch.id }).await?;
@@ -109,7 +114,9 @@ impl HostedImage {
 
     /// For each state that the node applies. `None` if the epoch has ended. After a seal, all requests for the image fail.
     pub fn observe(&self, epoch: Option<&Epoch>) {
-        self.shared.primary.send_modify(|primary| primary.observe(epoch));
+        if Some(self.shared.primary.borrow().epoch()) != epoch {
+            self.shared.primary.send_modify(|primary| primary.observe(epoch));
+        }
     }
 
     /// For a checkpoint of this epoch that was committed.
@@ -146,6 +153,29 @@ impl HostedImage {
         why.clone().unwrap_or_default()
     }
 
+    /// While this is set, writes wait as if the log were full.
+    pub fn hold_writes(&self, holds: bool) {
+        if self.shared.holds_writes.swap(holds, Ordering::SeqCst) != holds {
+            self.shared.primary.send_modify(|_is_reported_again| ());
+        }
+    }
+
+    /// Why the image has ended or failed, if it has.
+    pub fn failure(&self) -> Option<String> {
+        self.shared.failure.borrow().clone()
+    }
+
+    /// Makes all requests for the image fail.
+    pub async fn fail(&self, why: String) {
+        self.shared.tell(&FromNode::Fail(why.clone())).await;
+        self.shared.failure.send_modify(|failure| _ = failure.get_or_insert(why));
+    }
+
+    /// Lets the image be unmounted without this node. Nothing that is written from now on is kept.
+    pub async fn dismiss(&self) {
+        self.shared.tell(&FromNode::Dismiss).await;
+    }
+
     fn start(server: UnixStream, opening: Opening, end: Position, cluster: impl Cluster) -> HostedImage {
         let (messages, server) = server.into_split();
         let shared = Arc::new(Shared {
@@ -153,6 +183,7 @@ impl HostedImage {
             primary: watch::Sender::new(Primary::new(opening.epoch, end)),
             checkpoint: watch::Sender::new(opening.checkpoint),
             failure: watch::Sender::new(None),
+            holds_writes: false.into(),
             server: Mutex::new(server),
         });
         let cluster = Arc::new(cluster);
@@ -169,7 +200,7 @@ impl Shared {
         let why = loop {
             match wire::receive(&mut messages).await {
                 Ok(FromServer::Written(end)) => self.primary.send_modify(|primary| primary.note_written(end)),
-                Ok(FromServer::Missing(block)) => self.fill(block, cluster.store()).await,
+                Ok(FromServer::Missing(block)) => self.fill(block, cluster.as_ref()).await,
                 Ok(FromServer::Failed(why)) => break why,
                 Err(_closed) => break "its server has ended, or has released it".to_owned(),
             }
@@ -177,10 +208,18 @@ impl Shared {
         self.failure.send_replace(Some(why));
     }
 
-    async fn fill(&self, block: u32, mut store: Box<dyn Store + Send>) {
-        let checkpoint = Arc::clone(&self.checkpoint.borrow());
-        let reading = spawn_blocking(move || checkpoint.around(block, store.as_mut()));
-        match reading.await.map_err(io::Error::from).flatten() {
+    async fn fill(&self, block: u32, cluster: &impl Cluster) {
+        let began = Instant::now();
+        let read = loop {
+            let checkpoint = Arc::clone(&self.checkpoint.borrow());
+            let mut store = cluster.store();
+            let reading = spawn_blocking(move || checkpoint.around(block, store.as_mut()));
+            match reading.await.map_err(io::Error::from).flatten() {
+                Err(_) if began.elapsed() < UNREADABLE_MAX => sleep(UNREADABLE_PAUSE).await,
+                read => break read,
+            }
+        };
+        match read {
             Ok(mut parts) => {
                 // The read that waits goes on first.
                 parts.sort_by_key(|(blocks, _)| !blocks.contains(&block));
@@ -210,9 +249,9 @@ impl Shared {
                         .entry(node)
                         .or_insert_with(|| tasks.spawn(Arc::clone(&self).send(node, Arc::clone(&cluster))));
                 }
-                primary
-                    .replicated()
-                    .map(|replicated| (replicated, primary.epoch().checkpoint + LOG_BYTES_MAX))
+                let holds_writes = self.holds_writes.load(Ordering::SeqCst);
+                let room = if holds_writes { 0 } else { primary.epoch().checkpoint + LOG_BYTES_MAX };
+                primary.replicated().map(|replicated| (replicated, room))
             };
             let Some((replicated, room)) = progress else {
                 return self.tell(&FromNode::Fail("its epoch has ended".to_owned())).await;

@@ -12,6 +12,7 @@ pub(crate) const HEADER_BYTES: usize = 16;
 pub(crate) const DATA_BYTES_MAX: usize = 256 << 10;
 const WRITE: u32 = 1;
 const ZERO: u32 = 2;
+const TRAILER_END: &[u8] = b"sync";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record<'a> {
@@ -76,6 +77,19 @@ impl<'a> Iterator for Records<'a> {
         self.rest = rest;
         Some((position, record))
     }
+}
+
+/// What follows the last record on a disk: up to where the log was synced before. Its last byte is not zero.
+pub(crate) fn trailer(epoch: CopyId, synced: Position) -> Vec<u8> {
+    [&synced.to_le_bytes()[..], &checksum(epoch, synced, TRAILER_END).to_le_bytes(), TRAILER_END].concat()
+}
+
+/// The position in the trailer with which some bytes end, apart from zeros.
+pub(crate) fn synced_by_trailer(epoch: CopyId, bytes: &[u8]) -> Option<Position> {
+    let end = bytes.iter().rposition(|byte| *byte != 0)?;
+    let found = bytes[..=end].last_chunk::<HEADER_BYTES>()?;
+    let synced = Position::from_le_bytes(*found.first_chunk()?);
+    (trailer(epoch, synced) == found).then_some(synced)
 }
 
 fn checksum(epoch: CopyId, position: Position, bytes: &[u8]) -> u32 {

@@ -1,5 +1,5 @@
 //! A member's part of a log, as files in a directory. Each *segment* is named by the position of its first record, and ends at the
-//! first bytes that are no valid record. All functions block.
+//! first bytes that are no valid record. A trailer there tells damage from a write that a power cut has torn. All functions block.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -11,7 +11,7 @@ use muster_core::ids::CopyId;
 use muster_files::atomic::sync_parent;
 
 use crate::protocol::Storage;
-use crate::record::{DATA_BYTES_MAX, HEADER_BYTES, Records};
+use crate::record::{DATA_BYTES_MAX, HEADER_BYTES, Records, synced_by_trailer, trailer};
 use crate::{Position, invalid};
 
 /// A checkpoint frees only whole segments.
@@ -47,6 +47,7 @@ pub struct LogWriter {
     /// The position at which the segment's file ends.
     zeroed_to: Position,
     is_synced: bool,
+    synced_to: Position,
 }
 
 #[derive(Debug)]
@@ -65,8 +66,14 @@ impl LogFiles {
     /// # Errors
     /// Those of the file system.
     pub fn writer(&self) -> io::Result<LogWriter> {
-        let mut writer =
-            LogWriter { files: self.clone(), segment: None, end: 0, zeroed_to: 0, is_synced: false };
+        let mut writer = LogWriter {
+            files: self.clone(),
+            segment: None,
+            end: 0,
+            zeroed_to: 0,
+            is_synced: false,
+            synced_to: 0,
+        };
         if let Some(&start) = self.starts()?.last() {
             let file = File::options().write(true).open(self.path(start))?;
             // After a failed sync, the page cache has records that the disk lacks.
@@ -74,11 +81,21 @@ impl LogFiles {
             rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
             writer.end = self.reader().end_after(start)?;
             writer.zeroed_to = writer.end;
+            writer.synced_to = writer.end;
             writer.segment = Some(Segment { file, start });
             // An earlier process may have ended between the creation of the file and this sync.
             sync_parent(&self.path(start))?;
         }
         Ok(writer)
+    }
+
+    /// Up to where the log is known to have been synced. If its valid records end earlier, it is damaged.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    pub fn synced_to(&self) -> io::Result<Position> {
+        let Some(&start) = self.starts()?.last() else { return Ok(0) };
+        Ok(synced_by_trailer(self.epoch, &fs::read(self.path(start))?).unwrap_or(start))
     }
 
     /// Removes the segments that have only records before a committed checkpoint.
@@ -171,6 +188,12 @@ impl LogReader {
 }
 
 impl LogWriter {
+    fn write_trailer(&self) -> io::Result<()> {
+        let Some(segment) = &self.segment else { return Ok(()) };
+        let synced = self.synced_to.max(segment.start);
+        segment.file.write_all_at(&trailer(self.files.epoch, synced), self.end - segment.start)
+    }
+
     fn begin_segment(&mut self) -> io::Result<Segment> {
         // Otherwise a power cut could leave a gap before the new segment.
         self.sync()?;
@@ -210,7 +233,7 @@ impl Storage for LogWriter {
             segment.file.write_all_at(&ZEROS, self.end - segment.start)?;
             self.zeroed_to = self.end + ZEROS_AHEAD as u64;
         }
-        Ok(())
+        self.write_trailer()
     }
 
     fn sync(&mut self) -> io::Result<()> {
@@ -218,6 +241,8 @@ impl Storage for LogWriter {
             && !self.is_synced
         {
             segment.file.sync_data()?;
+            self.synced_to = self.end;
+            self.write_trailer()?;
         }
         self.is_synced = true;
         Ok(())
@@ -254,6 +279,21 @@ mod tests {
         files.writer().unwrap().skip_to(99 * RECORD_BYTES).unwrap();
         assert_eq!(files.starts().unwrap(), [99 * RECORD_BYTES]);
         assert_eq!(files.writer().unwrap().end(), 99 * RECORD_BYTES);
+    }
+
+    #[test]
+    fn damage_is_told_from_a_torn_write_by_what_was_synced() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = LogFiles { directory: directory.path().into(), epoch: CopyId(1) };
+        let mut writer = files.writer().unwrap();
+        append(&mut writer, 2);
+        writer.sync().unwrap();
+        append(&mut writer, 2);
+        let segment = File::options().write(true).open(files.path(0)).unwrap();
+        for (record, is_damaged) in [(2, false), (1, true)] {
+            segment.write_all_at(&[9], record * RECORD_BYTES + 5_000).unwrap();
+            assert_eq!(files.reader().end_after(0).unwrap() < files.synced_to().unwrap(), is_damaged);
+        }
     }
 
     #[test]

@@ -13,8 +13,6 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::{Blocks, Position, invalid};
 
-/// In the server's working directory.
-pub(crate) const SOCKET: &str = "server-1.sock";
 const MESSAGE_BYTES_MAX: usize = 8 << 20;
 
 /// The first message of a node.
@@ -26,6 +24,8 @@ pub(crate) enum Greeting {
     Resume { epoch: CopyId },
     /// See [`dismiss`](crate::server::dismiss).
     Dismiss,
+    /// See [`abandon`](crate::server::abandon).
+    Abandon { epoch: CopyId },
 }
 
 /// The first message of a server, unless it says why it cannot provide the image.
@@ -50,6 +50,8 @@ pub(crate) enum FromNode {
     },
     /// All requests for the image fail from now on.
     Fail(String),
+    /// Nothing that is written from now on matters, so flushes return without the node.
+    Dismiss,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -57,7 +57,7 @@ print(last)
 ";
 
 fn main() -> std::process::ExitCode {
-    server::run_if_asked();
+    muster_block::run_if_asked();
     muster_testing::run("tests")
 }
 
@@ -233,7 +233,9 @@ impl Volume {
         let epoch = self.epoch();
         let end_of =
             |node: u64| (NodeId(node), self.log_of(node).reader().end_after(epoch.checkpoint).unwrap());
-        let (member, end) = epoch.longest(&members.map(end_of).into()).unwrap();
+        let ends = BTreeMap::from(members.map(end_of));
+        assert!(epoch.is_covered_by(&ends));
+        let (member, end) = ends.into_iter().max_by_key(|(_, end)| *end).unwrap();
         self.fold(member.0, end);
 
         let path = self.directory.path().join("checked");

@@ -32,6 +32,14 @@ pub const NEWEST: Version = SUPPORTED.newest;
 pub struct Since<const V: u16>;
 
 impl<const V: u16> Since<V> {
+    /// For the serializer of an older field, if its value is a variant that version `V` introduced.
+    pub(crate) fn require() {
+        let Scope { layout, needed } = SCOPE.get();
+        if layout < Version(V) {
+            SCOPE.set(Scope { layout, needed: needed.max(Version(V)) });
+        }
+    }
+
     /// # Errors
     /// Those of the serializer.
     pub fn serialize<T, S>(value: &T, serializer: S) -> Result<S::Ok, S::Error>

@@ -11,7 +11,7 @@ use rustix::fs::{CWD, FallocateFlags, FileType, IFlags, Mode};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags};
 
 use crate::sys;
-pub use crate::sys::{dirty_pages, set_direct_io};
+pub use crate::sys::{dirty_pages, discard_ext4_journal, set_direct_io};
 
 /// Another process may take a free device first.
 const ATTEMPTS: usize = 100;

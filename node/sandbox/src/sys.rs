@@ -153,6 +153,18 @@ pub fn set_direct_io(device: &File, is_direct: bool) -> std::io::Result<()> {
     Ok(Errno::result(unsafe { libc::ioctl(device.as_raw_fd(), LOOP_SET_DIRECT_IO, argument) }).map(drop)?)
 }
 
+/// Empties the journal of a directory's ext4, and discards its blocks.
+///
+/// # Errors
+/// Those of the file system. `ENOTTY` before Linux 5.14.
+pub fn discard_ext4_journal(directory: &File) -> std::io::Result<()> {
+    const EXT4_IOC_CHECKPOINT: libc::Ioctl = 0x4004_662b;
+    let discard: u32 = 1;
+    // SAFETY: the kernel only reads the flags.
+    Ok(Errno::result(unsafe { libc::ioctl(directory.as_raw_fd(), EXT4_IOC_CHECKPOINT, &raw const discard) })
+        .map(drop)?)
+}
+
 /// Marks a part of a file as dirty without changing it, so that the next sync writes it. The part begins at a page.
 ///
 /// # Errors

@@ -161,6 +161,7 @@ pub fn command() -> clap::Command {
 /// Parses the command line and does what it says.
 pub fn run() -> ExitCode {
     muster_sandbox::run_if_asked();
+    muster_agent::volumes::run_if_asked();
     muster_engine::guard::run_if_asked();
     let arguments = Arguments::parse();
     // Other users of this host must not read the store, logs and packages, even if the data directory allows it.

@@ -126,7 +126,7 @@ impl Capture {
         Ok(capture)
     }
 
-    fn new(
+    pub(crate) fn new(
         root: &Path,
         size_bytes: u64,
         base: Arc<Snapshot>,

@@ -55,6 +55,15 @@ impl From<io::Error> for ImageError {
     }
 }
 
+impl From<ImageError> for io::Error {
+    fn from(error: ImageError) -> Self {
+        match error {
+            ImageError::NotOffered(obstacle) => io::Error::new(ErrorKind::Unsupported, obstacle.reason()),
+            ImageError::Failed(error) => error,
+        }
+    }
+}
+
 impl Obstacle {
     pub fn reason(self) -> &'static str {
         match self {
@@ -104,10 +113,7 @@ impl Obstacle {
 /// than there is.
 pub(crate) fn create(file: &File, layout: Layout, disk: &Disk) -> Result<MountedImage, ImageError> {
     // These steps come first, because a host that fails them needs no room for an image.
-    let context = ext4_context().map_err(|error| Obstacle::Mount.judge(error))?;
-    let devices = LoopDevices::open().map_err(|error| Obstacle::LoopDevices.judge(error))?;
-    let mkfs = mkfs().ok_or(ImageError::NotOffered(Obstacle::Mkfs))?;
-
+    let tools = Tools::find()?;
     disk.room_for(layout.bytes).map_err(|full| {
         io::Error::new(
             ErrorKind::StorageFull,
@@ -115,13 +121,36 @@ pub(crate) fn create(file: &File, layout: Layout, disk: &Disk) -> Result<Mounted
         )
     })?;
     reserve(file, layout.bytes).map_err(|error| Obstacle::Reservation.judge(error))?;
-    make_file_system(&mkfs, file, layout)?;
-    file.lock()?;
-    let device = devices.attach(file).map_err(|error| Obstacle::LoopDevices.judge(error))?;
-    let mounted = mount_device(context, &device.path).map_err(|error| Obstacle::Mount.judge(error))?;
-    // Some programs refuse a data directory that is not empty.
-    fs::remove_dir(mounted.root().join("lost+found"))?;
-    Ok(mounted)
+    tools.format(file, layout)
+}
+
+/// What it takes to make an image.
+pub(crate) struct Tools {
+    context: OwnedFd,
+    devices: LoopDevices,
+    mkfs: PathBuf,
+}
+
+impl Tools {
+    pub(crate) fn find() -> Result<Tools, ImageError> {
+        Ok(Tools {
+            context: ext4_context().map_err(|error| Obstacle::Mount.judge(error))?,
+            devices: LoopDevices::open().map_err(|error| Obstacle::LoopDevices.judge(error))?,
+            mkfs: mkfs().ok_or(ImageError::NotOffered(Obstacle::Mkfs))?,
+        })
+    }
+
+    /// Makes an empty file system in a file of the layout's size, and mounts it.
+    pub(crate) fn format(self, file: &File, layout: Layout) -> Result<MountedImage, ImageError> {
+        make_file_system(&self.mkfs, file, layout)?;
+        file.lock()?;
+        let device = self.devices.attach(file).map_err(|error| Obstacle::LoopDevices.judge(error))?;
+        let mounted =
+            mount_device(self.context, &device.path).map_err(|error| Obstacle::Mount.judge(error))?;
+        // Some programs refuse a data directory that is not empty.
+        fs::remove_dir(mounted.root().join("lost+found"))?;
+        Ok(mounted)
+    }
 }
 
 /// Mounts an image. Two loop devices for one image would corrupt it, so a device locks the file for as long as it is attached.
@@ -136,7 +165,9 @@ pub(crate) fn mount(path: &Path) -> io::Result<MountedImage> {
             Err(TryLockError::WouldBlock) => {}
             Err(TryLockError::Error(error)) => return Err(error),
         }
-        if let Some((device, _kept_attached)) = device_of(path) {
+        // The kernel may show only the end of the image's path, which is enough because it has the copy's id.
+        let end = path.parent().and_then(Path::parent).and_then(|above| path.strip_prefix(above).ok());
+        if let Some((device, _kept_attached)) = end.and_then(device_of) {
             return mount_device(ext4_context()?, &device);
         }
         std::thread::sleep(ATTEMPT_PAUSE);
@@ -166,11 +197,11 @@ fn make_file_system(mkfs: &Path, file: &File, layout: Layout) -> io::Result<()> 
     Ok(())
 }
 
-fn ext4_context() -> io::Result<OwnedFd> {
+pub(crate) fn ext4_context() -> io::Result<OwnedFd> {
     Ok(rustix::mount::fsopen("ext4", FsOpenFlags::FSOPEN_CLOEXEC)?)
 }
 
-fn mount_device(context: OwnedFd, device: &Path) -> io::Result<MountedImage> {
+pub(crate) fn mount_device(context: OwnedFd, device: &Path) -> io::Result<MountedImage> {
     fsconfig_set_string(&context, "source", device)?;
     fsconfig_set_flag(&context, "noinit_itable")?;
     fsconfig_create(&context)?;
@@ -181,14 +212,12 @@ fn mount_device(context: OwnedFd, device: &Path) -> io::Result<MountedImage> {
     Ok(MountedImage { device: device.to_owned(), mount: Arc::new(mount) })
 }
 
-/// Opens the loop device to which an image is attached already. The kernel may show only the end of the image's path, which
-/// is enough because it has the copy's id.
-fn device_of(image: &Path) -> Option<(PathBuf, File)> {
-    let end = Path::new(image.parent()?.file_name()?).join(image.file_name()?);
+/// Opens the loop device to which an image with this end of its path is attached already.
+pub(crate) fn device_of(end: &Path) -> Option<(PathBuf, File)> {
     fs::read_dir("/sys/block").ok()?.flatten().find_map(|listed| {
         let has_image = || {
             let backing = fs::read_to_string(listed.path().join("loop/backing_file"));
-            backing.is_ok_and(|backing| Path::new(backing.trim_end()).ends_with(&end))
+            backing.is_ok_and(|backing| Path::new(backing.trim_end()).ends_with(end))
         };
         if !has_image() {
             return None;

@@ -4,7 +4,7 @@
 //! [`Capture`] reads it into a [`Draft`], and so does [`import`] with an archive. A draft is a [`tree`] of entries, whose new
 //! blocks are in a temporary file. [`Draft::store`] turns it into a [`Snapshot`], which [`Snapshot::restore`] and
 //! [`Snapshot::export`] read. A [`TrialVolume`] shows whether copies can be made. A [`Listing`] shows cheaply that no file has
-//! changed since a capture.
+//! changed since a capture. [`served`] has the images whose blocks `muster_block` keeps.
 //!
 //! **Invariant.** A tenant controls the files, and the node may be root. So no link is followed, no special file is opened, and
 //! every count and size has a limit.
@@ -20,6 +20,7 @@ mod layout;
 mod listing;
 mod packs;
 mod restore;
+pub mod served;
 mod snapshot;
 mod sync;
 pub mod tree;

@@ -33,6 +33,8 @@ def respond(path):
     if action == "upload":
         Path(argument).parent.mkdir(parents=True, exist_ok=True)
         Path(argument).write_text("upload")
+    if action == "write":
+        return str(Path(argument).write_text("unsynced"))
     if action == "map":
         mapped()[:] = argument.encode()
     if action == "fill":

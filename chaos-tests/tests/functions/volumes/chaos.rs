@@ -10,10 +10,12 @@ use muster_chaos::Settings;
 use muster_chaos::chaos::rng::Rng;
 use muster_chaos::load::Load;
 use muster_client::Request;
+use muster_testing::ROOT;
 use tokio::time::{sleep, timeout};
 
 use super::super::projects::{Desk, PYTHON};
-use super::DATA;
+use super::logs::FUSE;
+use super::{DATA, LOOP};
 use crate::needs::NETWORK;
 
 #[derive(Clone, Copy, Debug)]
@@ -21,6 +23,7 @@ enum Fault {
     KillNode,
     /// For long enough that the volume may fail over.
     LoseHost,
+    KillServer,
     Partition,
     Drain,
     Deploy,
@@ -53,6 +56,7 @@ impl Run {
         eprintln!("{fault:?} on node {host}");
         match fault {
             Fault::KillNode => cluster.kill(host).unwrap(),
+            Fault::KillServer => assert!(cluster.kill_helper(host, "muster-volumes").unwrap()),
             Fault::LoseHost => {
                 desk.lose(host).await;
                 sleep(away).await;
@@ -145,6 +149,14 @@ async fn a_volume_loses_no_row_under_kills_partitions_and_drains() {
     use Fault::{Deploy, Drain, KillNode, LoseHost, Partition};
     let faults = [KillNode, LoseHost, Partition, Drain, Deploy];
     assert_eq!(run(Settings::default().networked(), "[env]", &faults).await, 0);
+}
+
+#[test(slow, needs(NETWORK, PYTHON, ROOT, LOOP, FUSE))]
+#[ignore = "left to .ci/full: restarts nodes under load"]
+async fn a_volume_with_a_log_loses_no_row_and_waits_for_no_host() {
+    use Fault::{Deploy, Drain, KillNode, KillServer, LoseHost, Partition};
+    let faults = [KillNode, KillServer, LoseHost, Partition, Drain, Deploy];
+    assert_eq!(run(Settings::default().networked(), "durability = 'replicated'\n[env]", &faults).await, 0);
 }
 
 #[test(slow, needs(NETWORK, PYTHON))]

@@ -8,6 +8,7 @@ mod imports;
 mod intact;
 mod keep;
 mod keeping;
+mod logs;
 mod outside;
 mod replicated;
 mod writers;
@@ -91,9 +92,10 @@ impl Desk {
         until("the event is logged in its span", is_logged).await.unwrap();
     }
 
-    /// Kills a node with its instances.
+    /// Kills a node with its instances, and the server of its volumes.
     async fn lose(&self, node: u64) {
         self.cluster.kill(node).unwrap();
+        self.cluster.kill_helper(node, "muster-volumes").unwrap();
         for running in self.cluster.running_instances().await.unwrap().iter().filter(|it| it.node == node) {
             self.cluster.signal_instance(running, InstanceSignal::Kill).await.unwrap();
         }

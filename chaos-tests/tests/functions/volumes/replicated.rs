@@ -14,7 +14,16 @@ use muster_testing::wait::{DEADLINE, until};
 use super::super::projects::{Desk, PYTHON};
 use super::{APP, COMMAND, DATA};
 
-const REPLICATED: &str = "durability = 'replicated'\n";
+pub(super) const REPLICATED: &str = "durability = 'replicated'\n";
+
+/// Nodes that keep no logs, so that each replicated write is a snapshot. Only root can keep any.
+fn without_fuse(settings: Settings) -> Settings {
+    if !nix::unistd::geteuid().is_root() || !std::path::Path::new("/dev/fuse").exists() {
+        return settings;
+    }
+    let hide = "mount --bind -o nodev /dev/fuse /dev/fuse && exec \"$@\"";
+    settings.wrapper(&["unshare", "--mount", "sh", "-c", hide, "sh"])
+}
 
 impl Desk {
     async fn latest_snapshot(&self) -> u64 {
@@ -46,9 +55,9 @@ impl Desk {
 }
 
 #[test(needs(PYTHON))]
-async fn only_a_write_to_a_replicated_volume_makes_a_snapshot() {
+async fn without_fuse_only_a_write_to_a_replicated_volume_makes_a_snapshot() {
     let settings = Settings::default().nodes(1).set("packages.keep_unused_seconds", 3_600);
-    let desk = Desk::of_three(settings).await;
+    let desk = Desk::of_three(without_fuse(settings)).await;
     desk.deploy(DATA);
     let before = desk.latest_snapshot().await;
     desk.get("add/a").await;
@@ -116,7 +125,7 @@ async fn an_app_moves_by_itself_if_its_host_is_lost_during_its_first_release() {
 async fn a_slow_export_or_backup_keeps_its_own_pieces_and_no_others() {
     let settings =
         Settings::default().nodes(1).engine(Engine::Process).set("packages.keep_unused_seconds", 1);
-    let desk = Desk::of_three(settings).await;
+    let desk = Desk::of_three(without_fuse(settings)).await;
     desk.deploy(&format!("{DATA}{REPLICATED}").replace("size_mb = 16", "size_mb = 64"));
     let files = || -> BTreeSet<_> {
         let listed = fs::read_dir(desk.cluster.data_dir(1).join("packages")).unwrap();
@@ -147,7 +156,8 @@ async fn a_slow_export_or_backup_keeps_its_own_pieces_and_no_others() {
 #[test(slow, needs(PYTHON))]
 #[ignore = "left to .ci/full: waits for the removal of files"]
 async fn replaced_snapshots_leave_the_disks_soon() {
-    let desk = Desk::of_three(Settings::default().patient().set("packages.keep_unused_seconds", 3_600)).await;
+    let settings = Settings::default().patient().set("packages.keep_unused_seconds", 3_600);
+    let desk = Desk::of_three(without_fuse(settings)).await;
     desk.deploy(&format!("{DATA}{REPLICATED}"));
     // Each write stores four files. The snapshots that stay need at most one of them, and a few more.
     for row in 0..25 {
@@ -177,7 +187,8 @@ async fn an_awake_app_survives_its_host_with_all_that_it_has_acknowledged() {
 
     let last = desk.cluster.running().into_iter().find(|node| *node != successor).unwrap();
     desk.cluster.kill(last).unwrap();
-    let problem = desk.request("add/d").await.unwrap();
+    // An app that syncs would wait itself.
+    let problem = desk.request("write/data/d").await.unwrap();
     assert!(String::from_utf8_lossy(&problem.body).contains("not_replicated"), "{problem:?}");
     assert_eq!(problem.problem.unwrap().invocation_state, Some(InvocationState::Unknown));
 }

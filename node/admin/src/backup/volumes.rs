@@ -42,6 +42,7 @@ pub(super) async fn save_open(app: &App, state: &mut ClusterState) -> Vec<Volume
     let before = state.volumes.clone();
     let open: Vec<VolumeId> = before.iter().filter(|(_, volume)| volume.is_open).map(|(id, _)| id).collect();
     if open.is_empty() {
+        state.omit_logs();
         return Vec::new();
     }
     let size_mb: u64 = open.iter().filter_map(|id| before.get(*id)).map(|it| u64::from(it.size_mb)).sum();
@@ -83,6 +84,7 @@ pub(super) async fn save_open(app: &App, state: &mut ClusterState) -> Vec<Volume
             None => omit_replicated(state, id),
         }
     }
+    state.omit_logs();
     gaps
 }
 

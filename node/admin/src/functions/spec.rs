@@ -193,8 +193,10 @@ fn volume_from_api((at, volume): (usize, api::VolumeSpec)) -> Result<VolumeSpec,
         api::Failover::Snapshot => Failover::Snapshot,
     };
     let durability = match durability {
-        api::Durability::Snapshot => Durability::Snapshot,
-        api::Durability::Replicated => Durability::Replicated,
+        None => Durability::Unstated,
+        Some(api::Durability::Snapshot) => Durability::Snapshot,
+        Some(api::Durability::Synced) => Durability::Synced,
+        Some(api::Durability::Replicated) => Durability::Replicated,
     };
     Ok(VolumeSpec { name: name.parse().map_err(invalid)?, path, size_mb, failover, shared, durability })
 }
@@ -207,8 +209,10 @@ pub(super) fn volume_to_api(
         Failover::Snapshot => api::Failover::Snapshot,
     };
     let durability = match durability {
-        Durability::Snapshot => api::Durability::Snapshot,
-        Durability::Replicated => api::Durability::Replicated,
+        Durability::Unstated => None,
+        Durability::Snapshot => Some(api::Durability::Snapshot),
+        Durability::Synced => Some(api::Durability::Synced),
+        Durability::Replicated => Some(api::Durability::Replicated),
     };
     api::VolumeSpec { name: name.to_string(), path, size_mb, failover, shared, durability }
 }

@@ -6,10 +6,10 @@ use muster_api::ClusterProblem;
 use muster_core::ClusterState;
 use muster_core::ids::VolumeId;
 use muster_core::units::Timestamp;
-use muster_core::volumes::Volume;
+use muster_core::volumes::{HOST_AWAY_MAX, Volume};
 
 use crate::app::App;
-use crate::volumes::{failed_attempt, is_overdue};
+use crate::volumes::{failed_attempt, is_overdue, why_unrecovered};
 
 const FULL_PERCENT: u64 = 90;
 const SNAPSHOTS_NAMED_MAX: usize = 20;
@@ -107,6 +107,13 @@ fn worst(
     if let Some(stranding) = state.stranding(id) {
         let mut problem = warning("volume_stranded", host, format!("is out of reach: {stranding}"));
         problem.failing = is_used && state.waits_for_host(id, now);
+        Some(problem)
+    } else if volume.is_sealed() {
+        let why = why_unrecovered(state, id, volume)
+            .unwrap_or_else(|| "it is being recovered from its log".to_owned());
+        let what = format!("is out of reach: {why}");
+        let mut problem = warning("volume_stranded", None, what);
+        problem.failing = is_used && now > volume.fenced_until + HOST_AWAY_MAX;
         Some(problem)
     } else if volume.trouble.is_some() || is_overdue(app, state, volume) {
         let what =

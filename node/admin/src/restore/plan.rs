@@ -254,7 +254,7 @@ impl Plan {
                     size_mb: Some(volume.size_mb),
                     failover: volume.failover,
                     shared: false,
-                    durability: listed.map_or(Durability::Snapshot, |listed| listed.durability),
+                    durability: listed.map_or(Durability::Unstated, |listed| listed.durability),
                 },
                 content,
             });

@@ -133,6 +133,7 @@ impl Agent {
                     remarks::run(Arc::clone(&context)),
                     outside::run(Arc::clone(&context)),
                     context.volumes.keep(context.snapshot_every),
+                    context.volumes.keep_logs(),
                     context.volumes.keep_leases(&context.engines),
                     idle_pause::run(Arc::clone(&context))
                 )

@@ -19,7 +19,7 @@ use super::{Trial, Verdict};
 use crate::config::{Sleep, SleepStorage};
 use crate::engines::Engines;
 use crate::sleep_storage;
-use crate::volumes::{TriedVolume, Volumes};
+use crate::volumes::{TriedVolume, Volumes, why_no_logs};
 
 const VOLUMES_REMEDY: &str =
     "Check the directory `volumes` in `data_dir`, the loop devices and the kernel's log";
@@ -177,6 +177,12 @@ fn of_proven(Proven { facts, limitations }: Proven) -> Vec<Trial> {
 
 fn of_volume(obstacle: Option<Obstacle>) -> Trial {
     let Some(obstacle) = obstacle else {
+        if let Some(why) = why_no_logs() {
+            let text =
+                format!("each replicated write to a volume is a snapshot, which is slow, because {why}");
+            let remedy = Some("Run `modprobe fuse`, and let the node open /dev/fuse".to_owned());
+            return Trial::new(Offer::Volumes, Verdict::Fallback { remedy }, text);
+        }
         return Trial::new(
             Offer::Volumes,
             Verdict::Proven,

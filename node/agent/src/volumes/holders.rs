@@ -18,6 +18,8 @@ use crate::engines::Engines;
 
 /// How long the processes of a paused instance may take to stop running.
 const STILL_WITHIN: Duration = Duration::from_secs(1);
+/// Stands for a copy that is not the current one.
+const ABANDONED: CopyId = CopyId(0);
 
 /// An instance that has local volumes.
 #[derive(Clone, Debug)]
@@ -94,9 +96,8 @@ impl Volumes {
             let began = instance.ready_at.or(instance.ended_at).unwrap_or(state.clock);
             let copies = local.iter().map(|(id, volume)| {
                 // A copy that is elsewhere, or newer than the instance, is not the one that the instance has open.
-                // The id 0 then stands for its abandoned copy.
                 let home = volume.home.filter(|home| home.node == host.node && home.since <= began);
-                HeldCopy { volume: *id, copy: Some(home.map_or(CopyId(0), |home| home.copy)) }
+                HeldCopy { volume: *id, copy: Some(home.map_or(ABANDONED, |home| home.copy)) }
             });
             let stage = match (found.paused, instance.sleep.is_asleep()) {
                 (true, true) => Stage::Asleep,
@@ -235,7 +236,11 @@ impl HostVolumes {
     }
 
     /// Opens the copies of a holder, unless they are open. A sleeping holder counts as waking from now on, unless this fails.
-    pub(super) async fn reopen(&self, app: &AppVolumes, id: InstanceId) -> Result<(), VolumeError> {
+    pub(super) async fn reopen(
+        self: &Arc<Self>,
+        app: &AppVolumes,
+        id: InstanceId,
+    ) -> Result<(), VolumeError> {
         let holder = {
             let mut holders = app.holders.lock();
             holders.starts += 1;
@@ -308,6 +313,23 @@ fn must_stop(id: InstanceId, holder: &Holder, state: &ClusterState) -> bool {
 impl AppVolumes {
     pub(super) fn holders(&self) -> Vec<(InstanceId, Holder)> {
         self.holders.lock().by_id.iter().map(|(id, holder)| (*id, holder.clone())).collect()
+    }
+
+    /// Whether a holder has a copy of the volume, which may be an abandoned one.
+    pub(super) fn has_opened(&self, volume: VolumeId) -> bool {
+        let holders = self.holders.lock();
+        holders
+            .by_id
+            .values()
+            .flat_map(|it| &it.copies)
+            .any(|held| held.volume == volume && held.copy.is_some())
+    }
+
+    /// Makes a copy count as abandoned, so that its holders are stopped. Returns whether it has any.
+    pub(super) fn disown(&self, lost: HeldCopy) -> bool {
+        let mut holders = self.holders.lock();
+        let held = holders.by_id.values_mut().flat_map(|it| &mut it.copies).filter(|held| **held == lost);
+        held.map(|held| held.copy = Some(ABANDONED)).count() > 0
     }
 
     fn stage(&self, id: InstanceId) -> Option<Stage> {

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::holders::{HeldCopy, Stage};
 use super::pace::{Backoff, Occasion};
-use super::saving::SnapshotSource;
+use super::saving::{LogSource, SnapshotSource};
 use super::{AppKey, AppVolumes, HostVolumes, SaveState, VolumeError, Volumes, blocking, space_for_copies};
 
 /// How often the keeper checks the volumes and this host's lease. `muster_core::volumes::FENCE` allows for this delay.
@@ -123,6 +123,9 @@ impl Volumes {
             saving.saves = Backoff::default();
             return;
         }
+        if let Err(error) = Box::pin(host.check_epochs(key, app)).await {
+            tracing::warn!(app = %key.name, why = error.text(), "the log of a volume cannot be continued yet");
+        }
         host.forget_ended_restores(&mut saving);
         let occasions = host.consensus.with_state(|state| Occasion::all_of(state, key));
         if occasions != saving.occasions {
@@ -138,7 +141,7 @@ impl Volumes {
             let result = self.save_and_restore(key, app, &mut saving, every).await;
             host.conclude(key, app, &mut saving, began, result).await;
         }
-        host.release_unused(app, &mut saving).await;
+        host.release_unused(key, app, &mut saving).await;
         if key.tenant.is_some() && saving.removals.is_over() {
             let vacated = host.vacate_unused(key, app).await;
             host.remove_all(app, &mut saving, vacated).await;
@@ -197,6 +200,7 @@ impl HostVolumes {
                 apps.entry(AppKey::of(volume)).or_default();
             }
         }
+        let with_epochs = self.apps_with_epochs();
         for dir in dirs.iter().filter(|dir| self.is_abandoned(state, dir)) {
             let app = match state.volumes.get(dir.volume) {
                 Some(volume) => AppKey::of(volume),
@@ -210,7 +214,9 @@ impl HostVolumes {
         }
         self.apps.lock().retain(|name, app| {
             let holders = app.holders();
-            let is_empty = holders.is_empty() && app.copies.try_lock().is_ok_and(|copies| copies.is_empty());
+            let is_empty = holders.is_empty()
+                && !with_epochs.contains(name)
+                && app.copies.try_lock().is_ok_and(|copies| copies.is_empty());
             let sleeps = !holders.is_empty()
                 && holders.iter().all(|(_, it)| it.stage == Stage::Asleep && !it.has_abandoned_copy(state));
             if !is_empty && !sleeps {
@@ -270,7 +276,7 @@ impl HostVolumes {
     }
 
     async fn save_if_due(
-        &self,
+        self: &Arc<Self>,
         key: &AppKey,
         app: &AppVolumes,
         saving: &mut SaveState,
@@ -284,26 +290,34 @@ impl HostVolumes {
             }
         }
         let sources = self.open_copies(key, app).await?;
-        let is_due = |SnapshotSource { volume, copy }: &SnapshotSource| {
-            let id = copy.dir.volume;
+        let mut logs = Vec::new();
+        for (_, volume) in self.open_volumes(key) {
+            if let Some(log) = &volume.log {
+                let copy = self.hosted(log.epoch.id).ok_or(VolumeError::Busy("an image is lost"))?;
+                logs.push(LogSource { volume, copy });
+            }
+        }
+        let is_due = |id: VolumeId, volume: &Volume| {
             app.starts_if_idle(id).is_some()
                 || volume.wanted.is_some()
                 || volume.trouble.is_some()
                 || volume.unsaved_for(self.consensus.now()).to_duration() >= every
                 || saving.successors.get(&id).is_some_and(|successor| !successor.is_stopping)
         };
-        if !sources.iter().any(is_due) {
+        if !sources.iter().any(|it| is_due(it.copy.dir.volume, &it.volume))
+            && !logs.iter().any(|it| is_due(it.copy.volume, &it.volume))
+        {
             return Ok(());
         }
         let measured = sources.clone();
         let bytes =
             blocking(move || Ok(measured.iter().map(|it| most_bytes(&it.volume, &it.copy)).sum::<u64>()))
                 .await?;
-        app.allow_for(bytes);
-        self.save(app, saving, &sources).await
+        app.allow_for(bytes + logs.iter().map(|it| it.volume.size_bytes()).sum::<u64>());
+        Box::pin(self.save(app, saving, &sources, &logs)).await
     }
 
-    /// The volumes of an app that are open on this host. Tells the cluster when a copy is missing, and when it is back.
+    /// The volumes of an app that are open on this host, without those with a log. Tells the cluster when a copy is missing, and when it is back.
     pub(super) async fn open_copies(
         &self,
         key: &AppKey,
@@ -311,7 +325,7 @@ impl HostVolumes {
     ) -> Result<Vec<SnapshotSource>, VolumeError> {
         let mut copies = app.copies.lock().await;
         let mut sources = Vec::new();
-        for (id, volume) in self.open_volumes(key) {
+        for (id, volume) in self.open_volumes(key).into_iter().filter(|(_, volume)| volume.log.is_none()) {
             match self.current_copy(&mut copies, id, &volume).await {
                 Ok(Some(current)) => {
                     if volume.trouble == Some(Trouble::Missing) {
@@ -403,8 +417,9 @@ impl HostVolumes {
     }
 
     /// Unmounts the closed copies that no holder has. They stay on the disk for the next launch.
-    async fn release_unused(&self, app: &AppVolumes, saving: &mut SaveState) {
+    async fn release_unused(&self, key: &AppKey, app: &AppVolumes, saving: &mut SaveState) {
         let mut copies = app.copies.lock().await;
+        self.release_epochs(key, app).await;
         let state = self.consensus.cluster_state();
         let holders = app.holders();
         let is_used = |id: &VolumeId| {

@@ -6,7 +6,7 @@
 //! keeps snapshots on a majority, [`shared`] has the volumes on a network file system, and [`written`] looks for data that
 //! instances have written outside of their volumes, which [`kept`] moves into one. [`leaving`] stores it at a stop,
 //! [`parting`] when the node stops, and [`inheriting`] gives it to the next instance. [`trial`] makes a volume for the node's [proof](crate::proof).
-//! [`replicating`] takes the snapshots that responses wait for, and [`released`] those that a release waits for. [`vacating`] gives up the copies of stopped tenants.
+//! [`logs`] replicates the writes of volumes. Where it cannot, [`replicating`] takes the snapshots that responses wait for, and [`released`] those that a release waits for. [`vacating`] gives up the copies of stopped tenants.
 //!
 //! Each tenant counts as an app of its own here, so nothing that happens to its volumes reaches another one.
 //!
@@ -27,6 +27,7 @@ mod keeper;
 mod kept;
 mod leases;
 mod leaving;
+mod logs;
 mod opening;
 mod pace;
 mod parting;
@@ -47,6 +48,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+pub use muster_block::run_if_asked;
 use muster_consensus::{Consensus, ProposeError};
 use muster_core::ids::{FunctionName, InstanceId, NodeId, TenantId, VolumeId};
 use muster_core::volumes::{Command, Room, Volume};
@@ -60,6 +62,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use self::holders::Holder;
+pub(crate) use self::logs::why_no_logs;
 use self::pace::{Backoff, Occasion, Work};
 pub use self::present::PresentFiles;
 use self::replicating::Replication;
@@ -126,6 +129,7 @@ struct HostVolumes {
     /// Instances from before this node's restart that the cluster state does not list. They may be writing to any volume.
     /// `None` until the engines have listed their instances.
     strangers: Mutex<Option<BTreeSet<InstanceId>>>,
+    logs: logs::Logs,
     minded: Mutex<leaving::Minded>,
     parting: watch::Sender<parting::Parting>,
     /// Wakes the keeper before its next periodic check, for the apps that are [due](AppVolumes::is_due).
@@ -158,6 +162,8 @@ struct AppVolumes {
     /// Held from the check that a launch may have the volumes until it is a holder.
     joining: Mutex<()>,
     holders: Mutex<Holders>,
+    /// The volumes with a log for which a proposal to close them may still be applied. It changes only under `copies`.
+    closing: Mutex<BTreeSet<VolumeId>>,
     /// What the keeper has begun, and not finished yet.
     work: Mutex<Option<Work>>,
     replication: Mutex<Replication>,
@@ -217,6 +223,7 @@ impl Volumes {
             apps: Mutex::default(),
             by_holder: Mutex::default(),
             strangers: Mutex::default(),
+            logs: logs::Logs::default(),
             minded: Mutex::default(),
             parting: watch::Sender::new(parting::Parting::Running),
             changed: Notify::new(),
@@ -230,10 +237,16 @@ impl Volumes {
 
     pub fn register(&self, router: &mut Router) {
         inheriting::register(&self.0, router);
+        logs::register(&self.0, router);
         parting::register(&self.0, router);
         present::register(&self.0, router);
         shared::register(&self.0, router);
         written::register(&self.0, router);
+    }
+
+    /// Lets the instances of a host without a node save their data at their exit. The next node recovers that from its logs.
+    pub async fn dismiss_images(data_dir: &Path) {
+        muster_block::server::dismiss(&data_dir.join(FOLDER)).await;
     }
 
     /// Makes all copies in a data directory count as rolled back, so that none is used again unless someone chooses it.

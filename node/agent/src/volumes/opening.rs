@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument;
 
 use super::holders::{HeldCopy, Holder, Stage};
+use super::logs::LoggedCopy;
 use super::{AppKey, AppVolumes, HostVolumes, MountedCopy, VolumeError, Volumes, blocking};
 
 const POLL: Duration = Duration::from_millis(20);
@@ -42,10 +43,27 @@ pub(super) struct CurrentCopy {
 
 impl VolumeRequest<'_> {
     /// Whether an error means that this launch cannot make a copy.
-    fn gives_up(&self, error: &VolumeError) -> bool {
+    pub(super) fn gives_up(&self, error: &VolumeError) -> bool {
         matches!(error, VolumeError::Files(_) | VolumeError::Pieces(_))
             && (self.is_last || !error.may_retry())
     }
+
+    /// Gives the files of an import that have no owner to the app's user.
+    pub(super) async fn complete_owners(&self, snapshot: &mut Snapshot) -> Result<(), VolumeError> {
+        if needs_image_user(snapshot, self.owners) {
+            let user = self.engine.image_user(self.launch).await;
+            if let Some(user) = user.map_err(|error| VolumeError::Engine(error.reason()))? {
+                snapshot.give_unowned_to(user);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A copy that was opened for a launch.
+enum Opened {
+    Files(Arc<LocalCopy>),
+    Log(Arc<LoggedCopy>),
 }
 
 impl Volumes {
@@ -160,7 +178,7 @@ impl HostVolumes {
     }
 
     async fn open_all(
-        &self,
+        self: &Arc<Self>,
         app: &AppVolumes,
         ids: &[VolumeId],
         launch: &Launch,
@@ -176,45 +194,60 @@ impl HostVolumes {
             };
             let need = VolumeRequest { id, spec, launch, engine, owners, is_last };
             let mut copies = app.copies.lock().await;
-            let copy = if spec.shared {
-                self.open_shared(&need).await?
+            let opened = if spec.shared {
+                Opened::Files(self.open_shared(&need).await?)
             } else {
                 self.open(app, &mut copies, &need).await?
             };
+            let (copy, source, is_device) = match opened {
+                Opened::Files(copy) => {
+                    let source = copy.device().map_or_else(|| copy.root(), Path::to_owned);
+                    (copy.dir.copy, source, copy.device().is_some())
+                }
+                Opened::Log(copy) => (copy.epoch, copy.mount.device.clone(), true),
+            };
             if let Some(holder) = app.holders.lock().by_id.get_mut(&launch.instance) {
                 for held in holder.copies.iter_mut().filter(|held| held.volume == id) {
-                    held.copy = Some(copy.dir.copy);
+                    held.copy = Some(copy);
                 }
             }
             mounts.push(Mount {
                 name: spec.name.clone(),
                 path: spec.clean_path(),
-                source: copy.device().map_or_else(|| copy.root(), Path::to_owned),
-                is_device: copy.device().is_some(),
+                source,
+                is_device,
                 is_shared: spec.shared,
             });
         }
         Ok(mounts)
     }
 
-    /// Opens a local volume. An unused copy with the wrong size or owners is replaced by a new one, if possible.
+    /// Opens a local volume. An unused copy with the wrong size, owners or kind is replaced by a new one, if possible.
     async fn open(
-        &self,
+        self: &Arc<Self>,
         app: &AppVolumes,
         copies: &mut BTreeMap<VolumeId, MountedCopy>,
         need: &VolumeRequest<'_>,
-    ) -> Result<Arc<LocalCopy>, VolumeError> {
+    ) -> Result<Opened, VolumeError> {
         let id = need.id;
         let instance = need.launch.instance;
         let volume = self.volume(id)?;
+        let is_used = volume.is_open || app.has_opened(id);
+        if volume.log.is_some() && is_used {
+            return match self.continue_epoch(app, id, instance).await {
+                Err(VolumeError::Missing(_)) => Err(VolumeError::Busy("it is being recovered from its log")),
+                continued => continued.map(Opened::Log),
+            };
+        }
         let current = self.current_copy(copies, id, &volume).await;
-        let has_opened = |held: &HeldCopy| held.volume == id && held.copy.is_some();
-        let is_used = volume.is_open || app.holders().iter().any(|(_, it)| it.copies.iter().any(has_opened));
-        let fits = |marker: Marker| marker.size_mb == volume.size_mb && marker.owners == need.owners;
+        let wants_log = self.wants_log(&volume, need);
+        let fits =
+            |marker: Marker| marker.size_mb == volume.size_mb && marker.owners == need.owners && !wants_log;
         let kept = match current {
             Ok(Some(current)) if fits(current.marker) || is_used => Some(current),
-            Ok(Some(unfit)) => match self.open_new(copies, need).await {
-                Err(error) if need.gives_up(&error) => {
+            Ok(Some(unfit)) => match self.open_new(copies, need, wants_log).await {
+                // An epoch may have begun, although its image has failed.
+                Err(error) if need.gives_up(&error) && self.volume(id)?.log.is_none() => {
                     self.report_no_copy(id, &volume, &error).await;
                     Some(unfit)
                 }
@@ -231,9 +264,9 @@ impl HostVolumes {
             Ok(None) | Err(_) => None,
         };
         if let Some(current) = kept {
-            return self.open_current(copies, current, &volume, instance).await;
+            return self.open_current(copies, current, &volume, instance).await.map(Opened::Files);
         }
-        let opened = self.open_new(copies, need).await;
+        let opened = self.open_new(copies, need, wants_log).await;
         if let Err(error) = &opened
             && need.gives_up(error)
             && self.home_of(id, &volume).is_none()
@@ -245,7 +278,7 @@ impl HostVolumes {
 
     /// Opens the copy that a holder already has. Fails if that is no longer the volume's current copy.
     pub(super) async fn open_again(
-        &self,
+        self: &Arc<Self>,
         app: &AppVolumes,
         held: HeldCopy,
         instance: InstanceId,
@@ -253,6 +286,9 @@ impl HostVolumes {
         let id = held.volume;
         let mut copies = app.copies.lock().await;
         let volume = self.volume(id)?;
+        if held.copy.is_some_and(|epoch| volume.log_of(epoch).is_some()) {
+            return self.continue_epoch(app, id, instance).await.map(drop);
+        }
         let current = self.current_copy(&mut copies, id, &volume).await?;
         let current = current.filter(|it| Some(it.mounted.copy.dir.copy) == held.copy);
         let current = current.ok_or(VolumeError::Missing(id))?;
@@ -311,15 +347,32 @@ impl HostVolumes {
     }
 
     async fn open_new(
-        &self,
+        self: &Arc<Self>,
         copies: &mut BTreeMap<VolumeId, MountedCopy>,
         need: &VolumeRequest<'_>,
-    ) -> Result<Arc<LocalCopy>, VolumeError> {
+        wants_log: bool,
+    ) -> Result<Opened, VolumeError> {
+        if wants_log {
+            return Box::pin(self.begin_epoch(need)).await.map(Opened::Log);
+        }
         let (copy, marker) = self.make_copy(need, self.own_directory()?).await?;
         // The copy becomes dirty only after the commit, so that a copy that was never opened is not set aside.
         self.mark(&copy.dir, Marker { is_dirty: true, ..marker }).await?;
         copies.insert(need.id, MountedCopy { copy: Arc::clone(&copy), may_be_closed: false });
-        Ok(copy)
+        Ok(Opened::Files(copy))
+    }
+
+    /// The volume and its latest snapshot, which is made now if it has none.
+    pub(super) async fn seeded(
+        &self,
+        need: &VolumeRequest<'_>,
+    ) -> Result<(Arc<Volume>, muster_core::volumes::Snapshot), VolumeError> {
+        if self.volume(need.id)?.history.latest().is_none() {
+            self.seed(need).await?;
+        }
+        let volume = self.volume(need.id)?;
+        let latest = *volume.history.latest().ok_or(VolumeError::Busy("the volume has no snapshot yet"))?;
+        Ok((volume, latest))
     }
 
     /// Restores the latest snapshot in `parent`, and commits that as the volume's copy.
@@ -330,11 +383,7 @@ impl HostVolumes {
     ) -> Result<(Arc<LocalCopy>, Marker), VolumeError> {
         let id = need.id;
         let owners = need.owners;
-        if self.volume(id)?.history.latest().is_none() {
-            self.seed(need).await?;
-        }
-        let volume = self.volume(id)?;
-        let latest = volume.history.latest().ok_or(VolumeError::Busy("the volume has no snapshot yet"))?;
+        let (volume, latest) = self.seeded(need).await?;
         let revision = volume.revision;
         let marker = Marker {
             cluster: need.launch.cluster,
@@ -344,13 +393,8 @@ impl HostVolumes {
             owners,
             is_of_tenant: volume.tenant.is_some(),
         };
-        let mut snapshot = self.read(latest.content).await?;
-        if needs_image_user(&snapshot, owners) {
-            let user = need.engine.image_user(need.launch).await;
-            if let Some(user) = user.map_err(|error| VolumeError::Engine(error.reason()))? {
-                snapshot.give_unowned_to(user);
-            }
-        }
+        let (mut snapshot, _pieces) = self.read_files(id, latest.content).await?;
+        need.complete_owners(&mut snapshot).await?;
         let copy = Arc::new(self.write_copy(id, &volume, (latest.content, snapshot), marker, parent).await?);
         let instance = need.launch.instance;
         let dir = copy.dir.clone();

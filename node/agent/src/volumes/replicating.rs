@@ -1,4 +1,4 @@
-//! Takes the snapshots of replicated volumes that responses wait for.
+//! Holds responses until a majority has the writes before them. For a volume with a log, that is a sync. For any other, it is a snapshot.
 //!
 //! Each app has at most one *round* at a time, which serves all who were waiting when it began. If the [`Listing`] of the files
 //! is still that of an earlier round, it ends at once. Otherwise it pauses the app and reads what has changed. Only if the data
@@ -11,11 +11,12 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use muster_core::ids::{InstanceId, VolumeId};
 use muster_core::instances::Instance;
 use muster_core::mutant;
 use muster_core::units::Timestamp;
-use muster_core::volumes::{Command, Content};
+use muster_core::volumes::{Command, Content, Durability, Volume};
 use muster_gateway::{BoxFuture, NotReplicated, WriteBarrier};
 use muster_volume::{Listing, LocalCopy, Marker};
 use tokio::runtime::Handle;
@@ -86,7 +87,17 @@ impl Volumes {
     pub(crate) fn barrier(&self, id: InstanceId, instance: &Instance) -> Option<Arc<dyn WriteBarrier>> {
         let host = &self.0;
         let volumes = instance.volumes.iter().filter_map(|id| Some((*id, host.volume(*id).ok()?)));
-        let replicated: Vec<_> = volumes.filter(|(_, volume)| volume.is_replicated()).collect();
+        let state = host.consensus.cluster_state();
+        let function = state.functions.get(instance.function.as_str());
+        let spec = function.and_then(|it| it.version(instance.version)).map(|version| &version.spec);
+        let only_syncs = |volume: &Volume| {
+            let named = spec.and_then(|spec| {
+                Some((spec, spec.hosting.volumes.iter().find(|it| it.name == volume.name)?))
+            });
+            volume.log.is_some()
+                && named.is_some_and(|(spec, it)| spec.durability_of(it) == Durability::Synced)
+        };
+        let replicated: Vec<_> = volumes.filter(|(_, it)| it.is_replicated() && !only_syncs(it)).collect();
         let key = AppKey::of(&replicated.first()?.1);
         let app = host.app(&key);
         let held = app.holders.lock().by_id.get(&id).map(|holder| holder.copies.clone()).unwrap_or_default();
@@ -184,7 +195,10 @@ impl HostVolumes {
         app: &AppVolumes,
         mut wanted: Vec<HeldCopy>,
     ) -> Result<(), VolumeError> {
-        if app.are_saved(&wanted).await? {
+        let has_log = |held: &mut HeldCopy| self.volume(held.volume).is_ok_and(|volume| volume.log.is_some());
+        let logged: Vec<_> = wanted.extract_if(.., has_log).collect();
+        try_join_all(logged.into_iter().map(|held| self.sync_log(app, held))).await?;
+        if wanted.is_empty() || app.are_saved(&wanted).await? {
             return Ok(());
         }
         let mut saving = app.saving.lock().await;
@@ -240,6 +254,21 @@ impl HostVolumes {
             };
         }
         Ok(())
+    }
+
+    async fn sync_log(&self, app: &AppVolumes, held: HeldCopy) -> Result<(), VolumeError> {
+        let volume = self.volume(held.volume)?;
+        if let Some(copy) = held.copy.and_then(|epoch| self.hosted(epoch))
+            && volume.is_open
+        {
+            return copy.sync(false).await.map(drop);
+        }
+        // A volume closes with a snapshot that has all writes. Otherwise the keeper continues its epoch, or seals it.
+        let is_current = held.copy.is_some_and(|epoch| volume.log_of(epoch).is_some());
+        if is_current && !volume.is_open && app.starts_if_idle(held.volume).is_some() {
+            return Ok(());
+        }
+        Err(VolumeError::Busy("its image is not served"))
     }
 
     /// Completes the captures, and returns whether they show one moment. A holder that starts or stops cannot be paused, and may

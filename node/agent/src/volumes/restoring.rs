@@ -77,7 +77,7 @@ impl Volumes {
         };
         // With this revision, the copy is removed if a crash makes the keeper forget it.
         let marker = Marker { revision: 0, is_dirty: false, size_mb: volume.size_mb, ..present };
-        let snapshot = host.read(content).await?;
+        let (snapshot, _pieces) = host.read_files(id, content).await?;
         let is_only_a_trial = needs_image_user(&snapshot, marker.owners);
         let copy = host.write_copy(id, volume, (content, snapshot), marker, host.own_directory()?).await?;
         let dir = copy.dir.clone();

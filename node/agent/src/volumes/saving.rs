@@ -1,18 +1,22 @@
 //! Takes snapshots of an app's open volumes, all at the same moment, and closes those that nothing can write to.
 //!
-//! Each volume is read while the app runs, read again while the app is paused, uploaded to a majority, and then committed.
+//! Each volume is read while the app runs, read again while the app is paused, uploaded to a majority, and then committed. One with a
+//! log is only synced instead of read, and needs no pause if it is the app's only one.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{join_all, try_join_all};
+use muster_block::{Position, Usage};
 use muster_core::ids::VolumeId;
 use muster_core::units::Timestamp;
 use muster_core::volumes::{Command, Content, SIZE_MB_MAX, Volume};
 use muster_volume::{Capture, CopyDir, LocalCopy, Marker, Snapshot, Stamps};
 use tracing::{Instrument, Span};
 
+use super::logs::LoggedCopy;
 use super::{AppVolumes, HostVolumes, MountedCopy, SaveState, Upload, VolumeError, blocking};
 
 /// A volume and the copy of it that is to be saved.
@@ -21,6 +25,21 @@ pub(super) struct SnapshotSource {
     /// The volume as it was before the snapshot began.
     pub(super) volume: Arc<Volume>,
     pub(super) copy: Arc<LocalCopy>,
+}
+
+/// An open volume with a log.
+pub(super) struct LogSource {
+    /// The volume as it was before the snapshot began.
+    pub(super) volume: Arc<Volume>,
+    pub(super) copy: Arc<LoggedCopy>,
+}
+
+/// The place of a snapshot in a log.
+struct Cut<'a> {
+    source: &'a LogSource,
+    position: Position,
+    usage: Usage,
+    idle_starts: Option<u64>,
 }
 
 /// A snapshot whose files are being read.
@@ -46,9 +65,8 @@ struct UploadedSnapshot {
 /// The command that commits one snapshot.
 struct Proposal {
     command: Command,
-    dir: CopyDir,
-    /// If the command closes the volume, the marker that the copy gets after the commit.
-    clean_marker: Option<Marker>,
+    /// If the command closes a volume without a log, the marker that its copy gets after the commit.
+    clean_marker: Option<(CopyDir, Marker)>,
 }
 
 impl SnapshotSource {
@@ -60,13 +78,27 @@ impl SnapshotSource {
     }
 }
 
+impl LogSource {
+    async fn cut(&self, app: &AppVolumes) -> Result<Cut<'_>, VolumeError> {
+        let idle_starts = app.starts_if_idle(self.copy.volume);
+        let usage = self.copy.sync(idle_starts.is_some()).await?;
+        Ok(Cut { source: self, position: self.copy.image.end(), usage, idle_starts })
+    }
+}
+
 impl HostVolumes {
     pub(super) async fn save(
         &self,
         app: &AppVolumes,
         saving: &mut SaveState,
         sources: &[SnapshotSource],
+        logs: &[LogSource],
     ) -> Result<(), VolumeError> {
+        let needs_pause = !sources.is_empty() || logs.len() > 1;
+        if needs_pause {
+            // The sync during the pause then has little to do.
+            try_join_all(logs.iter().map(|source| source.copy.sync(false))).await?;
+        }
         let mut pending = Vec::new();
         for source in sources {
             let stamps = saving.stamps.remove(&source.copy.dir.volume).unwrap_or_default();
@@ -78,23 +110,31 @@ impl HostVolumes {
                 snapshot.idle_starts = app.starts_if_idle(snapshot.source.copy.dir.volume);
             }
             let at = self.consensus.now();
-            blocking(move || {
+            let cuts = try_join_all(logs.iter().map(|source| source.cut(app))).await?;
+            let reading = blocking(move || {
                 for PendingSnapshot { source, capture, .. } in &mut pending {
                     source.span().in_scope(|| capture.complete())?;
                 }
-                Ok((pending, at))
-            })
-            .await
+                Ok(pending)
+            });
+            Ok::<_, VolumeError>((reading.await?, cuts, at))
         };
-        let (completed, paused_for) = app.while_paused(self, completing).await?;
-        let (pending, at) = completed?;
+        let (completed, paused_for) = if needs_pause {
+            app.while_paused(self, completing).await?
+        } else {
+            (completing.await, Duration::ZERO)
+        };
+        let (pending, cuts, at) = completed?;
+        let checkpoints = cuts.iter().map(|cut| self.checkpoint(&cut.source.copy, Some(cut.position)));
+        let checkpoints: Result<Vec<_>, _> = join_all(checkpoints).await.into_iter().collect();
+        let checkpoints: Vec<_> = cuts.into_iter().zip(checkpoints?).collect();
 
         let mut uploaded = Vec::new();
         for snapshot in pending {
             let span = snapshot.source.span();
             uploaded.push(self.finish(snapshot, saving, paused_for).instrument(span).await?);
         }
-        self.commit_all(app, &uploaded, at).await
+        self.commit_all(app, &uploaded, &checkpoints, at).await
     }
 
     /// Stores an abandoned copy as a snapshot, if it differs from the latest one. No instance may have the copy open.
@@ -188,6 +228,7 @@ impl HostVolumes {
         &self,
         app: &AppVolumes,
         snapshots: &[UploadedSnapshot],
+        checkpoints: &[(Cut<'_>, Upload)],
         at: Timestamp,
     ) -> Result<(), VolumeError> {
         let mut copies = app.copies.lock().await;
@@ -196,15 +237,41 @@ impl HostVolumes {
             let preparing = self.prepare_commit(app, &mut copies, snapshot, at);
             proposals.extend(preparing.instrument(snapshot.source.span()).await?);
         }
+        for (cut, upload) in checkpoints {
+            proposals.extend(self.prepare_checkpoint(app, cut, upload.content, at)?);
+        }
         let commands = proposals.iter().map(|it| muster_core::Command::Volumes(it.command.clone())).collect();
         let results = self.consensus.propose_all(commands).await?;
         for (proposal, result) in proposals.into_iter().zip(results) {
             result?;
-            if let Some(marker) = proposal.clean_marker {
-                self.mark(&proposal.dir, marker).await?;
+            if let Some((dir, marker)) = proposal.clean_marker {
+                self.mark(&dir, marker).await?;
             }
         }
         Ok(())
+    }
+
+    /// Returns `None` if the epoch has ended.
+    fn prepare_checkpoint(
+        &self,
+        app: &AppVolumes,
+        cut: &Cut<'_>,
+        content: Content,
+        at: Timestamp,
+    ) -> Result<Option<Proposal>, VolumeError> {
+        let LoggedCopy { volume: id, epoch, .. } = *cut.source.copy;
+        let volume = self.volume(id)?;
+        if volume.log_of(epoch).is_none() || volume.is_sealed() {
+            return Ok(None);
+        }
+        let closes = cut.idle_starts.is_some() && cut.idle_starts == app.starts_if_idle(id);
+        if closes {
+            app.closing.lock().insert(id);
+        }
+        let content = Content { files: cut.usage.files, used_bytes: cut.usage.used_bytes, ..content };
+        let requests = cut.source.volume.requests;
+        let command = Command::Save { volume: id, revision: volume.revision, content, at, requests, closes };
+        Ok(Some(Proposal { command, clean_marker: None }))
     }
 
     /// Writes the next revision to the copy's marker. Returns `None` if the copy is no longer the volume's current one.
@@ -231,7 +298,7 @@ impl HostVolumes {
         }
         let requests = source.volume.requests;
         let command = Command::Save { volume: id, revision, content, at, requests, closes };
-        let clean_marker = closes.then_some(Marker { is_dirty: false, ..marker });
-        Ok(Some(Proposal { command, dir, clean_marker }))
+        let clean_marker = closes.then_some((dir, Marker { is_dirty: false, ..marker }));
+        Ok(Some(Proposal { command, clean_marker }))
     }
 }

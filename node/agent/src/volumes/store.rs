@@ -5,6 +5,7 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use muster_blobs::{Blob, Hold};
+use muster_block::Checkpoint;
 use muster_core::ids::{PackageDigest, VolumeId};
 use muster_core::volumes::Content;
 use muster_pieces::{Manifest, Piece};
@@ -26,7 +27,19 @@ pub(super) struct PieceStore {
     packages: Packages,
     runtime: Handle,
     /// Has the written pieces.
-    hold: Hold,
+    pub(super) hold: Hold,
+}
+
+/// A snapshot whose root was read.
+pub(super) enum Stored {
+    Files(Snapshot),
+    Blocks(Checkpoint),
+}
+
+impl PieceStore {
+    pub(super) fn new(packages: &Packages) -> PieceStore {
+        PieceStore { packages: packages.clone(), runtime: Handle::current(), hold: packages.blobs.hold() }
+    }
 }
 
 impl Store for PieceStore {
@@ -91,10 +104,7 @@ impl Volumes {
         id: VolumeId,
         content: Content,
     ) -> Result<impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + use<>, VolumeError> {
-        let mut store = self.0.store();
-        store.hold.add([manifest_of(content)]);
-        store.hold.add(self.0.pieces_of(content).await?);
-        let snapshot = self.0.read(content).await?;
+        let (snapshot, mut store) = self.0.read_files(id, content).await?;
         let _still_exists = self.0.volume(id)?;
         Ok(move |out: &mut dyn Write| snapshot.export(&mut store, out))
     }
@@ -102,14 +112,45 @@ impl Volumes {
 
 impl HostVolumes {
     pub(super) fn store(&self) -> PieceStore {
-        PieceStore {
-            packages: self.packages.clone(),
-            runtime: Handle::current(),
-            hold: self.packages.blobs.hold(),
-        }
+        PieceStore::new(&self.packages)
     }
 
+    /// The files of a snapshot. Those of a checkpoint are stored anew on this node, and stay while the returned store lives.
+    pub(super) async fn read_files(
+        &self,
+        id: VolumeId,
+        content: Content,
+    ) -> Result<(Snapshot, PieceStore), VolumeError> {
+        let mut store = self.store();
+        store.hold.add([manifest_of(content)]);
+        store.hold.add(self.pieces_of(content).await?);
+        let checkpoint = match self.read_stored(content).await? {
+            Stored::Files(snapshot) => return Ok((snapshot, store)),
+            Stored::Blocks(checkpoint) => checkpoint,
+        };
+        let scratch = self.own_directory()?.to_owned();
+        let disk = self.disk.of(&scratch);
+        let convert = move || {
+            disk.room_for(2 * content.used_bytes)?;
+            let image = tempfile::tempfile_in(&scratch)?;
+            checkpoint.write_to(&image, &mut store)?;
+            let draft = muster_volume::served::files_of(&image, &scratch, &disk)?;
+            drop(image);
+            let files = draft.store(id, None, &mut store)?.ok_or(io::ErrorKind::NotFound)?.content;
+            Ok((Snapshot::read(&read_manifest(files, &mut store)?, &mut store)?, store))
+        };
+        blocking(convert).await.map_err(unwrapped)
+    }
+
+    /// A snapshot on which one of files can build. A checkpoint has nothing for that.
     pub(super) async fn read(&self, content: Content) -> Result<Snapshot, VolumeError> {
+        Ok(match self.read_stored(content).await? {
+            Stored::Files(snapshot) => snapshot,
+            Stored::Blocks(_) => Snapshot::default(),
+        })
+    }
+
+    pub(super) async fn read_stored(&self, content: Content) -> Result<Stored, VolumeError> {
         // The clock of a simulation stands still while a thread blocks, so that thread cannot wait for a fetch.
         if self.is_simulated() {
             for piece in self.packages.blobs.lacking(self.pieces_of(content).await?).await? {
@@ -117,10 +158,12 @@ impl HostVolumes {
             }
         }
         let mut store = self.store();
-        let bytes = content.manifest_bytes;
         let read = move || {
-            let text = store.read(Piece { digest: content.manifest, bytes, unpacked_bytes: bytes })?;
-            Snapshot::read(&Manifest::parse_stored(&text).map_err(io::Error::other)?, &mut store)
+            let manifest = read_manifest(content, &mut store)?;
+            match Checkpoint::read(&manifest, &mut store)? {
+                Some(checkpoint) => Ok(Stored::Blocks(checkpoint)),
+                None => Snapshot::read(&manifest, &mut store).map(Stored::Files),
+            }
         };
         blocking(read).await.map_err(unwrapped)
     }
@@ -163,12 +206,17 @@ impl HostVolumes {
         let (stored, hold) = storing.await.map_err(unwrapped)?;
         let new = stored.map(|stored| stored.content);
         let latest = self.volume(id)?.history.latest().map(|latest| latest.content);
-        if let Some(content) = new.or(latest) {
-            hold.add([manifest_of(content)]);
-            hold.add(self.pieces_of(content).await?);
-            hold.store_quickly().await?;
-        }
-        Ok(new.map(|content| Upload { content, _hold: hold }))
+        let Some(content) = new.or(latest) else { return Ok(None) };
+        let upload = self.secure(content, hold).await?;
+        Ok(new.is_some().then_some(upload))
+    }
+
+    /// Returns once a majority of the voters has all pieces of a snapshot. `hold` has the new ones.
+    pub(super) async fn secure(&self, content: Content, hold: Hold) -> Result<Upload, VolumeError> {
+        hold.add([manifest_of(content)]);
+        hold.add(self.pieces_of(content).await?);
+        hold.store_quickly().await?;
+        Ok(Upload { content, _hold: hold })
     }
 
     async fn pieces_of(&self, content: Content) -> Result<Vec<Blob>, PackageError> {
@@ -193,6 +241,12 @@ impl Volumes {
     pub async fn is_damaged(&self, content: Content) -> bool {
         self.0.lost_pieces(content).await.is_ok_and(|lost| !lost.is_empty())
     }
+}
+
+fn read_manifest(content: Content, store: &mut PieceStore) -> io::Result<Manifest> {
+    let bytes = content.manifest_bytes;
+    let text = store.read(Piece { digest: content.manifest, bytes, unpacked_bytes: bytes })?;
+    Manifest::parse_stored(&text).map_err(io::Error::other)
 }
 
 fn manifest_of(content: Content) -> Blob {

@@ -26,29 +26,25 @@ pub struct VolumeSpec {
     #[serde(default)]
     pub shared: bool,
     /// What a response says about the writes before it. If absent, `"snapshot"`.
-    #[serde(default, skip_serializing_if = "Durability::is_snapshot")]
-    pub durability: Durability,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub durability: Option<Durability>,
 }
 
 printed!(VolumeSpec; shown: name, path, size_mb, failover, shared, durability);
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum Durability {
     /// Writes are only on the host's disk until the next snapshot.
-    #[default]
     Snapshot,
+    /// `fsync` waits until the writes are on a majority of the nodes, and responses do not wait. Otherwise as `"replicated"`.
+    Synced,
     /// A response waits until the writes before it are on a majority of the nodes. If the host is lost, the app continues on
     /// another one, whatever `failover` says. Not with `shared`.
     Replicated,
-}
-
-impl Durability {
-    pub fn is_snapshot(&self) -> bool {
-        *self == Durability::Snapshot
-    }
 }
 
 impl Printed for Durability {}

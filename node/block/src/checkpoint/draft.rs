@@ -1,14 +1,18 @@
 //! Makes the next checkpoint from the previous one and a log. It reads no pack for that, so its cost is that of the writes.
 
+use std::fs::File;
 use std::io;
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 
 use muster_core::ids::VolumeId;
 use muster_pieces::{CONTENT_BYTES_MAX, Manifest, Piece, Store};
 use rangemap::RangeMap;
+use rustix::fs::SeekFrom;
+use rustix::io::Errno;
 
 use super::{Checkpoint, Source, load};
-use crate::record::Records;
+use crate::record::{DATA_BYTES_MAX, Records};
 use crate::segments::LogReader;
 use crate::{BLOCK_BYTES, Blocks, Position, bytes_in, invalid};
 
@@ -35,6 +39,29 @@ pub struct StoredCheckpoint {
 impl<'a> CheckpointDraft<'a> {
     pub fn new(previous: Checkpoint, store: &'a mut dyn Store) -> Self {
         CheckpointDraft { store, next: previous, filling: Vec::new(), new: Vec::new() }
+    }
+
+    /// Begins with the content of an image. Its holes are not read.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or the store fails.
+    pub fn of_image(image: &File, store: &'a mut dyn Store) -> io::Result<Self> {
+        let block_at = |offset: u64| u32::try_from(offset / bytes_in(1)).map_err(io::Error::other);
+        let blocks = block_at(image.metadata()?.len())?;
+        let mut draft = CheckpointDraft::new(Checkpoint::empty(blocks), store);
+        let mut buffer = vec![0; DATA_BYTES_MAX];
+        let mut next = 0;
+        while next < blocks {
+            let first = match rustix::fs::seek(image, SeekFrom::Data(bytes_in(next))) {
+                Err(Errno::NXIO) => break,
+                found => block_at(found?)?.min(blocks),
+            };
+            next = blocks.min(first.saturating_add(block_at(DATA_BYTES_MAX as u64)?));
+            let data = &mut buffer[..(next - first) as usize * BLOCK_BYTES];
+            image.read_exact_at(data, bytes_in(first))?;
+            draft.write(first, data)?;
+        }
+        Ok(draft)
     }
 
     /// Applies a part of a log. Of a block that was written several times, it stores only the last content.

@@ -7,7 +7,9 @@ mod draft;
 #[cfg(test)]
 mod tests;
 
+use std::fs::File;
 use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
 
 use bincode::config::{Config, standard};
 use muster_core::ids::VolumeId;
@@ -92,6 +94,20 @@ impl Checkpoint {
 
     pub fn blocks(&self) -> u32 {
         self.blocks
+    }
+
+    /// What the blocks that are not zeros take.
+    pub fn data_bytes(&self) -> u64 {
+        self.extents.iter().map(|(blocks, _)| bytes_in(blocks.end - blocks.start)).sum()
+    }
+
+    /// Writes the image into an empty file, with holes for its zeros.
+    ///
+    /// # Errors
+    /// If a pack cannot be read, or the file cannot be written.
+    pub fn write_to(&self, file: &File, store: &mut dyn Store) -> io::Result<()> {
+        file.set_len(bytes_in(self.blocks))?;
+        self.for_each(store, |blocks, data| file.write_all_at(data, bytes_in(blocks.start)))
     }
 
     /// Passes on each extent with its data, a pack at a time.

@@ -6,7 +6,7 @@ use std::ops::Range;
 use muster_core::ids::NodeId;
 use muster_core::mutant;
 
-use super::{Epoch, needed_of};
+use super::Epoch;
 use crate::Position;
 
 #[derive(Clone, Debug)]
@@ -103,6 +103,6 @@ impl Primary {
     fn reach_of_majority(&self, followers: &BTreeSet<NodeId>) -> Position {
         let mut reaches: Vec<_> = followers.iter().map(|follower| self.reach_of(*follower)).collect();
         reaches.sort_unstable();
-        reaches.into_iter().rev().take(needed_of(followers)).fold(self.end, Position::min)
+        reaches.into_iter().rev().take(Epoch::needed_of(followers)).fold(self.end, Position::min)
     }
 }

@@ -317,12 +317,10 @@ impl World {
         let mut answers: Vec<_> = sealed.members().filter_map(answer).collect();
         // The members with the shortest logs are the worst that could respond first.
         answers.sort_by_key(|(_, end)| *end);
+        let suffices = |count: &usize| sealed.is_covered_by(&answers[..*count].iter().copied().collect());
         let worst =
-            (1..=answers.len()).find_map(|count| sealed.longest(&answers[..count].iter().copied().collect()));
-        assert!(
-            worst.is_none_or(|(_, end)| end >= self.acknowledged),
-            "what was acknowledged is lost: {self:#?}"
-        );
+            (1..=answers.len()).find(suffices).map(|count| answers[count - 1].1.max(sealed.checkpoint));
+        assert!(worst.is_none_or(|end| end >= self.acknowledged), "what was acknowledged is lost: {self:#?}");
     }
 
     /// Without faults, the host must get all of its log acknowledged, unless it has lost its epoch or its majority.

@@ -198,6 +198,13 @@ impl Image {
         self.changed.notify_all();
     }
 
+    /// One that is dismissed waits for nothing, and its unmount need not fill the kernel's log with errors.
+    pub(super) fn abandon(&self) {
+        if !self.state.lock().is_dismissed {
+            self.fail("its epoch has ended".to_owned());
+        }
+    }
+
     pub(super) fn dismiss(&self) {
         let mut state = self.state.lock();
         state.is_dismissed = true;

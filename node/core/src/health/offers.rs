@@ -86,7 +86,7 @@ mod tests {
         let spec = |shared: Option<bool>| {
             let mut spec = Spec::new(Program::Image("a".into()).into());
             spec.hosting.volumes.extend(shared.map(|shared| VolumeSpec {
-                durability: crate::volumes::Durability::Snapshot,
+                durability: crate::volumes::Durability::Unstated,
                 name: "data".parse().unwrap(),
                 path: "data".into(),
                 size_mb: None,

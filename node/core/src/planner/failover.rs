@@ -3,15 +3,15 @@
 
 use crate::state::{ClusterState, Command};
 use crate::units::Timestamp;
-use crate::volumes::{self, HOST_AWAY_MAX, Volume};
+use crate::volumes::{self, HOST_AWAY_MAX, SEALED_AFTER, Volume};
 
 /// Commands in one plan.
 const COMMANDS_MAX: usize = 32;
 
 pub(super) fn plan(state: &ClusterState, now: Timestamp) -> impl Iterator<Item = Command> {
     let is_due = move |volume: &Volume| {
-        volume.loses_nothing()
-            && state.stranded_since(volume).is_some_and(|since| now >= since + HOST_AWAY_MAX)
+        let patience = if volume.log.is_some() { SEALED_AFTER } else { HOST_AWAY_MAX };
+        state.stranded_since(volume).is_some_and(|since| now >= since + patience)
             && moves_unasked(state, volume)
     };
     let due = state.volumes.iter().filter(move |(_, volume)| is_due(volume)).take(COMMANDS_MAX);

@@ -69,8 +69,9 @@ impl ClusterState {
 
     pub(super) fn tell_of_failover(&mut self, id: VolumeId) {
         let Some(volume) = self.volumes.get(id) else { return };
+        let from = if volume.is_sealed() { "the log on other hosts" } else { "its latest snapshot" };
         let text = format!(
-            "The volume `{}` of `{}` ({id}) has lost its host, and continues from its latest snapshot.",
+            "The volume `{}` of `{}` ({id}) has lost its host, and continues from {from}.",
             volume.name, volume.app
         );
         // One host takes the volumes of many tenants with it.

@@ -30,6 +30,8 @@ pub enum VolumeObstacle {
     Restoring(VolumeId),
     #[error("volume {0} waits until its previous host has certainly stopped writing")]
     Fenced(VolumeId),
+    #[error("volume {0} is being recovered from its log")]
+    Sealed(VolumeId),
     #[error("its volumes are on different hosts, until one of them is closed")]
     Split,
     #[error("{0}")]
@@ -129,6 +131,8 @@ impl ClusterState {
                 return Err(VolumeObstacle::Stranded(stranding));
             } else if volume.restoring.is_some() {
                 return Err(VolumeObstacle::Restoring(id));
+            } else if volume.is_sealed() {
+                return Err(VolumeObstacle::Sealed(id));
             } else if now < volume.fenced_until {
                 return Err(VolumeObstacle::Fenced(id));
             }
@@ -207,8 +211,8 @@ impl ClusterState {
                 Ok(())
             });
             let durability =
-                spec.as_ref().and_then(|spec| spec.hosting.volumes.get(at)).map(|it| it.durability);
-            let is_replicated = durability == Some(Durability::Replicated);
+                spec.as_ref().and_then(|spec| Some(spec.durability_of(spec.hosting.volumes.get(at)?)));
+            let is_replicated = durability.is_some_and(Durability::survives_host);
             // No client sees the writes of a release before they are saved, so its host may be lost without a loss.
             let is_early = is_replicated
                 && instance.cause.trigger == Trigger::Release

@@ -1,5 +1,6 @@
 //! Applies the commands of [`volumes`](crate::volumes).
 
+mod log;
 mod outside;
 mod seeds;
 mod succession;
@@ -18,12 +19,18 @@ use crate::rejection::Rejection;
 use crate::units::Timestamp;
 use crate::version::{SAFE_DEFAULTS_SINCE, Version};
 use crate::volumes::{
-    Cause, Command, Content, Failover, HOST_AWAY_MAX, Home, Origin, SAVED_WITHIN, SUCCESSION_SINCE, Trouble,
-    Volume, VolumeSpec,
+    Cause, Command, Content, FENCE, Failover, HOST_AWAY_MAX, Home, Log, Origin, SAVED_WITHIN,
+    SUCCESSION_SINCE, Trouble, Volume, VolumeSpec,
 };
 
 /// From this version on, every host makes an image that holds any snapshot of its volume.
 const ENLARGED_IMAGES_SINCE: Version = Version(19);
+
+/// The copy with which a volume opens.
+enum Opened {
+    Current(CopyId),
+    New(CopyId, Option<Log>),
+}
 
 impl ClusterState {
     /// Whether an account may read, restore and delete a volume. Whoever manages its app can read its files anyway.
@@ -84,6 +91,7 @@ impl ClusterState {
         for id in self.volumes.iter().filter(|(_, it)| !it.is_shared).map(|(id, _)| id).collect::<Vec<_>>() {
             let _stays_open_without_room = self.change_volume(id, |volume, _| {
                 volume.home = None;
+                volume.log = None;
                 volume.is_open = false;
                 volume.trouble = None;
                 volume.previous = None;
@@ -103,8 +111,14 @@ impl ClusterState {
                 Ok(())
             }),
             Command::Open { volume, revision, instance, copy, is_new } => {
-                self.open_volume(volume, revision, instance, copy, is_new)
+                let opened = if is_new { Opened::New(copy, None) } else { Opened::Current(copy) };
+                self.open_volume(volume, revision, instance, opened)
             }
+            Command::OpenLog { volume, revision, instance, ref epoch, base } => {
+                let log = Log { epoch: epoch.clone(), base, is_loss_accepted: false };
+                self.open_volume(volume, revision, instance, Opened::New(epoch.id, Some(log)))
+            }
+            Command::Log { volume, epoch, ref step } => self.advance_log(volume, epoch, step),
             Command::Save { volume, revision, content, at, requests, closes } => {
                 self.change_volume(volume, |volume, now| {
                     volume.check_revision(revision)?;
@@ -186,7 +200,7 @@ impl ClusterState {
         }
     }
 
-    /// Continues the open volumes of a node that can never return from their latest snapshots.
+    /// Continues the open volumes of a node that can never return, from their logs or their latest snapshots.
     pub(super) fn settle_volumes_of_removed(&mut self, node: NodeId) {
         if self.version >= SAFE_DEFAULTS_SINCE {
             for id in self.volumes.open_on(node).map(|(id, _)| id).collect::<Vec<_>>() {
@@ -198,7 +212,11 @@ impl ClusterState {
     fn fail_over(&mut self, id: VolumeId) -> CommandResult {
         let version = self.version;
         self.change_volume(id, |volume, now| {
-            volume.abandon_copy(now, version);
+            if volume.log.is_some() {
+                volume.seal(now + FENCE);
+            } else {
+                volume.abandon_copy(now, version);
+            }
             Ok(())
         })?;
         self.drain_users(id, "its volume has failed over", |_| true);
@@ -227,9 +245,10 @@ impl ClusterState {
         id: VolumeId,
         revision: u64,
         instance: InstanceId,
-        copy: CopyId,
-        is_new: bool,
+        opened: Opened,
     ) -> CommandResult {
+        let (Opened::Current(copy) | Opened::New(copy, _)) = opened;
+        let is_new = matches!(opened, Opened::New(..));
         let node = self.instances.live_one(instance, None)?.node;
         self.change_volume(id, |volume, now| {
             volume.check_revision(revision)?;
@@ -241,8 +260,9 @@ impl ClusterState {
             if !volume.users.contains(&instance) || !(if is_new { is_free } else { is_current }) {
                 return Err(Rejection::Stale(format!("node {node} may not open volume {id} with this copy")));
             }
-            if is_new {
+            if let Opened::New(_, log) = opened {
                 volume.move_to(Home { node, copy, since: now });
+                volume.log = log;
             }
             if !volume.is_open {
                 volume.saved_at = now;
@@ -276,7 +296,7 @@ impl ClusterState {
     pub fn check_restorable(&self, id: VolumeId, accepts_loss: bool) -> Result<bool, Rejection> {
         let volume = self.volumes.existing(id)?;
         let is_unsaved = self.is_unsaved(volume, self.clock);
-        if accepts_loss && (self.stranded_since(volume).is_some() || is_unsaved) {
+        if accepts_loss && (self.stranded_since(volume).is_some() || is_unsaved || volume.is_sealed()) {
             return Ok(true);
         }
         self.check_within_reach(id)?;
@@ -338,10 +358,17 @@ impl ClusterState {
             )));
         }
         let version = self.version;
+        // A log is given up only if that is asked for again, because even the logs of the hosts that are up have failed.
+        let salvages = next.is_none()
+            && volume.log.as_ref().is_some_and(|log| !log.is_loss_accepted)
+            && (volume.is_sealed() || self.stranded_since(volume).is_some());
         let waits_for_restorer =
             version >= SUCCESSION_SINCE && !abandons && volume.history.latest().is_some();
         self.change_volume(id, |volume, now| {
-            if abandons {
+            if salvages {
+                volume.seal(now + FENCE);
+                volume.log.iter_mut().for_each(|log| log.is_loss_accepted = true);
+            } else if abandons {
                 volume.abandon_copy(now, version);
             }
             volume.setback = None;

@@ -2,13 +2,14 @@
 //!
 //! A host commits [`Command::Open`] before anything can write to its copy, and closes the volume together with a snapshot. So
 //! the latest snapshot of a *closed* volume is complete, and any host can make a new copy from it. An *open* volume leaves its
-//! host only if someone accepts the loss of what was written since.
+//! host only if someone accepts the loss of what was written since, or if it has a [`log`].
 //!
 //! [`spec`] is what a function asks for, [`history`] decides which snapshots are kept, and [`succession`] is how one copy
 //! replaces another. [`outside`] has the files that are in no volume. `state/volume_use.rs` has the rules for instances.
 
 mod catalog;
 mod history;
+mod log;
 mod outside;
 mod spec;
 mod succession;
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::catalog::Volumes;
 pub use self::history::{Cause, Content, History, Snapshot};
+pub use self::log::{Epoch, Log, LogStep, Position, SEALED_AFTER};
 pub use self::outside::{
     DATA_PATHS_MAX, Legacy, OUTSIDE, Outside, OutsideStep, RESTORED, SavedFiles, Writer,
 };
@@ -157,6 +159,19 @@ pub enum Command {
         files: Vec<SavedFiles>,
         change: ChangeId,
     },
+    /// Like `Open` with a new copy, which begins an epoch. `base`: a checkpoint with the files of the latest snapshot.
+    OpenLog {
+        volume: VolumeId,
+        revision: u64,
+        instance: InstanceId,
+        epoch: Epoch,
+        base: Content,
+    },
+    Log {
+        volume: VolumeId,
+        epoch: CopyId,
+        step: LogStep,
+    },
 }
 
 /// Where the content of a restore comes from.
@@ -252,6 +267,9 @@ pub struct Volume {
     /// Whether its size was raised while a command had its copy, which therefore kept the old one.
     #[serde(with = "Since::<20>")]
     pub is_resize_postponed: bool,
+    /// Set if the copy on its home is an epoch, and while that is sealed.
+    #[serde(with = "Since::<20>")]
+    pub log: Option<Log>,
 }
 
 impl Volume {
@@ -290,6 +308,7 @@ impl Volume {
             deleted_at: None,
             outside: None,
             is_resize_postponed: false,
+            log: None,
         }
     }
 
@@ -315,15 +334,16 @@ impl Volume {
         self.replicated_since.is_some()
     }
 
-    /// Whether its latest snapshot has every write that a client has seen.
+    /// Whether other hosts have every write that a client has seen.
     pub(crate) fn loses_nothing(&self) -> bool {
-        self.replicated_since.is_some_and(|since| self.saved_at >= since)
+        self.log.is_some() || self.replicated_since.is_some_and(|since| self.saved_at >= since)
     }
 
     /// Whether it is a tenant's, and only its snapshots exist. No host has anything to do for it.
     pub fn is_resting(&self) -> bool {
         self.tenant.is_some()
             && self.last_home().is_none()
+            && !self.is_open
             && self.users.is_empty()
             && self.restoring.is_none()
     }
@@ -371,7 +391,8 @@ impl Volume {
     /// Everything that refers to stored files.
     pub(crate) fn contents(&self) -> Vec<Content> {
         let kept = self.history.iter().map(|snapshot| snapshot.content);
-        kept.chain(self.restoring.map(|(_, content)| content)).collect()
+        let base = self.log.as_ref().map(|log| log.base);
+        kept.chain(self.restoring.map(|(_, content)| content)).chain(base).collect()
     }
 
     pub(crate) fn check_revision(&self, revision: u64) -> Result<(), Rejection> {
@@ -405,6 +426,17 @@ impl Volume {
         self.is_open = false;
         self.trouble = None;
         self.fenced_until = now + FENCE;
+    }
+
+    /// Takes it from its home, and keeps it open until its log is recovered. Does nothing without a log.
+    pub(crate) fn seal(&mut self, fenced_until: Timestamp) {
+        let Some(log) = &mut self.log else { return };
+        log.epoch.is_sealed = true;
+        self.home = None;
+        self.trouble = None;
+        self.setback = None;
+        self.fenced_until = fenced_until;
+        self.revision += 1;
     }
 
     /// Does what has waited for it to be closed.

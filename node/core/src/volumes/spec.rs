@@ -23,18 +23,38 @@ pub struct VolumeSpec {
     pub size_mb: Option<u32>,
     pub failover: Failover,
     pub shared: bool,
-    #[serde(with = "Since::<19>")]
+    /// See [`Spec::durability_of`].
+    #[serde(serialize_with = "Durability::write", deserialize_with = "Since::<19>::deserialize")]
     pub durability: Durability,
 }
 
 /// When a write is safe from the loss of its host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Durability {
-    /// After the next snapshot.
+    /// Release 1.2 has stored this for `"snapshot"` too.
     #[default]
-    Snapshot,
+    #[serde(rename = "Snapshot")]
+    Unstated,
     /// Before a response leaves the host.
     Replicated,
+    /// When the app has synced it.
+    Synced,
+    /// After the next snapshot.
+    #[serde(rename = "StatedSnapshot")]
+    Snapshot,
+}
+
+impl Durability {
+    pub fn survives_host(self) -> bool {
+        matches!(self, Durability::Replicated | Durability::Synced)
+    }
+
+    fn write<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if matches!(self, Durability::Synced | Durability::Snapshot) {
+            Since::<20>::require();
+        }
+        Since::<19>::serialize(self, serializer)
+    }
 }
 
 /// What happens when the host of an open volume is lost.
@@ -87,11 +107,7 @@ impl VolumeSpec {
         check(is_free, &of_path, "would hide files of the system, or the function's secrets")?;
         within(&format!("{field}.size_mb"), self.size_in_effect_mb().into(), 1, SIZE_MB_MAX.into())?;
         let problem = "a shared volume has no snapshots to replicate: leave this out";
-        check(
-            !self.shared || self.durability == Durability::Snapshot,
-            &format!("{field}.durability"),
-            problem,
-        )?;
+        check(!self.shared || !self.durability.survives_host(), &format!("{field}.durability"), problem)?;
         let problem = "a shared volume has no host to fail over from: leave this out";
         check(!self.shared || self.failover == Failover::Wait, &format!("{field}.failover"), problem)
     }
@@ -106,6 +122,14 @@ impl Spec {
     /// Whether it has a volume that is on one host. Then its instances are too, and only one version runs at a time.
     pub fn has_local_volumes(&self) -> bool {
         self.hosting.volumes.iter().any(|volume| !volume.shared)
+    }
+
+    /// For one of its volumes. It is never [`Durability::Unstated`].
+    pub fn durability_of(&self, volume: &VolumeSpec) -> Durability {
+        match volume.durability {
+            Durability::Unstated => Durability::Snapshot,
+            stated => stated,
+        }
     }
 
     /// Whether it has a local volume and at most one instance for it. That instance must exit before its replacement starts.
@@ -156,7 +180,7 @@ mod tests {
             size_mb: None,
             failover: Failover::Wait,
             shared: false,
-            durability: Durability::Snapshot,
+            durability: Durability::Unstated,
         };
         spec.hosting.volumes = paths.iter().enumerate().map(volume).collect();
         edit(&mut spec);

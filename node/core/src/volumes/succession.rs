@@ -59,15 +59,20 @@ pub enum Attempt {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Room {
     pub free_bytes: u64,
-    /// Whether a copy is an image, which takes the whole size of its volume.
+    /// Whether a copy without a log is an image, which takes the whole size of its volume.
     pub has_images: bool,
 }
 
 impl Room {
     pub(crate) fn holds<'a>(self, volumes: impl Iterator<Item = &'a Volume>) -> bool {
         // An image also has the tables and the journal of its file system.
-        let bytes =
-            |volume: &Volume| if self.has_images { volume.size_bytes() / 8 * 9 } else { volume.used_bytes() };
+        let bytes = |volume: &Volume| {
+            if self.has_images && !volume.is_replicated() {
+                volume.size_bytes() / 8 * 9
+            } else {
+                volume.used_bytes()
+            }
+        };
         volumes.map(bytes).sum::<u64>() <= self.free_bytes
     }
 }
@@ -89,7 +94,10 @@ impl Volume {
     }
 
     pub(super) fn leave_home(&mut self, version: Version) {
+        // Nothing is left of an epoch that has ended.
+        let has_files = self.log.take().is_none();
         if let Some(home) = self.home.take()
+            && has_files
             && version >= SUCCESSION_SINCE
         {
             self.previous = Some(Previous { home, revision: self.revision });
@@ -101,6 +109,7 @@ impl Volume {
     /// Makes a new copy the current one. The failure of a restore stays on record.
     pub(crate) fn move_to(&mut self, home: Home) {
         self.home = Some(home);
+        self.log = None;
         self.previous = None;
         self.is_resize_postponed = false;
         self.setback.take_if(|setback| setback.attempt != Attempt::Restore);

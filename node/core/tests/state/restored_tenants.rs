@@ -24,7 +24,7 @@ fn with_notes(max: u32) -> World {
         size_mb: None,
         failover: Failover::Wait,
         shared: false,
-        durability: Durability::Snapshot,
+        durability: Durability::Unstated,
     };
     let hosting = Box::new(Hosting { volumes: vec![data], ..Hosting::default() });
     let mut spec = Spec { hosting, ..Spec::new(Program::Command(vec!["a".into()]).into()) };

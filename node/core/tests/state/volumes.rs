@@ -8,7 +8,7 @@ use muster_core::ids::{
 use muster_core::instances::{self, DrainReason, LaunchCause, Trigger};
 use muster_core::nodes;
 use muster_core::volumes::{
-    Command as V, Content, FENCE, Failover, Origin, RestoreStep, Trouble, Volume, VolumeSpec,
+    Command as V, Content, Epoch, FENCE, Failover, LogStep, Origin, RestoreStep, Trouble, Volume, VolumeSpec,
 };
 use proptest::prelude::*;
 
@@ -203,6 +203,90 @@ fn accepting_a_loss_cancels_a_restore_that_has_not_finished() {
         V::Restore { volume: run.id, from: Origin::Latest, accepts_loss: true, change: ChangeId(99) };
     run.world.try_apply(later, Command::Volumes(accept)).unwrap();
     assert_eq!(run.volume().restoring, None);
+}
+
+const EPOCH: CopyId = CopyId(77);
+
+impl Run {
+    /// The volume is open on node 1, whose log goes to the nodes 2 and 3.
+    fn with_log() -> Run {
+        let mut run = Run::new();
+        [Step::EndInstances, Step::Close].into_iter().for_each(|step| run.take(step));
+        let at = run.world.state.clock.0;
+        let profile = run.world.state.nodes.get(NodeId(1)).unwrap().profile.clone();
+        let register = nodes::Command::Register { node: NodeId(3), incarnation: Incarnation(1), profile };
+        run.world.apply(at, Command::Nodes(register));
+        run.world.apply(at, run.commands(Step::Launch(1)).remove(0));
+        let followers = [2, 3].map(NodeId).into();
+        let epoch = Epoch { id: EPOCH, host: NodeId(1), followers, checkpoint: 0, is_sealed: false };
+        let revision = run.volume().revision;
+        let instance = InstanceId(run.number.into());
+        let open = V::OpenLog { volume: run.id, revision, instance, epoch, base: content(50) };
+        run.world.apply(at, Command::Volumes(open));
+        run
+    }
+
+    fn accepts(&mut self, command: V) -> bool {
+        self.world.try_apply(self.world.state.clock.0, Command::Volumes(command)).is_ok()
+    }
+
+    fn advances(&mut self, step: LogStep) -> bool {
+        self.accepts(V::Log { volume: self.id, epoch: EPOCH, step })
+    }
+}
+
+#[test]
+fn a_sealed_log_takes_no_checkpoint_and_keeps_its_volume_until_it_is_recovered() {
+    let mut run = Run::with_log();
+    let checkpoint =
+        |position: u8| LogStep::Checkpoint { position: position.into(), content: content(position) };
+    let is_kept = |run: &Run, byte| run.world.state.packages.get(content(byte).manifest).is_some();
+    assert!(!run.advances(LogStep::Recover(content(90))));
+    assert!(run.advances(checkpoint(70)) && run.advances(checkpoint(60)));
+    assert_eq!([50, 60, 70].map(|byte| is_kept(&run, byte)), [false, false, true]);
+
+    assert!(run.advances(LogStep::Seal));
+    assert!(!run.advances(checkpoint(80)) && !run.advances(LogStep::Follow([].into())));
+    [Step::Close, Step::EndInstances, Step::Launch(2)].into_iter().for_each(|step| run.take(step));
+    assert!(run.volume().is_sealed() && run.running() == 0);
+
+    assert!(run.advances(LogStep::Recover(content(90))) && !run.advances(LogStep::Recover(content(91))));
+    assert_eq!(run.volume().history.latest().unwrap().content, content(90));
+    run.take(Step::Launch(2));
+    assert_eq!(run.volume().open_on(), Some(NodeId(2)));
+}
+
+#[test]
+fn a_log_waits_for_a_majority_until_the_loss_is_accepted_and_is_given_up_only_at_the_second_time() {
+    let mut run = Run::with_log();
+    assert!(run.advances(LogStep::Seal));
+    let awaited = |run: &Run, responded: &[u64]| {
+        let ends = responded.iter().map(|node| (NodeId(*node), 0)).collect();
+        run.world.state.awaited_members(run.volume().log.as_ref().unwrap(), &ends).len()
+    };
+    assert_eq!([&[1][..], &[2], &[1, 2], &[2, 3]].map(|responded| awaited(&run, responded)), [2, 2, 0, 0]);
+    let volume = run.id;
+    let accept =
+        |change| V::Restore { volume, from: Origin::Latest, accepts_loss: true, change: ChangeId(change) };
+    assert!(run.accepts(accept(98)) && run.accepts(accept(98)));
+    assert_eq!(awaited(&run, &[2]), 2, "those that are up must still respond");
+    assert!(run.accepts(accept(99)));
+    assert!(run.volume().log.is_none() && !run.volume().is_open);
+}
+
+#[test]
+fn a_log_has_as_many_members_as_there_are_voters() {
+    let state = Run::with_log().world.state;
+    let set = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect();
+    for (host, voters, present, wanted) in [
+        (1, &[1][..], &[][..], Some(&[][..])),
+        (1, &[1, 2, 3], &[], Some(&[2, 3][..])),
+        (4, &[1, 2, 3], &[3], Some(&[1, 3][..])),
+        (2, &[1], &[], Some(&[1][..])),
+        (1, &[1, 8, 9], &[], None),
+    ] {
+        assert_eq!(state.followers_for(NodeId(host), &set(voters), &set(present)), wanted.map(set));
+    }
 }
 
 proptest! {

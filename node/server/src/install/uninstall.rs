@@ -60,6 +60,7 @@ impl Uninstall {
 /// If a node is running on the data.
 pub(crate) async fn remove_sandboxes(data_dir: &Path) -> anyhow::Result<()> {
     ensure!(!muster_storage::is_in_use(data_dir), "a node still uses {}: stop it first", data_dir.display());
+    muster_agent::volumes::Volumes::dismiss_images(data_dir).await;
     let sandbox_dir = data_dir.join(muster_agent::SANDBOX_DIR);
     if sandbox_dir.exists() {
         SandboxEngine::remove_all(&sandbox_dir).await?;

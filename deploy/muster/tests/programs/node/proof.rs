@@ -11,6 +11,7 @@ use muster_testing::{Need, ROOT};
 use super::checks::{NAMESPACES, assert_says, run};
 use super::{Fixture, PROGRAM};
 
+const FUSE: Need = Need::new("fuse", || fs::File::open("/dev/fuse").err().map(|error| error.to_string()));
 const LOOP: Need = Need::new("root", || {
     (!Path::new("/dev/loop-control").exists()).then(|| "there are no loop devices".to_owned())
 });
@@ -123,13 +124,14 @@ async fn volumes_that_fail_are_a_problem_and_a_label_until_the_cause_ends() {
     assert!(!report.contains("a trial volume cannot be made"), "{report}");
 }
 
-#[test(needs(ROOT, NAMESPACES, LOOP))]
+#[test(needs(ROOT, NAMESPACES, LOOP, FUSE))]
 #[tokio::main(flavor = "current_thread")]
 async fn volumes_get_images_although_dev_lacks_their_loop_devices() {
     let mut node = Fixture::started().await;
     for (devices, mode, text) in [
-        ("/dev/loop-control", "rw", "has a size limit"),
-        ("/dev/loop-control", "ro", "has a size limit"),
+        ("/dev/loop-control /dev/fuse", "rw", "has a size limit"),
+        ("/dev/loop-control /dev/fuse", "ro", "has a size limit"),
+        ("/dev/loop-control", "rw", "which is slow, because the node may not use FUSE"),
         ("", "rw", "sizes are not enforced, because the node may not use loop devices"),
     ] {
         let commands = format!(
@@ -139,7 +141,7 @@ async fn volumes_get_images_although_dev_lacks_their_loop_devices() {
         node.restart_after(&OWN_MOUNTS, &commands).await;
         let (code, report) = node.doctor();
         assert!(code == 0 && !report.contains("volumes_failing"), "{report}");
-        assert_says(&report, if devices.is_empty() { "WARN" } else { "ok" }, text);
+        assert_says(&report, if devices.contains("fuse") { "ok" } else { "WARN" }, text);
     }
 }
 

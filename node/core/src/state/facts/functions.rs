@@ -254,7 +254,9 @@ pub(super) fn volume(command: &volumes::Command) -> Facts<'_> {
             audited(managers(volume), "volume.restore", volume, format!(", from {from}{loss}"))
         }
         C::Delete { volume } => audited(managers(volume), "volume.delete", volume, String::new()),
-        C::Outside { .. } | C::RestoreOutside { .. } => unaudited(SAFE_DEFAULTS_SINCE, Nobody, Nothing),
+        C::Outside { .. } | C::RestoreOutside { .. } | C::OpenLog { .. } | C::Log { .. } => {
+            unaudited(SAFE_DEFAULTS_SINCE, Nobody, Nothing)
+        }
         C::Vacate { .. } | C::Replicate { .. } => unaudited(TENANTS_SINCE, Nobody, Nothing),
         C::Advance { .. } | C::NoCopy { .. } | C::Return { .. } | C::Pace { .. } => {
             unaudited(SUCCESSION_SINCE, Nobody, Nothing)

@@ -7,7 +7,7 @@ use crate::consequences::{Consequence, Harm};
 use crate::functions::{Function, Spec};
 use crate::ids::{AccountName, FunctionName};
 use crate::state::{Actor, ClusterState};
-use crate::volumes::{Durability, VolumeSpec};
+use crate::volumes::VolumeSpec;
 
 impl ClusterState {
     pub(super) fn harms_of_put(
@@ -100,6 +100,7 @@ impl ClusterState {
         let listed = new.map_or(&[][..], |new| &new.hosting.volumes);
         // Each tenant has its own copy of a volume, unless that is shared.
         let kept = listed.iter().filter(|volume| has_same_users || volume.shared);
+        let kept = kept.filter_map(|volume| Some((new?, volume)));
         let mut harms = self.volumes_not_among(name, old, kept);
         let accessories = new.and_then(|new| new.accessories(name).ok()).unwrap_or_default();
         for (accessory, old) in old.accessories(name).unwrap_or_default() {
@@ -107,7 +108,7 @@ impl ClusterState {
             harms.extend(self.volumes_not_among(
                 &accessory,
                 &old,
-                successor.flat_map(|(_, new)| &new.hosting.volumes),
+                successor.flat_map(|(_, new)| new.hosting.volumes.iter().map(move |volume| (new, volume))),
             ));
         }
         harms
@@ -117,13 +118,14 @@ impl ClusterState {
         &self,
         name: &FunctionName,
         old: &Spec,
-        kept: impl Iterator<Item = &'s VolumeSpec>,
+        kept: impl Iterator<Item = (&'s Spec, &'s VolumeSpec)>,
     ) -> Vec<Harm> {
-        let kept: BTreeMap<_, _> = kept.map(|it| ((&it.name, it.shared), it.durability)).collect();
+        let kept: BTreeMap<_, _> =
+            kept.map(|(spec, it)| ((&it.name, it.shared), spec.durability_of(it))).collect();
         let mut harms = Vec::new();
-        for VolumeSpec { name: volume, shared, durability, .. } in &old.hosting.volumes {
+        for listed @ VolumeSpec { name: volume, shared, .. } in &old.hosting.volumes {
             if let Some(next) = kept.get(&(volume, *shared)) {
-                if *durability == Durability::Replicated && next != durability {
+                if old.durability_of(listed).survives_host() && !next.survives_host() {
                     harms.push(Consequence::Erase.because(format!(
                         "`{name}` would stop replicating its volume `{volume}`, so a lost host would take writes that \
                          clients have seen"

@@ -71,6 +71,7 @@ impl ClusterState {
                 return Err(Rejection::Stale(format!("volume {id} keeps its copy")));
             }
             volume.home = None;
+            volume.log = None;
             volume.previous = None;
             volume.revision += 1;
             Ok(())

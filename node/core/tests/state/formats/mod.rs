@@ -113,7 +113,7 @@ fn released_golden_files_never_change() {
 fn every_variant_and_field_is_stored_as_in_the_golden_files() {
     let mut new = layout::write(layout::NEWEST, samples).unwrap();
     for version in released_versions() {
-        let lines = layout::write(version, samples).unwrap();
+        let lines = layout::read(version, samples);
         for line in golden_text(version).lines() {
             assert!(
                 lines.contains(line),

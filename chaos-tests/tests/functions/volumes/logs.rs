@@ -1,0 +1,263 @@
+//! Volumes whose writes go to a replicated log.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
+use anyhow::{Context, ensure};
+use muster_chaos::{Engine, Settings};
+use muster_testing::wait::until;
+use muster_testing::{Need, ROOT};
+
+use super::super::projects::{Desk, PYTHON};
+use super::replicated::REPLICATED;
+use super::{DATA, LOOP};
+use crate::needs::SANDBOX;
+
+pub(super) const FUSE: Need =
+    Need::new("fuse", || fs::File::open("/dev/fuse").err().map(|error| error.to_string()));
+const POSTGRESQL: Need = Need::program("pg_ctlcluster");
+
+impl Desk {
+    /// The number of logs that a node has.
+    fn logs_on(&self, node: u64) -> usize {
+        fs::read_dir(self.cluster.data_dir(node).join("volumes/logs")).map_or(0, Iterator::count)
+    }
+
+    /// Adds rows from before the fault until some were acknowledged after it. All that were acknowledged must be there.
+    async fn write_during(&self, prefix: &str, fault: impl Future<Output = ()>) {
+        let count = AtomicUsize::new(0);
+        let mut acknowledged = BTreeSet::new();
+        let writing = async {
+            for number in 0..u64::MAX {
+                let row = format!("{prefix}{number}");
+                if self.request(&format!("add/{row}")).await.is_ok_and(|response| response.status == 200) {
+                    acknowledged.insert(row);
+                    count.fetch_add(1, SeqCst);
+                }
+            }
+        };
+        let five_more = async || {
+            let wanted = count.load(SeqCst) + 5;
+            let are_written = || async {
+                ensure!(count.load(SeqCst) >= wanted);
+                Ok(())
+            };
+            until("rows are acknowledged", are_written).await.unwrap();
+        };
+        tokio::select! {
+            () = writing => {}
+            () = async { five_more().await; fault.await; five_more().await } => {}
+        }
+        let found: BTreeSet<_> = self.get("").await.split(',').map(str::to_owned).collect();
+        assert_eq!(&acknowledged - &found, BTreeSet::new(), "these are lost");
+    }
+
+    async fn instance_id(&self) -> String {
+        let found = || async {
+            let all = self.cluster.client().instances(Some("shop")).await?;
+            Ok(all.into_iter().find(|it| it.phase == "ready").context("there is none")?.id)
+        };
+        until("an instance is ready", found).await.unwrap()
+    }
+}
+
+#[test(needs(PYTHON, ROOT, LOOP, FUSE))]
+async fn a_write_makes_no_snapshot_and_survives_its_server_without_a_sync() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.deploy(&format!("{DATA}{REPLICATED}"));
+    let before = desk.volume(|_| true).await.snapshots.len();
+    desk.get("map/7").await;
+    desk.get("upload/data/photo").await;
+    assert_eq!(desk.volume(|_| true).await.snapshots.len(), before);
+    for helper in ["muster-volumes", "muster-mounts"] {
+        desk.write_during(helper, async { assert!(desk.cluster.kill_helper(1, helper).unwrap()) }).await;
+        assert_eq!(desk.cli("muster exec shop -- cat data/mapped data/photo").0, "7upload");
+    }
+    let newest = desk.volume(|_| true).await.snapshots[0].number;
+    assert!(desk.rows_in(newest).contains("muster-mounts4"), "the recovered log is a snapshot");
+}
+
+#[test(needs(PYTHON, SANDBOX, ROOT, LOOP, FUSE))]
+async fn an_app_keeps_running_when_its_node_is_killed_during_writes() {
+    let desk = Desk::new(Engine::Sandbox).await;
+    desk.deploy(&format!("{DATA}{REPLICATED}"));
+    let instance = desk.instance_id().await;
+    for round in ["a", "b"] {
+        let restart = async {
+            desk.cluster.kill(1).unwrap();
+            desk.cluster.restart(1).await.unwrap();
+        };
+        desk.write_during(round, restart).await;
+    }
+    assert_eq!(desk.instance_id().await, instance);
+}
+
+#[test(needs(PYTHON, ROOT, LOOP, FUSE))]
+async fn files_stay_when_a_volume_gets_a_log_grows_is_restored_and_loses_its_log() {
+    let desk = Desk::new(Engine::Process).await;
+    let with = |durability: &str| format!("{DATA}durability = '{durability}'\n");
+    let listing =
+        || desk.cli("muster exec shop -- sh -c 'cd data; stat -c \"%N %h %a\" one two link; cat two'").0;
+    desk.deploy(&with("snapshot"));
+    desk.get("add/a").await;
+    desk.cli("muster exec shop -- sh -c 'cd data; echo x >one; chmod 640 one; ln one two; ln -s one link'");
+    let files = listing();
+    assert_eq!(desk.logs_on(1), 0);
+
+    desk.deploy(&with("synced"));
+    assert_eq!((desk.get("").await, listing()), ("a".to_owned(), files.clone()));
+    assert_eq!(desk.logs_on(1), 1);
+    assert_eq!(desk.get("fill").await, "ENOSPC");
+    desk.cli("muster volume snapshot shop/data");
+    let small = desk.volume(|_| true).await.snapshots[0].number;
+
+    desk.deploy(&with("replicated").replace("16", "300"));
+    desk.get("add/b").await;
+    assert_eq!(desk.get("fill").await, "a,b");
+    desk.cli(&format!(
+        "muster volume export shop/data saved.tar; muster volume restore shop/data --snapshot {small}"
+    ));
+    assert_eq!(desk.get("fill").await, "a", "an earlier snapshot gets the present size");
+    desk.cli("muster volume import shop/data saved.tar");
+    assert_eq!((desk.get("").await, listing()), ("a,b".to_owned(), files.clone()));
+
+    desk.get("add/c").await;
+    desk.cli(
+        "sed -i s/replicated/snapshot/ shop/function.toml; ! muster up shop; muster up shop --allow erase",
+    );
+    desk.get("add/d").await;
+    assert_eq!(listing(), files);
+    desk.cli("muster volume snapshot shop/data");
+    assert_eq!(desk.rows_in(desk.volume(|_| true).await.snapshots[0].number), "a,b,c,d");
+    let has_no_log = || async {
+        ensure!(desk.logs_on(1) == 0);
+        Ok(())
+    };
+    until("the logs are removed", has_no_log).await.unwrap();
+}
+
+#[test(needs(PYTHON, ROOT, LOOP, FUSE))]
+async fn a_sleeper_closes_its_volume_and_wakes_in_the_same_epoch() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.deploy(&format!("scaling.sleep_after_ms = 300\n{DATA}{REPLICATED}"));
+    let instance = desk.instance_id().await;
+    for (row, all) in [("a", "a"), ("b", "a,b")] {
+        desk.get(&format!("add/{row}")).await;
+        let closed = desk.volume(|volume| volume.state == "closed").await;
+        assert_eq!(desk.rows_in(closed.snapshots[0].number), all);
+    }
+    assert_eq!(desk.instance_id().await, instance);
+}
+
+#[test(slow, needs(PYTHON, ROOT, LOOP, FUSE))]
+#[ignore = "left to .ci/full: waits for a lease"]
+async fn a_failover_takes_the_log_of_the_only_follower_that_has_the_last_writes() {
+    let desk = Desk::of_three(Settings::default()).await;
+    desk.deploy(&format!("{DATA}{REPLICATED}"));
+    let host = desk.host().await;
+    let behind = host % 3 + 1;
+    desk.get("add/a").await;
+    desk.cluster.kill(behind).unwrap();
+    desk.get("add/b").await;
+    desk.lose(host).await;
+    desk.cluster.restart(behind).await.unwrap();
+    assert_eq!(desk.get("").await, "a,b");
+    assert_ne!(desk.host().await, host);
+
+    desk.cluster.restart(host).await.unwrap();
+    let successor = desk.host().await;
+    let has_only_the_new_log = || async {
+        desk.get("add/c").await;
+        ensure!([1, 2, 3].map(|node| desk.logs_on(node)) == [1; 3]);
+        Ok(())
+    };
+    until("the former host follows", has_only_the_new_log).await.unwrap();
+    desk.write_during("d", desk.lose(successor)).await;
+}
+
+#[test(needs(PYTHON, ROOT, LOOP, FUSE))]
+async fn a_damaged_log_loses_nothing_until_that_is_accepted() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.deploy(&format!("{DATA}{REPLICATED}"));
+    desk.get("add/early").await;
+    desk.get("add/late-row").await;
+    let only_in = |directory: PathBuf| fs::read_dir(directory).unwrap().next().unwrap().unwrap().path();
+    let segment = only_in(only_in(desk.cluster.data_dir(1).join("volumes/logs")));
+    let at = fs::read(&segment).unwrap().windows(8).position(|it| it == b"late-row").unwrap();
+    fs::File::options().write(true).open(segment).unwrap().write_all_at(b"?", at as u64).unwrap();
+    assert!(desk.cluster.kill_helper(1, "muster-volumes").unwrap());
+    desk.volume(|it| it.problem.as_ref().is_some_and(|why| why.contains("log on node 1 is damaged"))).await;
+    desk.cli("muster volume restore shop/data --accept-loss");
+    assert_eq!(desk.get("").await, "early");
+    desk.volume(|it| it.problem.is_none()).await;
+}
+
+#[test(slow, needs(PYTHON, ROOT, LOOP, FUSE))]
+#[ignore = "left to .ci/full: writes more than a log holds"]
+async fn a_start_may_write_more_than_a_log_holds() {
+    let desk = Desk::new(Engine::Process).await;
+    let volumes =
+        [DATA.to_owned(), DATA.replace("data", "more")].map(|it| it.replace("16", "900") + REPLICATED);
+    let release = "release = 'yes | head -c 700000000 >more/large; sync more/large'\n";
+    desk.deploy(&format!("{release}{}", volumes.concat()));
+    assert_eq!(
+        desk.cli("muster exec shop -- sh -c 'tr -d \"y\\n\" <more/large; wc -c <more/large'").0,
+        "700000000\n"
+    );
+}
+
+#[test(slow, needs(SANDBOX, ROOT, LOOP, FUSE, POSTGRESQL))]
+#[ignore = "left to .ci/full: runs a database"]
+async fn postgres_keeps_each_transaction_when_its_server_or_its_host_is_lost() {
+    let desk = Desk::of_three(Settings::default().engine(Engine::Sandbox)).await;
+    let settings = include_str!("../../drill/bank/function.toml").replace("name = \"bank\"", "")
+        + "durability = 'synced'\n";
+    let files = [
+        ("function.toml", settings.as_str()),
+        ("server.sh", include_str!("../../drill/bank/server.sh")),
+        ("transfer.sql", include_str!("../../drill/bank/transfer.sql")),
+        ("with-postgres.sh", include_str!("../../drill/bank/with-postgres.sh")),
+    ];
+    desk.write("shop", &files);
+    let exec = "muster exec shop -- sh with-postgres.sh";
+    let await_server = format!("timeout 60 sh -c 'until {exec} pg_isready; do sleep 0.2; done'");
+    desk.cli(&format!("muster up shop; {await_server}; {exec} pgbench --initialize --quiet"));
+    for round in 1..=3 {
+        let host = desk.host().await;
+        let output = desk.dir.path().join(format!("round{round}"));
+        let pgbench = format!("pgbench -n -c 4 -T 120 --define number={round}000000 --file transfer.sql");
+        desk.cli(&format!("{exec} {pgbench} >round{round} 2>/dev/null &"));
+        let acknowledged = || -> BTreeSet<String> {
+            let text = fs::read_to_string(&output).unwrap_or_default();
+            let lines = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
+            lines
+                .filter(|line| line.split(' ').all(|word| word.parse::<u64>().is_ok()))
+                .map(str::to_owned)
+                .collect()
+        };
+        let is_busy = || async {
+            ensure!(acknowledged().len() >= 200);
+            Ok(())
+        };
+        until("transactions are acknowledged", is_busy).await.unwrap();
+        let newest = desk.volume(|_| true).await.snapshots[0].number;
+        if round == 1 {
+            assert!(desk.cluster.kill_helper(host, "muster-volumes").unwrap());
+        } else {
+            desk.lose(host).await;
+            fs::remove_dir_all(desk.cluster.data_dir(host).join("volumes")).unwrap();
+        }
+        desk.volume(|volume| volume.snapshots[0].number > newest && volume.state == "open").await;
+        desk.cli(&await_server);
+        let history = desk.cli(&format!("{exec} psql -At -c 'select trim(filler) from pgbench_history'")).0;
+        let kept = history.lines().map(str::to_owned).collect();
+        assert_eq!(&acknowledged() - &kept, BTreeSet::new(), "these are lost in round {round}");
+        if round > 1 {
+            desk.cluster.restart(host).await.unwrap();
+        }
+    }
+    desk.cli(&format!("{exec} pg_amcheck --install-missing --heapallindexed postgres"));
+}

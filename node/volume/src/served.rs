@@ -1,0 +1,171 @@
+//! The file system in an image that a server provides, and the way between such an image and a snapshot of files.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsFd;
+use std::path::Path;
+use std::sync::Arc;
+
+use muster_sandbox::disk::{LoopDevices, discard_ext4_journal};
+use muster_util::disk::Disk;
+use rustix::fs::{self, AtFlags, Dir, FileType, Gid, OFlags, Uid, XattrFlags};
+use serde::{Deserialize, Serialize};
+
+use crate::image::{self, ImageError, MountedImage, Obstacle, Tools};
+use crate::layout::{Layout, PAGE_BYTES};
+use crate::tree::{DEPTH_MAX, invalid};
+use crate::{Capture, Draft, Owners, Snapshot, Stamps, Store, capture};
+
+/// The extended attribute of the top directory that has the [`Owners`], as JSON. No app can read or change it.
+const OWNERS: &str = "trusted.muster";
+/// The inodes that ext4 takes for itself, with that of the top directory.
+const OWN_INODES: u64 = 10;
+
+/// What a launch needs of a file system.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fit {
+    pub size_mb: u32,
+    pub owners: Owners,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Usage {
+    /// Directories count too.
+    pub files: u64,
+    pub used_bytes: u64,
+}
+
+#[derive(Debug)]
+pub struct ServedImage {
+    top: File,
+    device: File,
+    image: MountedImage,
+}
+
+/// Why this host cannot make and mount images. `None` if it can.
+pub fn obstacle() -> Option<Obstacle> {
+    if let Err(ImageError::NotOffered(obstacle)) = Tools::find() { Some(obstacle) } else { None }
+}
+
+/// The least number of blocks in the image of a volume.
+pub fn blocks_for(size_mb: u32) -> u32 {
+    u32::try_from(Layout::usual(size_mb).bytes / PAGE_BYTES as u64).unwrap_or(u32::MAX)
+}
+
+/// Makes an image with the files of a snapshot. It is sparse, has no name, and is in `scratch`.
+///
+/// # Errors
+/// If the store or the file system fails.
+pub fn image_of(snapshot: &Snapshot, fit: Fit, scratch: &Path, store: &mut dyn Store) -> io::Result<File> {
+    let layout = Layout::holding(fit.size_mb, snapshot, store)?;
+    let file = tempfile::tempfile_in(scratch)?;
+    file.set_len(layout.bytes)?;
+    let mounted = Tools::find()?.format(&file, layout)?;
+    snapshot.restore(&mounted.root(), fit.owners, store)?;
+    let top = File::open(mounted.root())?;
+    record(&top, fit.owners)?;
+    // The unmount may end later, in a child that has just inherited a descriptor. Until then, the image is as after a crash.
+    let _only_saves_space = discard_ext4_journal(&top);
+    fs::syncfs(&top)?;
+    Ok(file)
+}
+
+/// Reads the files of an image, which this may change.
+///
+/// # Errors
+/// If it cannot be mounted or read.
+pub fn files_of(file: &File, scratch: &Path, disk: &Disk) -> io::Result<Draft> {
+    let unable = |why: io::Error| {
+        io::Error::other(format!(
+            "the snapshot is an ext4 image, which only a node that may mount it can read: {why}"
+        ))
+    };
+    let context = image::ext4_context().map_err(unable)?;
+    let device = LoopDevices::open().map_err(unable)?.attach(file)?;
+    let mounted = image::mount_device(context, &device.path)?;
+    let size_bytes = file.metadata()?.len();
+    let mut capture =
+        Capture::new(&mounted.root(), size_bytes, Arc::default(), Stamps::default(), scratch, disk)?;
+    capture.complete()?;
+    Ok(capture.finish()?.0)
+}
+
+impl ServedImage {
+    /// Mounts an image that nothing else has, and gives its files to their owners. If that is interrupted, the next mount does the rest.
+    ///
+    /// # Errors
+    /// If it cannot be mounted or changed.
+    pub fn mount(path: &Path, fit: Fit) -> io::Result<ServedImage> {
+        let file = File::options().read(true).write(true).open(path)?;
+        let device = LoopDevices::open()?.attach_with_blocks(&file, 4 << 10)?;
+        let served = ServedImage::on(&device.path)?;
+        let mut text = [0; 256];
+        let length = fs::fgetxattr(&served.top, OWNERS, &mut text)?;
+        if fit.owners != serde_json::from_slice(&text[..length])? {
+            if let Owners::All(user, group) = fit.owners {
+                give(&served.top, Uid::from_raw(user), Gid::from_raw(group), DEPTH_MAX)?;
+            }
+            record(&served.top, fit.owners)?;
+        }
+        served.image.limit_to(fit.size_mb)?;
+        Ok(served)
+    }
+
+    /// Mounts the image with this name once more. `None` if no device has it.
+    ///
+    /// # Errors
+    /// If it cannot be mounted.
+    pub fn find(name: &str) -> io::Result<Option<ServedImage>> {
+        image::device_of(Path::new(name)).map(|(device, _kept_attached)| ServedImage::on(&device)).transpose()
+    }
+
+    pub fn device(&self) -> &Path {
+        &self.image.device
+    }
+
+    /// Returns once the image has flushed all earlier writes. `closes`: nothing will write soon, so the journal is emptied.
+    ///
+    /// # Errors
+    /// If the image has ever failed.
+    pub fn sync(&self, closes: bool) -> io::Result<Usage> {
+        fs::syncfs(&self.top)?;
+        if closes {
+            let _only_saves_space = discard_ext4_journal(&self.top);
+        }
+        // After an error, ext4 may stop writing and report nothing.
+        self.device.sync_data()?;
+        let space = fs::fstatvfs(&self.top)?;
+        Ok(Usage {
+            files: space.f_files.saturating_sub(space.f_ffree + OWN_INODES),
+            used_bytes: space.f_blocks.saturating_sub(space.f_bfree) * space.f_frsize,
+        })
+    }
+
+    fn on(device: &Path) -> io::Result<ServedImage> {
+        let context = image::ext4_context()?;
+        // The blocks of deleted files then leave the checkpoint.
+        rustix::mount::fsconfig_set_flag(&context, "discard")?;
+        let image = image::mount_device(context, device)?;
+        Ok(ServedImage { top: File::open(image.root())?, device: File::open(device)?, image })
+    }
+}
+
+fn record(top: &File, owners: Owners) -> io::Result<()> {
+    Ok(fs::fsetxattr(top, OWNERS, &serde_json::to_vec(&owners)?, XattrFlags::empty())?)
+}
+
+fn give(directory: &File, user: Uid, group: Gid, levels: usize) -> io::Result<()> {
+    let levels = levels.checked_sub(1).ok_or_else(|| invalid("it has too many levels of directories"))?;
+    for listed in Dir::read_from(directory)? {
+        let listed = listed?;
+        let name = listed.file_name();
+        match listed.file_type() {
+            _ if matches!(name.to_bytes(), b"." | b"..") => {}
+            FileType::Directory => {
+                give(&capture::open(directory.as_fd(), name, OFlags::DIRECTORY)?, user, group, levels)?;
+            }
+            _ => fs::chownat(directory, name, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?,
+        }
+    }
+    Ok(fs::fchown(directory, Some(user), Some(group))?)
+}
