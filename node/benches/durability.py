@@ -1,0 +1,198 @@
+#!/usr/bin/env python3
+"""Measures what the log of a volume costs, beside `durability = "snapshot"` or no volume, and how soon a database is back without its host."""
+
+import argparse
+import contextlib
+import http.client
+import json
+import os
+import re
+import shutil
+import subprocess
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from statistics import median
+
+import database
+from support import report
+from support.muster import Muster, binary
+from support.scope import Scope, wait_for
+from volumes import is_filled
+
+APP = """
+import http.server, os, sqlite3
+os.makedirs("data", exist_ok=True)
+db = sqlite3.connect("data/large.db", isolation_level=None, check_same_thread=False)
+db.executescript("pragma journal_mode = wal; create table if not exists notes (text)")
+class Handler(http.server.BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    def do_GET(self):
+        action, _, amount = self.path.strip("/").partition("/")
+        if action == "files":
+            for number in range(int(amount)):
+                with open(f"data/{number}", "w") as file:
+                    file.write("x")
+        if action == "rows":
+            db.execute(f"with n(i) as (select 1 union all select i + 1 from n limit {amount}) insert into notes select randomblob(1000) from n")
+        self.wfile.write(b"HTTP/1.1 200 OK\\r\\nContent-Length: 0\\r\\n\\r\\n")
+http.server.ThreadingHTTPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
+"""
+
+
+def volume(durability: str, size_mb: int) -> str:
+    return f"volumes = [{{ name = 'data', path = 'data', size_mb = {size_mb}, durability = '{durability}' }}]"
+
+
+def ratio(title: str, rounds: int, ours: Callable[[], float], other: Callable[[], float]) -> float:
+    """The first round warms up."""
+    pairs = [(ours(), other()) for _ in range(1 + rounds)][1:]
+    report.say(f"{title}: " + "; ".join(f"{own:,.0f}/s beside {theirs:,.0f}/s" for own, theirs in pairs))
+    return median(own / theirs for own, theirs in pairs)
+
+
+class Bench:
+    def __init__(self, scope: Scope, seconds: int) -> None:
+        self.scope, self.seconds = scope, seconds
+        self.muster = Muster(scope, engine="sandbox").start()
+
+    def deploy(self, name: str, settings: str, resources: str = database.RESOURCES) -> None:
+        directory = self.scope.dir / name
+        directory.mkdir(exist_ok=True)
+        (directory / "function.toml").write_text(f"name = '{name}'\n{resources}{settings}\n")
+        env = {**os.environ, "MUSTER_URL": f"http://{self.muster.http[1]}", "MUSTER_KEY": str(self.muster.key)}
+        subprocess.run([binary("muster"), "up", directory], env=env, check=True, capture_output=True)
+
+    def host(self, name: str) -> int:
+        return int(next(it["node"] for it in self.muster.instances(name) if it["phase"] == "ready"))
+
+    def deploy_postgres(self, name: str, durability: str, scale: int) -> None:
+        self.deploy(name, f"command = ['sh', '-ec', {json.dumps(database.SERVER)}]\nprotocol = 'tcp'\nport = 5432\nscaling.min = 1\n{volume(durability, 1024 + 30 * scale)}")
+        self.deploy(f"{name}-client", f"command = ['sh']\nprotocol = 'stdio'\nservices = ['{name}']\ntimeout_ms = '15m'\nscaling.min = 1")
+        self.in_database(name, f"pgbench --initialize --quiet --scale {scale}")
+
+    def in_database(self, name: str, command: str, entry: int = 1) -> str:
+        script = f"PGHOST={name} PGUSER=postgres PGCONNECT_TIMEOUT=2 {database.PROGRAMS}/{command}"
+        status, _, body = self.muster.api(entry, timeout=900).call("POST", f"/function/{name}-client", script.encode())
+        return str(body.decode()) if status == 200 else ""
+
+    def transactions(self, name: str, clients: int) -> float:
+        return database.rate(self.in_database(name, f"pgbench --client {clients} --time {self.seconds} --no-vacuum"))
+
+    def settle(self) -> None:
+        """Waits until the images without a log are filled, which would slow down both sides."""
+        wait_for("the images are filled", lambda: all(map(is_filled, self.muster.dir.glob("node*/volumes/*/image"))), 600, every=0.5)
+
+    def deploy_app(self, name: str, settings: str) -> None:
+        (self.scope.dir / name).mkdir()
+        (self.scope.dir / name / "app.py").write_text(APP)
+        self.deploy(name, f"command = ['python3', 'app.py']\nconcurrency = 8\ntimeout_ms = '5m'\nscaling = {{ min = 1, max = 1 }}\n{settings}")
+
+    def requests(self, name: str, path: str, connections: int, seconds: float) -> float:
+        """Sends at least one on each connection, through the app's host."""
+        address = self.muster.http[self.host(name)]
+
+        def send(_: int) -> int:
+            connection = http.client.HTTPConnection(address, timeout=300)
+            count = 0
+            while count == 0 or time.monotonic() < began + seconds:
+                connection.request("GET", f"/function/{name}/{path}", headers={"Authorization": f"Bearer {self.muster.key}"})
+                response = connection.getresponse()
+                if (body := response.read()) or response.status != 200:
+                    raise RuntimeError(f"{name}/{path}: {response.status} {body!r}")
+                count += 1
+            connection.close()
+            return count
+
+        began = time.monotonic()
+        with ThreadPoolExecutor(connections) as pool:
+            return sum(pool.map(send, range(connections))) / (time.monotonic() - began)
+
+
+def postgres(bench: Bench, rounds: int) -> dict[str, float]:
+    bench.deploy_postgres("synced", "synced", 10)
+    bench.deploy_postgres("plain", "snapshot", 10)
+    bench.settle()
+
+    def compare(clients: int) -> float:
+        return ratio(f"pgbench, {clients}", rounds, lambda: bench.transactions("synced", clients), lambda: bench.transactions("plain", clients))
+
+    return {"pgbench, 1 client": compare(1), "pgbench, 8 clients": compare(8)}
+
+
+def sqlite(bench: Bench, rounds: int, megabytes: int) -> dict[str, float]:
+    for name in ("replicated", "snapshot", "none"):
+        bench.deploy_app(name, "volumes = []" if name == "none" else volume(name, 2 * megabytes))
+        bench.requests(name, "files/1000", 1, 0)
+    for _ in range(megabytes // 50):
+        for name in ("replicated", "snapshot"):
+            bench.requests(name, "rows/50000", 1, 0)
+    bench.settle()
+
+    def compare(path: str, connections: int, other: str) -> float:
+        def rate(name: str) -> Callable[[], float]:
+            return lambda: bench.requests(name, path, connections, bench.seconds)
+
+        return ratio(f"/{path}, {connections}", rounds, rate("replicated"), rate(other))
+
+    return {
+        "time of a request that commits a row": 1 / compare("rows/1", 1, "snapshot"),
+        "requests that write nothing, 1 connection": compare("", 1, "none"),
+        "requests that write nothing, 8 connections": compare("", 8, "none"),
+    }
+
+
+def failover(bench: Bench, scale: int) -> dict[str, float]:
+    bench.deploy_postgres("large", "synced", scale)
+    bench.in_database("large", "psql --command checkpoint")
+    bench.transactions("large", 8)
+    host = bench.host("large")
+    entry = host % 3 + 1
+    began = time.monotonic()
+    bench.muster.kill_node(host)
+    shutil.rmtree(bench.muster.dir / f"node{host}/volumes/logs")
+    wait_for("the database is back", lambda: "UPDATE 1" in bench.in_database("large", "psql --command 'update pgbench_branches set bbalance = 0 where bid = 1'", entry), 300, every=0.1)
+    return {"seconds until a database commits again": time.monotonic() - began}
+
+
+def memory(bench: Bench, count: int) -> dict[str, float]:
+    """The sum over the three hosts."""
+    for first in range(0, count, 8):
+        listed = ", ".join(f"{{ name = 'v{n}', path = 'v{n}', durability = 'replicated' }}" for n in range(first, min(first + 8, count)))
+        bench.deploy(f"many{first}", f"command = ['sh', '-c', 'for v in v*; do head -c 4000000 /dev/urandom >$v/a; done; sync v*/a; exec sleep 9999']\nprotocol = 'none'\nvolumes = [{listed}]", "")
+    total_kb = 0
+    for process in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            is_helper = (process / "comm").read_text().startswith(("muster-volumes", "muster-mounts"))
+            if is_helper and (process / "cwd").resolve().is_relative_to(bench.muster.dir):
+                total_kb += int(re.findall(r"Pss:\s+(\d+)", (process / "smaps_rollup").read_text())[0])
+    return {f"MiB of the servers and mounters, with {count} open volumes": total_kb / 1024}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("parts", nargs="*", default=["postgres", "sqlite", "memory", "failover"])
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--seconds", type=int, default=3, help="duration of a round")
+    parser.add_argument("--sqlite-mb", type=int, default=1000)
+    parser.add_argument("--scale", type=int, default=340, help="that of pgbench for the failover, 15 MB each")
+    arguments = parser.parse_args()
+    run = report.Run("durability", arguments)
+    parts: dict[str, Callable[[Bench], dict[str, float]]] = {
+        "postgres": lambda bench: postgres(bench, arguments.rounds),
+        "sqlite": lambda bench: sqlite(bench, arguments.rounds, arguments.sqlite_mb),
+        "memory": lambda bench: memory(bench, 100),
+        "failover": lambda bench: failover(bench, arguments.scale),
+    }
+    results: dict[str, float] = {}
+    for part in arguments.parts:
+        with Scope() as scope:
+            results |= parts[part](Bench(scope, arguments.seconds))
+            if part == arguments.parts[-1]:
+                run.finish(scope, results)
+    report.table("durability", ["figure", "value"], [[name, f"{value:.2f}"] for name, value in results.items()])
+
+
+if __name__ == "__main__":
+    main()
