@@ -12,15 +12,20 @@ import subprocess
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
-from statistics import median
+from typing import Any
 
 import database
-from support import report
+from support import delay, report
 from support.muster import Muster, binary
 from support.scope import Scope, wait_for
 from volumes import is_filled
 
+# Its `unit`, Muster's values in `ours`, and for a comparison the name of the `other` and `theirs`.
+Figure = dict[str, Any]
+Figures = dict[str, Figure]
+PLAIN = "`snapshot`"
 APP = """
 import http.server, os, sqlite3
 os.makedirs("data", exist_ok=True)
@@ -45,11 +50,10 @@ def volume(durability: str, size_mb: int) -> str:
     return f"volumes = [{{ name = 'data', path = 'data', size_mb = {size_mb}, durability = '{durability}' }}]"
 
 
-def ratio(title: str, rounds: int, ours: Callable[[], float], other: Callable[[], float]) -> float:
+def compare(rounds: int, unit: str, ours: Callable[[], float], other: str, theirs: Callable[[], float]) -> Figure:
     """The first round warms up."""
-    pairs = [(ours(), other()) for _ in range(1 + rounds)][1:]
-    report.say(f"{title}: " + "; ".join(f"{own:,.0f}/s beside {theirs:,.0f}/s" for own, theirs in pairs))
-    return median(own / theirs for own, theirs in pairs)
+    pairs = [(ours(), theirs()) for _ in range(1 + rounds)][1:]
+    return {"unit": unit, "ours": [own for own, _ in pairs], "other": other, "theirs": [their for _, their in pairs]}
 
 
 class Bench:
@@ -61,21 +65,43 @@ class Bench:
         directory = self.scope.dir / name
         directory.mkdir(exist_ok=True)
         (directory / "function.toml").write_text(f"name = '{name}'\n{resources}{settings}\n")
+        self.cli("up", directory)
+
+    def cli(self, *words: str | Path) -> None:
         env = {**os.environ, "MUSTER_URL": f"http://{self.muster.http[1]}", "MUSTER_KEY": str(self.muster.key)}
-        subprocess.run([binary("muster"), "up", directory], env=env, check=True, capture_output=True)
+        subprocess.run([binary("muster"), *words], env=env, check=True, capture_output=True)
 
     def host(self, name: str) -> int:
         return int(next(it["node"] for it in self.muster.instances(name) if it["phase"] == "ready"))
 
     def deploy_postgres(self, name: str, durability: str, scale: int) -> None:
         self.deploy(name, f"command = ['sh', '-ec', {json.dumps(database.SERVER)}]\nprotocol = 'tcp'\nport = 5432\nscaling.min = 1\n{volume(durability, 1024 + 30 * scale)}")
-        self.deploy(f"{name}-client", f"command = ['sh']\nprotocol = 'stdio'\nservices = ['{name}']\ntimeout_ms = '15m'\nscaling.min = 1")
+        client = f"command = ['sh']\nprotocol = 'stdio'\nconcurrency = 1\nservices = ['{name}']\ntimeout_ms = '15m'\nscaling = {{ min = 3, max = 3 }}"
+        self.deploy(f"{name}-client", client, "memory_mb = 128\ncpu_millis = 1000\n")
+        wait_for("each node has a client", lambda: len({it["node"] for it in self.muster.instances(f"{name}-client") if it["phase"] == "ready"}) == 3)
         self.in_database(name, f"pgbench --initialize --quiet --scale {scale}")
 
-    def in_database(self, name: str, command: str, entry: int = 1) -> str:
-        script = f"PGHOST={name} PGUSER=postgres PGCONNECT_TIMEOUT=2 {database.PROGRAMS}/{command}"
+    def send(self, name: str, entry: int, command: str, guard: str = "") -> str:
+        script = f"{guard}\nPGHOST={name} PGUSER=postgres PGCONNECT_TIMEOUT=2 {database.PROGRAMS}/{command}"
         status, _, body = self.muster.api(entry, timeout=900).call("POST", f"/function/{name}-client", script.encode())
         return str(body.decode()) if status == 200 else ""
+
+    def in_database(self, name: str, command: str) -> str:
+        """Runs it on the database's host. A request cannot choose its instance, so each gets one, and the others only hold their slots."""
+        [instance] = [it["id"] for it in self.muster.instances(f"{name}-client") if it["node"] == self.host(name)]
+        guard = f'[ "$MUSTER_INSTANCE" = {instance} ] || exec sleep 1'
+        with ThreadPoolExecutor(3) as pool:
+            return "".join(pool.map(lambda entry: self.send(name, entry, command, guard), self.muster.ids))
+
+    def separate_hosts(self) -> None:
+        """Delays what each node is sent by another one."""
+        for node in self.muster.ids:
+            config = self.muster.dir / f"node{node}.toml"
+            proxy = delay.start(self.scope, self.muster.peer[node])
+            config.write_text(re.sub(r"(?m)^\[peer\]$", f'[peer]\nadvertise = "{proxy}"', re.sub(rf'(?m)^advertise = "{self.muster.peer[node]}"$', "", config.read_text())))
+            self.muster.stop_node(node)
+            self.muster.start_node(node)
+            self.muster.wait_ready(node)
 
     def transactions(self, name: str, clients: int) -> float:
         return database.rate(self.in_database(name, f"pgbench --client {clients} --time {self.seconds} --no-vacuum"))
@@ -87,7 +113,7 @@ class Bench:
     def deploy_app(self, name: str, settings: str) -> None:
         (self.scope.dir / name).mkdir()
         (self.scope.dir / name / "app.py").write_text(APP)
-        self.deploy(name, f"command = ['python3', 'app.py']\nconcurrency = 8\ntimeout_ms = '5m'\nscaling = {{ min = 1, max = 1 }}\n{settings}")
+        self.deploy(name, f"command = ['python3', 'app.py']\nconcurrency = 32\ntimeout_ms = '5m'\nscaling = {{ min = 1, max = 1 }}\n{settings}")
 
     def requests(self, name: str, path: str, connections: int, seconds: float) -> float:
         """Sends at least one on each connection, through the app's host."""
@@ -110,18 +136,18 @@ class Bench:
             return sum(pool.map(send, range(connections))) / (time.monotonic() - began)
 
 
-def postgres(bench: Bench, rounds: int) -> dict[str, float]:
+def postgres(bench: Bench, rounds: int) -> Figures:
     bench.deploy_postgres("synced", "synced", 10)
     bench.deploy_postgres("plain", "snapshot", 10)
     bench.settle()
 
-    def compare(clients: int) -> float:
-        return ratio(f"pgbench, {clients}", rounds, lambda: bench.transactions("synced", clients), lambda: bench.transactions("plain", clients))
+    def figure(clients: int) -> Figure:
+        return compare(rounds, "/s", partial(bench.transactions, "synced", clients), PLAIN, partial(bench.transactions, "plain", clients))
 
-    return {"pgbench, 1 client": compare(1), "pgbench, 8 clients": compare(8)}
+    return {"pgbench, 1 client": figure(1), "pgbench, 8 clients": figure(8)}
 
 
-def sqlite(bench: Bench, rounds: int, megabytes: int) -> dict[str, float]:
+def sqlite(bench: Bench, rounds: int, megabytes: int, reads: bool = True) -> Figures:
     for name in ("replicated", "snapshot", "none"):
         bench.deploy_app(name, "volumes = []" if name == "none" else volume(name, 2 * megabytes))
         bench.requests(name, "files/1000", 1, 0)
@@ -130,68 +156,75 @@ def sqlite(bench: Bench, rounds: int, megabytes: int) -> dict[str, float]:
             bench.requests(name, "rows/50000", 1, 0)
     bench.settle()
 
-    def compare(path: str, connections: int, other: str) -> float:
-        def rate(name: str) -> Callable[[], float]:
-            return lambda: bench.requests(name, path, connections, bench.seconds)
+    def commit_ms(name: str) -> float:
+        return 1000 / bench.requests(name, "rows/1", 1, bench.seconds)
 
-        return ratio(f"/{path}, {connections}", rounds, rate("replicated"), rate(other))
-
-    return {
-        "time of a request that commits a row": 1 / compare("rows/1", 1, "snapshot"),
-        "requests that write nothing, 1 connection": compare("", 1, "none"),
-        "requests that write nothing, 8 connections": compare("", 8, "none"),
-    }
+    commits = compare(rounds, " ms", partial(commit_ms, "replicated"), PLAIN, partial(commit_ms, "snapshot"))
+    figures = {f"A request that commits a row to {megabytes:,} MB of SQLite": commits}
+    for title, connections in (("Requests that write nothing, on 1 connection", 1), ("… on 32 connections", 32)) if reads else ():
+        ours, theirs = (partial(bench.requests, name, "", connections, bench.seconds) for name in ("replicated", "none"))
+        figures[title] = compare(rounds, "/s", ours, "no volume", theirs)
+    return figures
 
 
-def failover(bench: Bench, scale: int) -> dict[str, float]:
+def distant(bench: Bench, rounds: int, megabytes: int) -> Figures:
+    bench.separate_hosts()
+    figures = postgres(bench, rounds) | sqlite(bench, rounds, megabytes, reads=False)
+    return {f"{title}, with 1 ms between the hosts": figure for title, figure in figures.items()}
+
+
+def failover(bench: Bench, scale: int) -> Figures:
+    """The host is also the leader, which is the slower case."""
     bench.deploy_postgres("large", "synced", scale)
     bench.in_database("large", "psql --command checkpoint")
     bench.transactions("large", 8)
     host = bench.host("large")
     entry = host % 3 + 1
+    if bench.muster.leader() != host:
+        bench.cli("cluster", "transfer", "--to", str(host))
     began = time.monotonic()
     bench.muster.kill_node(host)
     shutil.rmtree(bench.muster.dir / f"node{host}/volumes/logs")
-    wait_for("the database is back", lambda: "UPDATE 1" in bench.in_database("large", "psql --command 'update pgbench_branches set bbalance = 0 where bid = 1'", entry), 300, every=0.1)
-    return {"seconds until a database commits again": time.monotonic() - began}
+    wait_for("the database is back", lambda: "UPDATE 1" in bench.send("large", entry, "psql --command 'update pgbench_branches set bbalance = 0 where bid = 1'"), 300, every=0.1)
+    return {f"PostgreSQL with {15 * scale / 1000:.1f} GB commits again after its host is lost": {"unit": " s", "ours": [time.monotonic() - began]}}
 
 
-def memory(bench: Bench, count: int) -> dict[str, float]:
+def memory(bench: Bench, count: int) -> Figures:
     """The sum over the three hosts."""
     for first in range(0, count, 8):
         listed = ", ".join(f"{{ name = 'v{n}', path = 'v{n}', durability = 'replicated' }}" for n in range(first, min(first + 8, count)))
-        bench.deploy(f"many{first}", f"command = ['sh', '-c', 'for v in v*; do head -c 4000000 /dev/urandom >$v/a; done; sync v*/a; exec sleep 9999']\nprotocol = 'none'\nvolumes = [{listed}]", "")
+        bench.deploy(f"many{first}", f"command = ['sh', '-c', 'for v in v*; do head -c 4000000 /dev/urandom >$v/a; done; sync v*/a; echo done']\nprotocol = 'stdio'\nscaling.min = 1\nvolumes = [{listed}]", "")
+        bench.cli("invoke", f"many{first}")
     total_kb = 0
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             is_helper = (process / "comm").read_text().startswith(("muster-volumes", "muster-mounts"))
             if is_helper and (process / "cwd").resolve().is_relative_to(bench.muster.dir):
                 total_kb += int(re.findall(r"Pss:\s+(\d+)", (process / "smaps_rollup").read_text())[0])
-    return {f"MiB of the servers and mounters, with {count} open volumes": total_kb / 1024}
+    return {f"Memory of the servers of {count} open volumes (PSS)": {"unit": " MiB", "ours": [total_kb / 1024]}}
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("parts", nargs="*", default=["postgres", "sqlite", "memory", "failover"])
+    parser.add_argument("part", choices=["postgres", "sqlite", "distant", "memory", "failover"])
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=int, default=3, help="duration of a round")
     parser.add_argument("--sqlite-mb", type=int, default=1000)
     parser.add_argument("--scale", type=int, default=340, help="that of pgbench for the failover, 15 MB each")
     arguments = parser.parse_args()
     run = report.Run("durability", arguments)
-    parts: dict[str, Callable[[Bench], dict[str, float]]] = {
+    parts: dict[str, Callable[[Bench], Figures]] = {
         "postgres": lambda bench: postgres(bench, arguments.rounds),
         "sqlite": lambda bench: sqlite(bench, arguments.rounds, arguments.sqlite_mb),
+        "distant": lambda bench: distant(bench, arguments.rounds, arguments.sqlite_mb // 10),
         "memory": lambda bench: memory(bench, 100),
         "failover": lambda bench: failover(bench, arguments.scale),
     }
-    results: dict[str, float] = {}
-    for part in arguments.parts:
-        with Scope() as scope:
-            results |= parts[part](Bench(scope, arguments.seconds))
-            if part == arguments.parts[-1]:
-                run.finish(scope, results)
-    report.table("durability", ["figure", "value"], [[name, f"{value:.2f}"] for name, value in results.items()])
+    with Scope() as scope:
+        figures = parts[arguments.part](Bench(scope, arguments.seconds))
+        lines = [[title, *(", ".join(f"{value:,.2f}" for value in figure.get(side, [])) for side in ("ours", "theirs"))] for title, figure in figures.items()]
+        report.table("durability", ["figure", "Muster", "compared with"], lines)
+        run.finish(scope, figures)
 
 
 if __name__ == "__main__":

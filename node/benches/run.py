@@ -9,7 +9,7 @@ iproute2, sqlite3, and conda-forge's traefik, caddy and jupyterhub. Docker needs
 that example's wheels in pip's cache.
 
 The figures are kept beside the page, and the pages are written after each command. A benchmark that is not selected, lacks
-something or fails keeps its earlier figures, if they are from this machine and this kind of build. After a failure, the exit code is 1.
+something or fails keeps its earlier figures, if they are from this machine. After a failure, the exit code is 1.
 """
 
 import argparse

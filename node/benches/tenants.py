@@ -163,15 +163,14 @@ def starts(muster: Muster, arguments: argparse.Namespace) -> Results:
     return {"server": arguments.server, "ms": ours, "jupyterhub_ms": theirs if hub else {}}
 
 
-def deploy_replicated(muster: Muster, journal: str) -> None:
-    """The function is named after its journal mode."""
-    settings = f"env = {{ JOURNAL = '{journal}', FILL_MB = '10' }}\nconcurrency = {CLIENTS}\nscaling = {{ min = 1, max = 1 }}"
-    deploy_server(muster, journal, "python", f"{settings}\n{VOLUME}size_mb = 64\ndurability = 'replicated'")
-    wait_for("the app serves", lambda: muster.api(1).call("GET", f"/function/{journal}")[0] == 200)
+def deploy_replicated(muster: Muster) -> None:
+    settings = f"env = {{ JOURNAL = 'wal', FILL_MB = '10' }}\nconcurrency = {CLIENTS}\nscaling = {{ min = 1, max = 1 }}"
+    deploy_server(muster, "wal", "python", f"{settings}\n{VOLUME}size_mb = 64")
+    wait_for("the app serves", lambda: muster.api(1).call("GET", "/function/wal")[0] == 200)
 
 
 @contextmanager
-def writing(apis: Sequence[Http], function: str, may_fail: bool = False) -> Iterator[list[Write]]:
+def writing(apis: Sequence[Http], function: str) -> Iterator[list[Write]]:
     """Each client sends its next write after the response to its last one. The list grows with each acknowledgment."""
     stop = threading.Event()
     acknowledged: list[Write] = []
@@ -184,8 +183,6 @@ def writing(apis: Sequence[Http], function: str, may_fail: bool = False) -> Iter
                 api.json("POST", f"/function/{function}/{name}")
                 acknowledged.append(Write(name, sent, time.perf_counter()))
             except (*Failure, RuntimeError):
-                if not may_fail:
-                    raise
                 time.sleep(0.1)
 
     with ThreadPoolExecutor(len(apis)) as pool:
@@ -204,33 +201,13 @@ def lost_rows(api: Http, function: str, acknowledged: Sequence[Write]) -> int:
     return len({write.name for write in acknowledged} - set(body.decode().split()))
 
 
-def writes(muster: Muster, arguments: argparse.Namespace) -> Results:
-    def measure(journal: str, nodes: Sequence[int]) -> list[Write]:
-        with writing([muster.api(node) for node in nodes], journal) as acknowledged:
-            time.sleep(arguments.seconds)
-        if lost_rows(muster.api(1), journal, acknowledged):
-            raise RuntimeError("acknowledged rows are missing")
-        return acknowledged
-
-    results = {}
-    for journal in ("wal", "delete"):
-        deploy_replicated(muster, journal)
-        host = muster.instances(journal)[0]["node"]
-        alone_ms = [(write.acknowledged - write.sent) * 1000 for write in measure(journal, [host % 3 + 1])]
-        together = measure(journal, [muster.ids[client % 3] for client in range(CLIENTS)])
-        seconds = max(write.acknowledged for write in together) - min(write.sent for write in together)
-        latencies = {f"p{percent}_ms": report.percentile(alone_ms, percent / 100) for percent in (50, 95)}
-        results[journal] = latencies | {"per_second": len(together) / seconds}
-    return results
-
-
 def failover(muster: Muster, arguments: argparse.Namespace) -> Results:
-    deploy_replicated(muster, "wal")
+    deploy_replicated(muster)
 
     def trial() -> tuple[float, int, int]:
         host = muster.instances("wal")[0]["node"]
         others = [node for node in muster.ids if node != host]
-        with writing([muster.api(node, timeout=1.0) for node in others * 2], "wal", may_fail=True) as acknowledged:
+        with writing([muster.api(node, timeout=1.0) for node in others * 2], "wal") as acknowledged:
             wait_for("rows are written", lambda: len(acknowledged) >= 50)
             began = time.perf_counter()
             muster.kill_node(host)
@@ -270,14 +247,12 @@ def main() -> None:
     part.add_argument("--server", choices=["small", "python"], default="small")
     part.add_argument("--jupyterhub", action="store_true", help="alternate with JupyterHub, which starts the Python server")
     part.add_argument("--trials", type=int, default=20)
-    part = parts.add_parser("writes", help="replicated writes to 10 MB of SQLite")
-    part.add_argument("--seconds", type=int, default=10, help="duration of each measurement")
     part = parts.add_parser("failover", help="the loss of an awake app's host")
     part.add_argument("--trials", type=int, default=1)
     arguments = parser.parse_args()
     if arguments.part == "starts" and arguments.jupyterhub and arguments.server != "python":
         parser.error("--jupyterhub needs --server python")
-    measure = {"many": many, "starts": starts, "writes": writes, "failover": failover}[arguments.part]
+    measure = {"many": many, "starts": starts, "failover": failover}[arguments.part]
     run = report.Run("tenants", arguments)
     with Scope() as scope:
         results = measure(Muster(scope, engine=arguments.engine).start(), arguments)

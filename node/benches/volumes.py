@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures volumes: SQLite's commits beside a plain directory, the size and pause of snapshots, and the loss of an idle app's host."""
+"""Measures volumes without replication: SQLite's commits beside a plain directory, the size and pause of snapshots, and the loss of an idle app's host."""
 
 import argparse
 import json
@@ -66,7 +66,7 @@ class App:
         (folder / "app.py").write_text(SERVER)
         (folder / "function.toml").write_text(
             f"name = '{name}'\ncommand = ['python3', 'app.py']\nmemory_mb = 512\ntimeout_ms = '5m'\n{settings}\n"
-            f"[[volumes]]\nname = 'data'\npath = 'data'\nsize_mb = {megabytes + 100}"
+            f"[[volumes]]\nname = 'data'\npath = 'data'\nsize_mb = {megabytes + 100}\ndurability = 'snapshot'"
         )
         self.cli("up", folder)
 

@@ -1,10 +1,10 @@
 """The benchmark page, and the file that keeps its figures between runs."""
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from statistics import median
+from statistics import median, mode
 
 from . import chart
 from .markdown import number, paragraph, table
@@ -29,8 +29,8 @@ COMMANDS = """\
     python3 node/benches/run.py                         # builds the binaries of a release, and runs every benchmark
     python3 node/benches/run.py --only writes failover  # runs the commands that contain one of these texts
     python3 node/benches/run.py --only                  # only writes this page"""
-REPEATING = """`run.py` writes this page and the README's table after each command, and drops the figures of any other machine or kind
-    of build. With `--output`, it writes to another directory. `run.py --help` lists what the comparisons need. The scripts take built
+REPEATING = """`run.py` writes this page and the README's table after each command, and drops the figures of any other machine.
+    With `--output`, it writes to another directory. `run.py --help` lists what the comparisons need. The scripts take built
     binaries from `MUSTER_BIN_DIR`, and some install libraries with pip, into `target` or `BENCH_CACHE`."""
 OTHERS = """`compare.py OTHER/muster-node` compares two builds in alternating rounds, and `replay.py` measures
     [scaling](scaling-policies.md) with real arrivals. `calls.py`, `fairness.py`, `growth.py`, `launches.py`, `memory.py` and
@@ -55,7 +55,7 @@ class Figures:
         return Figures(record["date"][:10], record["commit"], machine, build, record["fdatasync_p50_ms"], rows)
 
     def is_comparable(self, other: "Figures") -> bool:
-        return (self.machine, self.build) == (other.machine, other.build)
+        return self.machine == other.machine
 
 
 def read(directory: Path) -> dict[str, Figures]:
@@ -87,11 +87,19 @@ def page(measured: Mapping[Benchmark, Figures]) -> Iterator[str]:
 
 
 def origin(figures: Sequence[Figures]) -> str:
-    machine, build = figures[0].machine, figures[0].build
+    machine = figures[0].machine
     dates, commits = (" and ".join(sorted(set(values))) for values in zip(*((each.date, each.commit) for each in figures), strict=True))
     sync = number(median(each.fdatasync_ms for each in figures), 2)
     return f"""The machine has {machine}, and `fdatasync` takes {sync} ms. The figures were measured on {dates}, at commit
-        {commits}. {BUILDS.get(build, f"The binaries are from a directory named `{build}`.")}"""
+        {commits}. {binaries(usual_build(figures))}"""
+
+
+def usual_build(figures: Iterable[Figures]) -> str:
+    return mode(each.build for each in figures)
+
+
+def binaries(build: str) -> str:
+    return BUILDS.get(build, f"The binaries are from a directory named `{build}`.")
 
 
 def section(question: Question, measured: Mapping[Benchmark, Figures]) -> Iterator[str]:
@@ -99,6 +107,8 @@ def section(question: Question, measured: Mapping[Benchmark, Figures]) -> Iterat
     if rows := [row for benchmark in question.benchmarks if benchmark in measured for row in measured[benchmark].rows]:
         yield figures_table(rows)
     yield from map(paragraph, question.method.split("\n\n"))
+    builds = {measured[each].build for each in question.benchmarks if each in measured}
+    yield from (paragraph(binaries(build)) for build in sorted(builds) if build != usual_build(measured.values()))
     yield "\n".join(f"    {each.command}{'' if each in measured else '  # not measured'}" for each in question.benchmarks)
 
 

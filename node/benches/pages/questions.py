@@ -24,6 +24,7 @@ class Question:
     benchmarks: list[Benchmark]
 
 
+POSTGRES = ("sandbox", "pg_ctlcluster")
 QUICK = "--rounds 1 --seconds 1"
 PROXIES = ("nginx", "haproxy", "wrk", "curl")
 HANDLERS = ("sandbox", "nginx", "wrk", "node")
@@ -154,8 +155,8 @@ QUESTIONS = (
         ],
     ),
     Question(
-        "What does a volume cost?",
-        """The apps run in sandboxes. SQLite commits single rows with a write-ahead log and `synchronous = full`, in a volume and in a
+        "What does a volume without replication cost?",
+        """The volumes have `durability = "snapshot"`, and the apps run in sandboxes. SQLite commits single rows with a write-ahead log and `synchronous = full`, in a volume and in a
         directory of the same disk. A volume is an ext4 image, so each commit is synced through two file systems. The log grows with
         each commit, and the image has been [filled](../guides/volumes.md#what-a-host-needs). Before each snapshot,
         the uploads grow by 1 MB. The databases have one row updated every 10 ms, also during the snapshot. The loss of a host is
@@ -180,11 +181,19 @@ QUESTIONS = (
     ),
     Question(
         "What does a replicated volume cost?",
-        """A Python server in a sandbox commits one row for each request to a [replicated volume](../guides/volumes.md#replicate-each-write).
-        It keeps its connection to SQLite open. A single client sends its writes through another node, and 32 clients through all nodes. For
-        the failover, four clients write while the app's node is killed. It is timed until a later write is acknowledged.""",
+        """The apps run in sandboxes with [replicated volumes](../guides/volumes.md#replicate-each-write), and all three nodes sync to one
+        disk. PostgreSQL has its default settings, and pgbench runs on its host at scale 10. The Python server keeps its connection to
+        SQLite open, with a write-ahead log, beside 1,000 other files. Its requests enter at its host. For the distance, a proxy holds
+        back what one node sends to another, and not the answers.
+
+        The large database loses its host once, which is also the leader. For the small app, four clients write while its node is killed.
+        Both are timed until a later write is acknowledged. The memory is the sum over three hosts, with 4 MB written to each volume.""",
         [
-            Benchmark("tenants.py writes", "--seconds 1", ("sandbox",), rows.replicated_writes),
+            Benchmark("durability.py postgres", QUICK, POSTGRES, rows.durability, is_charted=False),
+            Benchmark("durability.py sqlite", f"{QUICK} --sqlite-mb 50", ("sandbox",), rows.durability, is_charted=False),
+            Benchmark("durability.py distant", f"{QUICK} --sqlite-mb 500", POSTGRES, rows.durability, is_charted=False),
+            Benchmark("durability.py memory", "", ("sandbox",), rows.durability, is_charted=False),
+            Benchmark("durability.py failover", "--seconds 1 --scale 2", POSTGRES, rows.durability, is_charted=False),
             Benchmark("tenants.py failover --trials 3", "--trials 1", ("sandbox",), rows.replicated_failover),
         ],
     ),

@@ -225,11 +225,12 @@ def tenant_starts(results: Json) -> Iterator[Row]:
         yield with_trials(row, times, " ms")
 
 
-def replicated_writes(results: Json) -> Iterator[Row]:
-    for journal, title in (("wal", "a write-ahead log"), ("delete", "the default journal")):
-        found = results[journal]
-        yield Row(f"A write to 10 MB of SQLite with {title}, p50 and p95", f"{number(found['p50_ms'])} ms, {number(found['p95_ms'])} ms")
-        yield Row("… with 32 clients", f"{number(found['per_second'])}/s")
+def durability(results: Json) -> Iterator[Row]:
+    for title, figure in results.items():
+        if "other" in figure:
+            yield beside(title, figure["unit"], figure["ours"], figure["other"], figure["theirs"])
+        else:
+            yield Row(title, number(median(figure["ours"])) + figure["unit"])
 
 
 def replicated_failover(results: Json) -> Iterator[Row]:

@@ -87,7 +87,7 @@ def machine():
                 model = line.split(":", 1)[1].strip()
                 break
     memory_gb = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 2**30
-    return {"cpus": os.cpu_count(), "model": model, "memory_gb": round(memory_gb), "kernel": platform.release()}
+    return {"cpus": os.cpu_count(), "model": model, "memory_gb": round(memory_gb), "kernel": platform.release().partition("-")[0]}
 
 
 def fdatasync_p50_ms(directory, rounds=200):
