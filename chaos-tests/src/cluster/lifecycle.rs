@@ -34,8 +34,14 @@ impl Cluster {
         thawed.map(drop).context("cannot thaw the disk")
     }
 
-    /// Kills a node's `muster-volumes` or `muster-mounts`. Returns whether that ran.
-    pub fn kill_helper(&self, n: u64, name: &str) -> Result<bool> {
+    /// Kills a node with its sandboxes and helpers, and waits until they are gone.
+    pub fn kill_host(&self, n: u64) -> Result<()> {
+        self.kill(n)?;
+        super::cleanup::kill_processes_of(&self.data_dir(n))
+    }
+
+    /// The process id of a node's `muster-volumes` or `muster-mounts`.
+    pub fn helper(&self, n: u64, name: &str) -> Option<i32> {
         let directory = self.data_dir(n).join("volumes");
         let is_it = |process: &fs::DirEntry| {
             fs::read_to_string(process.path().join("comm")).is_ok_and(|comm| comm.trim() == name)
@@ -44,9 +50,13 @@ impl Cluster {
                     cwd.as_os_str().as_encoded_bytes().starts_with(directory.as_os_str().as_encoded_bytes())
                 })
         };
-        let Some(process) = fs::read_dir("/proc")?.flatten().find(is_it) else { return Ok(false) };
-        let pid = Pid::from_raw(process.file_name().to_string_lossy().parse()?);
-        Ok(nix::sys::signal::kill(pid, Signal::SIGKILL).is_ok())
+        fs::read_dir("/proc").ok()?.flatten().find(is_it)?.file_name().to_str()?.parse().ok()
+    }
+
+    /// Returns whether it ran.
+    pub fn kill_helper(&self, n: u64, name: &str) -> bool {
+        self.helper(n, name)
+            .is_some_and(|pid| nix::sys::signal::kill(Pid::from_raw(pid), Signal::SIGKILL).is_ok())
     }
 
     /// Sends SIGKILL to all nodes, then waits until all have ended.

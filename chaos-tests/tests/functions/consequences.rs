@@ -122,8 +122,8 @@ async fn a_way_back_and_a_promotion_name_what_they_drop() {
     let plain = "write APP; muster up APP; muster cluster backup APP.backup";
     let limited = format!("{plain}; write APP 'rate.in_flight = 5'; muster up APP");
     let with_volume = format!("{plain}; write APP VOLUME; muster up APP; muster invoke APP -d kept");
-    let replicated = "write APP VOLUME; muster up APP; sed -i \"s/16 }/16, durability = 'replicated' }/\" APP/function.toml; \
-                      muster up APP; write APP VOLUME";
+    let replicated = "write APP VOLUME; sed -i \"s/16 }/16, durability = 'snapshot' }/\" APP/function.toml; muster up APP; \
+                      write APP VOLUME; muster up APP";
     let of_ada = "write APP; muster up APP --key-file ada.key; write APP 'timeout_ms = 9000'; \
                   muster up APP --environment staging --key-file ada.key";
     let restore = "muster restore APP.backup --app APP FLAG";
@@ -132,7 +132,6 @@ async fn a_way_back_and_a_promotion_name_what_they_drop() {
         ("open", &limited, restore),
         ("erase", &with_volume, restore),
         ("erase", replicated, "muster rollback APP FLAG"),
-        ("erase", replicated, "muster up APP FLAG"),
         ("replace", of_ada, "muster promote APP --from staging FLAG"),
     ];
     for (row, (needed, setup, change)) in rows.into_iter().enumerate() {
@@ -141,6 +140,8 @@ async fn a_way_back_and_a_promotion_name_what_they_drop() {
         desk.check_refused_then_allowed(&app, needed, change, "version APP");
         desk.script(&app, "muster delete APP --force");
     }
+    let stated = "sed -i \"s/16 }/16, durability = 'snapshot' }/\" APP/function.toml; muster up APP";
+    desk.script("stated", &format!("write APP VOLUME; muster up APP; {stated}"));
 }
 
 #[test(slow)]

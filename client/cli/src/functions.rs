@@ -2,8 +2,8 @@
 
 use muster_client::List;
 use muster_client::api::{
-    Affinity, Function, FunctionSpec, KeepAlive, NamedKeepAlive, Payer, Protocol, ReuseConnections,
-    TenantSource,
+    Affinity, Durability, Function, FunctionSpec, KeepAlive, NamedKeepAlive, Payer, Protocol,
+    ReuseConnections, TenantSource,
 };
 use muster_core::tenants::TENANTS_DEFAULT;
 use muster_outbound::redact;
@@ -201,10 +201,7 @@ fn details(function: &Function) -> String {
     };
     let only =
         |list: Option<&[String]>| list.map_or(String::new(), |list| format!("only [{}]", list.join(", ")));
-    let replicated = spec
-        .volumes
-        .iter()
-        .filter(|volume| volume.durability > Some(muster_client::api::Durability::Snapshot));
+    let unreplicated = spec.volumes.iter().filter(|volume| volume.durability == Some(Durability::Snapshot));
     let schedules = spec.schedules.iter().map(|schedule| schedule.name.as_str());
     let part_of = (function.environment.as_ref())
         .map(|it| format!("{}, as {}", it.app, it.name.as_deref().unwrap_or("a preview")))
@@ -240,7 +237,10 @@ fn details(function: &Function) -> String {
         ("Each instance", sizes),
         ("Scaling", scaled),
         ("Tenants", tenants(function)),
-        ("Replicated volumes", replicated.map(|volume| volume.name.as_str()).collect::<Vec<_>>().join(", ")),
+        (
+            "Unreplicated volumes",
+            unreplicated.map(|volume| volume.name.as_str()).collect::<Vec<_>>().join(", "),
+        ),
         (
             "Timeouts",
             format!(

@@ -498,6 +498,7 @@ fn to_api(
     if volume.is_shared {
         return shown;
     }
+    shown.durability = state.current_durability(volume).map(|it| it.name().to_owned());
     shown.node = volume.home.map(|home| home.node.0);
     shown.used_bytes = volume.used_bytes();
     shown.unsaved_ms = volume.unsaved_for(now).0;

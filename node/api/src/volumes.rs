@@ -20,6 +20,9 @@ pub struct Volume {
     /// Whether it has `durability = "replicated"` or `"synced"`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replicated: bool,
+    /// `replicated`, `synced` or `snapshot`. Absent for a shared volume, and unless the current version of its app has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub durability: Option<String>,
     pub owner: String,
     /// Whether no app can mount it, because its app was deleted or its state is `outside`. A later function with the same name does not
     /// get it.
@@ -34,7 +37,7 @@ pub struct Volume {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
     /// `closed`: the latest snapshot is complete. `open`: instances can write to it. `stranded`: it is open, and its files are
-    /// out of reach. `outside`: it keeps what instances have written outside of volumes. `restoring`, or `shared`.
+    /// out of reach. `outside`: it keeps what instances have written outside of volumes. `restoring`, also from its log, or `shared`.
     pub state: String,
     /// The node that has its current files. Absent for a shared volume, and if only snapshots have them.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -18,6 +18,8 @@ use crate::{ASKED_AT_ONCE, Blob, Blobs, Error, Kind};
 /// How many times all nodes are asked for a stream.
 const ROUNDS: u32 = 3;
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
+/// The largest blob that is read into memory because the disk has no room for it.
+const UNSTORED_BYTES_MAX: u64 = 64 << 20;
 
 impl Blobs {
     /// Reads this node's copy to check it, and fetches the blob unless that copy is intact. Notes if the blob is lost.
@@ -29,6 +31,31 @@ impl Blobs {
             files.note_lost(blob.digest);
         }
         obtained
+    }
+
+    /// Like [`obtain`](Self::obtain), and returns the content. A node with a full disk gets it without storing it.
+    pub async fn read(&self, blob: Blob) -> Result<Vec<u8>, Error> {
+        match self.obtain(blob).await {
+            Ok(_held) => Ok(self.read_own(blob.digest).await?.ok_or(Error::Lost(blob.digest))?.into()),
+            Err(full @ Error::DiskFull(_)) if blob.bytes <= UNSTORED_BYTES_MAX => {
+                for node in self.other_nodes(blob.digest) {
+                    if let Some(content) = self.read_unstored(node, blob).await {
+                        return Ok(content);
+                    }
+                }
+                Err(full)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn read_unstored(&self, node: NodeId, blob: Blob) -> Option<Vec<u8>> {
+        let mut opened = READ_STREAM.open(&self.0.peers, node, &(blob.digest, 0), OPEN_LIMIT).await.ok()?;
+        let mut content = Vec::new();
+        while (content.len() as u64) < blob.bytes {
+            content.extend_from_slice(&next_chunk(&mut opened).await.ok()??);
+        }
+        (digest_of(&content) == blob.digest).then_some(content)
     }
 
     /// Without a `source`, any node may send the blob.

@@ -14,8 +14,16 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+
+use crate::{mounter, server};
+
 const IDLE_MAX: Duration = Duration::from_secs(5);
 const CHECK_EVERY: Duration = Duration::from_millis(500);
+const UNANSWERED_MAX: u32 = 8;
 const START_LIMIT: Duration = Duration::from_secs(10);
 const START_POLL: Duration = Duration::from_millis(5);
 
@@ -104,6 +112,34 @@ impl Helper {
             }
             tokio::time::sleep(START_POLL).await;
         }
+    }
+}
+
+/// Finds a server or a mounter that has stopped responding.
+#[derive(Debug, Default)]
+pub struct Watch {
+    /// Checks are counted instead of seconds, because the whole host may have stood still.
+    unanswered: [u32; 2],
+}
+
+impl Watch {
+    /// Takes up to two seconds. Returns the name of a helper that it has killed.
+    pub async fn check(&mut self, directory: &Path) -> Option<String> {
+        let mut killed = None;
+        for (helper, unanswered) in [server::HELPER, mounter::HELPER].iter().zip(&mut self.unanswered) {
+            let Ok(mut connection) = helper.connect(directory).await else { continue };
+            let _has_closed_already = connection.shutdown().await;
+            let has_closed = timeout(Duration::from_secs(1), connection.read_u8()).await.is_ok();
+            *unanswered = if has_closed { 0 } else { *unanswered + 1 };
+            if *unanswered >= UNANSWERED_MAX
+                && let Some(pid) = connection.peer_cred().ok().and_then(|it| it.pid()).filter(|pid| *pid > 0)
+                && kill(Pid::from_raw(pid), Signal::SIGKILL).is_ok()
+            {
+                *unanswered = 0;
+                killed = Some(helper.name.to_string_lossy().into_owned());
+            }
+        }
+        killed
     }
 }
 

@@ -21,13 +21,16 @@ use tokio::time::{Instant, sleep};
 use crate::protocol::{Append, Epoch, Primary};
 use crate::segments::{LogFiles, LogReader};
 use crate::wire::{self, FromNode, FromServer, Greeting, Welcome};
-use crate::{Checkpoint, Position, helper, server};
+use crate::{Blocks, Checkpoint, Position, helper, server};
 
 /// Writes wait while the log is this far beyond its checkpoint. That bounds the disk of each member, and the time of a failover.
 const LOG_BYTES_MAX: u64 = 512 << 20;
 /// So little of the log is still in the page cache, and is read without another thread.
 const FRESH_BYTES_MAX: u64 = 256 << 10;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// A follower that no flush has needed gets its next records this much later, and so in fewer and larger parts.
+const SPARE_PAUSE: Duration = Duration::from_millis(10);
+const RACES_EVERY: u32 = 64;
 /// For how long a read waits for a piece, whose nodes may be restarting.
 const UNREADABLE_MAX: Duration = Duration::from_secs(30);
 const UNREADABLE_PAUSE: Duration = Duration::from_millis(500);
@@ -171,6 +174,13 @@ impl HostedImage {
         self.shared.failure.send_modify(|failure| _ = failure.get_or_insert(why));
     }
 
+    /// Has the server write these blocks to the log again, as far as it still has them. That replaces pieces which are lost.
+    pub async fn rewrite(&self, extents: Vec<Blocks>) {
+        for part in extents.chunks(1 << 16) {
+            self.shared.tell(&FromNode::Rewrite(part.to_vec())).await;
+        }
+    }
+
     /// Lets the image be unmounted without this node. Nothing that is written from now on is kept.
     pub async fn dismiss(&self) {
         self.shared.tell(&FromNode::Dismiss).await;
@@ -267,7 +277,12 @@ impl Shared {
     async fn send(self: Arc<Self>, follower: NodeId, cluster: Arc<impl Cluster>) {
         let mut changes = self.primary.subscribe();
         let mut reader = self.log.reader();
+        let mut late_appends = 0_u32;
         loop {
+            // Now and then it tries to be the first, because it may be the faster one by now.
+            if !late_appends.is_multiple_of(RACES_EVERY) {
+                sleep(SPARE_PAUSE).await;
+            }
             let (due, checkpoint) = {
                 let primary =
                     changes.wait_for(|it| it.due(follower).is_some()).await.expect("this has the sender");
@@ -284,7 +299,12 @@ impl Shared {
             };
             match cluster.append(follower, Append { epoch: self.log.epoch, checkpoint, start, records }).await
             {
-                Some(synced) => self.primary.send_modify(|primary| primary.note_synced(follower, synced)),
+                Some(synced) => self.primary.send_modify(|primary| {
+                    let is_late = primary.replicated() >= Some(synced)
+                        && synced.saturating_sub(start) < FRESH_BYTES_MAX;
+                    late_appends = if is_late { late_appends.wrapping_add(1) } else { 0 };
+                    primary.note_synced(follower, synced);
+                }),
                 None => sleep(RETRY_PAUSE).await,
             }
         }

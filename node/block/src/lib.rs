@@ -28,6 +28,7 @@ mod wire;
 pub use muster_core::volumes::Position;
 
 pub use self::checkpoint::{Checkpoint, CheckpointDraft, StoredCheckpoint};
+pub use self::helper::Watch;
 pub use self::hosted::{Cluster, HostedImage, Opening};
 pub use self::mounter::{Mount, Usage};
 pub use self::segments::{LogFiles, LogReader, LogWriter};

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use muster_core::ids::CopyId;
 pub use muster_volume::served::Usage;
-use muster_volume::served::{Fit, ServedImage};
+use muster_volume::served::{Fit, ServedImage, Settling};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
@@ -25,11 +25,17 @@ use crate::{server, wire};
 pub(crate) const HELPER: Helper =
     Helper { name: c"muster-mounts", argument: "--volume-mounter", socket: "mounter-1.sock" };
 
-/// The first message of a connection. Each later one is the argument of a sync.
+/// The first message of a connection.
 #[derive(Debug, Serialize, Deserialize)]
 enum Greeting {
     Mount { file: PathBuf, fit: Fit },
     Find(CopyId),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+enum Request {
+    Flush,
+    Settle(Settling),
 }
 
 /// The file system of an image. It stays mounted while this lives, or an instance has it.
@@ -59,14 +65,26 @@ impl Mount {
         Mount::ask(program, directory, &Greeting::Find(epoch)).await
     }
 
-    /// See [`ServedImage::sync`].
+    /// See [`ServedImage::flush`].
     ///
     /// # Errors
     /// If the image has ever failed, or the mounter has ended.
-    pub async fn sync(&self, closes: bool) -> io::Result<Usage> {
+    pub async fn flush(&self) -> io::Result<()> {
+        self.request(Request::Flush).await
+    }
+
+    /// See [`ServedImage::settle`].
+    ///
+    /// # Errors
+    /// As for [`flush`](Self::flush).
+    pub async fn settle(&self, settling: Settling) -> io::Result<Usage> {
+        self.request(Request::Settle(settling)).await
+    }
+
+    async fn request<T: DeserializeOwned + Send + 'static>(&self, request: Request) -> io::Result<T> {
         let mounter = Arc::clone(&self.mounter);
         // A caller that leaves must not leave its response to the next one.
-        tokio::spawn(async move { exchange(&mut *mounter.lock().await, &closes).await }).await?
+        tokio::spawn(async move { exchange(&mut *mounter.lock().await, &request).await }).await?
     }
 
     async fn ask(program: &Path, directory: &Path, greeting: &Greeting) -> io::Result<Option<Mount>> {
@@ -84,6 +102,10 @@ async fn exchange<T: DeserializeOwned>(
     wire::receive::<Result<T, String>>(mounter).await?.map_err(io::Error::other)
 }
 
+fn encode(result: io::Result<impl Serialize>) -> Vec<u8> {
+    wire::encode(&result.map_err(|error| error.to_string()))
+}
+
 pub(crate) fn run() -> io::Result<()> {
     HELPER.serve(converse, |_is_orphan| false)
 }
@@ -96,8 +118,12 @@ fn converse(mut node: UnixStream) -> io::Result<()> {
     let device = mounted.as_ref().map(|image| image.as_ref().map(ServedImage::device));
     node.write_all(&wire::encode(&device.map_err(ToString::to_string)))?;
     let Some(image) = mounted? else { return Ok(()) };
+    let mut requests = io::BufReader::new(node.try_clone()?);
     loop {
-        let usage = image.sync(wire::receive_blocking(&mut node)?);
-        node.write_all(&wire::encode(&usage.map_err(|error| error.to_string())))?;
+        let response = match wire::receive_blocking(&mut requests)? {
+            Request::Flush => encode(image.flush()),
+            Request::Settle(settling) => encode(image.settle(settling)),
+        };
+        node.write_all(&response)?;
     }
 }

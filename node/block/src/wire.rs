@@ -52,6 +52,8 @@ pub(crate) enum FromNode {
     Fail(String),
     /// Nothing that is written from now on matters, so flushes return without the node.
     Dismiss,
+    /// Appends these blocks to the log as they are, as far as the cache has them.
+    Rewrite(Vec<Blocks>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -575,7 +575,10 @@ impl Packages {
                 Some(known) if known.is_snapshot => {}
                 Some(_) => return Err(Rejection::Conflict(format!("`{manifest}` is no snapshot"))),
                 None => {
-                    next.check_room(0, version)?;
+                    // A full cluster must still save its volumes.
+                    if after.len() > before.len() || version < crate::version::SAFE_DEFAULTS_SINCE {
+                        next.check_room(0, version)?;
+                    }
                     next.make_room(0, Room::of_cluster(version));
                     let new = Package {
                         sizes: Sizes { bytes, unpacked_bytes: 0 },

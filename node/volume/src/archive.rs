@@ -23,7 +23,7 @@ use crate::draft::{Draft, Staging};
 use crate::holes;
 use crate::packs::{BlockReader, Store};
 use crate::snapshot::Snapshot;
-use crate::tree::{self, BLOCK_BYTES, Block, Kind, invalid};
+use crate::tree::{self, BLOCK_BYTES, Block, Entry, Hash, Kind, invalid};
 
 /// With the zeros that it stores, an archive may be this many times the size of the volume.
 const SPARSENESS_MAX: u64 = 16;
@@ -129,60 +129,64 @@ impl Snapshot {
     /// If the store or `out` fails. The archive then lacks its end, so that readers notice.
     pub fn export(&self, store: &mut dyn Store, out: &mut dyn Write) -> io::Result<()> {
         let mut reader = BlockReader::new(store, &self.packs);
-        // A builder would end the archive when it is dropped, even after an error.
-        let mut tar = std::mem::ManuallyDrop::new(tar::Builder::new(out));
-        for entry in &self.entries {
-            let mut header = Header::new_gnu();
-            header.set_mode(entry.mode & tree::PERMISSIONS);
-            header.set_uid(entry.user.into());
-            header.set_gid(entry.group.into());
-            header.set_mtime(entry.modified.0.try_into().unwrap_or(0));
-            header.set_size(0);
-            // An import recognizes an export by the name `.`.
-            let path =
-                Path::new(if entry.path.is_empty() { ".".as_ref() } else { OsStr::from_bytes(&entry.path) });
-            match &entry.kind {
-                Kind::Directory => {
-                    header.set_entry_type(EntryType::Directory);
-                    tar.append_data(&mut header, path, io::empty())?;
-                }
-                Kind::File { bytes, blocks } if holes::prevail(*bytes, blocks) => {
-                    let sparse = holes::leave_out(&mut header, *bytes, blocks);
-                    let file = FileReader {
-                        snapshot: self,
-                        reader: &mut reader,
-                        blocks: &sparse.blocks,
-                        number: 0,
-                        rest: io::Cursor::default(),
-                    };
-                    tar.append_data(&mut header, path, sparse.map.as_slice().chain(file.take(sparse.bytes)))?;
-                }
-                Kind::File { bytes, blocks } => {
-                    header.set_size(*bytes);
-                    let file = FileReader {
-                        snapshot: self,
-                        reader: &mut reader,
-                        blocks,
-                        number: 0,
-                        rest: io::Cursor::default(),
-                    };
-                    tar.append_data(&mut header, path, file.take(*bytes))?;
-                }
-                Kind::Symlink(target) | Kind::HardLink(target) => {
-                    let is_hard = matches!(entry.kind, Kind::HardLink(_));
-                    header.set_entry_type(if is_hard { EntryType::Link } else { EntryType::Symlink });
-                    tar.append_link(&mut header, path, OsStr::from_bytes(target))?;
-                }
+        write_tar(&self.entries, &mut |hash| Ok(reader.read(self.blocks[hash])?.to_vec()), out)
+    }
+}
+
+impl Draft {
+    /// Like [`Snapshot::export`], for a draft without a base.
+    ///
+    /// # Errors
+    /// If its temporary file or `out` fails.
+    pub fn export(&self, out: &mut dyn Write) -> io::Result<()> {
+        write_tar(&self.entries, &mut |hash| self.staging.read(hash), out)
+    }
+}
+
+type ReadBlock<'a> = dyn FnMut(&Hash) -> io::Result<Vec<u8>> + 'a;
+
+fn write_tar(entries: &[Entry], read: &mut ReadBlock<'_>, out: &mut dyn Write) -> io::Result<()> {
+    // A builder would end the archive when it is dropped, even after an error.
+    let mut tar = std::mem::ManuallyDrop::new(tar::Builder::new(out));
+    for entry in entries {
+        let mut header = Header::new_gnu();
+        header.set_mode(entry.mode & tree::PERMISSIONS);
+        header.set_uid(entry.user.into());
+        header.set_gid(entry.group.into());
+        header.set_mtime(entry.modified.0.try_into().unwrap_or(0));
+        header.set_size(0);
+        // An import recognizes an export by the name `.`.
+        let path =
+            Path::new(if entry.path.is_empty() { ".".as_ref() } else { OsStr::from_bytes(&entry.path) });
+        match &entry.kind {
+            Kind::Directory => {
+                header.set_entry_type(EntryType::Directory);
+                tar.append_data(&mut header, path, io::empty())?;
+            }
+            Kind::File { bytes, blocks } if holes::prevail(*bytes, blocks) => {
+                let sparse = holes::leave_out(&mut header, *bytes, blocks);
+                let file =
+                    FileReader { read, blocks: &sparse.blocks, number: 0, rest: io::Cursor::default() };
+                tar.append_data(&mut header, path, sparse.map.as_slice().chain(file.take(sparse.bytes)))?;
+            }
+            Kind::File { bytes, blocks } => {
+                header.set_size(*bytes);
+                let file = FileReader { read, blocks, number: 0, rest: io::Cursor::default() };
+                tar.append_data(&mut header, path, file.take(*bytes))?;
+            }
+            Kind::Symlink(target) | Kind::HardLink(target) => {
+                let is_hard = matches!(entry.kind, Kind::HardLink(_));
+                header.set_entry_type(if is_hard { EntryType::Link } else { EntryType::Symlink });
+                tar.append_link(&mut header, path, OsStr::from_bytes(target))?;
             }
         }
-        tar.finish()
     }
+    tar.finish()
 }
 
 /// The content of a file, followed by zeros without end.
 struct FileReader<'a, 'r> {
-    snapshot: &'a Snapshot,
-    reader: &'a mut BlockReader<'r>,
+    read: &'a mut ReadBlock<'r>,
     /// The blocks that are still to be read.
     blocks: &'a [Block],
     /// The number of the next block, which may be a hole.
@@ -194,11 +198,11 @@ struct FileReader<'a, 'r> {
 impl Read for FileReader<'_, '_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         if self.rest.fill_buf()?.is_empty() {
-            let mut content = Vec::with_capacity(BLOCK_BYTES);
+            let mut content = Vec::new();
             if let [block, later @ ..] = self.blocks
                 && block.number == self.number
             {
-                content.extend_from_slice(self.reader.read(self.snapshot.blocks[&block.hash])?);
+                content = (self.read)(&block.hash)?;
                 self.blocks = later;
             }
             content.resize(BLOCK_BYTES, 0);

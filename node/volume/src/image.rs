@@ -136,7 +136,7 @@ impl Tools {
         Ok(Tools {
             context: ext4_context().map_err(|error| Obstacle::Mount.judge(error))?,
             devices: LoopDevices::open().map_err(|error| Obstacle::LoopDevices.judge(error))?,
-            mkfs: mkfs().ok_or(ImageError::NotOffered(Obstacle::Mkfs))?,
+            mkfs: program("mkfs.ext4").ok_or(ImageError::NotOffered(Obstacle::Mkfs))?,
         })
     }
 
@@ -175,10 +175,11 @@ pub(crate) fn mount(path: &Path) -> io::Result<MountedImage> {
     Err(io::Error::other("another process has locked the image"))
 }
 
-fn mkfs() -> Option<PathBuf> {
+/// A program of e2fsprogs.
+pub(crate) fn program(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let directories = std::env::split_paths(&path).chain(["/usr/sbin", "/sbin"].map(PathBuf::from));
-    directories.map(|directory| directory.join("mkfs.ext4")).find(|program| program.is_file())
+    directories.map(|directory| directory.join(name)).find(|program| program.is_file())
 }
 
 fn make_file_system(mkfs: &Path, file: &File, layout: Layout) -> io::Result<()> {
@@ -240,13 +241,15 @@ impl MountedImage {
     pub(crate) fn limit_to(&self, size_mb: u32) -> io::Result<()> {
         let pages = rustix::fs::statvfs(self.root())?.f_blocks;
         let surplus = pages.saturating_sub(Layout::usual(size_mb).pages());
-        if surplus == 0 {
-            return Ok(());
-        }
         let name = self.device.file_name().unwrap_or_default();
         let setting = Path::new("/sys/fs/ext4").join(name).join("reserved_clusters");
         let reserved: u64 = fs::read_to_string(&setting)?.trim().parse().map_err(io::Error::other)?;
-        fs::write(setting, reserved.max(surplus).to_string())
+        // The kernel itself reserves at most this, so that it can always extend the tree of a file.
+        let wanted = reserved.min(4_096).min(pages / 50).max(surplus);
+        if wanted == reserved || surplus == 0 && reserved <= 4_096 {
+            return Ok(());
+        }
+        fs::write(setting, wanted.to_string())
     }
 
     /// Has the image, which is at this path, filled in the background.

@@ -4,11 +4,13 @@ use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
 use std::path::Path;
+use std::process::{Command, Output};
 use std::sync::Arc;
 
 use muster_sandbox::disk::{LoopDevices, discard_ext4_journal};
 use muster_util::disk::Disk;
-use rustix::fs::{self, AtFlags, Dir, FileType, Gid, OFlags, Uid, XattrFlags};
+use rustix::fs::{self, AtFlags, Dir, FileType, Gid, OFlags, StatVfsMountFlags, Uid, XattrFlags};
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use crate::image::{self, ImageError, MountedImage, Obstacle, Tools};
@@ -26,6 +28,9 @@ const OWN_INODES: u64 = 10;
 pub struct Fit {
     pub size_mb: u32,
     pub owners: Owners,
+    /// Whether the content of files goes through the journal too, so that a crash leaves all writes up to some moment and none
+    /// after it. Otherwise an app that never syncs could lose a file that it has deleted, and the copy that it had made before.
+    pub keeps_order: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,11 +40,23 @@ pub struct Usage {
     pub used_bytes: u64,
 }
 
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Settling {
+    /// What the files may take from now on.
+    pub allowed_mb: u32,
+    /// Nothing will write soon.
+    pub closes: bool,
+    /// Since the latest checkpoint.
+    pub has_changed: bool,
+}
+
 #[derive(Debug)]
 pub struct ServedImage {
     top: File,
     device: File,
     image: MountedImage,
+    /// See [`Fit::keeps_order`]. The first mount decides it.
+    keeps_order: bool,
 }
 
 /// Why this host cannot make and mount images. `None` if it can.
@@ -73,21 +90,49 @@ pub fn image_of(snapshot: &Snapshot, fit: Fit, scratch: &Path, store: &mut dyn S
 /// Reads the files of an image, which this may change.
 ///
 /// # Errors
-/// If it cannot be mounted or read.
+/// If it cannot be read.
 pub fn files_of(file: &File, scratch: &Path, disk: &Disk) -> io::Result<Draft> {
-    let unable = |why: io::Error| {
-        io::Error::other(format!(
-            "the snapshot is an ext4 image, which only a node that may mount it can read: {why}"
-        ))
+    let capture = |root: &Path| {
+        let size_bytes = file.metadata()?.len();
+        let mut capture = Capture::new(root, size_bytes, Arc::default(), Stamps::default(), scratch, disk)?;
+        capture.complete()?;
+        Ok(capture.finish()?.0)
     };
-    let context = image::ext4_context().map_err(unable)?;
-    let device = LoopDevices::open().map_err(unable)?.attach(file)?;
-    let mounted = image::mount_device(context, &device.path)?;
-    let size_bytes = file.metadata()?.len();
-    let mut capture =
-        Capture::new(&mounted.root(), size_bytes, Arc::default(), Stamps::default(), scratch, disk)?;
-    capture.complete()?;
-    Ok(capture.finish()?.0)
+    if obstacle().is_some_and(Obstacle::prevents_mounts) {
+        let directory = tempfile::Builder::new().suffix(".partial").tempdir_in(scratch)?;
+        return unpack(file, directory.path()).and_then(|()| capture(directory.path()));
+    }
+    let device = LoopDevices::open()?.attach(file)?;
+    let mounted = image::mount_device(image::ext4_context()?, &device.path)?;
+    capture(&mounted.root())
+}
+
+/// Needs no right. The names of one file become separate files, and the files belong to this user unless it may give them away.
+fn unpack(image: &File, directory: &Path) -> io::Result<()> {
+    let run = |name: &str, options: &[&str]| -> io::Result<Output> {
+        let lacking = || {
+            io::Error::other(format!(
+                "the snapshot is an ext4 image, and `{name}` of e2fsprogs is not installed"
+            ))
+        };
+        let mut command = Command::new(image::program(name).ok_or_else(lacking)?);
+        command.args(options).arg("/proc/self/fd/0").stdin(image.try_clone()?);
+        command.current_dir(directory).env("LC_ALL", "C").output()
+    };
+    let replayed = run("e2fsck", &["-p", "-E", "journal_only"])?;
+    if !matches!(replayed.status.code(), Some(0 | 1)) {
+        return Err(io::Error::other(format!(
+            "e2fsck: {}",
+            String::from_utf8_lossy(&replayed.stdout).trim()
+        )));
+    }
+    // Its exit code is 0 in any case. Its first line names its version.
+    let dumped = run("debugfs", &["-R", "rdump / ."])?;
+    let said = String::from_utf8_lossy(&dumped.stderr);
+    match said.lines().skip(1).find(|line| !line.contains("while changing ownership")) {
+        None if dumped.status.success() => Ok(()),
+        problem => Err(io::Error::other(format!("debugfs: {}", problem.unwrap_or("it was killed")))),
+    }
 }
 
 impl ServedImage {
@@ -98,7 +143,7 @@ impl ServedImage {
     pub fn mount(path: &Path, fit: Fit) -> io::Result<ServedImage> {
         let file = File::options().read(true).write(true).open(path)?;
         let device = LoopDevices::open()?.attach_with_blocks(&file, 4 << 10)?;
-        let served = ServedImage::on(&device.path)?;
+        let served = ServedImage::on(&device.path, fit.keeps_order)?;
         let mut text = [0; 256];
         let length = fs::fgetxattr(&served.top, OWNERS, &mut text)?;
         if fit.owners != serde_json::from_slice(&text[..length])? {
@@ -107,7 +152,8 @@ impl ServedImage {
             }
             record(&served.top, fit.owners)?;
         }
-        served.image.limit_to(fit.size_mb)?;
+        // The node's container may have a read-only `/sys`.
+        let _has_the_size_of_its_image = served.image.limit_to(fit.size_mb);
         Ok(served)
     }
 
@@ -116,24 +162,47 @@ impl ServedImage {
     /// # Errors
     /// If it cannot be mounted.
     pub fn find(name: &str) -> io::Result<Option<ServedImage>> {
-        image::device_of(Path::new(name)).map(|(device, _kept_attached)| ServedImage::on(&device)).transpose()
+        image::device_of(Path::new(name))
+            .map(|(device, _kept_attached)| ServedImage::on(&device, true))
+            .transpose()
     }
 
     pub fn device(&self) -> &Path {
         &self.image.device
     }
 
-    /// Returns once the image has flushed all earlier writes. `closes`: nothing will write soon, so the journal is emptied.
+    /// Returns once the image has flushed all earlier writes.
     ///
     /// # Errors
     /// If the image has ever failed.
-    pub fn sync(&self, closes: bool) -> io::Result<Usage> {
-        fs::syncfs(&self.top)?;
-        if closes {
-            let _only_saves_space = discard_ext4_journal(&self.top);
+    pub fn flush(&self) -> io::Result<()> {
+        if self.keeps_order {
+            // This commits the journal, which also has the pages that were changed through `mmap`.
+            self.top.sync_all()?;
+        } else {
+            fs::syncfs(&self.top)?;
         }
-        // After an error, ext4 may stop writing and report nothing.
-        self.device.sync_data()?;
+        // After an error, ext4 may skip that. It has then shut down, so that it reads no attribute, or has become read-only.
+        fs::fgetxattr(&self.top, OWNERS, &mut [0_u8; 0])?;
+        if fs::fstatvfs(&self.top)?.f_flag.contains(StatVfsMountFlags::RDONLY) {
+            return Err(Errno::ROFS.into());
+        }
+        Ok(())
+    }
+
+    /// Flushes for a snapshot. The journal is left out of that if it has the content of files, or if that delays no writer.
+    ///
+    /// # Errors
+    /// As for [`flush`](Self::flush).
+    pub fn settle(&self, Settling { allowed_mb, closes, has_changed }: Settling) -> io::Result<Usage> {
+        self.flush()?;
+        if closes || has_changed && self.keeps_order {
+            // Writers wait while the journal is emptied, which then has little to do.
+            fs::syncfs(&self.top)?;
+            let _only_saves_space = discard_ext4_journal(&self.top);
+            self.device.sync_data()?;
+        }
+        let _keeps_its_limit = self.image.limit_to(allowed_mb);
         let space = fs::fstatvfs(&self.top)?;
         Ok(Usage {
             files: space.f_files.saturating_sub(space.f_ffree + OWN_INODES),
@@ -141,12 +210,17 @@ impl ServedImage {
         })
     }
 
-    fn on(device: &Path) -> io::Result<ServedImage> {
+    fn on(device: &Path, keeps_order: bool) -> io::Result<ServedImage> {
         let context = image::ext4_context()?;
         // The blocks of deleted files then leave the checkpoint.
         rustix::mount::fsconfig_set_flag(&context, "discard")?;
+        if keeps_order {
+            rustix::mount::fsconfig_set_string(&context, "data", "journal")?;
+        }
         let image = image::mount_device(context, device)?;
-        Ok(ServedImage { top: File::open(image.root())?, device: File::open(device)?, image })
+        let options = Path::new("/proc/fs/ext4").join(device.file_name().unwrap_or_default()).join("options");
+        let keeps_order = std::fs::read_to_string(options).is_ok_and(|text| text.contains("data=journal"));
+        Ok(ServedImage { top: File::open(image.root())?, device: File::open(device)?, image, keeps_order })
     }
 }
 

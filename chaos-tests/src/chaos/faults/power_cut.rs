@@ -44,7 +44,7 @@ impl Fault for PowerCut {
                 cluster.disk(node).tell(&Command::Cut { survivors })?;
             }
             tokio::task::block_in_place(|| cluster.kill(node))?;
-            cluster.kill_helper(node, "muster-volumes")?;
+            cluster.kill_helper(node, "muster-volumes");
             let after = cluster.disk(node).tell(&Command::Counters)?;
             if after.cuts == before + 1 && !cluster.running().contains(&node) {
                 affected.push(node);

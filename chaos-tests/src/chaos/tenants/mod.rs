@@ -122,10 +122,8 @@ fn spec(context: &RunContext) -> Result<FunctionSpec> {
     let mut base = app::base_spec(dir, &writers_file(dir), context.bounds.timeout_ms)?;
     base.scaling.max = INSTANCES_MAX;
     base.scaling.sleep_after_ms = serde_json::from_value(json!(1_000))?;
-    let mut volume = app::volume_spec();
-    volume["durability"] = json!("replicated");
     let mut spec = base;
-    spec.set_setting("volumes", json!([volume]))?;
+    spec.set_setting("volumes", json!([app::volume_spec()]))?;
     spec.set_setting("tenants", json!({ "from": "header" }))?;
     Ok(spec)
 }

@@ -56,7 +56,9 @@ pub(super) fn spec(dir: &Path, timeout_ms: u64) -> Result<FunctionSpec> {
     base.scaling.min = 1;
     base.scaling.max = 1;
     let mut spec = base;
-    spec.set_setting("volumes", json!([volume_spec()]))?;
+    let mut volume = volume_spec();
+    volume["durability"] = json!("snapshot");
+    spec.set_setting("volumes", json!([volume]))?;
     Ok(spec)
 }
 

@@ -17,6 +17,7 @@ DATABASE = os.environ.get("DATABASE", "data/db.sqlite")
 def connect():
     db = sqlite3.connect(DATABASE, timeout=30, isolation_level=None)
     db.execute("pragma journal_mode = wal")
+    db.execute(f"pragma synchronous = {os.environ.get('SYNCHRONOUS', 'full')}")
     db.execute("create table if not exists notes (id text primary key, filler)")
     return db
 
@@ -33,6 +34,8 @@ def respond(path):
     if action == "upload":
         Path(argument).parent.mkdir(parents=True, exist_ok=True)
         Path(argument).write_text("upload")
+    if action == "read":
+        return Path(argument).read_text()
     if action == "write":
         return str(Path(argument).write_text("unsynced"))
     if action == "map":

@@ -56,7 +56,7 @@ impl Run {
         eprintln!("{fault:?} on node {host}");
         match fault {
             Fault::KillNode => cluster.kill(host).unwrap(),
-            Fault::KillServer => assert!(cluster.kill_helper(host, "muster-volumes").unwrap()),
+            Fault::KillServer => assert!(cluster.kill_helper(host, "muster-volumes")),
             Fault::LoseHost => {
                 desk.lose(host).await;
                 sleep(away).await;
@@ -148,7 +148,7 @@ async fn run(cluster: Settings, settings: &'static str, faults: &[Fault]) -> usi
 async fn a_volume_loses_no_row_under_kills_partitions_and_drains() {
     use Fault::{Deploy, Drain, KillNode, LoseHost, Partition};
     let faults = [KillNode, LoseHost, Partition, Drain, Deploy];
-    assert_eq!(run(Settings::default().networked(), "[env]", &faults).await, 0);
+    assert_eq!(run(Settings::default().networked(), "durability = 'snapshot'\n[env]", &faults).await, 0);
 }
 
 #[test(slow, needs(NETWORK, PYTHON, ROOT, LOOP, FUSE))]
@@ -156,12 +156,13 @@ async fn a_volume_loses_no_row_under_kills_partitions_and_drains() {
 async fn a_volume_with_a_log_loses_no_row_and_waits_for_no_host() {
     use Fault::{Deploy, Drain, KillNode, KillServer, LoseHost, Partition};
     let faults = [KillNode, KillServer, LoseHost, Partition, Drain, Deploy];
-    assert_eq!(run(Settings::default().networked(), "durability = 'replicated'\n[env]", &faults).await, 0);
+    assert_eq!(run(Settings::default().networked(), "[env]", &faults).await, 0);
 }
 
 #[test(slow, needs(NETWORK, PYTHON))]
 #[ignore = "left to .ci/full: restarts nodes under load"]
 async fn a_volume_that_fails_over_has_one_writer_and_sets_the_rest_aside() {
     let faults = [Fault::Partition, Fault::LoseHost];
-    run(Settings::default().networked(), "failover = 'snapshot'\n[env]", &faults).await;
+    run(Settings::default().networked(), "durability = 'snapshot'\nfailover = 'snapshot'\n[env]", &faults)
+        .await;
 }

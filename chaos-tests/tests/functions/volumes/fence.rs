@@ -8,7 +8,7 @@ use muster_testing::DOCKER;
 use muster_testing::wait::until;
 
 use super::super::projects::{Desk, PYTHON};
-use super::{APP, COMMAND, DATA};
+use super::{APP, COMMAND, PLAIN};
 use crate::needs::SANDBOX;
 
 /// Appends its instance and the time to a file, 50 times a second.
@@ -51,7 +51,7 @@ impl Fault {
 fn deploy(desk: &Desk) {
     desk.write("shop", &[("worker.py", WORKER)]);
     desk.deploy(&format!(
-        "scaling.min = 1\nworkers.w = ['python3', 'worker.py']\n{DATA}failover = 'snapshot'"
+        "scaling.min = 1\nworkers.w = ['python3', 'worker.py']\n{PLAIN}failover = 'snapshot'"
     ));
 }
 

@@ -8,7 +8,7 @@ use muster_testing::ROOT;
 use muster_testing::wait::until;
 
 use super::super::projects::{Desk, PYTHON};
-use super::{APP, COMMAND, DATA};
+use super::{APP, COMMAND, PLAIN};
 use crate::needs::SANDBOX;
 
 const SLEEPS: &str = "scaling.sleep_after_ms = 300\n";
@@ -26,7 +26,7 @@ async fn is_refused(desk: &Desk) -> String {
 #[test(slow, needs(PYTHON))]
 async fn an_idle_app_survives_its_host() {
     let desk = Desk::of_three(Settings::default().patient().set("controller.down_after_ms", 3_000)).await;
-    desk.deploy(&format!("{SLEEPS}{DATA}"));
+    desk.deploy(&format!("{SLEEPS}{PLAIN}"));
     for row in ["a", "b"] {
         desk.get(&format!("add/{row}")).await;
         desk.volume(|volume| volume.state == "closed").await;
@@ -41,7 +41,7 @@ async fn an_idle_app_survives_its_host() {
 #[ignore = "left to .ci/full: keeps its nodes busy for a long time"]
 async fn a_drain_moves_a_volume() {
     let desk = Desk::of_three(Settings::default().patient()).await;
-    desk.deploy(DATA);
+    desk.deploy(PLAIN);
     desk.get("add/a").await;
     let host = desk.host().await;
     desk.cli(&format!("muster nodes drain {host} --wait"));
@@ -54,7 +54,7 @@ async fn a_drain_moves_a_volume() {
 #[ignore = "left to .ci/full: waits for a lease"]
 async fn a_busy_app_waits_for_its_host_until_the_loss_is_accepted() {
     let desk = Desk::of_three(Settings::default()).await;
-    desk.deploy(&format!("{DATA}{}", DATA.replace("data", "more")));
+    desk.deploy(&format!("{PLAIN}{}", PLAIN.replace("data", "more")));
     desk.get("add/a").await;
     desk.cli("muster volume snapshot shop/data");
     desk.get("add/b").await;
@@ -78,7 +78,7 @@ async fn a_busy_app_waits_for_its_host_until_the_loss_is_accepted() {
 #[ignore = "left to .ci/full: restarts nodes"]
 async fn a_rebuilt_node_keeps_its_volumes_and_a_disk_that_lacks_them_starts_nothing() {
     let desk = Desk::of_three(Settings::default()).await;
-    desk.deploy(DATA);
+    desk.deploy(PLAIN);
     desk.get("add/a").await;
     let cluster = &desk.cluster;
     let host = desk.host().await;
@@ -104,7 +104,7 @@ async fn a_shared_volume_is_used_only_by_hosts_that_really_share_it() {
     let shared = tempfile::tempdir().unwrap();
     let directory = shared.path().to_str().unwrap();
     let desk = Desk::of_three(Settings::default().patient().set("volumes.shared_dir", directory)).await;
-    let said = desk.deploy(&format!("scaling.min = 3\n{DATA}shared = true"));
+    let said = desk.deploy(&format!("scaling.min = 3\n{PLAIN}shared = true"));
     assert!(said.contains("SQLite may corrupt"), "{said}");
     desk.get("add/a").await;
     let instances = desk.cluster.client().instances(Some("shop")).await.unwrap();
@@ -131,7 +131,7 @@ async fn a_shared_volume_is_used_only_by_hosts_that_really_share_it() {
 #[test(needs(PYTHON))]
 async fn a_volume_leaves_a_node_that_is_no_longer_trusted() {
     let desk = Desk::of_three(Settings::shipped().patient()).await;
-    desk.deploy(DATA);
+    desk.deploy(PLAIN);
     desk.get("add/milk").await;
     let host = desk.request("list").await.unwrap().node.unwrap();
     desk.cluster.configure(host, "engine.trusted = false").unwrap();
@@ -150,7 +150,7 @@ async fn only_a_trusted_node_runs_an_app_whose_guard_cannot_start() {
         Ok(fs::create_dir(&socket)?)
     };
     until("the socket is blocked", blocked).await.unwrap();
-    desk.write("shop", &[("function.toml", &format!("{COMMAND}{DATA}")), ("app.py", APP)]);
+    desk.write("shop", &[("function.toml", &format!("{COMMAND}{PLAIN}")), ("app.py", APP)]);
     let (_, said) = desk.cli("! muster up shop");
     assert!(said.contains("guard") && said.contains("engine.trusted"), "{said}");
     desk.cluster.await_log_line(1, &["volumes_failing", "the guard"]).await.unwrap();
@@ -167,7 +167,7 @@ async fn only_a_trusted_node_runs_an_app_whose_guard_cannot_start() {
 #[ignore = "left to .ci/full: waits for a fence"]
 async fn an_app_continues_when_its_lost_host_is_removed() {
     let desk = Desk::of_three(Settings::default()).await;
-    desk.deploy(DATA);
+    desk.deploy(PLAIN);
     desk.get("add/a").await;
     desk.cli("muster volume snapshot shop/data");
     let host = desk.host().await;
@@ -181,7 +181,7 @@ async fn an_app_continues_when_its_lost_host_is_removed() {
 #[ignore = "left to .ci/full: replaces a node"]
 async fn a_host_that_still_works_saves_its_volumes_before_it_is_replaced() {
     let mut desk = Desk::of_three(Settings::default().patient()).await;
-    desk.deploy(&format!("scaling.min = 1\n{DATA}"));
+    desk.deploy(&format!("scaling.min = 1\n{PLAIN}"));
     desk.get("add/a").await;
     let host = desk.host().await;
     let request = muster_api::CreateToken { replaces: Some(host), ..Default::default() };

@@ -87,10 +87,7 @@ async fn no_acknowledged_write_is_lost(engine: Engine, database: &str, kept: &st
     let rows = desk.cli(&format!("python3 writer.py {keeping} --allow erase")).0;
     assert_eq!(desk.get("").await, rows);
     let file = desk.shop_file();
-    assert!(
-        file.contains(&format!("path = \"{kept}\"\nsize_mb = 1024")) && file.contains("path = \"media\""),
-        "{file}"
-    );
+    assert!(file.contains(&format!("path = \"{kept}\"")) && file.contains("path = \"media\""), "{file}");
     assert_eq!(desk.cli("muster volume export shop/media - | tar xO photo").0, "upload");
 
     let said = desk.cli(&format!("muster up shop --keep {kept} --env VERSION=3")).1;

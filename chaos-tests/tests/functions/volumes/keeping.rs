@@ -10,7 +10,7 @@ use muster_testing::ROOT;
 use muster_testing::wait::until;
 
 use super::super::projects::Desk;
-use super::{DATA, LOOP};
+use super::{DATA, LOOP, PLAIN};
 
 /// The app runs the body of each request as a script.
 const SHELL: &str = "command = ['sh']\nprotocol = 'stdio'\nscaling.min = 1\n";
@@ -82,7 +82,7 @@ async fn a_damaged_snapshot_is_marked_and_refused_while_the_app_runs_on() {
 #[test]
 async fn files_that_cannot_be_saved_are_not_replaced_and_each_request_gets_an_attempt() {
     let desk = Desk::new(Engine::Process).await;
-    desk.deploy_shell(DATA);
+    desk.deploy_shell(PLAIN);
     let first = desk.save_note("first").await;
     assert!(!desk.lists_problem("volume_unsaved"));
     desk.in_shell(&format!("echo second >data/note; {SPOIL}"));
@@ -112,7 +112,7 @@ async fn without_room_for_a_second_copy_an_app_keeps_the_first() {
         mount -t tmpfs -o size=42m,mode=700 none $DATA/volumes; exec \"$@\"";
     let settings = Settings::default().engine(Engine::Process);
     let desk = Desk::with(settings.wrapper(&["unshare", "--mount", "sh", "-ec", mount, "sh"])).await;
-    desk.deploy_shell(DATA);
+    desk.deploy_shell(PLAIN);
     let first = desk.save_note("first").await;
     desk.in_shell("echo second >data/note");
     assert!(!desk.lists_problem("volume_not_replaced"));
@@ -122,12 +122,12 @@ async fn without_room_for_a_second_copy_an_app_keeps_the_first() {
     assert_eq!(desk.instances_so_far().await, instances);
 
     desk.cli("muster cluster backup old.backup; muster up shop --env CODE=new");
-    desk.in_shell("mkdir other; echo x >other/file");
+    desk.in_shell("mkdir other; head -c 40000000 /dev/zero >other/file");
     desk.fails_with("muster up shop --keep other", "the host has room for");
     desk.fails_with("muster restore old.backup --app shop --allow erase", "was rolled back");
     assert_eq!(desk.in_shell("rm -r other; echo $CODE"), "new");
 
-    desk.deploy_shell(&DATA.replace("16", "64"));
+    desk.deploy_shell(&PLAIN.replace("16", "64"));
     assert_eq!(desk.in_shell("cat data/note"), "second");
     desk.volume(|volume| volume.not_replaced.as_ref().is_some_and(|why| why.contains("previous size"))).await;
 }
@@ -136,7 +136,7 @@ async fn without_room_for_a_second_copy_an_app_keeps_the_first() {
 #[ignore = "left to .ci/full: keeps its nodes busy for a long time"]
 async fn a_drain_waits_for_an_app_that_cannot_be_saved_and_says_so() {
     let desk = Desk::of_three(Settings::default().patient()).await;
-    desk.deploy_shell(DATA);
+    desk.deploy_shell(PLAIN);
     desk.in_shell(&format!("echo kept >data/note; {SPOIL}"));
     let host = desk.host().await;
     let instances = desk.instances_so_far().await;

@@ -12,13 +12,11 @@ use muster_testing::wait::until;
 use muster_testing::{Need, ROOT};
 
 use super::super::projects::{Desk, PYTHON};
-use super::replicated::REPLICATED;
-use super::{DATA, LOOP};
+use super::{APP, COMMAND, DATA, LOOP};
 use crate::needs::SANDBOX;
 
 pub(super) const FUSE: Need =
     Need::new("fuse", || fs::File::open("/dev/fuse").err().map(|error| error.to_string()));
-const POSTGRESQL: Need = Need::program("pg_ctlcluster");
 
 impl Desk {
     /// The number of logs that a node has.
@@ -67,23 +65,42 @@ impl Desk {
 #[test(needs(PYTHON, ROOT, LOOP, FUSE))]
 async fn a_write_makes_no_snapshot_and_survives_its_server_without_a_sync() {
     let desk = Desk::new(Engine::Process).await;
-    desk.deploy(&format!("{DATA}{REPLICATED}"));
+    desk.deploy(DATA);
     let before = desk.volume(|_| true).await.snapshots.len();
     desk.get("map/7").await;
     desk.get("upload/data/photo").await;
     assert_eq!(desk.volume(|_| true).await.snapshots.len(), before);
     for helper in ["muster-volumes", "muster-mounts"] {
-        desk.write_during(helper, async { assert!(desk.cluster.kill_helper(1, helper).unwrap()) }).await;
+        desk.write_during(helper, async { assert!(desk.cluster.kill_helper(1, helper)) }).await;
         assert_eq!(desk.cli("muster exec shop -- cat data/mapped data/photo").0, "7upload");
     }
     let newest = desk.volume(|_| true).await.snapshots[0].number;
     assert!(desk.rows_in(newest).contains("muster-mounts4"), "the recovered log is a snapshot");
 }
 
+/// SQLite does that at a checkpoint, and without a sync if `synchronous` is off.
+#[test(needs(PYTHON, ROOT, LOOP, FUSE))]
+async fn a_crash_keeps_the_writes_before_a_deletion() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.deploy(DATA);
+    desk.cli(
+        "muster exec shop -- sh -c 'echo old >data/main; echo new >data/ahead; sync data/main data/ahead'",
+    );
+    desk.cli("muster exec shop -- sh -c 'cat data/ahead 1<>data/main; rm data/ahead; touch data/other; sync data/other'");
+    let before = desk.instance_id().await;
+    assert!(desk.cluster.kill_helper(1, "muster-volumes"));
+    let is_replaced = || async {
+        ensure!(desk.instance_id().await != before);
+        Ok(())
+    };
+    until("the app has restarted", is_replaced).await.unwrap();
+    assert_eq!(desk.cli("muster exec shop -- sh -c 'test ! -e data/ahead && cat data/main'").0, "new\n");
+}
+
 #[test(needs(PYTHON, SANDBOX, ROOT, LOOP, FUSE))]
 async fn an_app_keeps_running_when_its_node_is_killed_during_writes() {
     let desk = Desk::new(Engine::Sandbox).await;
-    desk.deploy(&format!("{DATA}{REPLICATED}"));
+    desk.deploy(DATA);
     let instance = desk.instance_id().await;
     for round in ["a", "b"] {
         let restart = async {
@@ -142,7 +159,7 @@ async fn files_stay_when_a_volume_gets_a_log_grows_is_restored_and_loses_its_log
 #[test(needs(PYTHON, ROOT, LOOP, FUSE))]
 async fn a_sleeper_closes_its_volume_and_wakes_in_the_same_epoch() {
     let desk = Desk::new(Engine::Process).await;
-    desk.deploy(&format!("scaling.sleep_after_ms = 300\n{DATA}{REPLICATED}"));
+    desk.deploy(&format!("scaling.sleep_after_ms = 300\n{DATA}"));
     let instance = desk.instance_id().await;
     for (row, all) in [("a", "a"), ("b", "a,b")] {
         desk.get(&format!("add/{row}")).await;
@@ -156,7 +173,7 @@ async fn a_sleeper_closes_its_volume_and_wakes_in_the_same_epoch() {
 #[ignore = "left to .ci/full: waits for a lease"]
 async fn a_failover_takes_the_log_of_the_only_follower_that_has_the_last_writes() {
     let desk = Desk::of_three(Settings::default()).await;
-    desk.deploy(&format!("{DATA}{REPLICATED}"));
+    desk.deploy(DATA);
     let host = desk.host().await;
     let behind = host % 3 + 1;
     desk.get("add/a").await;
@@ -181,14 +198,14 @@ async fn a_failover_takes_the_log_of_the_only_follower_that_has_the_last_writes(
 #[test(needs(PYTHON, ROOT, LOOP, FUSE))]
 async fn a_damaged_log_loses_nothing_until_that_is_accepted() {
     let desk = Desk::new(Engine::Process).await;
-    desk.deploy(&format!("{DATA}{REPLICATED}"));
+    desk.deploy(DATA);
     desk.get("add/early").await;
     desk.get("add/late-row").await;
     let only_in = |directory: PathBuf| fs::read_dir(directory).unwrap().next().unwrap().unwrap().path();
     let segment = only_in(only_in(desk.cluster.data_dir(1).join("volumes/logs")));
     let at = fs::read(&segment).unwrap().windows(8).position(|it| it == b"late-row").unwrap();
     fs::File::options().write(true).open(segment).unwrap().write_all_at(b"?", at as u64).unwrap();
-    assert!(desk.cluster.kill_helper(1, "muster-volumes").unwrap());
+    assert!(desk.cluster.kill_helper(1, "muster-volumes"));
     desk.volume(|it| it.problem.as_ref().is_some_and(|why| why.contains("log on node 1 is damaged"))).await;
     desk.cli("muster volume restore shop/data --accept-loss");
     assert_eq!(desk.get("").await, "early");
@@ -199,8 +216,7 @@ async fn a_damaged_log_loses_nothing_until_that_is_accepted() {
 #[ignore = "left to .ci/full: writes more than a log holds"]
 async fn a_start_may_write_more_than_a_log_holds() {
     let desk = Desk::new(Engine::Process).await;
-    let volumes =
-        [DATA.to_owned(), DATA.replace("data", "more")].map(|it| it.replace("16", "900") + REPLICATED);
+    let volumes = [DATA.to_owned(), DATA.replace("data", "more")].map(|it| it.replace("16", "900"));
     let release = "release = 'yes | head -c 700000000 >more/large; sync more/large'\n";
     desk.deploy(&format!("{release}{}", volumes.concat()));
     assert_eq!(
@@ -209,55 +225,62 @@ async fn a_start_may_write_more_than_a_log_holds() {
     );
 }
 
-#[test(slow, needs(SANDBOX, ROOT, LOOP, FUSE, POSTGRESQL))]
-#[ignore = "left to .ci/full: runs a database"]
-async fn postgres_keeps_each_transaction_when_its_server_or_its_host_is_lost() {
-    let desk = Desk::of_three(Settings::default().engine(Engine::Sandbox)).await;
-    let settings = include_str!("../../drill/bank/function.toml").replace("name = \"bank\"", "")
-        + "durability = 'synced'\n";
-    let files = [
-        ("function.toml", settings.as_str()),
-        ("server.sh", include_str!("../../drill/bank/server.sh")),
-        ("transfer.sql", include_str!("../../drill/bank/transfer.sql")),
-        ("with-postgres.sh", include_str!("../../drill/bank/with-postgres.sh")),
-    ];
-    desk.write("shop", &files);
-    let exec = "muster exec shop -- sh with-postgres.sh";
-    let await_server = format!("timeout 60 sh -c 'until {exec} pg_isready; do sleep 0.2; done'");
-    desk.cli(&format!("muster up shop; {await_server}; {exec} pgbench --initialize --quiet"));
-    for round in 1..=3 {
-        let host = desk.host().await;
-        let output = desk.dir.path().join(format!("round{round}"));
-        let pgbench = format!("pgbench -n -c 4 -T 120 --define number={round}000000 --file transfer.sql");
-        desk.cli(&format!("{exec} {pgbench} >round{round} 2>/dev/null &"));
-        let acknowledged = || -> BTreeSet<String> {
-            let text = fs::read_to_string(&output).unwrap_or_default();
-            let lines = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
-            lines
-                .filter(|line| line.split(' ').all(|word| word.parse::<u64>().is_ok()))
-                .map(str::to_owned)
-                .collect()
-        };
-        let is_busy = || async {
-            ensure!(acknowledged().len() >= 200);
-            Ok(())
-        };
-        until("transactions are acknowledged", is_busy).await.unwrap();
-        let newest = desk.volume(|_| true).await.snapshots[0].number;
-        if round == 1 {
-            assert!(desk.cluster.kill_helper(host, "muster-volumes").unwrap());
-        } else {
-            desk.lose(host).await;
-            fs::remove_dir_all(desk.cluster.data_dir(host).join("volumes")).unwrap();
-        }
-        desk.volume(|volume| volume.snapshots[0].number > newest && volume.state == "open").await;
-        desk.cli(&await_server);
-        let history = desk.cli(&format!("{exec} psql -At -c 'select trim(filler) from pgbench_history'")).0;
-        let kept = history.lines().map(str::to_owned).collect();
-        assert_eq!(&acknowledged() - &kept, BTreeSet::new(), "these are lost in round {round}");
-        if round > 1 {
-            desk.cluster.restart(host).await.unwrap();
-        }
-    }
-    desk.cli(&format!("{exec} pg_amcheck --install-missing --heapallindexed postgres"));
+#[test(needs(PYTHON, ROOT, LOOP, FUSE))]
+async fn a_volume_without_a_size_counts_as_its_files_and_grows_to_its_owners_limit() {
+    let desk = Desk::new(Engine::Process).await;
+    let key = desk.cli("muster accounts create ann --role developer >/dev/null; muster keys create ann").0;
+    desk.write(
+        "shop",
+        &[
+            ("function.toml", &format!("{COMMAND}volumes = [{{ name = 'data', path = 'data' }}]")),
+            ("app.py", APP),
+        ],
+    );
+    desk.cli(&format!("muster limit ann --package-bytes 30000000; MUSTER_KEY={} muster up shop", key.trim()));
+    assert_eq!(desk.volume(|_| true).await.size_mb, 16_384);
+    assert_eq!(desk.get("fill").await, "ENOSPC");
+    desk.cli("muster limit ann --package-bytes 100000000; muster volume snapshot shop/data");
+    assert_eq!(desk.get("fill").await, "");
+    let taken_kb: u64 = desk
+        .cli(&format!("du -sk {} | cut -f1", desk.cluster.data_dir(1).join("volumes").display()))
+        .0
+        .trim()
+        .parse()
+        .unwrap();
+    assert!(taken_kb < 200 << 10, "{taken_kb} KiB");
+}
+
+#[test(needs(PYTHON, ROOT, LOOP, FUSE))]
+async fn a_node_that_may_mount_nothing_exports_a_checkpoint_and_runs_its_app() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.deploy(DATA);
+    desk.get("add/a").await;
+    desk.cli("muster cluster backup all.backup");
+    let hide = "mount --bind -o nodev /dev/loop-control /dev/loop-control && exec \"$@\"";
+    let other =
+        Desk::of_three(Settings::default().nodes(1).wrapper(&["unshare", "--mount", "sh", "-c", hide, "sh"]))
+            .await;
+    other.cli(&format!("muster restore {}/all.backup --app shop", desk.dir.path().display()));
+    assert_eq!(other.rows_in(1), "a");
+    other.get("add/b").await;
+    assert_eq!(other.get("").await, "a,b");
+}
+
+#[test(needs(PYTHON, ROOT, LOOP, FUSE))]
+async fn pieces_that_are_lost_are_stored_anew_from_the_image() {
+    let desk = Desk::new(Engine::Process).await;
+    let pieces = || -> BTreeSet<_> {
+        fs::read_dir(desk.cluster.data_dir(1).join("packages"))
+            .unwrap()
+            .map(|it| it.unwrap().path())
+            .collect()
+    };
+    desk.deploy(DATA);
+    let before = pieces();
+    desk.get("add/a").await;
+    desk.cli("muster volume snapshot shop/data");
+    (&pieces() - &before).iter().for_each(|piece| fs::write(piece, "damaged").unwrap());
+    desk.get("add/b").await;
+    desk.cli("muster volume snapshot shop/data");
+    assert_eq!(desk.rows_in(desk.volume(|_| true).await.snapshots[0].number), "a,b");
 }

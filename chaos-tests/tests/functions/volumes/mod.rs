@@ -2,6 +2,7 @@
 
 mod backups;
 mod chaos;
+mod databases;
 mod fence;
 mod hosts;
 mod imports;
@@ -28,6 +29,8 @@ use crate::needs::SANDBOX;
 const APP: &str = include_str!("app.py");
 const COMMAND: &str = "command = ['python3', 'app.py']\nconcurrency = 8\n";
 const DATA: &str = "[[volumes]]\nname = 'data'\npath = 'data'\nsize_mb = 16\n";
+/// Like `DATA`, without replication.
+const PLAIN: &str = "[[volumes]]\nname = 'data'\npath = 'data'\nsize_mb = 16\ndurability = 'snapshot'\n";
 const LOOP: Need = Need::new("root", || {
     (!std::path::Path::new("/dev/loop-control").exists()).then(|| "there are no loop devices".to_owned())
 });
@@ -95,7 +98,7 @@ impl Desk {
     /// Kills a node with its instances, and the server of its volumes.
     async fn lose(&self, node: u64) {
         self.cluster.kill(node).unwrap();
-        self.cluster.kill_helper(node, "muster-volumes").unwrap();
+        self.cluster.kill_helper(node, "muster-volumes");
         for running in self.cluster.running_instances().await.unwrap().iter().filter(|it| it.node == node) {
             self.cluster.signal_instance(running, InstanceSignal::Kill).await.unwrap();
         }

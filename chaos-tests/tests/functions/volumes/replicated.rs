@@ -12,9 +12,9 @@ use muster_chaos::{Engine, Settings};
 use muster_testing::wait::{DEADLINE, until};
 
 use super::super::projects::{Desk, PYTHON};
-use super::{APP, COMMAND, DATA};
+use super::{APP, COMMAND, DATA, PLAIN};
 
-pub(super) const REPLICATED: &str = "durability = 'replicated'\n";
+const REPLICATED: &str = "durability = 'replicated'\n";
 
 /// Nodes that keep no logs, so that each replicated write is a snapshot. Only root can keep any.
 fn without_fuse(settings: Settings) -> Settings {
@@ -58,10 +58,10 @@ impl Desk {
 async fn without_fuse_only_a_write_to_a_replicated_volume_makes_a_snapshot() {
     let settings = Settings::default().nodes(1).set("packages.keep_unused_seconds", 3_600);
     let desk = Desk::of_three(without_fuse(settings)).await;
-    desk.deploy(DATA);
+    desk.deploy(PLAIN);
     let before = desk.latest_snapshot().await;
     desk.get("add/a").await;
-    assert_eq!(desk.latest_snapshot().await, before, "without the setting");
+    assert_eq!(desk.latest_snapshot().await, before, "without replication");
 
     desk.deploy(&format!("{DATA}{REPLICATED}"));
     desk.get("add/b").await;
@@ -89,7 +89,7 @@ async fn without_fuse_only_a_write_to_a_replicated_volume_makes_a_snapshot() {
 #[test(needs(PYTHON))]
 async fn a_release_has_passed_only_when_its_writes_are_in_a_snapshot() {
     let desk = Desk::new(Engine::Process).await;
-    for (schema, durability) in [("1", ""), ("2", REPLICATED)] {
+    for (schema, durability) in [("1", "durability = 'snapshot'"), ("2", "")] {
         // The worker keeps the volume open.
         let settings = format!(
             "release = 'echo {schema} >data/schema'\nworkers.w = ['sleep', '999']\n{DATA}{durability}"
@@ -196,7 +196,7 @@ async fn an_awake_app_survives_its_host_with_all_that_it_has_acknowledged() {
 #[test(needs(PYTHON))]
 async fn a_host_keeps_copies_only_for_tenants_that_run() {
     let desk = Desk::new(Engine::Process).await;
-    desk.deploy(&format!("scaling.max = 1\n[tenants]\nfrom = 'header'\n{DATA}"));
+    desk.deploy(&format!("scaling.max = 1\n[tenants]\nfrom = 'header'\n{PLAIN}"));
     // The app's own volume has a copy too.
     desk.has_copies(1).await;
     desk.get_as("a", "add/of-a").await;

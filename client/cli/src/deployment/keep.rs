@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use muster_client::Client;
 use muster_client::api::{Function, FunctionSpec, UnsavedFiles, VolumeSpec};
 use muster_core::unsaved::keep_annotation;
-use muster_core::volumes::{SIZE_MB_DEFAULT, SIZE_MB_MAX};
+use muster_core::volumes::{SIZE_MB_DEFAULT, SIZE_MB_ELASTIC};
 
 use crate::failure::{ErrorContext, Failure};
 use crate::output::note;
@@ -122,26 +122,24 @@ impl Kept {
             // A file system needs room of its own, and the app writes until it stops.
             let needed_mb =
                 u32::try_from(bytes.saturating_add(bytes / 4).div_ceil(1 << 20)).unwrap_or(u32::MAX);
-            let is_listed = spec.volumes.contains(volume);
-            let most_mb = if is_listed { volume.size_mb.unwrap_or(SIZE_MB_DEFAULT) } else { SIZE_MB_MAX };
+            let is_reserved = volume.durability == Some(muster_client::api::Durability::Snapshot);
+            let most_mb =
+                volume.size_mb.unwrap_or(if is_reserved { SIZE_MB_DEFAULT } else { SIZE_MB_ELASTIC });
             if needed_mb > most_mb {
                 let path = &volume.path;
                 return Err(refused(format!(
-                    "`{path}` needs {needed_mb} MiB, but its volume can have only {most_mb}"
+                    "`{path}` needs {needed_mb} MiB, but its volume can have only {most_mb}: list it in function.toml with a larger `size_mb`"
                 )));
             }
-            let mut size_mb = most_mb;
-            if !is_listed {
-                size_mb = (2 * needed_mb).next_power_of_two().clamp(SIZE_MB_DEFAULT, SIZE_MB_MAX);
-                added.push(VolumeSpec { size_mb: Some(size_mb), ..volume.clone() });
+            if !spec.volumes.contains(volume) {
+                added.push(volume.clone());
             }
-            total_mb += u64::from(size_mb);
+            total_mb += u64::from(if is_reserved { most_mb } else { needed_mb });
             spec.annotations.insert(keep_annotation(&volume.name), instance.clone());
         }
         if let Some(room_mb) = room_mb.filter(|room_mb| total_mb > *room_mb) {
             return Err(refused(format!(
-                "the volumes would take {total_mb} MiB, but the host has room for {room_mb}: list them in function.toml \
-                 with a smaller `size_mb`, and repeat the command"
+                "the volumes would take {total_mb} MiB, but the host has room for {room_mb}"
             )));
         }
         if !added.is_empty() {

@@ -453,7 +453,7 @@ fn table(volumes: &[Volume]) -> Table {
             if is_local { bytes(volume.used_bytes) } else { String::new() },
             memory(volume.size_mb.into()),
             if is_local { duration(volume.unsaved_ms / 1000 * 1000) } else { String::new() },
-            if volume.replicated { "replicated".to_owned() } else { String::new() },
+            volume.durability.clone().unwrap_or_default(),
             volume.tenant_copies.map(|count| count.to_string()).unwrap_or_default(),
             volume.path.clone().unwrap_or_default(),
             volume.id.clone(),

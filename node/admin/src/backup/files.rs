@@ -2,13 +2,14 @@
 //! has no intact copy. Writing blocks the thread.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs::File;
+use std::io::{self, Read, Write};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use muster_agent::packages::Packages;
+use muster_agent::packages::{PackageError, Packages};
 use muster_archive::{PACKAGES_MAX, Package, Writer};
+use muster_blobs::Blob;
 use muster_core::ClusterState;
 use muster_core::ids::PackageDigest;
 use muster_jobs::{ContentError, Contents};
@@ -75,11 +76,11 @@ pub(super) fn add_packages(
     let mut missing = incomplete.clone();
     for (digest, package) in state.packages.iter().filter(|(digest, _)| !incomplete.contains(digest)) {
         let bytes = package.sizes.bytes;
-        match Handle::current().block_on(packages.obtain_sized(digest, Some(bytes))) {
-            Ok(held) => {
-                let mut file = File::open(held.path())?;
+        match Handle::current().block_on(Source::of(packages, Blob { digest, bytes })) {
+            Ok(source) => {
+                let mut content = source.open()?;
                 writer.begin_package(&entry(digest, bytes))?;
-                io::copy(&mut file, writer)?;
+                io::copy(&mut content, writer)?;
             }
             Err(why) => {
                 tracing::warn!(package = %digest, %why, "a package is missing in a backup");
@@ -116,13 +117,14 @@ fn add_pieces(
     while pieces.peek().is_some() {
         let mut wanted = Vec::new();
         let mut bundle_bytes = 0;
-        while bundle_bytes < BUNDLE_BYTES
+        let has_room = packages.files().is_ok_and(|files| files.room_for(BUNDLE_BYTES).is_ok());
+        while bundle_bytes < if has_room { BUNDLE_BYTES } else { BUNDLE_BYTES / 8 }
             && wanted.len() < PIECES_PER_BUNDLE
             && let Some((digest, bytes)) = pieces.next()
         {
             bundle_bytes += bytes;
             wanted.push(async move {
-                let file = packages.obtain_sized(digest, Some(bytes)).await.map_err(|_| digest)?;
+                let file = Source::of(packages, Blob { digest, bytes }).await.map_err(|_| digest)?;
                 Ok::<_, PackageDigest>(HeldPiece { digest, bytes, file })
             });
         }
@@ -161,18 +163,45 @@ fn run_all<F: Future>(work: impl IntoIterator<Item = F>) -> Vec<F::Output> {
 struct HeldPiece {
     digest: PackageDigest,
     bytes: u64,
-    file: FileGuard,
+    file: Source,
+}
+
+enum Source {
+    File(FileGuard),
+    /// This node lacks the file, and has no room for it.
+    Memory(Vec<u8>),
+}
+
+impl Source {
+    async fn of(packages: &Packages, blob: Blob) -> Result<Source, PackageError> {
+        match packages.blobs.obtain(blob).await {
+            Err(PackageError::DiskFull(_)) => packages.blobs.read(blob).await.map(Source::Memory),
+            obtained => obtained.map(Source::File),
+        }
+    }
+
+    fn open(&self) -> io::Result<Box<dyn Read + '_>> {
+        Ok(match self {
+            Source::File(held) => Box::new(File::open(held.path())?),
+            Source::Memory(content) => Box::new(content.as_slice()),
+        })
+    }
+
+    fn read(&self) -> io::Result<Vec<u8>> {
+        let mut content = Vec::new();
+        self.open()?.read_to_end(&mut content).map(|_bytes| content)
+    }
 }
 
 /// Reads the pieces twice, because the digest of a bundle precedes its content.
 fn write_pieces(writer: &mut Writer<impl Write>, pieces: &[HeldPiece]) -> io::Result<()> {
     let mut hash = Sha256::new();
     for piece in pieces {
-        hash.update(fs::read(piece.file.path())?);
+        hash.update(piece.file.read()?);
     }
     let bundle = entry(PackageDigest(hash.finalize().into()), pieces.iter().map(|piece| piece.bytes).sum());
     writer.begin_pieces(bundle, pieces.iter().map(|piece| entry(piece.digest, piece.bytes)).collect())?;
-    pieces.iter().try_for_each(|piece| writer.write_all(&fs::read(piece.file.path())?))
+    pieces.iter().try_for_each(|piece| writer.write_all(&piece.file.read()?))
 }
 
 /// How the archive announces a file or a bundle.

@@ -246,12 +246,13 @@ impl Plan {
                 );
                 self.report.restored.push(note);
             }
+            let needed_mb = u32::try_from((content.used_bytes / 4 * 5) >> 20).unwrap_or(u32::MAX).max(1);
             volumes.push(RestoredVolume {
                 function: function.clone(),
                 spec: VolumeSpec {
                     name: name.clone(),
                     path: volume.file.clone().unwrap_or_else(|| name.to_string()),
-                    size_mb: Some(volume.size_mb),
+                    size_mb: Some(volume.size_mb.min(if volume.is_elastic { needed_mb } else { u32::MAX })),
                     failover: volume.failover,
                     shared: false,
                     durability: listed.map_or(Durability::Unstated, |listed| listed.durability),

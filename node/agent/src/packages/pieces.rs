@@ -118,8 +118,9 @@ impl Packages {
 
     /// Like [`manifest`](Self::manifest), but always from its file.
     pub(crate) async fn read_manifest(&self, blob: Blob) -> Result<Manifest, PackageError> {
-        let _held = self.blobs.obtain(blob).await?;
-        self.blobs.files()?.run(move |files| parse_own(files, blob.digest)).await?.map_err(PackageError::Read)
+        let text = self.blobs.read(blob).await?;
+        let parsed = self.blobs.files()?.run(move |_| Manifest::parse_stored(&text)).await?;
+        parsed.map_err(|error| PackageError::Read(io::Error::other(error)))
     }
 
     /// The manifests of those packages that have pieces. Lost manifests are left out.

@@ -124,7 +124,7 @@ impl Volumes {
             app.set_stage(launch.instance, Stage::Starting);
         }
         self.0.renew_lease(engine, launch.instance).await;
-        if !self.0.has_lease() {
+        if !self.0.has_lease() || app.holders().iter().any(|(_, holder)| !self.0.may_run(holder)) {
             let problem = "this node has no quorum".to_owned();
             return Err(EngineError::Unexpected { operation: "use a volume", problem });
         }
@@ -256,7 +256,7 @@ impl HostVolumes {
                     self.open_again(app, *held, id).await?;
                 }
             }
-            if self.has_lease() { Ok(()) } else { Err(VolumeError::Busy("this node has no quorum")) }
+            if self.may_run(&holder) { Ok(()) } else { Err(VolumeError::Busy("this node has no quorum")) }
         };
         opening.await.inspect_err(|_| {
             if app.stage(id) == Some(Stage::Waking) {
@@ -267,16 +267,18 @@ impl HostVolumes {
 
     /// Whether [`fence`](Self::fence) has anything to do.
     pub(super) fn must_fence(&self, app: &AppVolumes, state: &ClusterState) -> bool {
-        let wrong_stage = if self.has_lease() { Stage::Fenced } else { Stage::Running };
-        app.holders().iter().any(|(id, holder)| holder.stage == wrong_stage || must_stop(*id, holder, state))
+        let wrong_stage = |holder: &Holder| if self.may_run(holder) { Stage::Fenced } else { Stage::Running };
+        app.holders()
+            .iter()
+            .any(|(id, holder)| holder.stage == wrong_stage(holder) || must_stop(*id, holder, state))
     }
 
     /// Pauses the holders while this host has no quorum, and resumes them afterwards. Stops those that [`must_stop`].
     pub(super) async fn fence(&self, app: &AppVolumes) {
         let Ok(_alone) = tokio::time::timeout(STILL_WITHIN, app.pausing.lock()).await else { return };
-        let has_lease = self.has_lease();
         let state = self.consensus.cluster_state();
         let fence = async |(id, holder): (InstanceId, Holder)| {
+            let has_lease = self.may_run(&holder);
             let changed = match holder.stage {
                 _ if must_stop(id, &holder, &state) => {
                     holder.engine.stop(id, Millis::ZERO).await.map(|()| self.remove_holder(id))

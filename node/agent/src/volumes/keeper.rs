@@ -313,7 +313,7 @@ impl HostVolumes {
         let bytes =
             blocking(move || Ok(measured.iter().map(|it| most_bytes(&it.volume, &it.copy)).sum::<u64>()))
                 .await?;
-        app.allow_for(bytes + logs.iter().map(|it| it.volume.size_bytes()).sum::<u64>());
+        app.allow_for(bytes + logs.iter().map(|it| it.copy.unsaved_bytes(&it.volume)).sum::<u64>());
         Box::pin(self.save(app, saving, &sources, &logs)).await
     }
 

@@ -8,13 +8,14 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use muster_core::ids::InstanceId;
 use muster_core::mutant;
+use muster_core::nodes::Condition;
 use muster_core::volumes::{FENCE, LEASE};
 use muster_engine::{Engine, Finding, guard};
 use muster_net::tasks::tick_within;
 use tokio::task::JoinSet;
 use tokio::time::sleep_until;
 
-use super::holders::{Holder, Stage};
+use super::holders::{HeldCopy, Holder, Stage};
 use super::{AppVolumes, HostVolumes, Volumes};
 use crate::engines::Engines;
 
@@ -61,6 +62,19 @@ impl HostVolumes {
         self.quorum_age() <= LEASE.to_duration()
     }
 
+    /// Like [`has_lease`](Self::has_lease). If the holder has a log, this host must not count as down either, because the fence of its
+    /// volume runs from then on.
+    pub(super) fn may_run(&self, holder: &Holder) -> bool {
+        self.has_lease()
+            && self.consensus.with_state(|state| {
+                let has_log =
+                    |held: &HeldCopy| state.volumes.get(held.volume).is_some_and(|it| it.log.is_some());
+                let is_down =
+                    state.nodes.get(self.node).is_some_and(|node| node.condition == Condition::Down);
+                !is_down || !holder.copies.iter().any(has_log)
+            })
+    }
+
     /// Call it before a holder starts or resumes. It does not wait for a guard that is failing.
     pub(super) async fn renew_lease(&self, engine: &dyn Engine, id: InstanceId) {
         if engine.guard().is_some_and(|guard| !guard.is_failing()) {
@@ -71,7 +85,7 @@ impl HostVolumes {
     /// Resumes a running holder after a pause, or leaves it fenced for the keeper. The caller holds [`AppVolumes::pausing`].
     pub(super) async fn resume_or_fence(&self, app: &AppVolumes, id: InstanceId, holder: &Holder) {
         let engine = holder.engine.as_ref();
-        if self.has_lease() && self.has_own_volumes(holder) {
+        if self.may_run(holder) && self.has_own_volumes(holder) {
             self.renew_lease(engine, id).await;
             if engine.resume(id).await.is_ok() {
                 return;
@@ -99,7 +113,9 @@ impl HostVolumes {
             if holders.is_empty() || !self.has_lease() {
                 continue;
             }
-            holders.retain(|_, holder| holder.stage != Stage::Asleep && !holder.has_abandoned_copy(&state));
+            holders.retain(|_, holder| {
+                holder.stage != Stage::Asleep && !holder.has_abandoned_copy(&state) && self.may_run(holder)
+            });
             let awake: Vec<InstanceId> = holders.into_keys().collect();
             let renewed = guard::renew(engine.as_ref(), awake.clone(), until).await;
             let is_failing = renewed.is_err();

@@ -377,7 +377,7 @@ impl HostVolumes {
 
     /// Restores the latest snapshot in `parent`, and commits that as the volume's copy.
     pub(super) async fn make_copy(
-        &self,
+        self: &Arc<Self>,
         need: &VolumeRequest<'_>,
         parent: &Path,
     ) -> Result<(Arc<LocalCopy>, Marker), VolumeError> {
@@ -427,7 +427,8 @@ impl HostVolumes {
         let dir = CopyDir::new(parent, id, CopyId(muster_util::random::id()));
         let disk = self.disk.of(parent);
         disk.room_for(content.used_bytes).map_err(io::Error::from)?;
-        let disk = (!volume.is_shared && !self.is_simulated()).then_some(disk);
+        // An image would reserve the whole size.
+        let disk = (!volume.is_shared && !volume.is_elastic && !self.is_simulated()).then_some(disk);
         let made = blocking(move || dir.create(marker, disk.as_ref(), &snapshot, &mut store));
         made.await.map_err(super::store::unwrapped)
     }

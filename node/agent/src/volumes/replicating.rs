@@ -95,7 +95,7 @@ impl Volumes {
                 Some((spec, spec.hosting.volumes.iter().find(|it| it.name == volume.name)?))
             });
             volume.log.is_some()
-                && named.is_some_and(|(spec, it)| spec.durability_of(it) == Durability::Synced)
+                && named.is_some_and(|(spec, it)| state.durability_of(spec, it) == Durability::Synced)
         };
         let replicated: Vec<_> = volumes.filter(|(_, it)| it.is_replicated() && !only_syncs(it)).collect();
         let key = AppKey::of(&replicated.first()?.1);
@@ -261,7 +261,7 @@ impl HostVolumes {
         if let Some(copy) = held.copy.and_then(|epoch| self.hosted(epoch))
             && volume.is_open
         {
-            return copy.sync(false).await.map(drop);
+            return copy.flush().await;
         }
         // A volume closes with a snapshot that has all writes. Otherwise the keeper continues its epoch, or seals it.
         let is_current = held.copy.is_some_and(|epoch| volume.log_of(epoch).is_some());

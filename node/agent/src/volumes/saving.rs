@@ -13,6 +13,7 @@ use muster_block::{Position, Usage};
 use muster_core::ids::VolumeId;
 use muster_core::units::Timestamp;
 use muster_core::volumes::{Command, Content, SIZE_MB_MAX, Volume};
+use muster_volume::served::Settling;
 use muster_volume::{Capture, CopyDir, LocalCopy, Marker, Snapshot, Stamps};
 use tracing::{Instrument, Span};
 
@@ -79,11 +80,34 @@ impl SnapshotSource {
 }
 
 impl LogSource {
-    async fn cut(&self, app: &AppVolumes) -> Result<Cut<'_>, VolumeError> {
+    fn span(&self) -> Span {
+        let Volume { app, revision, .. } = &*self.volume;
+        tracing::info_span!("snapshot", volume = %self.copy.volume, %app, copy = %self.copy.epoch, revision)
+    }
+
+    async fn cut(&self, host: &HostVolumes, app: &AppVolumes) -> Result<Cut<'_>, VolumeError> {
         let idle_starts = app.starts_if_idle(self.copy.volume);
-        let usage = self.copy.sync(idle_starts.is_some()).await?;
+        let allowed_mb = host.consensus.with_state(|state| state.allowed_mb(&self.volume));
+        let has_changed = self.copy.unsaved_bytes(&self.volume) > 0;
+        let usage =
+            self.copy.settle(Settling { allowed_mb, closes: idle_starts.is_some(), has_changed }).await?;
         Ok(Cut { source: self, position: self.copy.image.end(), usage, idle_starts })
     }
+}
+
+impl Cut<'_> {
+    async fn store(&self, host: &HostVolumes, paused_for: Duration) -> Result<Upload, VolumeError> {
+        let upload = host.checkpoint(&self.source.copy, Some(self.position)).await?;
+        if upload.content.added_bytes > 0 {
+            log_taken(upload.content, paused_for);
+        }
+        Ok(upload)
+    }
+}
+
+fn log_taken(content: Content, paused_for: Duration) {
+    let paused_us = paused_for.as_micros();
+    tracing::info!(added_bytes = content.added_bytes, paused_us, "a snapshot was taken");
 }
 
 impl HostVolumes {
@@ -97,7 +121,7 @@ impl HostVolumes {
         let needs_pause = !sources.is_empty() || logs.len() > 1;
         if needs_pause {
             // The sync during the pause then has little to do.
-            try_join_all(logs.iter().map(|source| source.copy.sync(false))).await?;
+            try_join_all(logs.iter().map(|source| source.copy.flush())).await?;
         }
         let mut pending = Vec::new();
         for source in sources {
@@ -110,7 +134,7 @@ impl HostVolumes {
                 snapshot.idle_starts = app.starts_if_idle(snapshot.source.copy.dir.volume);
             }
             let at = self.consensus.now();
-            let cuts = try_join_all(logs.iter().map(|source| source.cut(app))).await?;
+            let cuts = try_join_all(logs.iter().map(|source| source.cut(self, app))).await?;
             let reading = blocking(move || {
                 for PendingSnapshot { source, capture, .. } in &mut pending {
                     source.span().in_scope(|| capture.complete())?;
@@ -125,7 +149,7 @@ impl HostVolumes {
             (completing.await, Duration::ZERO)
         };
         let (pending, cuts, at) = completed?;
-        let checkpoints = cuts.iter().map(|cut| self.checkpoint(&cut.source.copy, Some(cut.position)));
+        let checkpoints = cuts.iter().map(|cut| cut.store(self, paused_for).instrument(cut.source.span()));
         let checkpoints: Result<Vec<_>, _> = join_all(checkpoints).await.into_iter().collect();
         let checkpoints: Vec<_> = cuts.into_iter().zip(checkpoints?).collect();
 
@@ -214,8 +238,7 @@ impl HostVolumes {
         let mut content = Content { added_bytes: 0, ..base_content };
         if let Some(upload) = &upload {
             content = upload.content;
-            let paused_us = paused_for.as_micros();
-            tracing::info!(added_bytes = content.added_bytes, paused_us, "a snapshot was taken");
+            log_taken(content, paused_for);
         } else if idle_starts.is_some() && !self.lost_pieces(base_content).await?.is_empty() {
             // The volume would close on that snapshot. The next attempt stores the lost pieces anew.
             return Err(VolumeError::Busy("a piece of the latest snapshot has just been lost"));

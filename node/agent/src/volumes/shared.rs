@@ -40,7 +40,10 @@ pub(super) fn register(host: &Arc<HostVolumes>, router: &mut Router) {
 }
 
 impl HostVolumes {
-    pub(super) async fn open_shared(&self, need: &VolumeRequest<'_>) -> Result<Arc<LocalCopy>, VolumeError> {
+    pub(super) async fn open_shared(
+        self: &Arc<Self>,
+        need: &VolumeRequest<'_>,
+    ) -> Result<Arc<LocalCopy>, VolumeError> {
         let id = need.id;
         let node = self.node;
         let unshared =

@@ -51,8 +51,7 @@ impl Store for PieceStore {
         if !files.is_on_disk() {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let held = self.runtime.block_on(self.packages.obtain_sized(piece.digest, Some(piece.bytes)));
-        std::fs::read(held.map_err(io::Error::other)?.path())
+        self.runtime.block_on(self.packages.blobs.read(blob_of(&piece))).map_err(io::Error::other)
     }
 
     fn write(&mut self, digest: PackageDigest, file: &[u8]) -> io::Result<()> {
@@ -104,9 +103,16 @@ impl Volumes {
         id: VolumeId,
         content: Content,
     ) -> Result<impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + use<>, VolumeError> {
-        let (snapshot, mut store) = self.0.read_files(id, content).await?;
+        let (stored, mut store) = self.0.read_held(content).await?;
         let _still_exists = self.0.volume(id)?;
-        Ok(move |out: &mut dyn Write| snapshot.export(&mut store, out))
+        let host = Arc::clone(&self.0);
+        if let Stored::Blocks(checkpoint) = &stored {
+            host.room_to_unpack(checkpoint)?;
+        }
+        Ok(move |out: &mut dyn Write| match stored {
+            Stored::Files(snapshot) => snapshot.export(&mut store, out),
+            Stored::Blocks(checkpoint) => host.unpack(&checkpoint, &mut store)?.export(out),
+        })
     }
 }
 
@@ -117,29 +123,43 @@ impl HostVolumes {
 
     /// The files of a snapshot. Those of a checkpoint are stored anew on this node, and stay while the returned store lives.
     pub(super) async fn read_files(
-        &self,
+        self: &Arc<Self>,
         id: VolumeId,
         content: Content,
     ) -> Result<(Snapshot, PieceStore), VolumeError> {
-        let mut store = self.store();
-        store.hold.add([manifest_of(content)]);
-        store.hold.add(self.pieces_of(content).await?);
-        let checkpoint = match self.read_stored(content).await? {
-            Stored::Files(snapshot) => return Ok((snapshot, store)),
-            Stored::Blocks(checkpoint) => checkpoint,
+        let (checkpoint, mut store) = match self.read_held(content).await? {
+            (Stored::Files(snapshot), store) => return Ok((snapshot, store)),
+            (Stored::Blocks(checkpoint), store) => (checkpoint, store),
         };
-        let scratch = self.own_directory()?.to_owned();
-        let disk = self.disk.of(&scratch);
+        let host = Arc::clone(self);
         let convert = move || {
-            disk.room_for(2 * content.used_bytes)?;
-            let image = tempfile::tempfile_in(&scratch)?;
-            checkpoint.write_to(&image, &mut store)?;
-            let draft = muster_volume::served::files_of(&image, &scratch, &disk)?;
-            drop(image);
+            let draft = host.unpack(&checkpoint, &mut store)?;
             let files = draft.store(id, None, &mut store)?.ok_or(io::ErrorKind::NotFound)?.content;
             Ok((Snapshot::read(&read_manifest(files, &mut store)?, &mut store)?, store))
         };
         blocking(convert).await.map_err(unwrapped)
+    }
+
+    /// No node removes the pieces of the snapshot while the returned store lives.
+    async fn read_held(&self, content: Content) -> Result<(Stored, PieceStore), VolumeError> {
+        let store = self.store();
+        store.hold.add([manifest_of(content)]);
+        store.hold.add(self.pieces_of(content).await?);
+        Ok((self.read_stored(content).await?, store))
+    }
+
+    /// Blocks.
+    fn unpack(&self, checkpoint: &Checkpoint, store: &mut PieceStore) -> io::Result<Draft> {
+        self.room_to_unpack(checkpoint)?;
+        let scratch = self.own_directory()?;
+        let image = tempfile::tempfile_in(scratch)?;
+        checkpoint.write_to(&image, store)?;
+        muster_volume::served::files_of(&image, scratch, &self.disk)
+    }
+
+    /// For the image, and for the files in it.
+    fn room_to_unpack(&self, checkpoint: &Checkpoint) -> io::Result<()> {
+        Ok(self.disk.of(self.own_directory()?).room_for(2 * checkpoint.data_bytes())?)
     }
 
     /// A snapshot on which one of files can build. A checkpoint has nothing for that.
@@ -171,13 +191,14 @@ impl HostVolumes {
     /// The pieces of a snapshot on which a new one must not build, because this node has no intact copy and cannot fetch one.
     /// If that is so for the manifest, only its digest. A piece is read only if its file has changed since it was last read.
     pub(super) async fn lost_pieces(&self, content: Content) -> Result<BTreeSet<PackageDigest>, VolumeError> {
+        match self.pieces_of(content).await {
+            Err(PackageError::Lost(_) | PackageError::NotFetched { .. }) => Ok([content.manifest].into()),
+            pieces => self.lost_among(pieces?).await,
+        }
+    }
+
+    pub(super) async fn lost_among(&self, pieces: Vec<Blob>) -> Result<BTreeSet<PackageDigest>, VolumeError> {
         let blobs = &self.packages.blobs;
-        let pieces = match self.pieces_of(content).await {
-            Err(PackageError::Lost(_) | PackageError::NotFetched { .. }) => {
-                return Ok([content.manifest].into());
-            }
-            pieces => pieces?,
-        };
         let mut lost = BTreeSet::new();
         for piece in blobs.lacking(pieces).await? {
             match blobs.obtain(piece).await {

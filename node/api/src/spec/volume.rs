@@ -15,17 +15,19 @@ pub struct VolumeSpec {
     /// Relative to the working directory, or absolute except with the process engine. A path that ends in `.db`, `.db3`,
     /// `.sqlite` or `.sqlite3` is an SQLite file, and any other a directory.
     pub path: String,
-    /// In MiB, 1 to 32,768. If absent, 1,024. A volume grows, but never shrinks.
+    /// In MiB, 1 to 32,768. A volume grows, but never shrinks. If absent, it counts as what its files take, and may grow
+    /// to 16,384 within its owner's limit. With tenants, `shared` or `durability = "snapshot"`, the default is 1,024.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_mb: Option<u32>,
-    /// What happens if its host is lost while it may have unsaved writes.
+    /// With `durability = "snapshot"`: what happens if its host is lost while it may have unsaved writes.
     #[serde(default)]
     pub failover: Failover,
     /// Whether it is in the hosts' `volumes.shared_dir`, so that instances can run on several hosts. It then has no snapshots,
     /// and its size is not enforced.
     #[serde(default)]
     pub shared: bool,
-    /// What a response says about the writes before it. If absent, `"snapshot"`.
+    /// What a response says about the writes before it. If absent, `"synced"` for a TCP server or an accessory, and otherwise
+    /// `"replicated"`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub durability: Option<Durability>,
@@ -33,7 +35,7 @@ pub struct VolumeSpec {
 
 printed!(VolumeSpec; shown: name, path, size_mb, failover, shared, durability);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]

@@ -7,12 +7,13 @@ mod draft;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 
 use bincode::config::{Config, standard};
-use muster_core::ids::VolumeId;
+use muster_core::ids::{PackageDigest, VolumeId};
 use muster_pieces::{Manifest, Piece, Store};
 use rangemap::RangeMap;
 use serde::{Deserialize, Serialize};
@@ -96,9 +97,22 @@ impl Checkpoint {
         self.blocks
     }
 
+    pub fn packs(&self) -> &[Piece] {
+        &self.packs
+    }
+
     /// What the blocks that are not zeros take.
     pub fn data_bytes(&self) -> u64 {
         self.extents.iter().map(|(blocks, _)| bytes_in(blocks.end - blocks.start)).sum()
+    }
+
+    /// The blocks that these pieces have. They always include the first one, so that writing them makes a new root.
+    pub fn blocks_in(&self, pieces: &BTreeSet<PackageDigest>) -> Vec<Blocks> {
+        let own = self
+            .extents
+            .iter()
+            .filter(|(_, source)| pieces.contains(&self.packs[source.pack as usize].digest));
+        own.map(|(blocks, _)| blocks.clone()).chain(std::iter::once(0..1)).collect()
     }
 
     /// Writes the image into an empty file, with holes for its zeros.

@@ -130,6 +130,27 @@ impl Image {
         Ok(())
     }
 
+    /// See [`FromNode::Rewrite`](crate::wire::FromNode::Rewrite).
+    pub(super) fn rewrite(&self, extents: Vec<Blocks>) -> io::Result<()> {
+        let mut log = self.log.lock();
+        for block in extents.into_iter().flatten() {
+            if self.state.lock().places.get(&block) == Some(&Place::Cache) {
+                let mut data = [0; BLOCK_BYTES];
+                self.or_fail(self.cache.read_exact_at(&mut data, bytes_in(block)))?;
+                let bytes = Record { blocks: block..block + 1, data: &data }.encode(self.epoch, log.end());
+                self.or_fail(log.append(&bytes))?;
+            }
+        }
+        let mut state = self.state.lock();
+        state.end = log.end();
+        state.announce();
+        Ok(())
+    }
+
+    pub(super) fn has_node(&self) -> bool {
+        self.state.lock().node.is_some()
+    }
+
     /// This host syncs while the followers do.
     pub(super) fn flush(&self) -> io::Result<()> {
         let mut log = self.log.lock();

@@ -13,8 +13,10 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use muster_core::ids::CopyId;
+use nix::sys::signal::{SigSet, Signal};
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 
@@ -27,6 +29,7 @@ pub(crate) const HELPER: Helper =
     Helper { name: c"muster-volumes", argument: "--volume-server", socket: "server-1.sock" };
 
 type Images = Mutex<BTreeMap<CopyId, Weak<Image>>>;
+static IMAGES: Images = Mutex::new(BTreeMap::new());
 
 /// The name of an image's file, by which its loop device can be found.
 pub fn file_name(epoch: CopyId) -> String {
@@ -55,16 +58,26 @@ async fn tell(directory: &Path, greeting: &Greeting) {
 pub(crate) fn run() -> io::Result<()> {
     // The kernel frees memory by writing to images, so it must not make this process wait for that. Threads inherit the setting.
     let _not_in_every_container = rustix::process::configure_io_flusher_behavior(true);
-    static IMAGES: Images = Mutex::new(BTreeMap::new());
-    let has_work = |is_orphan: bool| {
-        let mut images = IMAGES.lock();
-        images.retain(|_, image| image.strong_count() > 0);
-        if is_orphan {
-            images.values().filter_map(Weak::upgrade).for_each(|image| image.dismiss());
+    // A host that shuts down sends it to the apps too, which then save their data.
+    let terminate = SigSet::from(Signal::SIGTERM);
+    terminate.thread_block()?;
+    std::thread::spawn(move || {
+        let _ends_only_at_the_signal = terminate.wait();
+        while has_images(true) {
+            std::thread::sleep(Duration::from_millis(50));
         }
-        !images.is_empty()
-    };
-    HELPER.serve(|node| converse(&IMAGES, node), has_work)
+        std::process::exit(0);
+    });
+    HELPER.serve(|node| converse(&IMAGES, node), has_images)
+}
+
+/// `is_alone`: no node will come for the images that have none.
+fn has_images(is_alone: bool) -> bool {
+    let mut images = IMAGES.lock();
+    images.retain(|_, image| image.strong_count() > 0);
+    let unattended = images.values().filter_map(Weak::upgrade).filter(|image| is_alone && !image.has_node());
+    unattended.for_each(|image| image.dismiss());
+    !images.is_empty()
 }
 
 fn converse(images: &Images, mut node: UnixStream) -> io::Result<()> {
@@ -103,6 +116,11 @@ fn converse(images: &Images, mut node: UnixStream) -> io::Result<()> {
             FromNode::Fill { blocks, data } => image.fill(&blocks, &data),
             FromNode::Fail(why) => image.fail(why),
             FromNode::Dismiss => image.dismiss(),
+            FromNode::Rewrite(blocks) => {
+                // A flush may have the log, and wait for this thread.
+                let image = Arc::clone(&image);
+                let _the_node_asks_again = std::thread::Builder::new().spawn(move || image.rewrite(blocks));
+            }
         }
     }
     image.disconnect(connection);

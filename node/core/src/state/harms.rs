@@ -71,10 +71,9 @@ impl ClusterState {
                 self.harms_of_put(name, *if_version, after, actor)
             }
             Command::Functions(F::Seeded(put)) => self.harms_of_put(&put.name, put.if_version, after, actor),
-            Command::Functions(F::Edit { name, .. } | F::RollBack { name, .. }) => {
-                self.harms_of_spec(name, after)
-            }
-            Command::Functions(F::Restore(restore)) => self.harms_of_spec(&restore.name, after),
+            Command::Functions(F::Edit { name, .. }) => self.harms_of_spec(name, after),
+            Command::Functions(F::RollBack { name, .. }) => self.harms_of_way_back(name, after),
+            Command::Functions(F::Restore(restore)) => self.harms_of_way_back(&restore.name, after),
             Command::Functions(F::Delete { name, .. }) if is_deployment => {
                 [self.volumes_left(name, None), self.files_dropped(name, after)].concat()
             }

@@ -11,7 +11,7 @@ use crate::mutant;
 use crate::rejection::Rejection;
 use crate::units::{Millis, Timestamp};
 use crate::version::SAFE_DEFAULTS_SINCE;
-use crate::volumes::{Cause, Durability, Trouble, VOLUMES_MAX, Volume};
+use crate::volumes::{Cause, Durability, SIZE_MB_ELASTIC, Trouble, VOLUMES_MAX, Volume};
 
 const RESIZED: &str = "its volume gets another size";
 
@@ -211,7 +211,7 @@ impl ClusterState {
                 Ok(())
             });
             let durability =
-                spec.as_ref().and_then(|spec| Some(spec.durability_of(spec.hosting.volumes.get(at)?)));
+                spec.as_ref().and_then(|spec| Some(self.durability_of(spec, spec.hosting.volumes.get(at)?)));
             let is_replicated = durability.is_some_and(Durability::survives_host);
             // No client sees the writes of a release before they are saved, so its host may be lost without a loss.
             let is_early = is_replicated
@@ -288,14 +288,17 @@ impl ClusterState {
                 )));
             }
             count += usize::from(known.is_none());
-            added_mb += wanted.size_in_effect_mb().saturating_sub(known.map_or(0, |known| known.size_mb));
+            if !self.is_elastic(spec, wanted) {
+                let counted_mb = known.map_or(0, |known| known.counted_bytes() >> 20);
+                added_mb += u64::from(wanted.size_in_effect_mb()).saturating_sub(counted_mb);
+            }
         }
         if count > VOLUMES_MAX {
             return Err(Rejection::Limit { what: "volumes".into(), max: VOLUMES_MAX as u64 });
         }
         // A user who manages an admin's function does not get around the user's own limit.
         let accountable = if self.accounts.is_admin(owner) { caller } else { owner };
-        self.check_volume_room(accountable, u64::from(added_mb) << 20)
+        self.check_volume_room(accountable, added_mb << 20)
     }
 
     fn check_worker_volumes(
@@ -374,15 +377,22 @@ impl ClusterState {
     fn provide_volumes(&mut self, name: &FunctionName, function: &Function) {
         let current = function.current();
         for wanted in &current.spec.hosting.volumes {
+            let is_elastic = self.is_elastic(&current.spec, wanted);
+            let wanted_mb = if is_elastic { SIZE_MB_ELASTIC } else { wanted.size_in_effect_mb() };
             let Some((id, known)) = self.volumes.find(name, &wanted.name) else {
-                self.volumes.create(current.change.0, Volume::new(name, &function.owner, wanted, self.clock));
+                let new = Volume::new(name, &function.owner, wanted, self.clock);
+                self.volumes.create(current.change.0, Volume { size_mb: wanted_mb, is_elastic, ..new });
                 continue;
             };
-            let size_mb = known.size_mb.max(wanted.size_in_effect_mb());
+            let used_mb = u32::try_from((known.used_bytes() / 4 * 5) >> 20).unwrap_or(u32::MAX);
+            let least_mb =
+                if known.is_elastic && !is_elastic { used_mb.min(known.size_mb) } else { known.size_mb };
+            let size_mb = least_mb.max(wanted_mb);
             let is_resized = size_mb != known.size_mb && !known.is_shared;
             let is_postponed = is_resized && self.version >= SAFE_DEFAULTS_SINCE && self.has_command(known);
             self.volumes.update(id, |volume| {
                 volume.size_mb = size_mb;
+                volume.is_elastic = is_elastic;
                 volume.failover = wanted.failover;
                 volume.is_resize_postponed |= is_postponed;
             });

@@ -1,5 +1,6 @@
 //! Applies the commands of [`volumes`](crate::volumes).
 
+mod defaults;
 mod log;
 mod outside;
 mod seeds;
@@ -211,9 +212,11 @@ impl ClusterState {
 
     fn fail_over(&mut self, id: VolumeId) -> CommandResult {
         let version = self.version;
+        let host = self.volumes.existing(id)?.open_on().and_then(|host| self.nodes.get(host));
+        let down_since = host.filter(|host| host.condition == Condition::Down).map(|host| host.changed_at);
         self.change_volume(id, |volume, now| {
             if volume.log.is_some() {
-                volume.seal(now + FENCE);
+                volume.seal(now.max(down_since.unwrap_or(now) + FENCE));
             } else {
                 volume.abandon_copy(now, version);
             }
@@ -237,6 +240,10 @@ impl ClusterState {
         self.packages.replace_snapshots(&before.contents(), &after.contents(), self.version, self.clock)?;
         self.volumes.update(id, |volume| *volume = after);
         self.after_tenant_volume(id, &before);
+        if before.is_elastic && self.volumes.get(id).is_some_and(|it| it.used_bytes() != before.used_bytes())
+        {
+            self.charge_packages();
+        }
         Ok(Reply::Done)
     }
 
@@ -356,6 +363,11 @@ impl ClusterState {
                 content.used_bytes >> 20,
                 volume.size_mb
             )));
+        }
+        if let Origin::Import(content) = from
+            && volume.is_elastic
+        {
+            self.check_volume_room(&volume.owner, content.used_bytes.saturating_sub(volume.used_bytes()))?;
         }
         let version = self.version;
         // A log is given up only if that is asked for again, because even the logs of the hosts that are up have failed.

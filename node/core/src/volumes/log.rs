@@ -12,8 +12,9 @@ use crate::ids::{CopyId, NodeId};
 use crate::mutant;
 use crate::units::Millis;
 
-/// How long a host may be down before its logs are sealed. A node that has crashed is back sooner.
-pub const SEALED_AFTER: Millis = Millis::from_secs(2);
+/// How long a host may be down before its logs are sealed. A node that has crashed is back sooner. The [fence](super::FENCE)
+/// runs meanwhile, because a host that counts as down pauses the instances with a log, as if it had no quorum.
+pub const SEALED_AFTER: Millis = Millis::from_secs(5);
 
 /// A number of bytes from the start of an epoch's log. It is always the boundary of a record.
 pub type Position = u64;

@@ -27,7 +27,7 @@ pub use self::outside::{
 };
 pub(crate) use self::outside::{SetAside, Setup, WRITERS_MAX};
 pub use self::spec::{
-    Durability, Failover, MOUNTS_MAX, SIZE_MB_DEFAULT, SIZE_MB_MAX, VolumeSpec, is_database,
+    Durability, Failover, MOUNTS_MAX, SIZE_MB_DEFAULT, SIZE_MB_ELASTIC, SIZE_MB_MAX, VolumeSpec, is_database,
 };
 pub use self::succession::{Attempt, Previous, RestoreStep, Room, SUCCESSION_SINCE, Setback};
 use crate::functions::Function;
@@ -210,7 +210,7 @@ pub struct Volume {
     pub is_detached: bool,
     /// The name of its SQLite file, if it was created as one.
     pub file: Option<String>,
-    /// It never shrinks, because only its host knows what its files need now.
+    /// It shrinks only when it stops being elastic, because only its host knows what its files need now.
     pub size_mb: u32,
     pub failover: Failover,
     /// A shared volume is never open, and has only its first snapshot.
@@ -270,6 +270,10 @@ pub struct Volume {
     /// Set if the copy on its home is an epoch, and while that is sealed.
     #[serde(with = "Since::<20>")]
     pub log: Option<Log>,
+    /// Whether it counts as what its files take, and may grow as far as its owner's limit allows. That is so for a replicated
+    /// volume without a stated size, unless its app has tenants.
+    #[serde(with = "Since::<20>")]
+    pub is_elastic: bool,
 }
 
 impl Volume {
@@ -309,6 +313,7 @@ impl Volume {
             outside: None,
             is_resize_postponed: false,
             log: None,
+            is_elastic: false,
         }
     }
 
@@ -350,7 +355,7 @@ impl Volume {
 
     /// What it counts as for limits and statements. Nothing is reserved for a tenant.
     pub fn counted_bytes(&self) -> u64 {
-        if self.tenant.is_some() { self.used_bytes() } else { self.size_bytes() }
+        if self.tenant.is_some() || self.is_elastic { self.used_bytes() } else { self.size_bytes() }
     }
 
     /// Adds a snapshot that responses wait for. One in each period stays, as if it were a periodic one.
@@ -404,7 +409,9 @@ impl Volume {
     }
 
     pub(crate) fn add_snapshot(&mut self, cause: Cause, content: Content, at: Timestamp, version: Version) {
-        let budget_bytes = 2 * self.size_bytes();
+        let least_bytes = u64::from(SIZE_MB_DEFAULT) << 20;
+        let budget_bytes =
+            2 * if self.is_elastic { content.used_bytes.max(least_bytes) } else { self.size_bytes() };
         self.history.add(cause, content, at, budget_bytes, version);
         if self.tenant.is_some() {
             self.history.thin_for_tenant(version);

@@ -9,6 +9,8 @@ use crate::layout::Since;
 /// Volumes of one app.
 pub const MOUNTS_MAX: usize = 8;
 pub const SIZE_MB_DEFAULT: u32 = 1_024;
+/// The size of an [elastic](super::Volume::is_elastic) volume. PostgreSQL alone may keep 1 GB of WAL.
+pub const SIZE_MB_ELASTIC: u32 = 16_384;
 /// A host keeps the list of a volume's blocks in memory while it takes a snapshot.
 pub const SIZE_MB_MAX: u32 = 32_768;
 const PATH_MAX: usize = 200;
@@ -23,7 +25,7 @@ pub struct VolumeSpec {
     pub size_mb: Option<u32>,
     pub failover: Failover,
     pub shared: bool,
-    /// See [`Spec::durability_of`].
+    /// See [`ClusterState::durability_of`](crate::ClusterState::durability_of).
     #[serde(serialize_with = "Durability::write", deserialize_with = "Since::<19>::deserialize")]
     pub durability: Durability,
 }
@@ -47,6 +49,14 @@ pub enum Durability {
 impl Durability {
     pub fn survives_host(self) -> bool {
         matches!(self, Durability::Replicated | Durability::Synced)
+    }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Durability::Replicated => "replicated",
+            Durability::Synced => "synced",
+            Durability::Unstated | Durability::Snapshot => "snapshot",
+        }
     }
 
     fn write<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -122,14 +132,6 @@ impl Spec {
     /// Whether it has a volume that is on one host. Then its instances are too, and only one version runs at a time.
     pub fn has_local_volumes(&self) -> bool {
         self.hosting.volumes.iter().any(|volume| !volume.shared)
-    }
-
-    /// For one of its volumes. It is never [`Durability::Unstated`].
-    pub fn durability_of(&self, volume: &VolumeSpec) -> Durability {
-        match volume.durability {
-            Durability::Unstated => Durability::Snapshot,
-            stated => stated,
-        }
     }
 
     /// Whether it has a local volume and at most one instance for it. That instance must exit before its replacement starts.

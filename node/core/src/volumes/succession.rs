@@ -67,7 +67,7 @@ impl Room {
     pub(crate) fn holds<'a>(self, volumes: impl Iterator<Item = &'a Volume>) -> bool {
         // An image also has the tables and the journal of its file system.
         let bytes = |volume: &Volume| {
-            if self.has_images && !volume.is_replicated() {
+            if self.has_images && !volume.is_replicated() && !volume.is_elastic {
                 volume.size_bytes() / 8 * 9
             } else {
                 volume.used_bytes()

@@ -53,7 +53,7 @@ fn row(volume: &Volume) -> Html {
         th scope="row" { a href=(page_of(&volume.id)) title="Show its snapshots" { (volume.name) } }
         td { @if let Some(path) = &volume.path { code { (path) } } @else { "not in use" } }
         td { (badge(&volume.state)) }
-        td { @if volume.replicated { "replicated" } @else { "snapshot" } }
+        td { (volume.durability.as_deref().unwrap_or("–")) }
         td.number { @if let Some(node) = volume.node { (node) } @else { "–" } }
         td.number { @if latest.is_some() { (number(volume.used_bytes.div_ceil(1 << 20))) } @else { "–" } }
         td.number { (number(volume.size_mb.into())) }

@@ -149,7 +149,7 @@ async fn a_restore_gives_no_files_to_other_callers() {
 async fn a_restore_names_the_tenants_whose_files_the_backup_lacks() {
     let desk = Desk::new(Engine::Process).await;
     let settings = "command = ['sh']\nprotocol = 'stdio'\ntenants.from = 'header'\n\
-                    volumes = [{ name = 'data', path = 'data', size_mb = 8 }]";
+                    volumes = [{ name = 'data', path = 'data', size_mb = 8, durability = 'snapshot' }]";
     desk.write("notes", &[("function.toml", settings)]);
     desk.shell("muster up notes; muster tenants notes --tenant late --create");
     desk.note("notes", "good", "echo 1 >data/list");

@@ -9,7 +9,8 @@ use muster_core::ids::VolumeId;
 use muster_core::volumes::{Content, Log, LogStep};
 use muster_volume::Store;
 
-use super::LoggedCopy;
+use super::{Base, LoggedCopy};
+use crate::packages::{PackageError, blob_of};
 use crate::volumes::store::{Stored, unwrapped};
 use crate::volumes::{HostVolumes, Upload, VolumeError, blocking};
 
@@ -46,35 +47,68 @@ impl HostVolumes {
         if position < log.epoch.checkpoint {
             return Err(VolumeError::Busy("a later checkpoint has been made"));
         }
-        let mut upload = if position == log.epoch.checkpoint {
-            self.secure(log.base, self.packages.blobs.hold()).await?
-        } else {
-            let previous = Checkpoint::clone(&base.checkpoint);
-            let range = log.epoch.checkpoint..position;
-            let folded = self.fold(copy.volume, &log, previous, range).await;
-            if folded.is_err() && !log.epoch.followers.is_empty() {
-                let mut reader = self.member(copy.volume, copy.epoch).files.reader();
-                if blocking(move || reader.end_after(log.epoch.checkpoint)).await? < position
-                    && self.observe(copy).is_some_and(|now| now.epoch.checkpoint == log.epoch.checkpoint)
-                {
-                    // It then continues from the logs of its followers.
-                    copy.image.fail("its log is damaged".to_owned()).await;
-                }
-            }
-            let Folded { checkpoint, upload } = folded?;
-            let step = LogStep::Checkpoint { position, content: upload.content };
-            self.advance_log(copy.volume, copy.epoch, step).await?;
-            copy.image.read_from(Arc::clone(&checkpoint));
-            self.observe(copy);
-            base.manifest = upload.content.manifest;
-            base.checkpoint = checkpoint;
-            base.added_bytes += upload.content.added_bytes;
-            upload
-        };
+        let stored = self.advance(copy, &mut base, &log, position).await;
+        if stored.is_err() {
+            self.repair(copy, &base, &log, position).await?;
+        }
+        let mut upload = stored?;
         if at.is_some() {
             upload.content.added_bytes = std::mem::take(&mut base.added_bytes);
         }
         Ok(upload)
+    }
+
+    async fn advance(
+        &self,
+        copy: &LoggedCopy,
+        base: &mut Base,
+        log: &Log,
+        position: Position,
+    ) -> Result<Upload, VolumeError> {
+        if position == log.epoch.checkpoint {
+            return self.secure(log.base, self.packages.blobs.hold()).await;
+        }
+        let previous = Checkpoint::clone(&base.checkpoint);
+        let Folded { checkpoint, upload } =
+            self.fold(copy.volume, log, previous, log.epoch.checkpoint..position).await?;
+        let step = LogStep::Checkpoint { position, content: upload.content };
+        self.advance_log(copy.volume, copy.epoch, step).await?;
+        copy.image.read_from(Arc::clone(&checkpoint));
+        self.observe(copy);
+        let added_bytes = base.added_bytes + upload.content.added_bytes;
+        *base = Base { manifest: upload.content.manifest, checkpoint, added_bytes };
+        Ok(upload)
+    }
+
+    /// After a checkpoint has failed, looks for damage that would make the next one fail too.
+    async fn repair(
+        &self,
+        copy: &LoggedCopy,
+        base: &Base,
+        log: &Log,
+        position: Position,
+    ) -> Result<(), VolumeError> {
+        let start = log.epoch.checkpoint;
+        let mut reader = self.member(copy.volume, copy.epoch).files.reader();
+        if !log.epoch.followers.is_empty()
+            && blocking(move || reader.end_after(start)).await? < position
+            && self.observe(copy).is_some_and(|now| now.epoch.checkpoint == start)
+        {
+            // It then continues from the logs of its followers.
+            copy.image.fail("its log is damaged".to_owned()).await;
+        }
+        let mut lost = self.lost_pieces(log.base).await?;
+        if lost.contains(&log.base.manifest) {
+            lost.extend(self.lost_among(base.checkpoint.packs().iter().map(blob_of).collect()).await?);
+        }
+        if let Some(&digest) = lost.first() {
+            tracing::warn!(volume = %copy.volume, pieces = lost.len(), "a checkpoint has lost pieces, and is stored anew");
+            copy.image.rewrite(base.checkpoint.blocks_in(&lost)).await;
+            // The next attempt may succeed, so this is reported only if it lasts.
+            let last_problem = "no working node has an intact copy".to_owned();
+            return Err(PackageError::NotFetched { digest, last_problem }.into());
+        }
+        Ok(())
     }
 
     /// Applies a part of this node's log to the epoch's checkpoint.

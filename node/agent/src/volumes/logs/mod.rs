@@ -11,15 +11,17 @@ mod opening;
 mod recovery;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use muster_block::{Checkpoint, HostedImage, Mount, Usage};
 use muster_core::ClusterState;
 use muster_core::ids::{CopyId, NodeId, PackageDigest, VolumeId};
-use muster_core::volumes::{Command, Log, LogStep};
+use muster_core::volumes::{Command, Log, LogStep, Volume};
 use muster_net::rpc::Router;
 use muster_net::tasks::Retry;
+use muster_volume::served::Settling;
 use parking_lot::Mutex;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::sleep;
@@ -89,16 +91,27 @@ pub(super) fn register(host: &Arc<HostVolumes>, router: &mut Router) {
 }
 
 impl LoggedCopy {
-    /// Returns once a majority has all earlier writes. See [`Mount::sync`].
-    pub(super) async fn sync(&self, closes: bool) -> Result<Usage, VolumeError> {
-        match self.mount.sync(closes).await {
-            Ok(usage) => Ok(usage),
-            Err(error) => {
-                // The file system may have dropped writes, so it must not be used again.
-                self.image.fail(format!("it cannot be synced: {error}")).await;
-                Err(VolumeError::Missing(self.volume))
-            }
+    /// Returns once a majority has all earlier writes.
+    pub(super) async fn flush(&self) -> Result<(), VolumeError> {
+        self.or_fail(self.mount.flush().await).await
+    }
+
+    /// Like [`flush`](Self::flush), for a snapshot. See [`Mount::settle`].
+    pub(super) async fn settle(&self, settling: Settling) -> Result<Usage, VolumeError> {
+        self.or_fail(self.mount.settle(settling).await).await
+    }
+
+    /// About what its next snapshot has to store.
+    pub(super) fn unsaved_bytes(&self, volume: &Volume) -> u64 {
+        self.image.end().saturating_sub(volume.log.as_ref().map_or(0, |log| log.epoch.checkpoint))
+    }
+
+    /// After a sync has failed, the file system may have dropped writes, so it must not be used again.
+    async fn or_fail<T>(&self, synced: io::Result<T>) -> Result<T, VolumeError> {
+        if let Err(error) = &synced {
+            self.image.fail(format!("it cannot be synced: {error}")).await;
         }
+        synced.map_err(|_is_its_failure| VolumeError::Missing(self.volume))
     }
 }
 
@@ -111,7 +124,25 @@ impl Volumes {
         }
         host.catch_up().await;
         host.find_members().await;
-        let mut changes = host.consensus.changes();
+        tokio::join!(host.do_chores(), host.watch_helpers());
+    }
+}
+
+impl HostVolumes {
+    /// Kills a server or a mounter that hangs, because its apps would wait for ever. They then continue from their logs.
+    async fn watch_helpers(&self) {
+        let mut watch = muster_block::Watch::default();
+        loop {
+            sleep(Duration::from_secs(1)).await;
+            let has_images = !self.logs.hosted.lock().is_empty();
+            if has_images && let Some(name) = watch.check(&self.directory).await {
+                tracing::warn!("`{name}` has stopped responding, and was killed");
+            }
+        }
+    }
+
+    async fn do_chores(self: &Arc<Self>) {
+        let mut changes = self.consensus.changes();
         let mut seen = muster_core::volumes::Volumes::default();
         let mut tasks = JoinSet::new();
         let mut running = BTreeSet::new();
@@ -119,16 +150,16 @@ impl Volumes {
         loop {
             // A disk that hangs must not hold up this loop.
             if measuring.as_ref().is_none_or(JoinHandle::is_finished) {
-                let host = Arc::clone(host);
+                let host = Arc::clone(self);
                 measuring = Some(tokio::task::spawn_blocking(move || host.measure_disk()));
             }
-            let state = host.consensus.cluster_state();
+            let state = self.consensus.cluster_state();
             while let Some(done) = tasks.try_join_next() {
                 running.remove(&done.expect("no chore panics"));
             }
-            for (volume, epoch, chore) in host.chores(&state) {
+            for (volume, epoch, chore) in self.chores(&state) {
                 if running.insert((epoch, chore)) {
-                    let host = Arc::clone(host);
+                    let host = Arc::clone(self);
                     tasks.spawn(async move {
                         host.do_chore(volume, epoch, chore).await;
                         (epoch, chore)
@@ -138,7 +169,7 @@ impl Volumes {
             seen.clone_from(&state.volumes);
             let has_logs = !running.is_empty() || state.volumes.iter().any(|(_, it)| it.log.is_some());
             let changed =
-                changes.wait_for(|_index| !host.consensus.with_state(|it| it.volumes.is_clone_of(&seen)));
+                changes.wait_for(|_index| !self.consensus.with_state(|it| it.volumes.is_clone_of(&seen)));
             tokio::select! {
                 Ok(()) = async { changed.await.map(drop) } => {}
                 () = sleep(CHECK_EVERY), if has_logs => {}
@@ -146,9 +177,7 @@ impl Volumes {
             }
         }
     }
-}
 
-impl HostVolumes {
     /// The epoch of this host with this id, unless its image has failed.
     pub(super) fn hosted(&self, epoch: CopyId) -> Option<Arc<LoggedCopy>> {
         self.logs.hosted.lock().get(&epoch).filter(|copy| copy.image.failure().is_none()).cloned()

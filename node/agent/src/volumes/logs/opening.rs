@@ -9,7 +9,7 @@ use muster_block::{Checkpoint, CheckpointDraft, HostedImage, Mount, Opening, ser
 use muster_core::ids::{CopyId, InstanceId, VolumeId};
 use muster_core::instances::{self, DrainReason};
 use muster_core::version::SAFE_DEFAULTS_SINCE;
-use muster_core::volumes::{Command, Content, Epoch, Log, LogStep, Volume};
+use muster_core::volumes::{Command, Content, Durability, Epoch, Log, LogStep, Volume};
 use muster_volume::Store;
 use muster_volume::image::Obstacle;
 use muster_volume::served::{self, Fit};
@@ -34,12 +34,16 @@ fn program() -> io::Result<&'static Path> {
 }
 
 impl HostVolumes {
-    /// Whether a new copy of a volume should be an epoch. A worker follows what the volume's app says.
-    pub(in crate::volumes) fn wants_log(&self, volume: &Volume, need: &VolumeRequest<'_>) -> bool {
+    /// A worker follows what the volume's app says.
+    fn durability(&self, volume: &Volume, need: &VolumeRequest<'_>) -> Durability {
         let state = self.consensus.cluster_state();
-        let durability = need.launch.spec.durability_of(state.spec_of_volume(volume).unwrap_or(need.spec));
-        durability.survives_host()
-            && state.version >= SAFE_DEFAULTS_SINCE
+        state.current_durability(volume).unwrap_or_else(|| state.durability_of(&need.launch.spec, need.spec))
+    }
+
+    /// Whether a new copy of a volume should be an epoch.
+    pub(in crate::volumes) fn wants_log(&self, volume: &Volume, need: &VolumeRequest<'_>) -> bool {
+        self.durability(volume, need).survives_host()
+            && self.consensus.with_state(|state| state.version) >= SAFE_DEFAULTS_SINCE
             && !self.is_simulated()
             && program().is_ok()
             && why_no_logs().is_none()
@@ -53,7 +57,8 @@ impl HostVolumes {
         let id = need.id;
         self.disk.of(self.own_directory()?).room_for(0).map_err(io::Error::from)?;
         let (volume, latest) = self.seeded(need).await?;
-        let fit = Fit { size_mb: volume.size_mb, owners: need.owners };
+        let keeps_order = self.durability(&volume, need) == Durability::Replicated;
+        let fit = Fit { size_mb: volume.size_mb, owners: need.owners, keeps_order };
         let (base, checkpoint, _upload) = self.first_checkpoint(need, latest.content, fit).await?;
         let followers = self.followers(&self.consensus.cluster_state(), &BTreeSet::new());
         let epoch = Epoch {
@@ -73,7 +78,8 @@ impl HostVolumes {
         blocking(move || member.create_directory(&host)).await?;
         let opening = self.opening(id, &log, &checkpoint);
         let (image, file) = HostedImage::create(program()?.to_owned(), opening, self.link(id)).await?;
-        let mounting = Mount::new(program()?, &self.directory, file, fit);
+        let size_mb = self.consensus.with_state(|state| state.allowed_mb(&volume));
+        let mounting = Mount::new(program()?, &self.directory, file, Fit { size_mb, ..fit });
         let mount = self.while_observing(id, log.epoch.id, &image, mounting).await?;
         tracing::info!(volume = %id, snapshot = latest.number, "a volume was opened from a snapshot");
         Ok(self.add_hosted(id, &volume, &log, checkpoint, image, mount))
@@ -81,7 +87,7 @@ impl HostVolumes {
 
     /// The snapshot itself, if it is a checkpoint with the volume's size. The app continues with a smaller one if it must.
     async fn first_checkpoint(
-        &self,
+        self: &Arc<Self>,
         need: &VolumeRequest<'_>,
         content: Content,
         fit: Fit,
@@ -108,7 +114,7 @@ impl HostVolumes {
 
     /// Copies the files of a snapshot into a new image. Nothing refers to that until the epoch begins, so a crash changes nothing.
     async fn convert(
-        &self,
+        self: &Arc<Self>,
         need: &VolumeRequest<'_>,
         content: Content,
         fit: Fit,

@@ -1,11 +1,11 @@
 //! What a new spec drops of an app's restrictions and data, and whose app it replaces.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::accounts::{Action, Pattern};
 use crate::consequences::{Consequence, Harm};
 use crate::functions::{Function, Spec};
-use crate::ids::{AccountName, FunctionName};
+use crate::ids::{AccountName, FunctionName, VolumeName};
 use crate::state::{Actor, ClusterState};
 use crate::volumes::VolumeSpec;
 
@@ -53,6 +53,38 @@ impl ClusterState {
         opened.chain(self.volumes_left(name, Some(new))).chain(files).collect()
     }
 
+    /// A request to go back to an earlier spec does not itself say `durability = "snapshot"`.
+    pub(super) fn harms_of_way_back(&self, name: &FunctionName, after: &ClusterState) -> Vec<Harm> {
+        let mut harms = self.harms_of_spec(name, after);
+        let Some((function, new)) = self.with_new_spec(name, after) else { return harms };
+        let Some(serving) = function.in_service() else { return harms };
+        let (replicated, plain) =
+            (self.volumes_that(name, &serving.spec, true), self.volumes_that(name, new, false));
+        harms.extend(replicated.intersection(&plain).map(|(app, volume)| {
+            Consequence::Erase.because(format!(
+                "`{app}` would stop replicating its volume `{volume}`, so a lost host would take writes that clients have seen"
+            ))
+        }));
+        harms
+    }
+
+    /// Those of an app and of its accessories.
+    fn volumes_that(
+        &self,
+        name: &FunctionName,
+        spec: &Spec,
+        survive_host: bool,
+    ) -> BTreeSet<(FunctionName, VolumeName)> {
+        let accessories = spec.accessories(name).unwrap_or_default();
+        let mut found = BTreeSet::new();
+        for (app, spec) in accessories.iter().map(|(name, spec)| (name, spec)).chain([(name, spec)]) {
+            let volumes = spec.hosting.volumes.iter();
+            let such = volumes.filter(|it| self.durability_of(spec, it).survives_host() == survive_host);
+            found.extend(such.map(|it| (app.clone(), it.name.clone())));
+        }
+        found
+    }
+
     /// The function with its spec in `after`, if that is another one.
     fn with_new_spec<'s>(
         &'s self,
@@ -90,7 +122,7 @@ impl ClusterState {
             && self.grant_covers(account, &pattern, name)
     }
 
-    /// The volumes with files that the app or an accessory would stop using, or stop replicating. `new`: `None` if the app is deleted.
+    /// The volumes with files that the app or an accessory would stop using. `new`: `None` if the app is deleted.
     ///
     /// Only a version that has served counts, so that the volumes of a failed deployment do not hinder its rollback.
     pub(super) fn volumes_left(&self, name: &FunctionName, new: Option<&Spec>) -> Vec<Harm> {
@@ -100,7 +132,6 @@ impl ClusterState {
         let listed = new.map_or(&[][..], |new| &new.hosting.volumes);
         // Each tenant has its own copy of a volume, unless that is shared.
         let kept = listed.iter().filter(|volume| has_same_users || volume.shared);
-        let kept = kept.filter_map(|volume| Some((new?, volume)));
         let mut harms = self.volumes_not_among(name, old, kept);
         let accessories = new.and_then(|new| new.accessories(name).ok()).unwrap_or_default();
         for (accessory, old) in old.accessories(name).unwrap_or_default() {
@@ -108,7 +139,7 @@ impl ClusterState {
             harms.extend(self.volumes_not_among(
                 &accessory,
                 &old,
-                successor.flat_map(|(_, new)| new.hosting.volumes.iter().map(move |volume| (new, volume))),
+                successor.flat_map(|(_, new)| &new.hosting.volumes),
             ));
         }
         harms
@@ -118,19 +149,12 @@ impl ClusterState {
         &self,
         name: &FunctionName,
         old: &Spec,
-        kept: impl Iterator<Item = (&'s Spec, &'s VolumeSpec)>,
+        kept: impl Iterator<Item = &'s VolumeSpec>,
     ) -> Vec<Harm> {
-        let kept: BTreeMap<_, _> =
-            kept.map(|(spec, it)| ((&it.name, it.shared), spec.durability_of(it))).collect();
+        let kept: BTreeSet<_> = kept.map(|it| (&it.name, it.shared)).collect();
         let mut harms = Vec::new();
-        for listed @ VolumeSpec { name: volume, shared, .. } in &old.hosting.volumes {
-            if let Some(next) = kept.get(&(volume, *shared)) {
-                if old.durability_of(listed).survives_host() && !next.survives_host() {
-                    harms.push(Consequence::Erase.because(format!(
-                        "`{name}` would stop replicating its volume `{volume}`, so a lost host would take writes that \
-                         clients have seen"
-                    )));
-                }
+        for VolumeSpec { name: volume, shared, .. } in &old.hosting.volumes {
+            if kept.contains(&(volume, *shared)) {
                 continue;
             }
             let Some((_, own)) = self.volumes.find(name, volume) else { continue };

@@ -1,0 +1,48 @@
+//! What a volume gets if its spec is silent.
+
+use crate::functions::Spec;
+use crate::state::ClusterState;
+use crate::version::SAFE_DEFAULTS_SINCE;
+use crate::volumes::{Durability, Volume, VolumeSpec};
+
+impl ClusterState {
+    /// For a volume of `spec`. It is never [`Durability::Unstated`].
+    pub fn durability_of(&self, spec: &Spec, volume: &VolumeSpec) -> Durability {
+        match volume.durability {
+            Durability::Unstated if volume.shared || self.version < SAFE_DEFAULTS_SINCE => {
+                Durability::Snapshot
+            }
+            // A server says itself when a client may count on its writes.
+            Durability::Unstated if spec.is_tcp() => Durability::Synced,
+            Durability::Unstated => Durability::Replicated,
+            stated => stated,
+        }
+    }
+
+    /// What the current version of its app asks for. `None` if that does not have the volume.
+    pub fn current_durability(&self, volume: &Volume) -> Option<Durability> {
+        let named = self.spec_of_volume(volume)?;
+        Some(self.durability_of(&self.functions.get(volume.app.as_str())?.current().spec, named))
+    }
+
+    /// See [`Volume::is_elastic`].
+    pub(in crate::state) fn is_elastic(&self, spec: &Spec, volume: &VolumeSpec) -> bool {
+        self.version >= SAFE_DEFAULTS_SINCE
+            && volume.size_mb.is_none()
+            && spec.app.tenants.is_none()
+            && self.durability_of(spec, volume).survives_host()
+    }
+
+    /// How much the files of a volume may take now.
+    pub fn allowed_mb(&self, volume: &Volume) -> u32 {
+        if !volume.is_elastic {
+            return volume.size_mb;
+        }
+        let app = self.functions.get(volume.app.as_str());
+        let accountable =
+            app.map_or(&volume.owner, |app| app.accountable(|name| self.accounts.is_admin(name)));
+        let Some(limit) = self.limits_for_packages(accountable).package_bytes else { return volume.size_mb };
+        let left_bytes = limit.saturating_sub(self.packages.used_bytes(accountable));
+        u32::try_from((volume.used_bytes() + left_bytes) >> 20).unwrap_or(u32::MAX).clamp(1, volume.size_mb)
+    }
+}
