@@ -128,11 +128,17 @@ def gallery(node: Node) -> None:
 
 
 def volume(node: Node) -> None:
-    """A volume is an image with a limit, and its files outlive a deployment."""
+    """A volume is an image with a limit, and its files outlive a deployment and its server."""
     keeper = Keeper(node)
     keeper.deploy()
     keeper.check_volume()
     keeper.check_files_survive(keeper.deploy)
+
+    def kill_server() -> None:
+        node.guest.run("pkill -KILL -x muster-volumes")
+        until("the app writes again", lambda: node.attempt("invoke", "keeper", "-d", "date >data/date").returncode == 0)
+
+    keeper.check_files_survive(kill_server)
 
 
 def sleep(node: Node) -> None:

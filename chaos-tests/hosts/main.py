@@ -20,7 +20,7 @@ OF_NODE: list[Check] = [
     checks.volume, checks.sleep, checks.reboot, checks.proof, checks.removal,
 ]  # fmt: skip
 # Each of these sets up a node of its own. Docker changes the firewall for good, so `container` is the last.
-SETUPS: list[Check] = [setups.upgrade, setups.xfs, setups.btrfs, setups.container]
+SETUPS: list[Check] = [setups.upgrade, setups.host_loss, setups.xfs, setups.btrfs, setups.container]
 # In the order in which they run.
 ALL: list[Check] = [checks.install, *OF_NODE, checks.conformance, *SETUPS]
 

@@ -42,6 +42,12 @@ def upgrade(node: Node) -> None:
         check_never_failed(node)
 
 
+def host_loss(node: Node) -> None:
+    """In a local cluster of three nodes, an app continues with an unsynced write after its node, its server and its files are gone."""
+    node.wipe()
+    node.guest.run("/mnt/guest/host-loss.sh", 900)
+
+
 def xfs(node: Node) -> None:
     """A volume works with the data directory on XFS, even if that is full."""
     on_file_system(node, "xfs")
@@ -96,10 +102,11 @@ def on_file_system(node: Node, kind: str) -> None:
             guest.run("cmp -s /mnt/bin/muster-node /usr/bin/muster-node || dpkg --install /mnt/muster_*.deb")
             node.install(f"{MOUNT_POINT}/muster")
             node.start()
-            keeper = Keeper(node)
-            keeper.deploy()
-            keeper.check_volume()
-            keeper.check_files_survive(keeper.deploy)
+            for has_log in (True, False):
+                keeper = Keeper(node, has_log)
+                keeper.deploy()
+                keeper.check_volume()
+                keeper.check_files_survive(keeper.deploy)
             overwrite_on_a_full_disk(keeper)
     finally:
         until("the disk is no longer in use", lambda: guest.attempt(f"umount {MOUNT_POINT}")[0] == 0)
