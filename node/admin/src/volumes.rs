@@ -467,7 +467,8 @@ fn to_api(
 ) -> api::Volume {
     let now = app.consensus.now();
     let mut shown = api::Volume::default();
-    let stranding = state.stranding(id);
+    let is_moving = state.stranding(id).is_some_and(|stranding| stranding.is_brief);
+    let stranding = state.stranding(id).filter(|_| !is_moving);
     let unrecovered = why_unrecovered(state, id, volume);
     shown.id = id.to_string();
     shown.function = volume.app.to_string();
@@ -490,7 +491,7 @@ fn to_api(
         () if volume.outside.is_some() => OUTSIDE,
         () if volume.is_shared => "shared",
         () if stranding.is_some() || unrecovered.is_some() => "stranded",
-        () if volume.restoring.is_some() || volume.is_sealed() => "restoring",
+        () if volume.restoring.is_some() || volume.is_sealed() || is_moving => "restoring",
         () if volume.is_open => "open",
         () => "closed",
     }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use muster_core::ids::CopyId;
 pub use muster_volume::served::Usage;
-use muster_volume::served::{Fit, ServedImage, Settling};
+use muster_volume::served::{Fit, ServedImage};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
@@ -35,7 +35,8 @@ enum Greeting {
 #[derive(Debug, Serialize, Deserialize)]
 enum Request {
     Flush,
-    Settle(Settling),
+    ShedCopies,
+    Settle { allowed_mb: u32, closes: bool },
 }
 
 /// The file system of an image. It stays mounted while this lives, or an instance has it.
@@ -73,12 +74,20 @@ impl Mount {
         self.request(Request::Flush).await
     }
 
+    /// See [`ServedImage::shed_copies`].
+    ///
+    /// # Errors
+    /// As for [`flush`](Self::flush).
+    pub async fn shed_copies(&self) -> io::Result<()> {
+        self.request(Request::ShedCopies).await
+    }
+
     /// See [`ServedImage::settle`].
     ///
     /// # Errors
     /// As for [`flush`](Self::flush).
-    pub async fn settle(&self, settling: Settling) -> io::Result<Usage> {
-        self.request(Request::Settle(settling)).await
+    pub async fn settle(&self, allowed_mb: u32, closes: bool) -> io::Result<Usage> {
+        self.request(Request::Settle { allowed_mb, closes }).await
     }
 
     async fn request<T: DeserializeOwned + Send + 'static>(&self, request: Request) -> io::Result<T> {
@@ -122,7 +131,8 @@ fn converse(mut node: UnixStream) -> io::Result<()> {
     loop {
         let response = match wire::receive_blocking(&mut requests)? {
             Request::Flush => encode(image.flush()),
-            Request::Settle(settling) => encode(image.settle(settling)),
+            Request::ShedCopies => encode(image.shed_copies()),
+            Request::Settle { allowed_mb, closes } => encode(image.settle(allowed_mb, closes)),
         };
         node.write_all(&response)?;
     }

@@ -40,16 +40,6 @@ pub struct Usage {
     pub used_bytes: u64,
 }
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Settling {
-    /// What the files may take from now on.
-    pub allowed_mb: u32,
-    /// Nothing will write soon.
-    pub closes: bool,
-    /// Since the latest checkpoint.
-    pub has_changed: bool,
-}
-
 #[derive(Debug)]
 pub struct ServedImage {
     top: File,
@@ -190,17 +180,22 @@ impl ServedImage {
         Ok(())
     }
 
-    /// Flushes for a snapshot. The journal is left out of that if it has the content of files, or if that delays no writer.
+    /// Keeps a second copy of the latest writes out of the next checkpoint.
     ///
     /// # Errors
     /// As for [`flush`](Self::flush).
-    pub fn settle(&self, Settling { allowed_mb, closes, has_changed }: Settling) -> io::Result<Usage> {
+    pub fn shed_copies(&self) -> io::Result<()> {
+        if self.keeps_order { self.empty_journal() } else { Ok(()) }
+    }
+
+    /// Flushes, and lets the files take `allowed_mb` from now on. `closes`: nothing will write soon, so the journal is emptied.
+    ///
+    /// # Errors
+    /// As for [`flush`](Self::flush).
+    pub fn settle(&self, allowed_mb: u32, closes: bool) -> io::Result<Usage> {
         self.flush()?;
-        if closes || has_changed && self.keeps_order {
-            // Writers wait while the journal is emptied, which then has little to do.
-            fs::syncfs(&self.top)?;
-            let _only_saves_space = discard_ext4_journal(&self.top);
-            self.device.sync_data()?;
+        if closes {
+            self.empty_journal()?;
         }
         let _keeps_its_limit = self.image.limit_to(allowed_mb);
         let space = fs::fstatvfs(&self.top)?;
@@ -208,6 +203,13 @@ impl ServedImage {
             files: space.f_files.saturating_sub(space.f_ffree + OWN_INODES),
             used_bytes: space.f_blocks.saturating_sub(space.f_bfree) * space.f_frsize,
         })
+    }
+
+    fn empty_journal(&self) -> io::Result<()> {
+        // Writers wait during the next step, which then has little to do.
+        fs::syncfs(&self.top)?;
+        let _only_saves_space = discard_ext4_journal(&self.top);
+        self.device.sync_data()
     }
 
     fn on(device: &Path, keeps_order: bool) -> io::Result<ServedImage> {

@@ -82,7 +82,7 @@ async fn a_write_makes_no_snapshot_and_survives_its_server_without_a_sync() {
 #[test(needs(PYTHON, ROOT, LOOP, FUSE))]
 async fn a_crash_keeps_the_writes_before_a_deletion() {
     let desk = Desk::new(Engine::Process).await;
-    desk.deploy(DATA);
+    desk.deploy(&format!("scaling.min = 1\n{DATA}"));
     desk.cli(
         "muster exec shop -- sh -c 'echo old >data/main; echo new >data/ahead; sync data/main data/ahead'",
     );
@@ -142,9 +142,7 @@ async fn files_stay_when_a_volume_gets_a_log_grows_is_restored_and_loses_its_log
     assert_eq!((desk.get("").await, listing()), ("a,b".to_owned(), files.clone()));
 
     desk.get("add/c").await;
-    desk.cli(
-        "sed -i s/replicated/snapshot/ shop/function.toml; ! muster up shop; muster up shop --allow erase",
-    );
+    desk.cli("sed -i s/replicated/snapshot/ shop/function.toml; muster up shop");
     desk.get("add/d").await;
     assert_eq!(listing(), files);
     desk.cli("muster volume snapshot shop/data");
@@ -193,6 +191,48 @@ async fn a_failover_takes_the_log_of_the_only_follower_that_has_the_last_writes(
     };
     until("the former host follows", has_only_the_new_log).await.unwrap();
     desk.write_during("d", desk.lose(successor)).await;
+}
+
+#[test(slow, needs(PYTHON, ROOT, LOOP, FUSE))]
+#[ignore = "left to .ci/full: waits for a lease"]
+async fn a_backup_and_an_export_wait_for_a_failover() {
+    let desk = Desk::of_three(Settings::default()).await;
+    desk.deploy(DATA);
+    desk.get("upload/data/photo").await;
+    desk.cli("muster volume snapshot shop/data");
+    let counted = desk.volume(|_| true).await.snapshots.remove(0);
+    desk.get("add/late").await;
+    desk.lose(desk.host().await).await;
+    let moving = desk.volume(|volume| volume.state != "open").await;
+    assert_eq!((moving.state.as_str(), moving.problem), ("restoring", None));
+    desk.cli("muster volume export shop/data a.tar & muster cluster backup all.backup; wait $!; tar xf a.tar; grep -qr late db.sqlite*");
+    let recovered = desk.volume(|_| true).await.snapshots.into_iter().find(|it| it.cause == "stop").unwrap();
+    assert_eq!(recovered.files, counted.files);
+    desk.get("add/later").await;
+    desk.cli("muster restore all.backup --app shop --yes");
+    assert_eq!(desk.get("").await, "late");
+}
+
+#[test(needs(PYTHON, ROOT, LOOP, FUSE))]
+async fn a_first_size_leaves_room_beside_files_that_no_snapshot_has_counted() {
+    for durability in ["replicated", "snapshot"] {
+        let desk = Desk::new(Engine::Process).await;
+        desk.deploy("volumes = [{ name = 'data', path = 'data' }]");
+        desk.cli("muster exec shop -- sh -c 'yes | head -c 60M >data/large'");
+        desk.deploy(&format!("{DATA}durability = '{durability}'"));
+        assert_eq!((desk.get("add/a").await, desk.get("fill").await), ("added".into(), "ENOSPC".into()));
+        desk.volume(|volume| volume.size_mb == 75).await;
+    }
+}
+
+#[test(needs(PYTHON, ROOT, LOOP, FUSE))]
+async fn a_snapshot_stores_a_large_write_once() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.deploy("volumes = [{ name = 'data', path = 'data' }]");
+    desk.cli("muster volume snapshot shop/data; muster exec shop -- sh -c 'head -c 10M /dev/urandom >data/large; sync data/large'");
+    desk.cli("muster volume snapshot shop/data");
+    let added_mb = desk.volume(|_| true).await.snapshots[0].added_bytes >> 20;
+    assert_eq!(added_mb, 10);
 }
 
 #[test(needs(PYTHON, ROOT, LOOP, FUSE))]

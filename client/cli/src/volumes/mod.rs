@@ -260,7 +260,8 @@ async fn restore(
     others.retain(|other| other.id != volume.id && other.path.is_some() && !volume.detached);
     let (lost, kept): (Vec<_>, Vec<_>) =
         others.into_iter().partition(|other| request.accept_loss && other.state == "stranded");
-    let latest = "its latest snapshot";
+    let latest =
+        if volume.replicated { "the latest writes that are within reach" } else { "its latest snapshot" };
     let from = request.snapshot.map_or(latest.to_owned(), |number| format!("snapshot {number}"));
     let more: String = lost.iter().map(|other| format!(", and {} from {latest}", label(other))).collect();
     confirmation.ask(&format!("continue {} from {from}{more}", label(volume)))?;
@@ -371,10 +372,8 @@ pub(super) async fn with_fresh_snapshot(client: &Client, volume: Volume) -> Resu
         note(&format!("this takes only the latest snapshot of {}, because {problem}", label(&volume)));
         return Ok(volume);
     }
+    let volume = wait(client, volume, |it| it.state == "restoring").await?;
     match volume.state.as_str() {
-        "restoring" => {
-            Err(Failure::failed(format!("{} is being restored: wait until that has ended", label(&volume))))
-        }
         "open" | OUTSIDE => snapshot(client, &volume, true).await,
         _ => Ok(volume),
     }

@@ -64,8 +64,12 @@ pub(super) async fn save_open(app: &App, state: &mut ClusterState) -> Vec<Volume
         if volume.tenant.is_some() && later.volumes.get(id).is_none() {
             continue;
         }
-        // A failover serves a request too, but with the old snapshot. It always raises a fence.
-        let adopted = match later.volumes.get(id).filter(|it| it.fenced_until == volume.fenced_until) {
+        // A failover always raises a fence. It serves a request too, but with the old snapshot unless a whole log was recovered.
+        let has_all_writes = |it: &Volume| {
+            it.fenced_until == volume.fenced_until
+                || volume.log.is_some() && it.last_restore == volume.last_restore
+        };
+        let adopted = match later.volumes.get(id).filter(|it| has_all_writes(it)) {
             Some(saved) => state.adopt_snapshots(id, saved).map_err(|_no_room| Unsaved::Failing),
             None => Err(Unsaved::GivenUp),
         };
@@ -184,7 +188,7 @@ async fn wait(app: &App, id: VolumeId, began: Instant, limit: Duration) -> Resul
         let waited = began.elapsed();
         if volume.wanted.is_none() {
             return Ok(());
-        } else if state.stranding(id).is_some() {
+        } else if state.stranding(id).is_some_and(|stranding| !stranding.is_brief) {
             return Err(Unsaved::Stranded);
         } else if volume.trouble.is_some() && waited >= WAIT_IF_FAILING {
             return Err(Unsaved::Failing);

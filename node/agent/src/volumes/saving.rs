@@ -13,7 +13,6 @@ use muster_block::{Position, Usage};
 use muster_core::ids::VolumeId;
 use muster_core::units::Timestamp;
 use muster_core::volumes::{Command, Content, SIZE_MB_MAX, Volume};
-use muster_volume::served::Settling;
 use muster_volume::{Capture, CopyDir, LocalCopy, Marker, Snapshot, Stamps};
 use tracing::{Instrument, Span};
 
@@ -88,9 +87,13 @@ impl LogSource {
     async fn cut(&self, host: &HostVolumes, app: &AppVolumes) -> Result<Cut<'_>, VolumeError> {
         let idle_starts = app.starts_if_idle(self.copy.volume);
         let allowed_mb = host.consensus.with_state(|state| state.allowed_mb(&self.volume));
-        let has_changed = self.copy.unsaved_bytes(&self.volume) > 0;
-        let usage =
-            self.copy.settle(Settling { allowed_mb, closes: idle_starts.is_some(), has_changed }).await?;
+        if self.copy.unsaved_bytes(&self.volume) > 0 {
+            self.copy.shed_copies().await?;
+        }
+        let mut usage = self.copy.settle(allowed_mb, idle_starts.is_some()).await?;
+        if let Some(size_mb) = self.volume.outgrown_size_mb(usage.used_bytes) {
+            usage = self.copy.settle(size_mb, false).await?;
+        }
         Ok(Cut { source: self, position: self.copy.image.end(), usage, idle_starts })
     }
 }

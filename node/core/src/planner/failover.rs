@@ -12,18 +12,8 @@ pub(super) fn plan(state: &ClusterState, now: Timestamp) -> impl Iterator<Item =
     let is_due = move |volume: &Volume| {
         let patience = if volume.log.is_some() { SEALED_AFTER } else { HOST_AWAY_MAX };
         state.stranded_since(volume).is_some_and(|since| now >= since + patience)
-            && moves_unasked(state, volume)
+            && state.moves_unasked(volume)
     };
     let due = state.volumes.iter().filter(move |(_, volume)| is_due(volume)).take(COMMANDS_MAX);
     due.map(|(volume, it)| Command::Volumes(volumes::Command::FailOver { volume, revision: it.revision }))
-}
-
-/// Whether this volume loses nothing, and neither do the others that its instances need.
-pub(super) fn moves_unasked(state: &ClusterState, volume: &Volume) -> bool {
-    let is_harmless = |other: &Volume| !other.is_open || other.loses_nothing();
-    volume.loses_nothing()
-        && match &volume.tenant {
-            Some(tenant) => state.volumes.of_tenant(&volume.app, tenant).all(|(_, other)| is_harmless(other)),
-            None => state.volumes.of_app(&volume.app).all(|(_, other)| is_harmless(other)),
-        }
 }

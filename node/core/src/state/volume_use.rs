@@ -11,7 +11,7 @@ use crate::mutant;
 use crate::rejection::Rejection;
 use crate::units::{Millis, Timestamp};
 use crate::version::SAFE_DEFAULTS_SINCE;
-use crate::volumes::{Cause, Durability, SIZE_MB_ELASTIC, Trouble, VOLUMES_MAX, Volume};
+use crate::volumes::{Cause, Durability, SIZE_MB_ELASTIC, Trouble, VOLUMES_MAX, Volume, size_with_room_mb};
 
 const RESIZED: &str = "its volume gets another size";
 
@@ -44,6 +44,8 @@ pub struct Stranding {
     pub volume: VolumeId,
     pub node: NodeId,
     pub since: Timestamp,
+    /// It continues from its log in a moment, so nobody has to act.
+    pub is_brief: bool,
     is_missing: bool,
     /// The age of the latest snapshot when the host was lost. `None` if the cluster no longer knows when that was.
     unsaved: Option<Millis>,
@@ -52,6 +54,12 @@ pub struct Stranding {
 impl fmt::Display for Stranding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Stranding { volume, node, is_missing, unsaved, .. } = self;
+        if self.is_brief {
+            return write!(
+                f,
+                "volume {volume} is lost on node {node}, and continues from its log in a moment"
+            );
+        }
         let what = if *is_missing { "whose disk lacks its current files" } else { "which is down" };
         write!(f, "volume {volume} waits for node {node}, {what}. ")?;
         if let Some(unsaved) = unsaved {
@@ -75,6 +83,7 @@ impl ClusterState {
             volume: id,
             node,
             since,
+            is_brief: self.continues_from_log(volume),
             is_missing,
             unsaved: lost_at.map(|at| at.since(volume.saved_at)),
         })
@@ -384,7 +393,7 @@ impl ClusterState {
                 self.volumes.create(current.change.0, Volume { size_mb: wanted_mb, is_elastic, ..new });
                 continue;
             };
-            let used_mb = u32::try_from((known.used_bytes() / 4 * 5) >> 20).unwrap_or(u32::MAX);
+            let used_mb = size_with_room_mb(known.used_bytes());
             let least_mb =
                 if known.is_elastic && !is_elastic { used_mb.min(known.size_mb) } else { known.size_mb };
             let size_mb = least_mb.max(wanted_mb);

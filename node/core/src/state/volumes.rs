@@ -123,6 +123,7 @@ impl ClusterState {
             Command::Save { volume, revision, content, at, requests, closes } => {
                 self.change_volume(volume, |volume, now| {
                     volume.check_revision(revision)?;
+                    volume.size_mb = volume.outgrown_size_mb(content.used_bytes).unwrap_or(volume.size_mb);
                     save(volume, content, at.min(now), requests, closes, version)
                 })
             }
@@ -156,7 +157,9 @@ impl ClusterState {
                 self.fail_over(id)
             }
             Command::Request { volume: id, is_routine } => {
-                self.check_within_reach(id)?;
+                if self.stranding(id).is_none_or(|stranding| !stranding.is_brief) {
+                    self.check_within_reach(id)?;
+                }
                 self.change_volume(id, |volume, now| {
                     if volume.history.latest().is_none() {
                         return Err(Rejection::Conflict(format!(

@@ -276,6 +276,11 @@ pub struct Volume {
     pub is_elastic: bool,
 }
 
+/// Leaves an app room to work with files that take this much.
+pub(crate) fn size_with_room_mb(used_bytes: u64) -> u32 {
+    u32::try_from((used_bytes / 4 * 5) >> 20).unwrap_or(u32::MAX).min(SIZE_MB_MAX)
+}
+
 impl Volume {
     pub(crate) fn new(app: &FunctionName, owner: &AccountName, spec: &VolumeSpec, now: Timestamp) -> Volume {
         Volume {
@@ -425,6 +430,13 @@ impl Volume {
         }
         self.requests += 1;
         self.wanted = Some(cause);
+    }
+
+    /// The size that it gets if its image holds more than a full one would. A deployment that sets a smaller size knows only the
+    /// use at the latest snapshot.
+    pub fn outgrown_size_mb(&self, used_bytes: u64) -> Option<u32> {
+        let full_bytes = self.size_bytes() / 16 * 17 + (5 << 20);
+        (self.log.is_some() && used_bytes > full_bytes).then(|| size_with_room_mb(used_bytes))
     }
 
     /// Continues without the copy, and without what it has beyond the latest snapshot.

@@ -129,10 +129,11 @@ impl HostVolumes {
             }
             draft.finish(volume)
         };
-        // Only a mount can count the files, and there may be some by now.
+        // Only a mount can count the files and their zeros. There may be some files by now.
+        let counted = self.volume(volume)?.history.latest().map_or(log.base, |latest| latest.content);
         let mut folded =
-            self.store_checkpoint(Content { files: log.base.files.max(1), ..log.base }, write).await?;
-        folded.upload.content.used_bytes = folded.checkpoint.data_bytes();
+            self.store_checkpoint(Content { files: counted.files.max(1), ..log.base }, write).await?;
+        folded.upload.content.used_bytes = folded.checkpoint.data_bytes().max(counted.used_bytes);
         Ok(folded)
     }
 

@@ -21,15 +21,15 @@ use muster_core::ids::{CopyId, NodeId, PackageDigest, VolumeId};
 use muster_core::volumes::{Command, Log, LogStep, Volume};
 use muster_net::rpc::Router;
 use muster_net::tasks::Retry;
-use muster_volume::served::Settling;
 use parking_lot::Mutex;
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use self::members::Member;
 pub(crate) use self::opening::why_no_logs;
 use super::{AppKey, HostVolumes, VolumeError, Volumes};
 
+const SHED_WITHIN: Duration = Duration::from_secs(1);
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 const RETRY: Retry = Retry::doubling(CHECK_EVERY, Duration::from_secs(2));
 /// New followers that have not caught up by then are chosen anew.
@@ -97,8 +97,12 @@ impl LoggedCopy {
     }
 
     /// Like [`flush`](Self::flush), for a snapshot. See [`Mount::settle`].
-    pub(super) async fn settle(&self, settling: Settling) -> Result<Usage, VolumeError> {
-        self.or_fail(self.mount.settle(settling).await).await
+    pub(super) async fn settle(&self, allowed_mb: u32, closes: bool) -> Result<Usage, VolumeError> {
+        self.or_fail(self.mount.settle(allowed_mb, closes).await).await
+    }
+
+    pub(super) async fn shed_copies(&self) -> Result<(), VolumeError> {
+        self.or_fail(self.mount.shed_copies().await).await
     }
 
     /// About what its next snapshot has to store.
@@ -246,7 +250,11 @@ impl HostVolumes {
 
     async fn do_chore(self: &Arc<Self>, volume: VolumeId, epoch: CopyId, chore: Chore) {
         let done = match (chore, self.hosted(epoch)) {
-            (Chore::Checkpoint, Some(copy)) => self.checkpoint(&copy, None).await.map(drop),
+            (Chore::Checkpoint, Some(copy)) => {
+                // Its writes may wait for this very checkpoint, if the log is full.
+                let _only_saves_space = timeout(SHED_WITHIN, copy.shed_copies()).await;
+                self.checkpoint(&copy, None).await.map(drop)
+            }
             (Chore::Followers, Some(copy)) => return self.change_followers(&copy).await,
             (Chore::Leave, Some(copy)) => {
                 return copy.image.fail("the disk of its host is nearly full".to_owned()).await;

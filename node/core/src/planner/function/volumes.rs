@@ -6,7 +6,6 @@ use crate::functions::ResolvedCallee;
 use crate::ids::{InstanceId, NodeId, VolumeId};
 use crate::instances::{DrainReason, Instance, Phase};
 use crate::nodes::{Condition, Resources};
-use crate::planner::failover::moves_unasked;
 use crate::planner::function_memory::FunctionMemory;
 use crate::scheduler::{self, Candidate, Fitness};
 use crate::state::{Command, Stranding, VolumeObstacle, fails_over};
@@ -179,7 +178,7 @@ impl<'a> FunctionPlanner<'_, 'a> {
             VolumeObstacle::Stranded(Stranding { volume: id, since, .. }) => {
                 let volume = self.context.state.volumes.get(id).filter(|volume| fails_over(volume));
                 if let Some(volume) = volume
-                    && !moves_unasked(self.context.state, volume)
+                    && !self.context.state.moves_unasked(volume)
                     && self.context.now >= since + HOST_AWAY_MAX
                     && self.has_room()
                 {

@@ -47,6 +47,26 @@ impl ClusterState {
         self.awaited_members(log, &up.map(|(id, _)| (id, 0)).collect())
     }
 
+    /// Whether this volume loses nothing with its host, and neither do the others that its instances need.
+    pub(crate) fn moves_unasked(&self, volume: &Volume) -> bool {
+        let is_harmless = |other: &Volume| !other.is_open || other.loses_nothing();
+        volume.loses_nothing()
+            && match &volume.tenant {
+                Some(tenant) => {
+                    self.volumes.of_tenant(&volume.app, tenant).all(|(_, other)| is_harmless(other))
+                }
+                None => self.volumes.of_app(&volume.app).all(|(_, other)| is_harmless(other)),
+            }
+    }
+
+    /// Whether the log of a volume will be recovered by the nodes that are up, if its host stays away.
+    pub(in crate::state) fn continues_from_log(&self, volume: &Volume) -> bool {
+        let up = self.nodes.iter().filter(|(_, node)| node.condition != Condition::Down);
+        let ends = up.map(|(id, _)| (id, 0)).collect();
+        volume.log.as_ref().is_some_and(|log| self.awaited_members(log, &ends).is_empty())
+            && self.moves_unasked(volume)
+    }
+
     /// Whether a host is impaired, and the other members of its log could recover that and take its app.
     pub fn could_recover_without(&self, host: NodeId, log: &Log) -> bool {
         let others = self.nodes.iter().filter(|(id, node)| *id != host && node.takes_work());
