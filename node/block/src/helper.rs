@@ -107,6 +107,8 @@ impl Helper {
                 let mut command = std::process::Command::new(program);
                 command.arg0(OsStr::from_bytes(self.name.to_bytes())).arg(self.argument);
                 command.current_dir(directory).env_clear().process_group(0);
+                // fuser has a buffer of 16 MiB for each image. It takes memory only where it is used if it comes from the kernel.
+                command.env("MIMALLOC_ARENA_MAX_OBJECT_SIZE", "8MiB");
                 command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
                 started = Some(tokio::process::Command::from(command).spawn()?);
             }
