@@ -288,6 +288,12 @@ async fn a_volume_without_a_size_counts_as_its_files_and_grows_to_its_owners_lim
         .parse()
         .unwrap();
     assert!(taken_kb < 200 << 10, "{taken_kb} KiB");
+
+    let with_tenants =
+        format!("{COMMAND}tenants.from = 'header'\nvolumes = [{{ name = 'data', path = 'data' }}]");
+    desk.write("many", &[("function.toml", &with_tenants), ("app.py", APP)]);
+    desk.cli(&format!("MUSTER_KEY={} muster up many", key.trim()));
+    assert_eq!(desk.cluster.client().volumes(Some("many")).await.unwrap()[0].size_mb, 1_024);
 }
 
 #[test(needs(PYTHON, ROOT, LOOP, FUSE))]

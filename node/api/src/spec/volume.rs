@@ -16,7 +16,7 @@ pub struct VolumeSpec {
     /// `.sqlite` or `.sqlite3` is an SQLite file, and any other a directory.
     pub path: String,
     /// In MiB, 1 to 32,768. A volume grows, but never shrinks. If absent, it counts as what its files take, and may grow
-    /// to 16,384 within its owner's limit. With tenants, `shared` or `durability = "snapshot"`, the default is 1,024.
+    /// to 16,384 within its owner's limit, or to 1,024 for a tenant. With `shared` or `durability = "snapshot"`, the default is 1,024.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_mb: Option<u32>,
     /// With `durability = "snapshot"`: what happens if its host is lost while it may have unsaved writes.

@@ -387,15 +387,17 @@ impl ClusterState {
         let current = function.current();
         for wanted in &current.spec.hosting.volumes {
             let is_elastic = self.is_elastic(&current.spec, wanted);
-            let wanted_mb = if is_elastic { SIZE_MB_ELASTIC } else { wanted.size_in_effect_mb() };
+            // Each tenant gets the size of the app's own volume.
+            let is_large = is_elastic && current.spec.app.tenants.is_none();
+            let wanted_mb = if is_large { SIZE_MB_ELASTIC } else { wanted.size_in_effect_mb() };
             let Some((id, known)) = self.volumes.find(name, &wanted.name) else {
                 let new = Volume::new(name, &function.owner, wanted, self.clock);
                 self.volumes.create(current.change.0, Volume { size_mb: wanted_mb, is_elastic, ..new });
                 continue;
             };
             let used_mb = size_with_room_mb(known.used_bytes());
-            let least_mb =
-                if known.is_elastic && !is_elastic { used_mb.min(known.size_mb) } else { known.size_mb };
+            let shrinks = known.is_elastic && (!is_elastic || !is_large && known.size_mb == SIZE_MB_ELASTIC);
+            let least_mb = if shrinks { used_mb.min(known.size_mb) } else { known.size_mb };
             let size_mb = least_mb.max(wanted_mb);
             let is_resized = size_mb != known.size_mb && !known.is_shared;
             let is_postponed = is_resized && self.version >= SAFE_DEFAULTS_SINCE && self.has_command(known);

@@ -271,7 +271,7 @@ pub struct Volume {
     #[serde(with = "Since::<20>")]
     pub log: Option<Log>,
     /// Whether it counts as what its files take, and may grow as far as its owner's limit allows. That is so for a replicated
-    /// volume without a stated size, unless its app has tenants.
+    /// volume without a stated size, apart from those of tenants.
     #[serde(with = "Since::<20>")]
     pub is_elastic: bool,
 }

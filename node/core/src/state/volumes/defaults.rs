@@ -29,7 +29,6 @@ impl ClusterState {
     pub(in crate::state) fn is_elastic(&self, spec: &Spec, volume: &VolumeSpec) -> bool {
         self.version >= SAFE_DEFAULTS_SINCE
             && volume.size_mb.is_none()
-            && spec.app.tenants.is_none()
             && self.durability_of(spec, volume).survives_host()
     }
 
