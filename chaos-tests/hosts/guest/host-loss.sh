@@ -2,7 +2,7 @@
 # The host of a volume is lost with its disk, in a local cluster.
 set -eu
 
-export PATH=/mnt/bin:$PATH MUSTER_LOCAL_DIR=/root/three
+export PATH="/mnt/bin:$PATH" MUSTER_LOCAL_DIR=/root/three
 # An emulated processor is slow.
 printf '[raft]\nheartbeat_ms = 500\nelection_min_ms = 2000\nelection_max_ms = 3000\n[controller]\ndown_after_ms = 10000\n' >patient.toml
 trap 'muster dev wipe' EXIT
