@@ -9,13 +9,14 @@ use std::sync::Arc;
 
 use muster_sandbox::disk::{LoopDevices, discard_ext4_journal};
 use muster_util::disk::Disk;
+use parking_lot::Mutex;
 use rustix::fs::{self, AtFlags, Dir, FileType, Gid, OFlags, StatVfsMountFlags, Uid, XattrFlags};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use crate::image::{self, ImageError, MountedImage, Obstacle, Tools};
 use crate::layout::{Layout, PAGE_BYTES};
-use crate::tree::{DEPTH_MAX, invalid};
+use crate::tree::{DEPTH_MAX, Entry, invalid};
 use crate::{Capture, Draft, Owners, Snapshot, Stamps, Store, capture};
 
 /// The extended attribute of the top directory that has the [`Owners`], as JSON. No app can read or change it.
@@ -59,11 +60,40 @@ pub fn blocks_for(size_mb: u32) -> u32 {
     u32::try_from(Layout::usual(size_mb).bytes / PAGE_BYTES as u64).unwrap_or(u32::MAX)
 }
 
-/// Makes an image with the files of a snapshot. It is sparse, has no name, and is in `scratch`.
-///
-/// # Errors
-/// If the store or the file system fails.
-pub fn image_of(snapshot: &Snapshot, fit: Fit, scratch: &Path, store: &mut dyn Store) -> io::Result<File> {
+/// Keeps the latest image without files, because each new tenant of an app needs the same.
+#[derive(Debug, Default)]
+pub struct Formatter(Mutex<Option<(Fit, Entry, Arc<File>)>>);
+
+impl Formatter {
+    /// An image with the files of a snapshot, which must only be read. It is sparse, has no name, and is in `scratch`.
+    ///
+    /// # Errors
+    /// If the store or the file system fails.
+    pub fn image_of(
+        &self,
+        snapshot: &Snapshot,
+        fit: Fit,
+        scratch: &Path,
+        store: &mut dyn Store,
+    ) -> io::Result<Arc<File>> {
+        let [top] = snapshot.entries.as_slice() else {
+            return image_of(snapshot, fit, scratch, store).map(Arc::new);
+        };
+        // Its mount gives the directory to the instance's user.
+        let owners = if let Owners::All(..) = fit.owners { Owners::All(0, 0) } else { fit.owners };
+        let fit = Fit { owners, ..fit };
+        if let Some((.., image)) =
+            self.0.lock().as_ref().filter(|(its_fit, its_top, _)| *its_fit == fit && its_top == top)
+        {
+            return Ok(Arc::clone(image));
+        }
+        let image = Arc::new(image_of(snapshot, fit, scratch, store)?);
+        *self.0.lock() = Some((fit, top.clone(), Arc::clone(&image)));
+        Ok(image)
+    }
+}
+
+fn image_of(snapshot: &Snapshot, fit: Fit, scratch: &Path, store: &mut dyn Store) -> io::Result<File> {
     let layout = Layout::holding(fit.size_mb, snapshot, store)?;
     let file = tempfile::tempfile_in(scratch)?;
     file.set_len(layout.bytes)?;
@@ -218,6 +248,8 @@ impl ServedImage {
         rustix::mount::fsconfig_set_flag(&context, "discard")?;
         if keeps_order {
             rustix::mount::fsconfig_set_string(&context, "data", "journal")?;
+            // The log keeps the order of all writes, and the server flushes at each commit. Barriers would double the round trips.
+            rustix::mount::fsconfig_set_flag(&context, "nobarrier")?;
         }
         let image = image::mount_device(context, device)?;
         let options = Path::new("/proc/fs/ext4").join(device.file_name().unwrap_or_default()).join("options");

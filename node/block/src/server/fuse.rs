@@ -26,6 +26,9 @@ const FILE: INodeNo = INodeNo(2);
 const TTL: Duration = Duration::from_secs(u32::MAX as u64);
 const BLOCK: u32 = 4 << 10;
 const _: () = assert!(BLOCK as usize == BLOCK_BYTES);
+/// The start of a block that commits a transaction of ext4's journal. Writing one also flushes. A file system that
+/// [keeps the order](muster_volume::served::Fit::keeps_order) relies on that, and sends no flushes for its commits.
+const JOURNAL_COMMIT: [u8; 8] = [0xc0, 0x3b, 0x39, 0x98, 0, 0, 0, 2];
 
 struct ImageFile(Arc<Image>);
 
@@ -87,9 +90,11 @@ impl ImageFile {
     }
 
     fn change(&self, offset: u64, bytes: u64, data: &[u8]) -> Result<(), Errno> {
-        self.0
-            .write(&Record { blocks: self.blocks(offset, bytes)?, data })
-            .map_err(|_told_to_the_node| Errno::EIO)
+        let mut done = self.0.write(&Record { blocks: self.blocks(offset, bytes)?, data });
+        if data.chunks(BLOCK_BYTES).any(|block| block.starts_with(&JOURNAL_COMMIT)) {
+            done = done.and_then(|()| self.0.flush());
+        }
+        done.map_err(|_told_to_the_node| Errno::EIO)
     }
 }
 

@@ -42,6 +42,7 @@ pub(super) struct Logs {
     /// Set once this node's state is as new as its process.
     caught_up: tokio::sync::OnceCell<()>,
     disk: Mutex<DiskRoom>,
+    formatter: muster_volume::served::Formatter,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

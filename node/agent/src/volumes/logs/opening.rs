@@ -124,8 +124,9 @@ impl HostVolumes {
         need.complete_owners(&mut snapshot).await?;
         let scratch = self.own_directory()?.to_owned();
         self.disk.of(&scratch).room_for(content.used_bytes).map_err(io::Error::from)?;
+        let host = Arc::clone(self);
         let write = move |store: &mut dyn Store| {
-            let image = served::image_of(&snapshot, fit, &scratch, store)?;
+            let image = host.logs.formatter.image_of(&snapshot, fit, &scratch, store)?;
             CheckpointDraft::of_image(&image, store)?.finish(id)
         };
         self.store_checkpoint(content, write).await
