@@ -105,7 +105,11 @@ impl LogFiles {
     pub fn drop_before(&self, checkpoint: Position) -> io::Result<()> {
         for [start, next] in self.starts()?.array_windows() {
             if *next <= checkpoint {
-                fs::remove_file(self.path(*start))?;
+                match fs::remove_file(self.path(*start)) {
+                    // A follower that skips to the checkpoint removes them too.
+                    Err(error) if error.kind() == ErrorKind::NotFound => {}
+                    removed => removed?,
+                }
             }
         }
         Ok(())
