@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use muster_core::ids::NodeId;
+use muster_core::ids::{NodeId, PackageDigest};
 use muster_pieces::Store;
 use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
@@ -31,6 +31,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// A follower that no flush has needed gets its next records this much later, and so in fewer and larger parts.
 const SPARE_PAUSE: Duration = Duration::from_millis(10);
 const RACES_EVERY: u32 = 64;
+/// The first reads from a large pack load only this many blocks each.
+const NEAR_BLOCKS: u32 = 32;
+const NEAR_LOADS_MAX: u8 = 4;
+const SMALL_PACK_BYTES: u64 = 1 << 20;
 /// For how long a read waits for a piece, whose nodes may be restarting.
 const UNREADABLE_MAX: Duration = Duration::from_secs(30);
 const UNREADABLE_PAUSE: Duration = Duration::from_millis(500);
@@ -207,10 +211,14 @@ impl HostedImage {
 impl Shared {
     async fn listen(self: Arc<Self>, messages: OwnedReadHalf, cluster: Arc<impl Cluster>) {
         let mut messages = BufReader::new(messages);
+        let mut misses = BTreeMap::new();
         let why = loop {
             match wire::receive(&mut messages).await {
                 Ok(FromServer::Written(end)) => self.primary.send_modify(|primary| primary.note_written(end)),
-                Ok(FromServer::Missing(block)) => self.fill(block, cluster.as_ref()).await,
+                Ok(FromServer::Missing(block)) => {
+                    let wanted = self.worth_loading(block, &mut misses);
+                    self.fill(block, wanted, cluster.as_ref()).await;
+                }
                 Ok(FromServer::Failed(why)) => break why,
                 Err(_closed) => break "its server has ended, or has released it".to_owned(),
             }
@@ -218,12 +226,27 @@ impl Shared {
         self.failure.send_replace(Some(why));
     }
 
-    async fn fill(&self, block: u32, cluster: &impl Cluster) {
+    /// Copying a whole pack takes ten times as long as unpacking it, and a database's recovery reads a few pages of each.
+    fn worth_loading(&self, block: u32, misses: &mut BTreeMap<PackageDigest, u8>) -> Blocks {
+        let near = block..block.saturating_add(NEAR_BLOCKS);
+        let large =
+            self.checkpoint.borrow().pack_of(block).filter(|pack| pack.unpacked_bytes > SMALL_PACK_BYTES);
+        match large.map(|pack| misses.entry(pack.digest).or_default()) {
+            Some(count) if *count < NEAR_LOADS_MAX => {
+                *count += 1;
+                near
+            }
+            _ => 0..u32::MAX,
+        }
+    }
+
+    async fn fill(&self, block: u32, wanted: Blocks, cluster: &impl Cluster) {
         let began = Instant::now();
         let read = loop {
             let checkpoint = Arc::clone(&self.checkpoint.borrow());
             let mut store = cluster.store();
-            let reading = spawn_blocking(move || checkpoint.around(block, store.as_mut()));
+            let wanted = wanted.clone();
+            let reading = spawn_blocking(move || checkpoint.around(block, &wanted, store.as_mut()));
             match reading.await.map_err(io::Error::from).flatten() {
                 Err(_) if began.elapsed() < UNREADABLE_MAX => sleep(UNREADABLE_PAUSE).await,
                 read => break read,

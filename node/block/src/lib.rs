@@ -55,6 +55,10 @@ fn bytes_in(blocks: u32) -> u64 {
     u64::from(blocks) * BLOCK_BYTES as u64
 }
 
+fn overlap(one: &Blocks, other: &Blocks) -> Blocks {
+    one.start.max(other.start)..one.end.min(other.end)
+}
+
 fn invalid(problem: impl Into<String>) -> std::io::Error {
     std::io::Error::new(std::io::ErrorKind::InvalidData, problem.into())
 }

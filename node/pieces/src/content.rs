@@ -101,19 +101,23 @@ impl<F: FnMut(Piece) -> io::Result<Vec<u8>>> Read for Reader<F> {
         if self.content.position() == self.content.get_ref().len() as u64
             && let Some(piece) = self.pieces.next()
         {
-            let file = (self.load)(piece)?;
-            match zstd::bulk::decompress(&file, CONTENT_BYTES_MAX) {
-                Ok(content) if content.len() as u64 == piece.unpacked_bytes => {
-                    self.content = Cursor::new(content)
-                }
-                _ => {
-                    let problem =
-                        format!("the piece `{}` does not unpack to its `unpacked_bytes`", piece.digest);
-                    return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
-                }
-            }
+            self.content = Cursor::new(decompress(piece, &(self.load)(piece)?)?);
         }
         self.content.read(into)
+    }
+}
+
+/// The content of a piece, from its file.
+///
+/// # Errors
+/// If that is damaged.
+pub fn decompress(piece: Piece, file: &[u8]) -> io::Result<Vec<u8>> {
+    match zstd::bulk::decompress(file, CONTENT_BYTES_MAX) {
+        Ok(content) if content.len() as u64 == piece.unpacked_bytes => Ok(content),
+        _ => {
+            let problem = format!("the piece `{}` does not unpack to its `unpacked_bytes`", piece.digest);
+            Err(io::Error::new(io::ErrorKind::InvalidData, problem))
+        }
     }
 }
 

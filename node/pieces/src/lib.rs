@@ -15,7 +15,7 @@ use std::io;
 use muster_core::ids::PackageDigest;
 use sha2::{Digest, Sha256};
 
-pub use self::content::{Cutter, Reader, compress};
+pub use self::content::{Cutter, Reader, compress, decompress};
 pub use self::manifest::{
     CONTENT_BYTES_MAX, InvalidManifest, MANIFEST_BYTES_MAX, Manifest, PIECE_BYTES_MAX, Piece,
 };

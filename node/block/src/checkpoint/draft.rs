@@ -126,7 +126,7 @@ impl<'a> CheckpointDraft<'a> {
         for (piece, extents) in packs {
             let used_bytes: u64 = extents.iter().map(|(blocks, _)| bytes_in(blocks.end - blocks.start)).sum();
             if 2 * used_bytes < piece.unpacked_bytes || joins && is_small(&piece) {
-                let content = load(self.store, vec![piece])?;
+                let content = load(self.store, piece)?;
                 for (blocks, source) in extents {
                     self.write(blocks.start, source.within(&blocks, &content))?;
                 }

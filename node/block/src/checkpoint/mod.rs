@@ -9,7 +9,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::FileExt;
 
 use bincode::config::{Config, standard};
@@ -19,7 +19,7 @@ use rangemap::RangeMap;
 use serde::{Deserialize, Serialize};
 
 pub use self::draft::{CheckpointDraft, StoredCheckpoint};
-use crate::{BLOCK_BYTES, Blocks, bytes_in, invalid};
+use crate::{BLOCK_BYTES, Blocks, bytes_in, invalid, overlap};
 
 /// The first four bytes of a root. A snapshot of files has format 1.
 const FORMAT: u32 = 2;
@@ -74,7 +74,8 @@ impl Checkpoint {
     /// # Errors
     /// If the root cannot be read, or is malformed.
     pub fn read(manifest: &Manifest, store: &mut dyn Store) -> io::Result<Option<Checkpoint>> {
-        let bytes = load(store, manifest.parts.first().cloned().unwrap_or_default())?;
+        let root = manifest.parts.first().into_iter().flatten();
+        let bytes = root.map(|piece| load(store, *piece)).collect::<io::Result<Vec<_>>>()?.concat();
         let Some(bytes) = bytes.strip_prefix(&FORMAT.to_le_bytes()) else { return Ok(None) };
         let (root, _): (Root, _) =
             bincode::serde::decode_from_slice(bytes, config()).map_err(io::Error::other)?;
@@ -134,7 +135,7 @@ impl Checkpoint {
         mut take: impl FnMut(Blocks, &[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
         for (piece, extents) in self.packs.iter().zip(self.by_pack()) {
-            let content = load(store, vec![*piece])?;
+            let content = load(store, *piece)?;
             for (blocks, source) in extents {
                 take(blocks.clone(), source.within(&blocks, &content))?;
             }
@@ -142,17 +143,30 @@ impl Checkpoint {
         Ok(())
     }
 
-    /// The stored form of `block` and of all others that cost nothing more to read. The data of zeros is empty.
-    pub(crate) fn around(&self, block: u32, store: &mut dyn Store) -> io::Result<Vec<(Blocks, Vec<u8>)>> {
+    /// The piece that has a block, unless that is zeros.
+    pub(crate) fn pack_of(&self, block: u32) -> Option<Piece> {
+        self.extents.get(&block).map(|source| self.packs[source.pack as usize])
+    }
+
+    /// The stored form of `block`, and of the others among `wanted` that cost nothing more to read. The data of zeros is empty.
+    pub(crate) fn around(
+        &self,
+        block: u32,
+        wanted: &Blocks,
+        store: &mut dyn Store,
+    ) -> io::Result<Vec<(Blocks, Vec<u8>)>> {
         let Some(Source { pack, .. }) = self.extents.get(&block).copied() else {
             let rest = block..u32::MAX;
             return Ok(self.extents.gaps(&rest).take(1).map(|gap| (gap, Vec::new())).collect());
         };
-        let content = load(store, vec![self.packs[pack as usize]])?;
-        let extents = self.extents.iter().filter(|(_, source)| source.pack == pack);
-        Ok(extents
-            .map(|(blocks, source)| (blocks.clone(), source.within(blocks, &content).to_vec()))
-            .collect())
+        let content = load(store, self.packs[pack as usize])?;
+        let extents = self.extents.overlapping(wanted).filter(|(_, source)| source.pack == pack);
+        let part = |(blocks, source): (&Blocks, &Source)| {
+            let blocks = overlap(blocks, wanted);
+            let data = source.within(&blocks, &content).to_vec();
+            (blocks, data)
+        };
+        Ok(extents.map(part).collect())
     }
 
     fn by_pack(&self) -> Vec<Vec<(Blocks, Source)>> {
@@ -190,8 +204,6 @@ impl Source {
     }
 }
 
-fn load(store: &mut dyn Store, pieces: Vec<Piece>) -> io::Result<Vec<u8>> {
-    let mut content = Vec::new();
-    muster_pieces::Reader::new(pieces, |piece| store.read(piece)).read_to_end(&mut content)?;
-    Ok(content)
+fn load(store: &mut dyn Store, piece: Piece) -> io::Result<Vec<u8>> {
+    muster_pieces::decompress(piece, &store.read(piece)?)
 }

@@ -82,7 +82,8 @@ proptest! {
             checkpoint.for_each(&mut store, take).unwrap();
             prop_assert_eq!(&whole, &expected);
             for block in (0..BLOCKS).step_by(37) {
-                let around = checkpoint.around(block, &mut store).unwrap();
+                let wanted = if block % 2 == 0 { 0..u32::MAX } else { block..block + 5 };
+                let around = checkpoint.around(block, &wanted, &mut store).unwrap();
                 prop_assert!(around.iter().any(|(blocks, _)| blocks.contains(&block)));
                 for (blocks, data) in around {
                     if data.is_empty() {

@@ -20,7 +20,7 @@ use crate::protocol::Storage;
 use crate::record::Record;
 use crate::segments::{LogFiles, LogWriter};
 use crate::wire::{self, FromServer, Welcome};
-use crate::{BLOCK_BYTES, Blocks, Position, bytes_in};
+use crate::{BLOCK_BYTES, Blocks, Position, bytes_in, overlap};
 
 /// For how long a request waits while no node is connected. A process that unmounts the image could otherwise never be killed.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -303,10 +303,6 @@ impl State {
     fn check(&self) -> io::Result<()> {
         self.failure.clone().map_or(Ok(()), |why| Err(io::Error::other(why)))
     }
-}
-
-fn overlap(one: &Blocks, other: &Blocks) -> Blocks {
-    one.start.max(other.start)..one.end.min(other.end)
 }
 
 /// Where blocks are in data that begins with the block `first`.
