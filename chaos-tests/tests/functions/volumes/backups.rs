@@ -10,7 +10,7 @@ use muster_testing::s3::{S3Server, SEAWEEDFS};
 use muster_testing::wait::until;
 
 use super::super::projects::{Desk, PYTHON};
-use super::DATA;
+use super::{DATA, PLAIN};
 
 impl Desk {
     /// Replaces all nodes by node 1, restored from `archive`. Returns what the restore has said.
@@ -84,7 +84,7 @@ async fn a_shared_volume_is_named_and_a_lost_piece_fails_the_backup() {
 #[ignore = "left to .ci/full: waits for nodes to be missed"]
 async fn a_volume_that_cannot_be_saved_fails_the_backup_and_the_rest_is_restored() {
     let desk = Desk::of_three(Settings::default()).await;
-    desk.deploy(DATA);
+    desk.deploy(PLAIN);
     desk.get("add/a").await;
     desk.cli("muster cluster backup good");
     desk.get("add/b").await;
