@@ -20,6 +20,7 @@ import database
 from support import delay, report
 from support.muster import Muster, binary
 from support.scope import Scope, wait_for
+from support.web import answers
 from volumes import is_filled
 
 # Its `unit`, Muster's values in `ours`, and for a comparison the name of the `other` and `theirs`.
@@ -94,14 +95,21 @@ class Bench:
             return "".join(pool.map(lambda entry: self.send(name, entry, command, guard), self.muster.ids))
 
     def separate_hosts(self) -> None:
-        """Delays what each node is sent by another one."""
-        for node in self.muster.ids:
-            config = self.muster.dir / f"node{node}.toml"
-            proxy = delay.start(self.scope, self.muster.peer[node])
-            config.write_text(re.sub(r"(?m)^\[peer\]$", f'[peer]\nadvertise = "{proxy}"', re.sub(rf'(?m)^advertise = "{self.muster.peer[node]}"$', "", config.read_text())))
+        """Delays what each node is sent by another one. `muster dev` would write the configuration anew, so this starts the nodes."""
+        proxies = {node: delay.start(self.scope, address) for node, address in self.muster.peer.items()}
+        for node, proxy in proxies.items():
             self.muster.stop_node(node)
-            self.muster.start_node(node)
-            self.muster.wait_ready(node)
+            config = self.muster.dir / f"node{node}.toml"
+            config.write_text(config.read_text().replace(f'advertise = "{self.muster.peer[node]}"', f'advertise = "{proxy}"'))
+            process = self.scope.start(f"node{node}", [binary("muster-node"), "--config", config])
+            (self.muster.dir / f"node{node}.pid").write_text(f"{process.pid}\n")
+            wait_for(f"node {node} is ready", partial(answers, self.muster.http[node], "/readyz"))
+
+        def are_announced() -> bool:
+            logs = "".join(log.read_text() for folder in (self.scope.dir, self.muster.dir) for log in folder.glob("node?.log"))
+            return all(f'to="{proxy}"' in logs for proxy in proxies.values())
+
+        wait_for("the nodes use the proxies", are_announced)
 
     def transactions(self, name: str, clients: int) -> float:
         return database.rate(self.in_database(name, f"pgbench --client {clients} --time {self.seconds} --no-vacuum"))
