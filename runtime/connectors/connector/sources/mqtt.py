@@ -181,10 +181,10 @@ class Consumer:
         )
 
 
-def read_string(buffer: bytes, _available: int) -> tuple[str, int]:
+def read_string(buffer: bytes | memoryview, _available: int) -> tuple[str, int]:
     """The library fails at a byte order mark in a property, which MQTT allows."""
     end = 2 + int.from_bytes(buffer[:2], "big")
-    return buffer[2:end].decode(errors="replace"), end
+    return str(buffer[2:end], "utf-8", "replace"), end
 
 
 paho_properties.readUTF = read_string
