@@ -212,6 +212,8 @@ def test_uvicorn_sleeps_although_it_pings_its_workers(cluster):
     deploy(
         cluster,
         "import time\ndef handle(_): time.sleep(0.3)",
+        # A slow start would get a second instance.
+        settings=f"{SLEEPS}\nscaling.max = 1",
         command=command,
         files={"requirements.txt": "uvicorn"},
     )
