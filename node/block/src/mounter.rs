@@ -37,6 +37,7 @@ enum Request {
     Flush,
     ShedCopies,
     Settle { allowed_mb: u32, closes: bool },
+    Limit { allowed_mb: u32 },
 }
 
 /// The file system of an image. It stays mounted while this lives, or an instance has it.
@@ -44,6 +45,8 @@ enum Request {
 pub struct Mount {
     /// What instances mount.
     pub device: PathBuf,
+    /// See [`Fit::keeps_order`].
+    pub keeps_order: bool,
     mounter: Arc<Mutex<tokio::net::UnixStream>>,
 }
 
@@ -55,7 +58,8 @@ impl Mount {
     pub async fn new(program: &Path, directory: &Path, file: File, fit: Fit) -> io::Result<Mount> {
         let path = format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd());
         let mounted = Mount::ask(program, directory, &Greeting::Mount { file: path.into(), fit }).await?;
-        mounted.ok_or_else(|| io::Error::other("the mounter has named no device"))
+        let mount = mounted.ok_or_else(|| io::Error::other("the mounter has named no device"))?;
+        Ok(Mount { keeps_order: fit.keeps_order, ..mount })
     }
 
     /// For an image that an earlier node has mounted. `None` if its last mount has ended.
@@ -90,6 +94,14 @@ impl Mount {
         self.request(Request::Settle { allowed_mb, closes }).await
     }
 
+    /// See [`ServedImage::limit`].
+    ///
+    /// # Errors
+    /// If the mounter has ended.
+    pub async fn limit(&self, allowed_mb: u32) -> io::Result<Usage> {
+        self.request(Request::Limit { allowed_mb }).await
+    }
+
     async fn request<T: DeserializeOwned + Send + 'static>(&self, request: Request) -> io::Result<T> {
         let mounter = Arc::clone(&self.mounter);
         // A caller that leaves must not leave its response to the next one.
@@ -98,8 +110,12 @@ impl Mount {
 
     async fn ask(program: &Path, directory: &Path, greeting: &Greeting) -> io::Result<Option<Mount>> {
         let mut mounter = HELPER.connect_or_start(program, directory).await?;
-        let device: Option<PathBuf> = exchange(&mut mounter, greeting).await?;
-        Ok(device.map(|device| Mount { device, mounter: Arc::new(Mutex::new(mounter)) }))
+        let found: Option<(PathBuf, bool)> = exchange(&mut mounter, greeting).await?;
+        Ok(found.map(|(device, keeps_order)| Mount {
+            device,
+            keeps_order,
+            mounter: Arc::new(Mutex::new(mounter)),
+        }))
     }
 }
 
@@ -124,8 +140,8 @@ fn converse(mut node: UnixStream) -> io::Result<()> {
         Greeting::Mount { file, fit } => ServedImage::mount(&file, fit).map(Some),
         Greeting::Find(epoch) => ServedImage::find(&server::file_name(epoch)),
     };
-    let device = mounted.as_ref().map(|image| image.as_ref().map(ServedImage::device));
-    node.write_all(&wire::encode(&device.map_err(ToString::to_string)))?;
+    let found = mounted.as_ref().map(|image| image.as_ref().map(|it| (it.device(), it.keeps_order())));
+    node.write_all(&wire::encode(&found.map_err(ToString::to_string)))?;
     let Some(image) = mounted? else { return Ok(()) };
     let mut requests = io::BufReader::new(node.try_clone()?);
     loop {
@@ -133,6 +149,7 @@ fn converse(mut node: UnixStream) -> io::Result<()> {
             Request::Flush => encode(image.flush()),
             Request::ShedCopies => encode(image.shed_copies()),
             Request::Settle { allowed_mb, closes } => encode(image.settle(allowed_mb, closes)),
+            Request::Limit { allowed_mb } => encode(image.limit(allowed_mb)),
         };
         node.write_all(&response)?;
     }

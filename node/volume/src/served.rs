@@ -191,6 +191,11 @@ impl ServedImage {
         &self.image.device
     }
 
+    /// See [`Fit::keeps_order`].
+    pub fn keeps_order(&self) -> bool {
+        self.keeps_order
+    }
+
     /// Returns once the image has flushed all earlier writes.
     ///
     /// # Errors
@@ -218,7 +223,7 @@ impl ServedImage {
         if self.keeps_order { self.empty_journal() } else { Ok(()) }
     }
 
-    /// Flushes, and lets the files take `allowed_mb` from now on. `closes`: nothing will write soon, so the journal is emptied.
+    /// Flushes, and then does what [`limit`](Self::limit) does. `closes`: nothing will write soon, so the journal is emptied.
     ///
     /// # Errors
     /// As for [`flush`](Self::flush).
@@ -227,6 +232,14 @@ impl ServedImage {
         if closes {
             self.empty_journal()?;
         }
+        self.limit(allowed_mb)
+    }
+
+    /// Lets the files take `allowed_mb` from now on, and measures them.
+    ///
+    /// # Errors
+    /// If the file system does not answer.
+    pub fn limit(&self, allowed_mb: u32) -> io::Result<Usage> {
         let _keeps_its_limit = self.image.limit_to(allowed_mb);
         let space = fs::fstatvfs(&self.top)?;
         Ok(Usage {

@@ -97,6 +97,27 @@ async fn a_crash_keeps_the_writes_before_a_deletion() {
     assert_eq!(desk.cli("muster exec shop -- sh -c 'test ! -e data/ahead && cat data/main'").0, "new\n");
 }
 
+#[test(needs(PYTHON, ROOT, LOOP, FUSE))]
+async fn a_volume_that_becomes_replicated_is_mounted_anew_once_its_command_has_ended() {
+    let desk = Desk::new(Engine::Process).await;
+    let options = || {
+        desk.cli("muster exec shop -- sh -c 'cat /proc/fs/ext4/$(basename $(readlink /sys/dev/block/$(stat -Lc %Hd:%Ld data)))/options'").0
+    };
+    desk.deploy(&format!("scaling.min = 1\n{DATA}durability = 'synced'"));
+    assert!(options().contains("data=ordered"));
+    let waits = "touch data/began; until [ -e data/end ]; do sleep 0.1; done; echo whole";
+    desk.cli(&format!(
+        "muster exec shop -- sh -c '{waits}' >said & until muster exec shop -- test -e data/began; do sleep 0.1; done; \
+         sed -i s/synced/replicated/ shop/function.toml; muster up shop; muster exec shop -- touch data/end; wait $!; grep whole said"
+    ));
+    let is_replaced = || async {
+        ensure!(options().contains("data=journal"));
+        Ok(())
+    };
+    until("the volume keeps the order of writes", is_replaced).await.unwrap();
+    assert_eq!(desk.get("add/a").await, "added");
+}
+
 #[test(needs(PYTHON, SANDBOX, ROOT, LOOP, FUSE))]
 async fn an_app_keeps_running_when_its_node_is_killed_during_writes() {
     let desk = Desk::new(Engine::Sandbox).await;
@@ -294,6 +315,27 @@ async fn a_volume_without_a_size_counts_as_its_files_and_grows_to_its_owners_lim
     desk.write("many", &[("function.toml", &with_tenants), ("app.py", APP)]);
     desk.cli(&format!("MUSTER_KEY={} muster up many", key.trim()));
     assert_eq!(desk.cluster.client().volumes(Some("many")).await.unwrap()[0].size_mb, 1_024);
+}
+
+#[test(needs(PYTHON, ROOT, LOOP, FUSE))]
+async fn volumes_without_a_size_share_their_owners_limit() {
+    let desk = Desk::new(Engine::Process).await;
+    let key = desk.cli("muster accounts create ann --role developer >/dev/null; muster keys create ann").0;
+    let spec = format!("{COMMAND}scaling.min = 1\nvolumes = [{{ name = 'data', path = 'data' }}]");
+    desk.cli("muster limit ann --package-bytes 40000000");
+    for app in ["shop", "other"] {
+        desk.write(app, &[("function.toml", &spec), ("app.py", APP)]);
+        desk.cli(&format!("MUSTER_KEY={} muster up {app}", key.trim()));
+    }
+    desk.cli("muster exec other -- sh -c 'yes | head -c 30M >data/large'");
+    let is_refused = || async {
+        ensure!(
+            desk.cli("muster exec shop -- df -m --output=avail data | tail -1").0.trim().parse::<u64>()? < 12
+        );
+        Ok(())
+    };
+    until("the other volume counts", is_refused).await.unwrap();
+    desk.cli("muster exec shop -- sh -c 'yes | head -c 2M >data/small && ! yes | head -c 20M >data/large'");
 }
 
 #[test(needs(PYTHON, ROOT, LOOP, FUSE))]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use muster_core::ClusterState;
 use muster_core::ids::VolumeId;
 use muster_core::units::Millis;
@@ -297,6 +298,7 @@ impl HostVolumes {
                 logs.push(LogSource { volume, copy });
             }
         }
+        let has_grown = try_join_all(logs.iter().map(|it| it.follow_limit(self))).await?.contains(&true);
         let is_due = |id: VolumeId, volume: &Volume| {
             app.starts_if_idle(id).is_some()
                 || volume.wanted.is_some()
@@ -304,7 +306,8 @@ impl HostVolumes {
                 || volume.unsaved_for(self.consensus.now()).to_duration() >= every
                 || saving.successors.get(&id).is_some_and(|successor| !successor.is_stopping)
         };
-        if !sources.iter().any(|it| is_due(it.copy.dir.volume, &it.volume))
+        if !has_grown
+            && !sources.iter().any(|it| is_due(it.copy.dir.volume, &it.volume))
             && !logs.iter().any(|it| is_due(it.copy.volume, &it.volume))
         {
             return Ok(());

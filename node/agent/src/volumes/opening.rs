@@ -170,7 +170,9 @@ impl HostVolumes {
             }
             let closes_soon = volume.trouble.is_none()
                 && others.iter().all(|(id, _)| !phase(*id).is_some_and(|it| it.is_wanted()));
-            if closes_soon && waited < SNAPSHOT_AWAITED {
+            if closes_soon && waited < SNAPSHOT_AWAITED
+                || !instance.is_one_off() && self.needs_new_epoch(state, volume)
+            {
                 return Some("its volume is being saved");
             }
         }

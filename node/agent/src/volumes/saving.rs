@@ -84,6 +84,16 @@ impl LogSource {
         tracing::info_span!("snapshot", volume = %self.copy.volume, %app, copy = %self.copy.epoch, revision)
     }
 
+    /// Applies what the limit of its owner leaves now. Returns whether it has taken so much of that since its latest snapshot
+    /// that the owner's other volumes must learn of it.
+    pub(super) async fn follow_limit(&self, host: &HostVolumes) -> Result<bool, VolumeError> {
+        let (room, allowed_mb) =
+            host.consensus.with_state(|state| (state.room_for(&self.volume), state.allowed_mb(&self.volume)));
+        let Some(left_bytes) = room else { return Ok(false) };
+        let usage = self.copy.limit(allowed_mb).await?;
+        Ok(usage.used_bytes.saturating_sub(self.volume.used_bytes()) > (left_bytes / 8).max(1 << 20))
+    }
+
     async fn cut(&self, host: &HostVolumes, app: &AppVolumes) -> Result<Cut<'_>, VolumeError> {
         let idle_starts = app.starts_if_idle(self.copy.volume);
         let allowed_mb = host.consensus.with_state(|state| state.allowed_mb(&self.volume));

@@ -424,7 +424,8 @@ impl ClusterState {
         }
     }
 
-    fn has_command(&self, volume: &Volume) -> bool {
+    /// Whether a command or a release has it.
+    pub fn has_command(&self, volume: &Volume) -> bool {
         self.users_of(volume).any(|(_, user)| user.is_one_off())
     }
 

@@ -102,6 +102,11 @@ impl LoggedCopy {
         self.or_fail(self.mount.settle(allowed_mb, closes).await).await
     }
 
+    /// See [`Mount::limit`].
+    pub(super) async fn limit(&self, allowed_mb: u32) -> Result<Usage, VolumeError> {
+        self.or_fail(self.mount.limit(allowed_mb).await).await
+    }
+
     pub(super) async fn shed_copies(&self) -> Result<(), VolumeError> {
         self.or_fail(self.mount.shed_copies().await).await
     }

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use muster_block::{Checkpoint, CheckpointDraft, HostedImage, Mount, Opening, server};
+use muster_core::ClusterState;
 use muster_core::ids::{CopyId, InstanceId, VolumeId};
 use muster_core::instances::{self, DrainReason};
 use muster_core::version::SAFE_DEFAULTS_SINCE;
@@ -196,24 +197,47 @@ impl HostVolumes {
         for (id, volume) in key.volumes(&state).filter(|(id, it)| self.home_of(*id, it).is_some()) {
             let Some(epoch) = volume.log.as_ref().map(|log| log.epoch.id) else { continue };
             let is_used = volume.is_open || app.has_opened(id);
-            if !is_used || self.current_epoch(id, volume).await?.is_some() {
+            if !is_used {
+                continue;
+            }
+            let held = HeldCopy { volume: id, copy: Some(epoch) };
+            if self.current_epoch(id, volume).await?.is_some() {
+                if self.needs_new_epoch(&state, volume) {
+                    self.drain_holders(app, held).await?;
+                }
                 continue;
             }
             server::abandon(&self.directory, epoch).await;
-            let lost = HeldCopy { volume: id, copy: Some(epoch) };
-            for (instance, _) in app.holders().into_iter().filter(|(_, holder)| holder.copies.contains(&lost))
-            {
-                // Otherwise their ends would count as crashes of the app.
-                let drain = instances::Command::Drain { instance, reason: DrainReason::Volume };
-                let _may_have_ended = self.consensus.propose(muster_core::Command::Instances(drain)).await?;
-            }
-            if app.disown(lost) {
+            // Otherwise their ends would count as crashes of the app.
+            self.drain_holders(app, held).await?;
+            if app.disown(held) {
                 self.tend_soon(app);
             }
             if !app.has_opened(id) {
                 let why = self.logs.hosted.lock().get(&epoch).and_then(|copy| copy.image.failure());
                 tracing::warn!(volume = %id, why, "the image of a volume is lost, so it continues from its log");
                 self.advance_log(id, epoch, LogStep::Seal).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a volume has become `replicated`, which its present mount cannot be. A running command is not interrupted for that.
+    pub(in crate::volumes) fn needs_new_epoch(&self, state: &ClusterState, volume: &Volume) -> bool {
+        let copy = volume.log.as_ref().and_then(|log| self.hosted(log.epoch.id));
+        copy.is_some_and(|copy| !copy.mount.keeps_order)
+            && state.current_durability(volume) == Some(Durability::Replicated)
+            && !state.has_command(volume)
+    }
+
+    async fn drain_holders(&self, app: &AppVolumes, copy: HeldCopy) -> Result<(), VolumeError> {
+        for (instance, _) in app.holders().into_iter().filter(|(_, holder)| holder.copies.contains(&copy)) {
+            if self
+                .consensus
+                .with_state(|state| state.instances.get(instance).is_some_and(|it| it.phase.is_wanted()))
+            {
+                let drain = instances::Command::Drain { instance, reason: DrainReason::Volume };
+                let _may_have_ended = self.consensus.propose(muster_core::Command::Instances(drain)).await?;
             }
         }
         Ok(())

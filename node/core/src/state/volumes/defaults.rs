@@ -32,16 +32,18 @@ impl ClusterState {
             && self.durability_of(spec, volume).survives_host()
     }
 
-    /// How much the files of a volume may take now.
-    pub fn allowed_mb(&self, volume: &Volume) -> u32 {
-        if !volume.is_elastic {
-            return volume.size_mb;
-        }
+    /// What the limit of its owner leaves for an elastic volume, beyond the latest snapshots of all. `None` if nothing limits it.
+    pub fn room_for(&self, volume: &Volume) -> Option<u64> {
         let app = self.functions.get(volume.app.as_str());
         let accountable =
             app.map_or(&volume.owner, |app| app.accountable(|name| self.accounts.is_admin(name)));
-        let Some(limit) = self.limits_for_packages(accountable).package_bytes else { return volume.size_mb };
-        let left_bytes = limit.saturating_sub(self.packages.used_bytes(accountable));
+        let limit = volume.is_elastic.then(|| self.limits_for_packages(accountable).package_bytes)??;
+        Some(limit.saturating_sub(self.packages.used_bytes(accountable)))
+    }
+
+    /// How much the files of a volume may take now.
+    pub fn allowed_mb(&self, volume: &Volume) -> u32 {
+        let Some(left_bytes) = self.room_for(volume) else { return volume.size_mb };
         u32::try_from((volume.used_bytes() + left_bytes) >> 20).unwrap_or(u32::MAX).clamp(1, volume.size_mb)
     }
 }
