@@ -50,7 +50,6 @@ timeout_ms = 5000
 scaling.min = 2
 units = ["prompt_tokens", "completion_tokens"]
 cancel_on_disconnect = true
-usage_durability = "replicated"
 """
 PLAN = """name = "tokens"
 model = "per_invocation"

@@ -20,6 +20,7 @@ mod interpreters;
 mod kinds;
 mod limited_keys;
 mod links;
+mod money;
 mod pieces;
 mod projects;
 mod reloads;

@@ -167,6 +167,13 @@ impl List<()> {
         )
     }
 
+    /// Like [`usage`](Self::usage), with the days and months of a time zone such as `Asia/Kolkata`.
+    pub fn usage_in(query: &UsageQuery, time_zone: &str) -> List<api::Usage> {
+        let mut list = List::usage(query);
+        list.query.push(("time_zone", time_zone.to_owned()));
+        list
+    }
+
     /// The usage of each tenant, or of one. It is kept by month, and has nothing of functions without tenants.
     pub fn tenant_usage(query: &UsageQuery, tenant: Option<&str>) -> List<api::Usage> {
         let mut list = List::usage(query);

@@ -15,6 +15,8 @@ services:
       - ./node.toml:/etc/muster/node.toml:ro
       - ./peer.secret:/etc/muster/peer.secret:ro
       - state:/var/lib/muster
+      # It has the latest usage, which must outlive a container that is killed.
+      - /dev/shm:/dev/shm
     logging:
       driver: local
 

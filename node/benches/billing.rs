@@ -172,6 +172,7 @@ impl World {
                 hour: NOW.hour(),
                 usage: usage.clone(),
                 tenant: None,
+                detail: ledger::RowDetail::default(),
             };
             let rows = pairs.iter().map(row).collect();
             let node = NODE;

@@ -201,7 +201,15 @@ impl History {
             let of = number % functions;
             let account = account(of)?;
             let function = function(of)?;
-            pending.push(UsageRow { account, function, instance: InstanceId(of), hour, usage, tenant: None });
+            pending.push(UsageRow {
+                account,
+                function,
+                instance: InstanceId(of),
+                hour,
+                usage,
+                tenant: None,
+                detail: ledger::RowDetail::default(),
+            });
             if pending.len() == ROWS_PER_BATCH_MAX || number + 1 == rows {
                 batch += 1;
                 let rows = std::mem::take(&mut pending);

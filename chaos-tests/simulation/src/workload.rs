@@ -468,6 +468,7 @@ async fn invoke(
         hour: muster_consensus::now().hour(),
         usage: Usage { invocations: 1, busy_ms, ..Usage::default() },
         tenant: None,
+        detail: muster_core::ledger::RowDetail::default(),
     };
     history.lock().recorded += 1;
     if let Some(durable) = services.meter().record(row, durability)

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
+use jiff::Timestamp;
 use muster_client::api::{Grain, SetUsageWebhook, Usage, UsageWebhook};
 use muster_client::{List, UsageQuery};
 
@@ -12,6 +13,9 @@ use super::failure::{ErrorContext, Failure};
 use super::human::{bytes, duration, memory_time, parse_duration, parse_time};
 use super::output::{Table, note};
 use super::paging::Paging;
+
+/// A little less than the time for which nodes keep usage by minute.
+const MINUTES_KEPT: Duration = Duration::from_mins(175);
 
 /// Show usage by account and function
 #[derive(clap::Args)]
@@ -40,11 +44,14 @@ struct ListArguments {
     /// The period that each line covers
     #[arg(long, value_enum, default_value_t)]
     by: PeriodName,
-    /// Start of the usage: 2026-11-23T10:00:00Z, a date, or a time before now such as 24h
-    #[arg(long, value_parser = parse_time, value_name = "TIME")]
+    /// The time zone of days and months, and of times without an offset, such as Asia/Kolkata [default: UTC]
+    #[arg(long, value_name = "ZONE", conflicts_with_all = ["tenant", "tenants"])]
+    time_zone: Option<String>,
+    /// Start of the usage: 2026-11-23T10:00:00Z, a date, or a time before now such as 10m
+    #[arg(long, value_parser = check_time, value_name = "TIME")]
     from: Option<String>,
     /// End of the usage (exclusive), in the same form
-    #[arg(long, value_parser = parse_time, value_name = "TIME")]
+    #[arg(long, value_parser = check_time, value_name = "TIME")]
     to: Option<String>,
     #[command(flatten)]
     paging: Paging,
@@ -94,7 +101,9 @@ pub(super) async fn run(context: &Context, arguments: Arguments) -> Result<(), F
 }
 
 async fn list(context: &Context, arguments: ListArguments) -> Result<(), Failure> {
-    let ListArguments { account, function, tenant, tenants, by, from, to, paging } = arguments;
+    let ListArguments { account, function, tenant, tenants, by, time_zone, from, to, paging } = arguments;
+    let [from, to] =
+        [("--from", from), ("--to", to)].map(|(flag, text)| Some(bound(flag, text?, time_zone.is_some())));
     let grain = match by {
         PeriodName::Hour => Grain::Hour,
         PeriodName::Day => Grain::Day,
@@ -110,11 +119,34 @@ async fn list(context: &Context, arguments: ListArguments) -> Result<(), Failure
     let query = UsageQuery { account, function, from, to, by: Some(grain) };
     let list = if tenants || tenant.is_some() {
         List::tenant_usage(&query, tenant.as_deref())
+    } else if let Some(zone) = time_zone {
+        List::usage_in(&query, &zone)
     } else {
         List::usage(&query)
     };
     let usage = paging.read(&context.client, list).await.doing(format_args!("show usage{of}"))?;
     context.output.list(&usage, &format!("usage{of}"), || table(&usage))
+}
+
+fn check_time(text: &str) -> Result<String, String> {
+    parse_time(text).map(|_| text.to_owned())
+}
+
+/// A time before now goes back to a bound that the ledger has, unless it is given in seconds. The node reads other times in the
+/// query's time zone.
+fn bound(flag: &str, text: String, has_zone: bool) -> String {
+    let Some(age) = parse_duration(&text).ok().filter(|age| age.as_secs().is_multiple_of(60)) else {
+        return if has_zone && parse_duration(&text).is_err() {
+            text
+        } else {
+            parse_time(&text).unwrap_or(text)
+        };
+    };
+    let step = if age < MINUTES_KEPT { 60 } else { 3600 };
+    let second = Timestamp::now().as_second().saturating_sub_unsigned(age.as_secs()).max(0);
+    let at = Timestamp::from_second(second - second % step).expect("it lies between 1970 and now");
+    note(&format!("{flag} {text} is {at}"));
+    at.to_string()
 }
 
 async fn webhook(context: &Context, to: Option<SetUsageWebhook>, remove: bool) -> Result<(), Failure> {

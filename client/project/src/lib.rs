@@ -138,7 +138,9 @@ impl Project {
             note(&warning);
         }
         if self.spec.allowed_paths.is_none() && self.spec.units.iter().any(|unit| unit.ends_with("_tokens")) {
-            note("routes that report no tokens are free for customers: list the others in `allowed_paths`");
+            note(
+                "customers can run every route of the server, even those that change it: list theirs in `allowed_paths`",
+            );
         }
         detect::risks(&self.dir, &self.spec).iter().for_each(|message| note(message));
         if let Some(files) = &self.files {

@@ -485,6 +485,7 @@ impl Cluster {
         {
             docker::remove_package_images(&id)?;
         }
+        self.numbers().for_each(|n| muster_files::shared_memory::remove_for(&self.folder.file(&data_dir(n))));
         self.folder.remove()
     }
 

@@ -1,7 +1,10 @@
 //! Usage: the ledger's rows summed by hour, day, month or in total.
 
+mod zone;
+
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 
 use axum::extract::State;
@@ -18,6 +21,7 @@ use muster_util::time::{parse_time, time};
 use serde::Deserialize;
 use utoipa_axum::router::OpenApiRouter;
 
+use self::zone::Zone;
 use super::app::App;
 use super::endpoints::routes;
 use super::extract::{Caller, Consistency};
@@ -43,15 +47,17 @@ struct UsageParams {
     tenant: Option<String>,
     /// Returns one row for each tenant, and omits usage without one. Tenants' usage is kept by month.
     tenants: bool,
-    /// Periods that begin at this time or later: RFC 3339, or a date. It must not lie within a day or month of which
-    /// only the sum is kept.
+    /// Usage from this time on: RFC 3339, or a date. It must not lie within a period of which only the sum is kept: a minute in
+    /// the last three hours, before that a half hour, and then a day or a month.
     #[param(format = DateTime)]
     from: Option<String>,
-    /// Periods that begin before this time. The same rules apply.
+    /// Usage before this time. The same rules apply.
     #[param(format = DateTime)]
     to: Option<String>,
     /// The length of a period; `day` if absent. Where only the sum of a longer period is kept, the row has that period.
     by: api::Grain,
+    /// The time zone of days and months, and of a `from` or `to` without an offset, such as `Asia/Kolkata`. UTC if absent.
+    time_zone: Option<String>,
     /// `linearizable` confirms the read with a quorum; `local` returns this node's state, which may be stale.
     #[param(inline)]
     consistency: Consistency,
@@ -74,8 +80,11 @@ async fn get_usage(
     caller: Caller,
     Paged(params, paging): Paged<UsageParams>,
 ) -> Result<Response, ApiError> {
+    let zone = params.time_zone.as_deref().filter(|name| *name != "UTC").map(Zone::named).transpose()?;
     let time = |field, text: &Option<String>| {
-        text.as_deref().map(|text| parse_time(field, text)).transpose().map_err(ApiError::invalid_query)
+        let parse =
+            |text| zone.as_ref().map_or_else(|| parse_time(field, text), |zone| zone.parse(field, text));
+        text.as_deref().map(parse).transpose().map_err(ApiError::invalid_query)
     };
     let asked = params.account.as_deref().map(AccountName::new).transpose()?;
     if let Some(asked) = &asked {
@@ -106,15 +115,26 @@ async fn get_usage(
         }
     }
     let grain = grain(params.by);
+    let zone = zone.filter(|_| matches!(grain, Granularity::Day | Granularity::Month));
+    let query =
+        Query { selection, rows_of, grain, zone, now: app.consensus.now().max(published.state.clock) };
     // Up to a million rows are read, which would block a thread of the async runtime for too long.
     let answering = app.pools.scans.take(&caller.account).await.spawn_blocking(move || {
         let limit = paging.limit().map(|limit| limit.min(ROWS_MAX));
-        let rows =
-            select(&published.state, &selection, &rows_of, grain, paging.after()?.as_ref(), limit, ROWS_MAX)?;
+        let rows = select(&published.state, &query, paging.after()?.as_ref(), limit, ROWS_MAX)?;
         let page = paging.first_up_to(limit.unwrap_or(ROWS_MAX), rows.into_iter(), |(key, _)| key.clone());
-        Ok(page.map(|(key, sums)| row(&key, &sums)).into_response())
+        Ok(page.map(|(key, sums)| row(&key, &sums, query.zone.as_ref())).into_response())
     });
     answering.await.expect("reading the ledger does not panic")
+}
+
+struct Query {
+    selection: Selection,
+    rows_of: RowsOf,
+    grain: Granularity,
+    /// Set if the rows are its days or months.
+    zone: Option<Zone>,
+    now: Timestamp,
 }
 
 enum RowsOf {
@@ -122,8 +142,11 @@ enum RowsOf {
     Tenants { only: Option<TenantId> },
 }
 
-fn row(Key(account, function, period, tenant): &Key, sums: &Sums) -> api::Usage {
+fn row(Key(account, function, period, tenant): &Key, sums: &Sums, zone: Option<&Zone>) -> api::Usage {
     let mut row = usage_row(account, function, *period, sums);
+    if let Some((zone, period)) = zone.zip(*period) {
+        row.from = zone.start_of(period);
+    }
     row.tenant = tenant.as_ref().map(ToString::to_string);
     row
 }
@@ -167,22 +190,21 @@ impl FromStr for Key {
 /// The rows after a key: all of them, or one more than `limit`.
 fn select(
     state: &ClusterState,
-    selection: &Selection,
-    rows_of: &RowsOf,
-    grain: Granularity,
+    query: &Query,
     after: Option<&Key>,
     limit: Option<usize>,
     rows_max: usize,
 ) -> Result<BTreeMap<Key, Sums>, ApiError> {
+    let Query { ref selection, ref rows_of, grain, ref zone, now } = *query;
     let is_between_months = |at: Timestamp| at.0 == u64::MAX || at.month().start() == at;
     if matches!(rows_of, RowsOf::Tenants { .. })
-        && ![selection.from, selection.to].into_iter().all(is_between_months)
+        && (zone.is_some() || ![selection.from, selection.to].into_iter().all(is_between_months))
     {
-        let problem = "the usage of tenants is kept by month, so `from` and `to` must be the first of a month, 00:00 UTC";
+        let problem = "the usage of tenants is kept by month, so `from` and `to` must be the first of a month, 00:00 UTC, without a `time_zone`";
         return Err(ApiError::BadRequest(problem.to_owned()));
     }
-    if let Some(cut) = selection.unaligned_bound(state.ledger.rollups()) {
-        return Err(ApiError::BadRequest(explain(&cut)));
+    if let Some(cut) = selection.unaligned_bound(&state.ledger, now) {
+        return Err(explain(if cut.at_start { "`from`" } else { "`to`" }, &cut));
     }
     let mut sums: BTreeMap<Key, Sums> = BTreeMap::new();
     let mut add = |key: Key, found: &Sums| {
@@ -201,6 +223,13 @@ fn select(
         )))
     };
     match rows_of {
+        RowsOf::Functions if let Some(zone) = zone => {
+            local_periods(state, query, zone)?.into_iter().try_for_each(|(period, part)| {
+                state.read_usage(&part, |account, function, _, found| {
+                    add(Key(account.clone(), function.clone(), Some(period), None), found)
+                })
+            })
+        }
         RowsOf::Functions => state.read_usage(selection, |account, function, known, found| {
             add(Key(account.clone(), function.clone(), known.coarsened(grain), None), found)
         }),
@@ -217,17 +246,46 @@ fn select(
     Ok(sums)
 }
 
-/// Why usage cannot be summed from or to this time.
-fn explain(cut: &UnalignedBound) -> String {
-    let bound = if cut.at_start { "from" } else { "to" };
-    let (by, begin) = match cut.granularity {
-        Granularity::Month => ("month", "the first of a month, 00:00 UTC"),
-        _ => ("day", "00:00 UTC"),
+/// Divides the selection at the zone's midnights, from its first usage until now.
+fn local_periods(
+    state: &ClusterState,
+    query: &Query,
+    zone: &Zone,
+) -> Result<Vec<(Period, Selection)>, ApiError> {
+    let Query { ref selection, grain, now, .. } = *query;
+    let mut from = selection.to;
+    state.read_usage(selection, |_, _, period, _| {
+        from = from.min(period.start().max(selection.from));
+        Ok::<_, ApiError>(())
+    })?;
+    let mut periods = Vec::new();
+    while from < selection.to
+        && from <= now
+        && let Some((period, next)) = zone.period_at(from, grain)
+    {
+        let part = Selection { from, to: next.min(selection.to), ..selection.clone() };
+        if let Some(cut) = part.unaligned_bound(&state.ledger, now) {
+            return Err(explain(&format!("a midnight in `time_zone`, {},", time(next)), &cut));
+        }
+        periods.push((period, part));
+        from = next;
+    }
+    Ok(periods)
+}
+
+/// Why usage cannot be summed from or to a bound.
+fn explain(bound: &str, cut: &UnalignedBound) -> ApiError {
+    let Range { start, end } = cut.period;
+    let period = match end.since(start).0 / 60_000 {
+        1 => "a minute",
+        30 => "a half hour",
+        60 => "an hour",
+        1_440 => "a day",
+        _ => "a month",
     };
-    format!(
-        "`{bound}` lies within a {by}: usage before {} is kept by {by}, so it must be {begin}",
-        time(cut.finer_from)
-    )
+    ApiError::BadRequest(format!(
+        "{bound} lies within {period} of which only the sum is kept: the nearest bounds are {start} and {end}"
+    ))
 }
 
 fn grain(by: api::Grain) -> Granularity {
@@ -262,6 +320,7 @@ mod tests {
             hour: Hour(hour),
             usage: Usage { invocations: 1, ..Usage::default() },
             tenant: Some(if hour % 2 == 0 { "a/b c" } else { "d" }.parse().unwrap()),
+            detail: ledger::RowDetail::default(),
         };
         let first = Day(NOVEMBER.0 - 61).first_hour().0;
         let last = Day(NOVEMBER.0 + 30).first_hour().0;
@@ -288,12 +347,16 @@ mod tests {
         state
     }
 
+    fn query(selection: &Selection, rows_of: RowsOf, grain: Granularity) -> Query {
+        Query { selection: selection.clone(), rows_of, grain, zone: None, now: Day(NOVEMBER.0 + 30).start() }
+    }
+
     fn rows(from: &str, to: &str, grain: Granularity) -> Result<Vec<(String, api::Grain, u64)>, String> {
         let time = |text: &str| parse_time("time", text).unwrap();
         let selection = Selection { account: None, function: None, from: time(from), to: time(to) };
-        let found = select(&state(), &selection, &RowsOf::Functions, grain, None, None, 1_000)
+        let found = select(&state(), &query(&selection, RowsOf::Functions, grain), None, None, 1_000)
             .map_err(|error| error.to_string())?;
-        let found = found.iter().map(|(key, sums)| row(key, sums));
+        let found = found.iter().map(|(key, sums)| row(key, sums, None));
         Ok(found.map(|row| (row.from.unwrap_or_default(), row.period, row.invocations)).collect())
     }
 
@@ -329,7 +392,8 @@ mod tests {
             loop {
                 let after: Option<Key> = paged.last().map(|(key, _)| key.to_string().parse().unwrap());
                 let rows =
-                    select(&state, &all, &RowsOf::Functions, grain, after.as_ref(), Some(20), 20).unwrap();
+                    select(&state, &query(&all, RowsOf::Functions, grain), after.as_ref(), Some(20), 20)
+                        .unwrap();
                 if rows.is_empty() {
                     break;
                 }
@@ -337,7 +401,7 @@ mod tests {
             }
             assert_eq!(
                 paged,
-                select(&state, &all, &RowsOf::Functions, grain, None, None, 1_000)
+                select(&state, &query(&all, RowsOf::Functions, grain), None, None, 1_000)
                     .unwrap()
                     .into_iter()
                     .collect::<Vec<_>>(),
@@ -352,25 +416,55 @@ mod tests {
         let mut all =
             Selection { account: None, function: None, from: Timestamp(0), to: Timestamp(u64::MAX) };
         let of = |only: Option<&str>| RowsOf::Tenants { only: only.map(|id| id.parse().unwrap()) };
-        let rows = select(&state, &all, &of(None), Granularity::Hour, None, None, 100).unwrap();
+        let rows = select(&state, &query(&all, of(None), Granularity::Hour), None, None, 100).unwrap();
         let days: Vec<u64> = rows.values().map(|sums| sums.usage.invocations / 12).collect();
         assert_eq!(days, [30, 30, 31, 31, 30, 30]);
         let first = rows.keys().next().unwrap();
         assert_eq!(first.to_string(), "a/f/month/680/a%2Fb%20c");
         assert_eq!("a/f/month/680/a/b c".parse().as_ref(), Ok(first));
-        let rows = select(&state, &all, &of(Some("d")), Granularity::Total, None, None, 100).unwrap();
+        let rows = select(&state, &query(&all, of(Some("d")), Granularity::Total), None, None, 100).unwrap();
         assert_eq!(rows.values().map(|sums| sums.usage.invocations).collect::<Vec<_>>(), [91 * 12]);
         all.from = Day(NOVEMBER.0 + 25).start();
-        let error = select(&state, &all, &of(None), Granularity::Total, None, None, 100).unwrap_err();
+        let error = select(&state, &query(&all, of(None), Granularity::Total), None, None, 100).unwrap_err();
         assert!(error.to_string().contains("kept by month"), "{error}");
+    }
+
+    #[test]
+    fn days_follow_a_time_zone() {
+        let days = |name: &str, from: &str| {
+            let zone = Zone::named(name).unwrap();
+            let [from, to] = [from, "2026-11-24"].map(|bound| zone.parse("bound", bound).unwrap());
+            let all = Selection { account: None, function: None, from, to };
+            let query = Query { zone: Some(zone), ..query(&all, RowsOf::Functions, Granularity::Day) };
+            let found = select(&state(), &query, None, None, 100).map_err(|error| error.to_string())?;
+            let rows = found.iter().map(|(key, sums)| row(key, sums, query.zone.as_ref()));
+            Ok::<_, String>(
+                rows.map(|row| format!("{} {}", row.from.unwrap(), row.invocations)).collect::<Vec<_>>(),
+            )
+        };
+        assert_eq!(
+            days("America/New_York", "2026-11-22T20:00").unwrap(),
+            ["2026-11-22T00:00:00.000-05:00 4", "2026-11-23T00:00:00.000-05:00 24"]
+        );
+        let error = days("Europe/Berlin", "2026-11-10T00:00:00Z").unwrap_err();
+        assert!(
+            error.contains("a midnight in `time_zone`, 2026-11-10T23:00:00.000Z, lies within a day"),
+            "{error}"
+        );
+        assert!(Zone::named("Mars/Olympus").is_err());
     }
 
     #[test]
     fn bounds_within_a_rolled_up_period_are_refused() {
         for (from, to, named) in [
-            ("2026-11-19T12:00:00Z", "2026-12-01", "`from` lies within a day: usage before 2026-11-20"),
+            (
+                "2026-11-19T12:00:00Z",
+                "2026-12-01",
+                "`from` lies within a day of which only the sum is kept: the nearest bounds are 2026-11-19T00:00:00Z and 2026-11-20T00:00:00Z",
+            ),
             ("2026-11-01", "2026-11-02T00:00:01Z", "`to` lies within a day"),
-            ("2026-10-02", "2026-12-01", "`from` lies within a month: usage before 2026-11-01"),
+            ("2026-10-02", "2026-12-01", "`from` lies within a month"),
+            ("2026-11-25T10:30:00Z", "2026-12-01", "`from` lies within an hour"),
             ("2026-09-01", "2026-09-30", "`to` lies within a month"),
         ] {
             let error = rows(from, to, Granularity::Total).unwrap_err();
@@ -378,9 +472,10 @@ mod tests {
         }
         let selection =
             Selection { account: None, function: None, from: Timestamp(0), to: Timestamp(u64::MAX) };
-        let error = select(&state(), &selection, &RowsOf::Functions, Granularity::Hour, None, None, 100)
-            .unwrap_err()
-            .to_string();
+        let error =
+            select(&state(), &query(&selection, RowsOf::Functions, Granularity::Hour), None, None, 100)
+                .unwrap_err()
+                .to_string();
         assert!(error.contains("more than 100 rows"), "{error}");
     }
 }

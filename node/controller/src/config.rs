@@ -28,7 +28,7 @@ impl Default for Controller {
 /// use the same on all nodes. Raising them does not bring back detail that was rolled up.
 ///
 /// Every node keeps all rows in memory. With the defaults, an account that uses a function all day has up to 864 hourly rows,
-/// 400 daily rows, and twelve more for each year.
+/// as many for half hours, 180 for minutes, 400 daily rows, and twelve more for each year.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Ledger {

@@ -1,35 +1,44 @@
 //! Records the usage of invocations in the replicated ledger.
 //!
-//! Finished invocations are summed per account, function, instance and hour. Every 100 ms, or at once when an answer
-//! waits for it, the sums are written to this node's journal as numbered batches. From there they are proposed to the
-//! ledger, and removed from the journal once they are committed. The ledger applies each batch number once, so usage in
-//! the journal is neither lost nor counted twice after a crash.
+//! Usage is summed per account, function, instance and minute, in [`drafts`] of numbered batches. Their [`cells`] are shared
+//! memory, which a killed process leaves to the next one. Every 100 ms, or at once when a response waits for it, the batches are
+//! written to this node's [`journal`]. From there they are proposed to the ledger, and removed from the journal once they are
+//! committed. The ledger applies each batch number once, so usage is neither lost nor counted twice after a crash.
 //!
 //! The results of async invocations take the sums along in their log entry. That batch is journaled only if its commit is late.
 
-use std::collections::BTreeMap;
+mod cells;
+mod drafts;
+mod journal;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture};
-use muster_consensus::{Consensus, ProposeError};
+use muster_consensus::{Consensus, Identity, ProposeError};
 use muster_core::Command;
 use muster_core::functions::UsageDurability;
-use muster_core::ids::{AccountName, FunctionName, Incarnation, InstanceId, NodeId, TenantId};
-use muster_core::ledger::{self, ROWS_PER_BATCH_MAX, Usage, UsageRow};
-use muster_core::units::Hour;
+use muster_core::ids::NodeId;
+use muster_core::ledger::{RowDetail, UsageRow};
+use muster_core::units::Timestamp;
+use muster_core::version::SAFE_DEFAULTS_SINCE;
 use muster_gateway::MeterError;
 use muster_net::MESSAGE_MAX_BYTES;
 use muster_net::rpc::{Codec, Endpoint, Router};
 use muster_net::shards::PerWorker;
-use muster_net::tasks::{Retry, Tasks, repeat};
+use muster_net::tasks::Tasks;
 use muster_storage::{Journal, codec};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
+
+use self::cells::Cell;
+use self::drafts::{Draft, Drafts, SumKey, key_of};
+pub use self::journal::inherit;
 
 /// A node that writes a backup asks another one to ship its usage. The response says whether all of it is in the ledger.
 pub const SETTLE: Endpoint<(), bool> = Endpoint::new(
@@ -41,36 +50,12 @@ pub const SETTLE: Endpoint<(), bool> = Endpoint::new(
 /// How long a node tries that.
 pub const SETTLE_LIMIT: Duration = Duration::from_secs(3);
 
-/// A crash loses the usage of at most this time if a function has `usage_durability = "interval"`.
+/// A power cut loses the usage of at most this time if a function has `usage_durability = "interval"`.
 const FLUSH_EVERY: Duration = Duration::from_millis(100);
 /// How long a batch that skips the journal may wait for its commit.
 const UNJOURNALED_MAX: Duration = Duration::from_millis(50);
-/// The pause before a batch is proposed again while there is no quorum.
-const RETRY: Retry = Retry::every(Duration::from_millis(200));
 /// How often a response that may do without a quorum checks whether there still is one.
 const QUORUM_CHECK_EVERY: Duration = Duration::from_millis(100);
-/// The most batches in one proposal.
-const BATCHES_PER_PROPOSAL: usize = 64;
-/// The format of a batch in the journal.
-const FORMAT: u8 = 1;
-/// That of a batch from before a rebuild, which begins with the id of the node that recorded it.
-const INHERITED_FORMAT: u8 = 2;
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct Batch {
-    incarnation: Incarnation,
-    number: u64,
-    rows: Vec<UsageRow>,
-}
-
-impl Batch {
-    fn into_command(self, node: NodeId) -> Command {
-        let Batch { incarnation, number, rows } = self;
-        Command::Ledger(ledger::Command::RecordUsage { node, incarnation, batch: number, rows })
-    }
-}
-
-type SumKey = (AccountName, FunctionName, InstanceId, Hour, Option<TenantId>);
 
 /// Receives usage from the gateway. Clones share the same state.
 #[derive(Clone, Debug)]
@@ -83,9 +68,9 @@ struct Inner {
     flusher: tokio::sync::Mutex<Flusher>,
     consensus: Consensus,
     sums: Mutex<Sums>,
-    /// More usage for rows that `sums` has already, so that a worker locks `sums` only once for each row and interval. Where
-    /// both are locked, `sums` is locked first.
-    additions: PerWorker<BTreeMap<SumKey, Usage>>,
+    /// The cells that each worker adds to, so that it locks `sums` only once for each row and interval. Where both are locked,
+    /// `sums` is locked first.
+    additions: PerWorker<BTreeMap<SumKey, Cell>>,
     /// An answer waits for its usage: flush now.
     urgent: Notify,
     /// There is something to flush.
@@ -95,10 +80,10 @@ struct Inner {
     shipped: watch::Sender<u64>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Sums {
-    rows: BTreeMap<SumKey, Usage>,
-    /// When the first of `rows` was recorded.
+    drafts: Drafts,
+    /// When the first row of the open drafts was recorded.
     since: Option<Instant>,
     waiting: Vec<Waiter>,
 }
@@ -110,36 +95,42 @@ struct Waiter {
 }
 
 impl Meter {
-    /// Starts the tasks that write the journal and ship it. Batches from before a restart are shipped first.
+    /// Starts the tasks that write the journal and ship it. Batches from before a restart are shipped first, including those in
+    /// the file of `shared_memory`.
     pub fn spawn(
-        node: NodeId,
-        incarnation: Incarnation,
+        own: Identity,
         journal: Journal,
+        shared_memory: Option<&Path>,
         consensus: Consensus,
         tasks: &Tasks,
     ) -> Self {
+        let node = own.node;
+        let (drafts, left) = Drafts::open(own, shared_memory);
+        let has_left = !left.is_empty();
         let flusher = Flusher {
-            incarnation,
             journal: journal.clone(),
-            next_batch: 1,
             journaled_through: 0,
             was_emptied: false,
-            unwritten: None,
+            unwritten: left.into(),
         };
         let meter = Meter(Arc::new(Inner {
             node,
             flusher: flusher.into(),
             consensus: consensus.clone(),
-            sums: Mutex::default(),
+            sums: Mutex::new(Sums { drafts, since: None, waiting: Vec::new() }),
             additions: PerWorker::default(),
             urgent: Notify::new(),
             recorded: Notify::new(),
             journaled: Notify::new(),
             shipped: watch::Sender::new(0),
         }));
+        if has_left {
+            meter.0.urgent.notify_one();
+            meter.0.recorded.notify_one();
+        }
         // Detached, because the last requests of a stopping node end after its other tasks.
         tasks.spawn_detached("usage journal", meter.clone().keep_flushing());
-        tasks.spawn_detached("usage shipping", ship(meter.clone(), node, journal, consensus));
+        tasks.spawn_detached("usage shipping", journal::ship(meter.clone(), node, journal, consensus));
         meter
     }
 
@@ -160,6 +151,11 @@ impl Meter {
         matches!(timeout(limit, waiting).await, Ok(Ok(())))
     }
 
+    /// For a node that stops, after [`journal`](Self::journal) has succeeded.
+    pub fn remove_shared_memory(&self) {
+        self.0.sums.lock().drafts.cells.remove_file();
+    }
+
     /// Commits commands, and all usage so far before them. Usually one log entry holds both.
     ///
     /// # Errors
@@ -167,27 +163,25 @@ impl Meter {
     pub async fn commit_with_usage(&self, mut commands: Vec<Command>) -> Result<(), ProposeError> {
         let Inner { node, consensus, flusher, .. } = &*self.0;
         let mut flusher = flusher.lock().await;
-        let Some(rows) = flusher.take_unjournaled(self) else {
+        let Some(mut drafts) = flusher.take_unjournaled(self) else {
             drop(flusher);
             let shipped = self.wait_while_quorum(&mut self.0.sums.lock());
             // An error, such as a full disk, must not make finished work run again.
             let _kept_for_later = shipped.await;
             return consensus.propose_all(commands).await.map(drop);
         };
-        if rows.is_empty() {
+        let Some(draft) = drafts.pop() else {
             drop(flusher);
             return consensus.propose_all(commands).await.map(drop);
-        }
-        let batch = flusher.number(rows);
-        commands.insert(0, batch.clone().into_command(*node));
+        };
+        commands.insert(0, draft.batch().into_command(*node));
+        flusher.unwritten.push_back(draft);
         let mut committing = pin!(consensus.propose_all(commands));
         let in_time = timeout(UNJOURNALED_MAX, &mut committing).await;
-        if !matches!(in_time, Ok(Ok(_))) {
-            if flusher.append(&batch).await.is_err() {
-                flusher.unwritten = Some(batch);
-                self.0.recorded.notify_one();
-            }
-            self.0.journaled.notify_one();
+        if matches!(in_time, Ok(Ok(_))) {
+            flusher.release_first(self);
+        } else {
+            let _is_tried_again = flusher.write(self).await;
         }
         drop(flusher);
         match in_time {
@@ -198,7 +192,7 @@ impl Meter {
 
     async fn keep_flushing(self) {
         loop {
-            if self.0.sums.lock().rows.is_empty() {
+            if self.0.sums.lock().drafts.open.is_empty() {
                 self.0.recorded.notified().await;
             }
             // Both the end of the interval and a waiting answer cause a flush.
@@ -212,12 +206,43 @@ impl Meter {
         }
     }
 
-    fn take_rows(&self, sums: &mut Sums) -> BTreeMap<SumKey, Usage> {
-        let mut rows = std::mem::take(&mut sums.rows);
-        for (key, usage) in self.0.additions.all().flat_map(|mut added| std::mem::take(&mut *added)) {
-            rows.entry(key).or_default().add(&usage);
+    fn take_drafts(&self, sums: &mut Sums) -> Vec<Draft> {
+        self.0.additions.all().for_each(|mut cells| cells.clear());
+        std::mem::take(&mut sums.drafts.open)
+    }
+
+    #[inline]
+    fn add(&self, row: UsageRow) {
+        if !row.is_plain() {
+            self.add_cell(row, None);
+            return;
         }
-        rows
+        let counters = row.usage.counters();
+        let key = key_of(row);
+        if let Some(cell) = self.0.additions.local().get(&key) {
+            return cell.add(counters);
+        }
+        let (instance, account, function, hour, minute, tenant) = key.clone();
+        let mut row = UsageRow::new(account, function, instance, tenant, hour.start());
+        row.detail.minute = minute;
+        row.usage.counters_mut().into_iter().zip(counters).for_each(|(counter, count)| *counter = count);
+        self.add_cell(row, Some(key));
+    }
+
+    fn add_cell(&self, mut row: UsageRow, key: Option<SumKey>) {
+        // Nodes of the previous release could not read it.
+        if self.0.consensus.with_state(|state| state.version < SAFE_DEFAULTS_SINCE) {
+            row.detail = RowDetail::default();
+        }
+        let mut sums = self.0.sums.lock();
+        if sums.drafts.open.is_empty() {
+            sums.since = Some(Instant::now());
+            self.0.recorded.notify_one();
+        }
+        let cell = sums.drafts.add(row, key.as_ref());
+        if let Some(key) = key {
+            self.0.additions.local().insert(key, cell);
+        }
     }
 
     fn wait_for(
@@ -251,8 +276,8 @@ impl Meter {
 }
 
 impl muster_gateway::Meter for Meter {
-    fn hour(&self) -> Hour {
-        self.0.consensus.now().hour()
+    fn now(&self) -> Timestamp {
+        self.0.consensus.now()
     }
 
     fn record(
@@ -265,27 +290,14 @@ impl muster_gateway::Meter for Meter {
                 .0
                 .consensus
                 .with_state(|state| state.functions.serves_without_quorum(row.function.as_str()));
-        let key = (row.account, row.function, row.instance, row.hour, row.tenant);
-        if durability == UsageDurability::Interval
-            && let Some(added) = self.0.additions.local().get_mut(&key)
-        {
-            added.add(&row.usage);
-            return None;
-        }
-        let mut sums = self.0.sums.lock();
-        if sums.rows.is_empty() {
-            sums.since = Some(Instant::now());
-            self.0.recorded.notify_one();
-        }
-        sums.rows.entry(key.clone()).or_default().add(&row.usage);
+        self.add(row);
         match durability {
-            UsageDurability::Interval => {
-                self.0.additions.local().entry(key).or_default();
-                None
+            UsageDurability::Interval => None,
+            UsageDurability::Replicated if outlives_quorum => {
+                Some(self.wait_while_quorum(&mut self.0.sums.lock()))
             }
-            UsageDurability::Replicated if outlives_quorum => Some(self.wait_while_quorum(&mut sums)),
             UsageDurability::Acknowledged | UsageDurability::Replicated => {
-                Some(self.wait_for(durability, &mut sums))
+                Some(self.wait_for(durability, &mut self.0.sums.lock()))
             }
         }
     }
@@ -308,75 +320,63 @@ impl muster_gateway::Meter for Meter {
 
 #[derive(Debug)]
 struct Flusher {
-    incarnation: Incarnation,
     journal: Journal,
-    next_batch: u64,
     /// The journal's sequence number of the last batch.
     journaled_through: u64,
     /// Whether the batches from before this process have been shipped.
     was_emptied: bool,
-    /// A batch that was proposed, and that the journal has refused. It keeps its number, because it may still be applied.
-    unwritten: Option<Batch>,
+    /// The drafts that were taken and are not durable yet, in order.
+    unwritten: VecDeque<Draft>,
 }
 
 impl Flusher {
-    /// Takes the sums if they can skip the journal: as one batch, which overtakes none and for which no response waits.
-    fn take_unjournaled(&mut self, meter: &Meter) -> Option<Vec<UsageRow>> {
+    /// Takes the drafts if they can skip the journal: as one batch, which overtakes none and for which no response waits.
+    fn take_unjournaled(&mut self, meter: &Meter) -> Option<Vec<Draft>> {
         self.was_emptied =
             self.was_emptied || self.journal.pending(1).is_ok_and(|pending| pending.is_empty());
-        let is_next = self.unwritten.is_none()
+        let is_next = self.unwritten.is_empty()
             && self.was_emptied
             && *meter.0.shipped.borrow() >= self.journaled_through;
         let mut sums = meter.0.sums.lock();
-        (is_next && sums.waiting.is_empty() && sums.rows.len() <= ROWS_PER_BATCH_MAX)
-            .then(|| meter.take_rows(&mut sums).into_iter().map(row).collect())
+        (is_next && sums.waiting.is_empty() && sums.drafts.open.len() <= 1)
+            .then(|| meter.take_drafts(&mut sums))
     }
 
     async fn flush(&mut self, meter: &Meter) {
-        if let Some(batch) = self.unwritten.take()
-            && let Err(error) = self.append(&batch).await
-        {
-            self.unwritten = Some(batch);
-            meter.0.recorded.notify_one();
+        // While the journal fails, the open drafts go on adding up, and so stay few.
+        let earlier = self.write(meter).await;
+        let waiting = {
             let mut sums = meter.0.sums.lock();
             sums.since = None;
-            return Self::answer(meter, std::mem::take(&mut sums.waiting), Err(error));
-        }
-        let (rows, waiting) = {
-            let mut sums = meter.0.sums.lock();
-            sums.since = None;
-            (meter.take_rows(&mut sums), std::mem::take(&mut sums.waiting))
-        };
-        let mut through = Ok(self.journaled_through);
-        let mut rows = rows.into_iter().map(row).peekable();
-        while rows.peek().is_some() {
-            let batch = self.number(rows.by_ref().take(ROWS_PER_BATCH_MAX).collect());
-            through = self.append(&batch).await;
-            if through.is_err() {
-                // Rows that could not be written stay in memory until the next flush.
-                for row in batch.rows.into_iter().chain(rows.by_ref()) {
-                    let key = (row.account, row.function, row.instance, row.hour, row.tenant);
-                    meter.0.sums.lock().rows.entry(key).or_default().add(&row.usage);
-                }
+            if earlier.is_ok() {
+                self.unwritten.extend(meter.take_drafts(&mut sums));
             }
-        }
-        meter.0.journaled.notify_one();
+            std::mem::take(&mut sums.waiting)
+        };
+        let through = if earlier.is_ok() { self.write(meter).await } else { earlier };
         Self::answer(meter, waiting, through);
     }
 
-    fn number(&mut self, rows: Vec<UsageRow>) -> Batch {
-        let number = self.next_batch;
-        self.next_batch += 1;
-        Batch { incarnation: self.incarnation, number, rows }
+    /// Returns the journal's sequence number of the last batch.
+    async fn write(&mut self, meter: &Meter) -> Result<u64, MeterError> {
+        while let Some(draft) = self.unwritten.front() {
+            let record =
+                codec::encode(journal::FORMAT, &draft.batch()).expect("a bounded batch is encodable");
+            self.journaled_through = self.journal.append(record).await.map_err(|error| {
+                tracing::error!(%error, "usage could not be written to the journal");
+                meter.0.recorded.notify_one();
+                MeterError::NotDurable
+            })?;
+            self.release_first(meter);
+            meter.0.journaled.notify_one();
+        }
+        Ok(self.journaled_through)
     }
 
-    async fn append(&mut self, batch: &Batch) -> Result<u64, MeterError> {
-        let record = codec::encode(FORMAT, batch).expect("a bounded batch is encodable");
-        self.journaled_through = self.journal.append(record).await.map_err(|error| {
-            tracing::error!(%error, "usage could not be written to the journal");
-            MeterError::NotDurable
-        })?;
-        Ok(self.journaled_through)
+    fn release_first(&mut self, meter: &Meter) {
+        if let Some(draft) = self.unwritten.pop_front() {
+            meter.0.sums.lock().drafts.release(draft);
+        }
     }
 
     fn answer(meter: &Meter, waiting: Vec<Waiter>, through: Result<u64, MeterError>) {
@@ -402,88 +402,7 @@ impl Flusher {
     }
 }
 
-fn row(((account, function, instance, hour, tenant), usage): (SumKey, Usage)) -> UsageRow {
-    UsageRow { account, function, instance, hour, usage, tenant }
-}
-
-/// Proposes the batches of the journal to the ledger, in order. Never returns.
-async fn ship(meter: Meter, node: NodeId, journal: Journal, consensus: Consensus) {
-    repeat(async move || {
-        let pending = match journal.pending(BATCHES_PER_PROPOSAL) {
-            Ok(pending) => pending,
-            Err(error) => {
-                tracing::error!(%error, "the usage journal cannot be read");
-                return RETRY.jittered();
-            }
-        };
-        let Some((last, _)) = pending.last() else {
-            meter.0.journaled.notified().await;
-            return Duration::ZERO;
-        };
-        let last = *last;
-        let commands: Vec<Command> = pending.iter().map(|(_, record)| command(node, record)).collect();
-        match consensus.propose_all(commands).await {
-            Ok(_applied) => {
-                if let Err(error) = journal.remove_through(last) {
-                    tracing::warn!(%error, "committed usage cannot be removed from the journal. It is not counted twice");
-                }
-                meter.0.shipped.send_replace(last);
-                Duration::ZERO
-            }
-            Err(error) => {
-                tracing::debug!(%error, "usage stays in the journal until there is a quorum");
-                RETRY.jittered()
-            }
-        }
-    })
-    .await;
-}
-
-/// Copies the unshipped usage of node `old` to the journal of its successor. The batches keep their node and their numbers,
-/// so those that the ledger has already are not counted again.
-///
-/// # Errors
-/// If a journal cannot be used. The batches before the error were copied.
-pub async fn inherit(old: NodeId, from: &Journal, to: &Journal) -> anyhow::Result<()> {
-    for (_, record) in from.pending(usize::MAX)? {
-        to.append(codec::encode(INHERITED_FORMAT, &decode(old, &record)?)?).await?;
-    }
-    Ok(())
-}
-
-/// A record in the journal of `owner`, with the node that recorded it.
-fn decode(owner: NodeId, record: &[u8]) -> Result<(NodeId, Batch), codec::CodecError> {
-    match record.first() {
-        Some(&INHERITED_FORMAT) => codec::decode(&[INHERITED_FORMAT], muster_storage::RECORD_MAX, record),
-        _ => Ok((owner, codec::decode(&[FORMAT], muster_storage::RECORD_MAX, record)?)),
-    }
-}
-
-fn command(owner: NodeId, record: &[u8]) -> Command {
-    let (node, batch) =
-        decode(owner, record).expect("the journal returns the records that were written to it");
-    batch.into_command(node)
-}
-
+#[cfg(test)]
+mod killed_tests;
 #[cfg(test)]
 mod unwritten_tests;
-
-#[cfg(test)]
-mod tests {
-    use muster_storage::{Memory, Store};
-
-    use super::*;
-
-    #[tokio::test]
-    async fn inherited_usage_keeps_its_node_through_several_rebuilds() {
-        let [first, second, third] = [(); 3].map(|()| Store::in_memory(&Memory::new()).unwrap().journal());
-        let batch = Batch { incarnation: Incarnation(7), number: 9, rows: Vec::new() };
-        let recorded = codec::encode(FORMAT, &batch).unwrap();
-        first.append(recorded.clone()).await.unwrap();
-        inherit(NodeId(1), &first, &second).await.unwrap();
-        inherit(NodeId(4), &second, &third).await.unwrap();
-        let (_, inherited) = third.pending(1).unwrap().remove(0);
-        assert_eq!(inherited, [2, 1, 7, 9, 0]);
-        assert_eq!(command(NodeId(5), &inherited), command(NodeId(1), &recorded));
-    }
-}

@@ -137,6 +137,11 @@ pub fn priced_from(instance: &Instance, account: &AccountName) -> Timestamp {
     first_call.map_or(instance.charged_from(), |busy| busy.since.max(instance.charged_from()))
 }
 
+/// The part of an hour that the [`charges`] of an instance until `until` are for.
+pub(crate) fn span_in(instance: &Instance, hour: Hour, until: Timestamp) -> Range<Timestamp> {
+    hour.start().max(instance.charged_from())..hour.next().start().min(until)
+}
+
 /// Splits a time span at each full hour.
 fn by_hour(from: Timestamp, to: Timestamp) -> impl Iterator<Item = (Hour, Timestamp, Timestamp)> {
     let mut start = from;

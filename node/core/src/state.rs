@@ -415,6 +415,7 @@ impl ClusterState {
                     self.accounts.type_sessions();
                     self.instances.split_reasons();
                     self.pin_chosen_roles();
+                    self.begin_parts_of_hours();
                     self.remember_all_protected_secrets(None);
                 }
                 Ok(Reply::Done)

@@ -58,6 +58,18 @@ impl Timestamp {
         Millis(self.0.saturating_sub(earlier.0))
     }
 
+    /// The last multiple of `step` until this time.
+    #[must_use]
+    pub const fn floor(self, step: Millis) -> Timestamp {
+        Timestamp(self.0 - self.0 % step.0)
+    }
+
+    /// The first multiple of `step` from this time on.
+    #[must_use]
+    pub const fn ceil(self, step: Millis) -> Timestamp {
+        Timestamp(self.0.div_ceil(step.0).saturating_mul(step.0))
+    }
+
     pub fn hour(self) -> Hour {
         Hour(u32::try_from(self.0 / HOUR_MS).unwrap_or(u32::MAX))
     }

@@ -6,4 +6,6 @@
 pub mod atomic;
 pub mod environment;
 pub mod program;
+#[cfg(unix)]
+pub mod shared_memory;
 pub mod text;

@@ -10,7 +10,7 @@ use muster_core::ids::{AccountName, FunctionName, InstanceId, NodeId};
 use muster_core::ledger::UsageRow;
 use muster_core::plans::Decimal;
 use muster_core::secrets::SecretName;
-use muster_core::units::{Hour, Timestamp};
+use muster_core::units::Timestamp;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -68,7 +68,7 @@ pub trait ControlPlane: Send + Sync + 'static {
     }
 
     /// Reserves what an attempt on this node may cost, until the result is dropped and the attempt's usage is in the ledger.
-    fn reserve(&self, _account: &AccountName, _cost: Decimal) -> Arc<dyn Send + Sync> {
+    fn reserve(&self, _account: &AccountName, _cost: Decimal) -> Arc<dyn Reservation> {
         Arc::new(())
     }
 
@@ -98,6 +98,23 @@ pub struct WantedCall<'a> {
 pub trait LimitedCall: Send + Sync {
     /// Sets whether an attempt is under way, whose host [reserves](ControlPlane::reserve) the cost in place of this call.
     fn set_sent(&mut self, is_sent: bool);
+}
+
+/// Money of an account that no other request gets.
+pub trait Reservation: Send + Sync {
+    /// Releases a part, once the usage that was recorded so far is in the ledger.
+    fn release(&self, amount: Decimal);
+
+    /// Reserves as much of `wanted` as no other request has, and returns that. Waits for as long as no leader responds.
+    fn renew(&self, wanted: Decimal) -> BoxFuture<'_, Decimal>;
+}
+
+impl Reservation for () {
+    fn release(&self, _: Decimal) {}
+
+    fn renew(&self, wanted: Decimal) -> BoxFuture<'_, Decimal> {
+        Box::pin(std::future::ready(wanted))
+    }
 }
 
 /// Why a limited call was not reserved.
@@ -160,10 +177,10 @@ pub enum NotReplicated {
 
 /// Records usage.
 pub trait Meter: Send + Sync + 'static {
-    /// The hour, by the cluster's time, to which usage that ends now belongs.
-    fn hour(&self) -> Hour;
+    /// The cluster's time.
+    fn now(&self) -> Timestamp;
 
-    /// Records one invocation that ended on this node. If a future is returned, the end of the response waits for it,
+    /// Records usage on this node, so that it survives a crash of the process. If a future is returned, the end of the response waits for it,
     /// and the connection is closed if it fails. So the usage of each response that a client saw complete is in the
     /// ledger.
     fn record(
@@ -172,7 +189,8 @@ pub trait Meter: Send + Sync + 'static {
         durability: UsageDurability,
     ) -> Option<BoxFuture<'static, Result<(), MeterError>>>;
 
-    /// Like [`record`](Self::record), for an invocation whose result is committed once its response has ended.
+    /// Like [`record`](Self::record), but also waits for the commit while there is a quorum. For an invocation whose result
+    /// is committed once its response has ended, and for units.
     fn record_before_result(
         &self,
         row: UsageRow,

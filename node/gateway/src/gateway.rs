@@ -38,6 +38,7 @@ use crate::proxy::sold::Losses;
 use crate::queue::instances::Instances;
 use crate::refusals::Refusals;
 use crate::remote::client::RemoteGateways;
+use crate::running::Tabs;
 
 /// Hexadecimal digits of an invocation id: 128 bits, so that no two are ever equal.
 const ID_DIGITS: usize = 32;
@@ -52,6 +53,7 @@ pub struct Gateway {
     pub(crate) control: Arc<dyn ControlPlane>,
     pub(crate) local_control: Locals<dyn ControlPlane>,
     pub(crate) instances: Instances,
+    pub(crate) tabs: Locals<Tabs>,
     pub(crate) losses: Arc<Losses>,
     pub(crate) remote: RemoteGateways,
     pub(crate) metrics: Arc<Metrics>,
@@ -71,7 +73,7 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// The caller must also run [`recheck_queues`](Self::recheck_queues).
+    /// The caller must also run [`recheck_queues`](Self::recheck_queues) and [`follow_running`](Self::follow_running).
     pub fn new(
         config: Config,
         control: Arc<dyn ControlPlane>,
@@ -79,6 +81,7 @@ impl Gateway {
         peers: PeerClient,
     ) -> Arc<Gateway> {
         let metrics = Arc::new(Metrics::new(&control));
+        let tabs = Tabs::new(Arc::clone(&meter), Arc::clone(&control), peers.clone());
         let instances = Instances::new(&config, meter, Arc::clone(&metrics), peers.simulated());
         let losses = Losses {
             control: Arc::clone(&control),
@@ -87,6 +90,7 @@ impl Gateway {
         };
         Arc::new(Gateway {
             instances,
+            tabs: Locals::new(&Arc::new(tabs)),
             losses: Arc::new(losses),
             remote: RemoteGateways::new(&config, Arc::clone(&control), peers),
             local_control: Locals::new(&control),

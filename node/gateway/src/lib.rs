@@ -46,6 +46,7 @@ mod queue;
 mod queue_recheck;
 mod refusals;
 mod remote;
+mod running;
 mod units;
 
 use http::Request;
@@ -59,7 +60,7 @@ pub use admission::sign_in::{RETURN_PATH, is_sign_in};
 pub use config::{Config, ConfigError};
 pub use deps::{
     BoxFuture, CallLimitError, ControlPlane, InstancePauser, LimitedCall, Meter, MeterError, NotReplicated,
-    WantedCall, WriteBarrier,
+    Reservation, WantedCall, WriteBarrier,
 };
 pub use error::Refusal;
 pub use gateway::Gateway;

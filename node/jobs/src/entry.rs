@@ -188,7 +188,8 @@ async fn call(
             .get(function.as_str())
             .map(|function| function.current().spec.time_limit().to_duration())
     });
-    match calls.run_once(draft, limit.unwrap_or_default() + Duration::from_secs(1), is_accepted).await? {
+    // It may wait for a slot as long as it may run.
+    match calls.run_once(draft, 2 * limit.unwrap_or_default() + Duration::from_secs(1), is_accepted).await? {
         IdempotentAnswer::First(answer, rest) => Ok(recipient.deliver(response(answer), rest)),
         IdempotentAnswer::Repeated(answer) => {
             let mut response = recipient.deliver(response(answer), None);

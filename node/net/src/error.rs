@@ -64,6 +64,16 @@ pub enum CallError {
     Codec(#[source] BoxError),
 }
 
+impl CallError {
+    /// Whether the node's host has said that no process listens at its port.
+    pub fn is_connection_refused(&self) -> bool {
+        let mut causes = std::iter::successors(self.source(), |&error| error.source());
+        causes.any(|cause| {
+            cause.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == io::ErrorKind::ConnectionRefused)
+        })
+    }
+}
+
 impl From<SendError> for CallError {
     fn from(error: SendError) -> Self {
         if error.is_unsent() { CallError::Unreachable(error.into()) } else { CallError::Broken(error.into()) }

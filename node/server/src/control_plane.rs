@@ -11,7 +11,7 @@ use muster_core::ids::{AccountName, FunctionName};
 use muster_core::plans::Decimal;
 use muster_core::secrets::SecretName;
 use muster_core::units::Timestamp;
-use muster_gateway::{BoxFuture, CallLimitError, ControlPlane, LimitedCall, WantedCall};
+use muster_gateway::{BoxFuture, CallLimitError, ControlPlane, LimitedCall, Reservation, WantedCall};
 use muster_identity::secrets::Secrets;
 use tokio::sync::watch;
 
@@ -67,7 +67,7 @@ impl ControlPlane for ReplicatedControlPlane {
         Box::pin(self.quotas.admit(call))
     }
 
-    fn reserve(&self, account: &AccountName, cost: Decimal) -> Arc<dyn Send + Sync> {
+    fn reserve(&self, account: &AccountName, cost: Decimal) -> Arc<dyn Reservation> {
         self.quotas.reserve(account, cost)
     }
 

@@ -112,6 +112,7 @@ impl Node {
             body_files: Some(body_files),
             calls_port: Some(config.calls_port()),
             previous_run,
+            shared_memory: muster_files::shared_memory::path_for(&data_dir),
             package_files: Some(package_files),
         };
         let disk_probe = DiskProbe::new(&config);
@@ -260,7 +261,9 @@ impl Node {
         if tokio::time::timeout(SETTLE_LIMIT, self.services.gateway.instances().abort_all()).await.is_err() {
             tracing::warn!("some aborted requests did not end in time, so their usage is not recorded");
         }
-        if !self.services.meter.journal(SETTLE_LIMIT).await {
+        if self.services.meter.journal(SETTLE_LIMIT).await {
+            self.services.meter.remove_shared_memory();
+        } else {
             tracing::warn!("the usage of the last requests could not be written to the journal");
         }
         let store = self.store;

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -88,6 +89,8 @@ pub struct Dependencies {
     pub calls_port: Option<u16>,
     /// How the previous run of this node ended, if that is known.
     pub previous_run: Option<PreviousRun>,
+    /// The file that keeps the latest usage if this process is killed.
+    pub shared_memory: Option<PathBuf>,
 }
 
 impl std::fmt::Debug for Dependencies {
@@ -158,6 +161,7 @@ impl Services {
             body_files,
             calls_port,
             previous_run,
+            shared_memory,
         } = dependencies;
         let Identity { node, incarnation, .. } = identity;
         let transport: Arc<dyn Transport> = Arc::new(peers.clone());
@@ -165,7 +169,8 @@ impl Services {
         let consensus = consensus.await.context("cannot start consensus")?;
         let cluster = store.identity().cluster;
         let tasks = Tasks::default();
-        let meter = Meter::spawn(node, incarnation, store.journal(), consensus.clone(), &tasks);
+        let meter =
+            Meter::spawn(identity, store.journal(), shared_memory.as_deref(), consensus.clone(), &tasks);
         let is_https = config.is_https();
         let apps = config.app_hosts();
         let dashboard_host = config.http.dashboard_host.clone();
@@ -300,6 +305,7 @@ impl Services {
         let Services { consensus, gateway, controller, tasks, .. } = self;
         export_traces(&config.telemetry, consensus.clone(), gateway, &self.telemetry, tasks)?;
         tasks.spawn_detached("queue checks", gateway.recheck_queues());
+        tasks.spawn_detached("running usage", gateway.follow_running());
         controller.spawn(tasks);
         quotas.spawn(self.meter.clone(), tasks);
         self.series.spawn(tasks);

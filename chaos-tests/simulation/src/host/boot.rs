@@ -40,6 +40,7 @@ impl Host {
                     node,
                     containers.clone(),
                 ))),
+                shared_memory: None,
                 authority: Some(AuthoritySeed([7; 32])),
                 engines: containers.connection(),
                 package_files: folders.clone().map(|folders| Files::new(folders.packages)),

@@ -88,8 +88,8 @@ pub struct FunctionSpec {
     #[serde(default = "defaults::absent", deserialize_with = "given_concurrency")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::concurrency))]
     pub concurrency: u32,
-    /// The time limit of an invocation, including the queue and a cold start, in milliseconds: 1 to 86,400,000, so an
-    /// invocation may run for up to 24 hours. Without `stream_idle_ms`, it also ends downloads, event streams and WebSockets.
+    /// The time limit of an invocation, in milliseconds: 1 to 86,400,000, so an invocation may run for up to 24 hours. The wait
+    /// for a slot or a cold start does not count, and has the same limit. Without `stream_idle_ms`, it also ends downloads, event streams and WebSockets.
     #[serde(default = "defaults::timeout_ms")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::timeout_ms))]
     pub timeout_ms: u64,
@@ -109,7 +109,7 @@ pub struct FunctionSpec {
     /// Who pays for instance time.
     #[serde(default)]
     pub payer: Payer,
-    /// How durable the usage record of an invocation must be before its response ends.
+    /// How durable the usage record of an invocation must be before its response ends. Units are always committed first.
     #[serde(default)]
     pub usage_durability: UsageDurability,
     /// Whether running a request twice is harmless. Muster then retries a request that failed even if the function may
@@ -242,7 +242,7 @@ pub struct FunctionSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connector: Option<Connector>,
     /// Whether the server sees at once that its caller has left, so that it can stop its work. Otherwise the connection stays
-    /// open until the server responds, and with `units` until the response ends. Not for the protocols `lines` and `lambda`.
+    /// open until the server responds, and with `units` until they are counted. A customer's prompt is counted in any case. Not for the protocols `lines` and `lambda`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cancel_on_disconnect: bool,
     /// Whether responses with text are compressed with zstd or gzip for clients that accept that.
@@ -441,7 +441,7 @@ impl Printed for Payer {}
 #[serde(rename_all = "lowercase")]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum UsageDurability {
-    /// In memory. A crash may lose the usage of the last 100 ms.
+    /// In shared memory. A power cut may lose the usage of the last 100 ms.
     #[default]
     Interval,
     /// In the journal on the disk of the instance's host.

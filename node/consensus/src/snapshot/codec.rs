@@ -151,6 +151,7 @@ pub(crate) mod tests {
             hour: Hour(400_000 + u32::try_from(number / 10).expect("few hours")),
             usage: Usage { invocations: number, busy_ms: busy_ms(number), ..Usage::default() },
             tenant: None,
+            detail: ledger::RowDetail::default(),
         };
         let batches = (0..rows).map(row).collect::<Vec<_>>();
         for (batch, rows) in (1..).zip(batches.chunks(100)) {

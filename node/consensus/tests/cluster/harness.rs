@@ -78,6 +78,7 @@ pub(crate) fn usage(rows: usize) -> Command {
         hour: muster_core::units::Hour(1),
         usage: ledger::Usage::default(),
         tenant: None,
+        detail: ledger::RowDetail::default(),
     };
     Command::Ledger(ledger::Command::RecordUsage {
         node: NodeId(1),

@@ -80,13 +80,20 @@ impl Quotas {
         let mut grants = Vec::new();
         for request in requests {
             let known = term.by_subject.entry(request.subject.clone()).or_default();
-            if awaits_reports || request.waiting == 0 && request.ahead == 0 {
+            let renews = !request.costs.renewal.is_zero();
+            if awaits_reports || request.waiting == 0 && request.ahead == 0 && !renews {
                 known.quota.note(node, request, now);
                 continue;
             }
             let limits = applied.state.call_limits(&request.subject);
             let funds = known.funds(&applied, &request.subject, consensus.now());
-            grants.push(known.quota.grant(&limits, funds, node, request, now));
+            let for_running = match &request.subject {
+                Subject::Caller(account) if renews => {
+                    applied.state.left_for_running(account, consensus.now())
+                }
+                _ => None,
+            };
+            grants.push(known.quota.grant(&limits, funds, for_running, node, request, now));
         }
         Some(grants)
     }

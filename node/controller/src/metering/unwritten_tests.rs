@@ -1,7 +1,7 @@
 //! When usage becomes durable, also if the commit that takes it along is late and the journal refuses it.
 
 use muster_consensus::{CallAnswer, CallError, Config, Identity, Member, Transport};
-use muster_core::ids::StoreId;
+use muster_core::ids::{Incarnation, InstanceId, StoreId};
 use muster_gateway::Meter as _;
 use muster_storage::{Memory, Store};
 
@@ -30,7 +30,7 @@ impl Node {
         let [store, closed] = [(); 2].map(|()| Store::in_memory(&Memory::new()).unwrap());
         let config = Config { floor: muster_core::version::Version::FIRST, ..Config::default() };
         let consensus = Consensus::start(OWN, &config, &store, Arc::new(NoNetwork)).await.unwrap();
-        let meter = Meter::spawn(OWN.node, OWN.incarnation, store.journal(), consensus, &Tasks::default());
+        let meter = Meter::spawn(OWN, store.journal(), None, consensus, &Tasks::default());
         closed.close();
         meter.0.flusher.lock().await.journal = closed.journal();
         Node { meter, store }
@@ -46,9 +46,15 @@ impl Node {
     }
 
     fn record(&self, invocations: u64) {
-        let key = ("alice".parse().unwrap(), "f".parse().unwrap(), InstanceId(1), self.meter.hour(), None);
-        let usage = Usage { invocations, ..Usage::default() };
-        assert!(self.meter.record(row((key, usage)), UsageDurability::Interval).is_none());
+        let mut row = UsageRow::new(
+            "alice".parse().unwrap(),
+            "f".parse().unwrap(),
+            InstanceId(1),
+            None,
+            self.meter.now(),
+        );
+        row.usage.invocations = invocations;
+        assert!(self.meter.record(row, UsageDurability::Interval).is_none());
     }
 
     async fn commit_result(&self) -> Result<(), ProposeError> {
@@ -87,7 +93,7 @@ async fn a_batch_that_was_committed_late_counts_once() {
     let node = Node::start().await;
     node.record(1);
     let (committed, ()) = tokio::join!(biased; node.commit_result(), async {
-        assert!(node.meter.0.flusher.lock().await.unwritten.is_some());
+        assert!(node.meter.0.flusher.lock().await.unwritten.len() == 1);
         node.lead().await;
     });
     committed.unwrap();

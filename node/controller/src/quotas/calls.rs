@@ -36,6 +36,10 @@ pub(super) struct SubjectCalls {
     /// The cost of the last call, which is expected of the next ones.
     last_cost: Decimal,
     refused: Option<RecentRefusal>,
+    /// The oldest first.
+    pub(super) renewals: Vec<Renewal>,
+    /// How many of them the leader was last asked for.
+    asked_renewals: usize,
     used_at: Instant,
 }
 
@@ -45,6 +49,13 @@ pub(super) struct Waiter {
     pub(super) cost: Decimal,
     /// When it stops waiting for the reservations of other calls.
     pub(super) waits_until: Instant,
+}
+
+/// A running call that waits for a further reservation.
+#[derive(Debug)]
+pub(super) struct Renewal {
+    pub(super) wanted: Decimal,
+    pub(super) sender: oneshot::Sender<Decimal>,
 }
 
 /// The leader's last refusal, which applies to further calls for [`REFUSED_FOR`].
@@ -65,6 +76,8 @@ impl SubjectCalls {
             recent: 0,
             last_cost: Decimal::ZERO,
             refused: None,
+            renewals: Vec::new(),
+            asked_renewals: 0,
             used_at: Instant::now(),
         }
     }
@@ -101,6 +114,8 @@ impl SubjectCalls {
         self.unused_money = self.unused_money.min(self.last_cost.times(self.unused.into()));
         let ahead = std::mem::take(&mut self.recent).saturating_sub(self.unused);
         let waiting: Vec<Decimal> = self.waiting.iter().map(|call| call.cost).collect();
+        self.asked_renewals = self.renewals.len();
+        let renewal = self.renewals.iter().map(|renewal| renewal.wanted).sum();
         Request {
             subject: subject.clone(),
             waiting: u32::try_from(self.waiting.len()).unwrap_or(u32::MAX),
@@ -108,12 +123,25 @@ impl SubjectCalls {
             unused: self.unused,
             in_flight: self.in_flight,
             ended: 0,
-            costs: Costs { waiting, ahead: self.last_cost, reserved: self.reserved.plus(self.unused_money) },
+            costs: Costs {
+                waiting,
+                ahead: self.last_cost,
+                reserved: self.reserved.plus(self.unused_money),
+                renewal,
+            },
         }
     }
 
     /// Returns the waiting calls that a grant decides.
     pub(super) fn apply(&mut self, grant: &Grant) -> Vec<(Waiter, Decision)> {
+        let mut renewed = grant.renewed;
+        for Renewal { wanted, sender } in self.renewals.drain(..std::mem::take(&mut self.asked_renewals)) {
+            let part = wanted.min(renewed);
+            if sender.send(part).is_ok() {
+                renewed = renewed.minus(part);
+                self.reserved = self.reserved.plus(part);
+            }
+        }
         self.unused += grant.calls;
         self.unused_money = self.unused_money.plus(grant.reserved);
         self.refused = None;
@@ -142,7 +170,7 @@ impl SubjectCalls {
 
     pub(super) fn is_idle(&self) -> bool {
         let has_calls = self.in_flight > 0 || !self.waiting.is_empty() || !self.reserved.is_zero();
-        !has_calls && self.used_at.elapsed() >= IDLE_MAX
+        !has_calls && self.renewals.is_empty() && self.used_at.elapsed() >= IDLE_MAX
     }
 
     /// Counts a call as begun, if an unused one covers its cost.

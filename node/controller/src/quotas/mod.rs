@@ -23,7 +23,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use self::calls::{SubjectCalls, Waiter};
-use self::reservations::{Ending, Reservation};
+use self::reservations::Ending;
 use crate::Controller;
 use crate::metering::Meter;
 
@@ -152,7 +152,8 @@ impl Quotas {
             }
             let term = Some(leadership.borrow().vote.leader_id.term);
             let requests = self.requests();
-            has_waiting = requests.iter().any(|request| request.waiting > 0);
+            has_waiting =
+                requests.iter().any(|request| request.waiting > 0 || !request.costs.renewal.is_zero());
             // A new leader waits for the report of each node, even if it is empty.
             if requests.is_empty() && reported_term == term {
                 return Duration::ZERO;
@@ -210,7 +211,7 @@ impl CallPermit {
         }
         self.is_sent = is_sent;
         if is_sent {
-            drop(Reservation::of_counted(&self.quotas, self.subject.clone(), self.cost))
+            self.quotas.release_soon(&self.subject, self.cost)
         } else {
             self.quotas.add_reserved(&self.subject, self.cost)
         }

@@ -138,7 +138,7 @@ pub enum Payer {
 /// How durable the usage record of an invocation is when its response is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UsageDurability {
-    /// In memory. A crash may lose the last 100 ms; users are then charged too little, never too much.
+    /// In shared memory. A power cut may lose the last 100 ms; users are then charged too little, never too much.
     Interval,
     /// Synced to the journal on the node's disk.
     Acknowledged,

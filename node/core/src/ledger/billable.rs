@@ -71,6 +71,9 @@ pub struct Served {
     pub owner: Owner,
     pub invocations: u64,
     pub units: UnitCounts,
+    /// Whether a unit without a price costs what its parent does. What was used before cluster version 20 keeps its price.
+    #[serde(with = "Since::<20>")]
+    pub inherits_prices: bool,
 }
 
 impl Quantities {
@@ -84,7 +87,10 @@ impl Quantities {
         self.sleep_mb_ms += other.sleep_mb_ms;
         self.task_mb_ms += other.task_mb_ms;
         for more in &other.served {
-            match self.served.iter_mut().find(|known| known.owner == more.owner) {
+            let is_alike = |known: &&mut Served| {
+                known.owner == more.owner && known.inherits_prices == more.inherits_prices
+            };
+            match self.served.iter_mut().find(is_alike) {
                 Some(known) => {
                     known.invocations += more.invocations;
                     known.units.add(&more.units);

@@ -5,13 +5,19 @@ mod billable;
 mod closing;
 mod corrections;
 pub mod export;
+mod parts;
 mod period;
+mod reports;
 mod rollup;
 mod rollup_scan;
+mod row;
+mod running;
 mod selection;
 mod tenants;
 mod unit_counts;
 mod usage;
+
+use std::ops::Range;
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -20,9 +26,13 @@ pub use billable::{Billable, Key, Quantities, Served, Size, StoredPackages};
 pub use closing::{CHARGED_MAX, CLOSING_ON_REQUEST_SINCE, GRACE, closing_step, next_closing};
 pub use corrections::{Correction, Corrections, REASON_MAX};
 pub use export::Export;
+pub use parts::{HALF_HOUR, MINUTE, MINUTES_KEPT};
 pub use period::{Granularity, Period};
+pub(crate) use reports::Reports;
+pub use reports::{Access, STORED_RESPONSES_MAX, StoredResponse};
 pub use rollup::{Rollups, SLICES_MAX};
 pub use rollup_scan::{Retention, RollupScan};
+pub use row::{RowDetail, UsageRow};
 pub use selection::{Selection, UnalignedBound};
 pub(crate) use tenants::{ByTenant, TenantQuantities};
 pub use unit_counts::{UNIT_COUNT_MAX, UNITS_MAX, UNITS_SINCE, UnitCounts};
@@ -40,7 +50,7 @@ use crate::units::{Day, Hour, Month, Timestamp};
 /// Ended instances that are listed one by one. Their time stays in the rows when they are dropped from this list.
 pub const INTERVALS_MAX: usize = 1_024;
 /// Rows in one usage batch, which must fit a log record of 64 KiB.
-pub const ROWS_PER_BATCH_MAX: usize = 64;
+pub const ROWS_PER_BATCH_MAX: usize = 48;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
@@ -105,19 +115,6 @@ pub enum Command {
 /// One account's usage of one function in one period.
 pub type Slice<P> = (AccountName, FunctionName, P);
 
-/// Invocations of one function by one account on one instance in one hour.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UsageRow {
-    pub account: AccountName,
-    pub function: FunctionName,
-    pub instance: InstanceId,
-    pub hour: Hour,
-    pub usage: Usage,
-    /// The tenant that the instance serves.
-    #[serde(with = "Since::<19>")]
-    pub tenant: Option<TenantId>,
-}
-
 /// An ended instance and the times that it is charged for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Interval {
@@ -153,6 +150,12 @@ pub struct Ledger {
     /// The parts of the rows and of the rollups that belong to tenants.
     #[serde(with = "Since::<19>")]
     tenants: Map<Slice<Month>, ByTenant<Sums>>,
+    #[serde(with = "Since::<20>")]
+    pub(crate) parts: parts::Parts,
+    #[serde(with = "Since::<20>")]
+    pub(crate) running: running::Running,
+    #[serde(with = "Since::<20>")]
+    pub(crate) reports: reports::ReportsByFunction,
 }
 
 impl Ledger {
@@ -211,26 +214,39 @@ impl Ledger {
     }
 
     /// Adds a row to its hour, or to its day or month if hours are not kept for that time.
-    pub(crate) fn add_usage(&mut self, row: &UsageRow) {
+    pub(crate) fn add_usage(&mut self, row: &UsageRow, now: Timestamp) {
         let key = (row.account.clone(), row.function.clone(), row.hour);
         let sums = Sums { usage: row.usage.clone(), ..Sums::default() };
         self.export.add(&key.0, &key.1, Period::Hour(row.hour), &sums);
         self.add_to_tenant(&key.0, &key.1, row.hour, row.tenant.as_ref(), &sums);
         match self.rollups.period_of(row.hour) {
-            Period::Hour(_) => self.usage.entry(key).or_default().add(&row.usage),
+            Period::Hour(_) => {
+                self.parts.add(&key, row.time(now), &sums, now);
+                self.usage.entry(key).or_default().add(&row.usage);
+            }
             rolled_up => self.rollups.add(key.0, key.1, rolled_up, &sums),
         }
     }
 
-    /// Like [`Ledger::add_usage`]. The hours of an instance that ran for long may be rolled up already.
-    pub(crate) fn add_charge(&mut self, function: &FunctionName, tenant: Option<&TenantId>, charge: Charge) {
+    /// Like [`Ledger::add_usage`]. The hours of an instance that ran for long may be rolled up already. `span` is the part of the
+    /// charge's hour that it is for.
+    pub(crate) fn add_charge(
+        &mut self,
+        function: &FunctionName,
+        tenant: Option<&TenantId>,
+        charge: Charge,
+        span: &Range<Timestamp>,
+        now: Timestamp,
+    ) {
         let Charge { account, hour, time } = charge;
         let sums = Sums { time, ..Sums::default() };
         self.export.add(&account, function, Period::Hour(hour), &sums);
         self.add_to_tenant(&account, function, hour, tenant, &sums);
         match self.rollups.period_of(hour) {
             Period::Hour(_) => {
-                self.instance_time.entry((account, function.clone(), hour)).or_default().add(&time);
+                let key = (account, function.clone(), hour);
+                self.parts.add_time(&key, span, &time, now);
+                self.instance_time.entry(key).or_default().add(&time);
             }
             rolled_up => self.rollups.add(account, function.clone(), rolled_up, &sums),
         }
@@ -257,6 +273,7 @@ impl Ledger {
         let mut sums = Sums::default();
         for hour in day.first_hour().0..day.next().first_hour().0 {
             let key = (account.clone(), function.clone(), Hour(hour));
+            self.parts.remove(&key);
             if let Some(usage) = self.usage.remove(&key) {
                 sums.usage.add(&usage);
             }

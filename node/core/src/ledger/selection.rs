@@ -1,16 +1,16 @@
 //! Reads usage by account, function and time. Rows that are not selected are skipped without reading them.
 
 use std::cmp::Ordering;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use imbl::OrdMap;
 
 use super::period::RowPeriod;
-use super::{Charge, Granularity, Ledger, Period, Rollups, Slice, Sums};
+use super::{Charge, Ledger, Period, RowKey, Slice, Sums};
 use crate::ids::{AccountName, FunctionName, TenantId};
 use crate::units::{Day, Hour, Month, Timestamp};
 
-/// Selects usage by account, by function, and by periods that begin in `from..to`. `None` selects all.
+/// Selects usage by account, by function, and by the time in `from..to`. `None` selects all.
 #[derive(Clone, Debug)]
 pub struct Selection {
     pub account: Option<AccountName>,
@@ -19,28 +19,35 @@ pub struct Selection {
     pub to: Timestamp,
 }
 
-/// A bound of a selection that lies inside a day or a month of which the ledger has only the sum.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A bound of a selection that lies inside a period of which the ledger has only the sum.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnalignedBound {
     /// Whether the bound is `from`, not `to`.
     pub at_start: bool,
-    /// The length of the period that the bound lies in.
-    pub granularity: Granularity,
-    /// From here on usage is kept by shorter periods.
-    pub finer_from: Timestamp,
+    /// Its start and its end are the nearest bounds that can be honoured.
+    pub period: Range<Timestamp>,
+}
+
+impl Ledger {
+    /// The shortest period around a time for which usage is known.
+    pub fn period_around(&self, at: Timestamp, now: Timestamp) -> Range<Timestamp> {
+        match self.rollups.period_of(at.hour()) {
+            Period::Month(month) => month.start()..month.next().start(),
+            Period::Day(day) => day.start()..day.next().start(),
+            Period::Hour(_) => {
+                let step = self.parts.step_at(at, now);
+                at.floor(step)..at.floor(step) + step
+            }
+        }
+    }
 }
 
 impl Selection {
-    /// The first bound that does not fall between two periods. Usage before and after such a bound cannot be told apart.
-    pub fn unaligned_bound(&self, rollups: &Rollups) -> Option<UnalignedBound> {
+    /// The first bound in the past that does not fall between two periods. Usage before and after it cannot be told apart.
+    pub fn unaligned_bound(&self, ledger: &Ledger, now: Timestamp) -> Option<UnalignedBound> {
         let check = |at: Timestamp, at_start| {
-            let granularity = rollups.granularity_at(at);
-            let (aligned, finer_from) = match granularity {
-                Granularity::Day => (Day::not_before(at).start() == at, rollups.hours_from().start()),
-                Granularity::Month => (Month::not_before(at).start() == at, rollups.days_from().start()),
-                Granularity::Hour | Granularity::Total => return None,
-            };
-            (!aligned).then_some(UnalignedBound { at_start, granularity, finer_from })
+            let period = (at < now).then(|| ledger.period_around(at, now))?;
+            (period.start != at).then_some(UnalignedBound { at_start, period })
         };
         check(self.from, true).or_else(|| check(self.to, false))
     }
@@ -49,10 +56,39 @@ impl Selection {
         self.function.as_ref().is_none_or(|selected| selected == function)
     }
 
-    /// Whether the account and the hour of a charge are selected.
-    pub(crate) fn includes(&self, charge: &Charge) -> bool {
-        self.account.as_ref().is_none_or(|account| *account == charge.account)
-            && (Hour::not_before(self.from)..Hour::not_before(self.to)).contains(&charge.hour)
+    pub(crate) fn includes_account(&self, account: &AccountName) -> bool {
+        self.account.as_ref().is_none_or(|selected| selected == account)
+    }
+
+    /// The selected part of time that has passed evenly during `span`. `None` if no part is selected.
+    pub(crate) fn part_of(&self, charge: &Charge, span: &Range<Timestamp>) -> Option<Sums> {
+        let is_selected =
+            self.includes_account(&charge.account) && self.from < span.end && span.start < self.to;
+        is_selected.then(|| Sums { time: charge.time.during(span, &(self.from..self.to)), ..Sums::default() })
+    }
+
+    /// The selected part of an hourly row. `None` if it is empty. `field` takes the row's own kind from the sums of its parts.
+    fn clip(
+        &self,
+        ledger: &Ledger,
+        key: impl Fn() -> RowKey,
+        hour: Hour,
+        whole: Sums,
+        field: fn(Sums) -> Sums,
+    ) -> Option<Sums> {
+        let cuts_start = self.from > hour.start();
+        let cuts_end = self.to < hour.next().start();
+        if !cuts_start && !cuts_end {
+            return Some(whole);
+        }
+        let after = |bound| field(ledger.parts.after(&key(), bound));
+        let mut part = if cuts_start { after(self.from) } else { whole };
+        if cuts_end {
+            let later = after(self.to);
+            part.usage.subtract(&later.usage);
+            part.time.subtract(&later.time);
+        }
+        (!part.is_empty()).then_some(part)
     }
 
     /// Calls `visit` with all selected rows of the ledger. Stops at the first error of `visit`.
@@ -62,14 +98,21 @@ impl Selection {
         mut visit: impl FnMut(&AccountName, &FunctionName, Period, &Sums) -> Result<(), E>,
     ) -> Result<(), E> {
         let rollups = ledger.rollups();
-        let hours = (Hour::not_before(self.from), Hour::not_before(self.to));
+        if self.from >= self.to {
+            return Ok(());
+        }
+        let hours = (self.from.hour(), Hour::not_before(self.to));
+        let mut visit_hour = |account: &AccountName, function: &FunctionName, hour, whole, field| {
+            let part = self.clip(ledger, || (account.clone(), function.clone(), hour), hour, whole, field);
+            part.map_or(Ok(()), |part| visit(account, function, rollups.period_of(hour), &part))
+        };
         self.read_rows(ledger.usage(), hours, |account, function, hour, usage| {
-            let sums = Sums { usage: usage.clone(), ..Sums::default() };
-            visit(account, function, rollups.period_of(hour), &sums)
+            let whole = Sums { usage: usage.clone(), ..Sums::default() };
+            visit_hour(account, function, hour, whole, |sums| Sums { usage: sums.usage, ..Sums::default() })
         })?;
         self.read_rows(ledger.instance_time(), hours, |account, function, hour, time| {
-            let sums = Sums { time: *time, ..Sums::default() };
-            visit(account, function, rollups.period_of(hour), &sums)
+            let whole = Sums { time: *time, ..Sums::default() };
+            visit_hour(account, function, hour, whole, |sums| Sums { time: sums.time, ..Sums::default() })
         })?;
         let days = (Day::not_before(self.from), Day::not_before(self.to));
         self.read_rows(rollups.days(), days, |account, function, day, sums| {

@@ -23,6 +23,24 @@ impl UnitCounts {
         self.0.iter().map(|(name, count)| (name, *count))
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn get(&self, unit: &UnitName) -> u64 {
+        self.iter().find(|(name, _)| *name == unit).map_or(0, |(_, count)| count)
+    }
+
+    /// By how much each count exceeds the other one.
+    #[must_use]
+    pub fn minus(&self, other: &UnitCounts) -> UnitCounts {
+        self.iter().map(|(name, count)| (name, count.saturating_sub(other.get(name)))).collect()
+    }
+
+    pub(super) fn raise_to(&mut self, other: &UnitCounts) {
+        self.add(&other.minus(self));
+    }
+
     #[inline]
     pub fn add(&mut self, other: &UnitCounts) {
         other.iter().for_each(|(name, count)| self.count(name, count));

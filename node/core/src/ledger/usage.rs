@@ -28,16 +28,49 @@ pub struct Usage {
 }
 
 impl Usage {
+    /// All fields but `units`.
+    #[inline]
+    pub fn counters(&self) -> [u64; 8] {
+        let Usage { invocations, failures, errors, cold_starts, busy_ms, memory_mb_ms, .. } = *self;
+        [
+            invocations,
+            failures,
+            errors,
+            cold_starts,
+            busy_ms,
+            memory_mb_ms,
+            self.request_bytes,
+            self.response_bytes,
+        ]
+    }
+
+    /// In the order of [`counters`](Self::counters).
+    pub fn counters_mut(&mut self) -> [&mut u64; 8] {
+        let Usage {
+            invocations,
+            failures,
+            errors,
+            cold_starts,
+            busy_ms,
+            memory_mb_ms,
+            request_bytes,
+            response_bytes,
+            ..
+        } = self;
+        [invocations, failures, errors, cold_starts, busy_ms, memory_mb_ms, request_bytes, response_bytes]
+    }
+
     pub fn add(&mut self, other: &Usage) {
-        self.invocations += other.invocations;
-        self.failures += other.failures;
-        self.errors += other.errors;
-        self.cold_starts += other.cold_starts;
-        self.busy_ms += other.busy_ms;
-        self.memory_mb_ms += other.memory_mb_ms;
-        self.request_bytes += other.request_bytes;
-        self.response_bytes += other.response_bytes;
+        self.counters_mut().into_iter().zip(other.counters()).for_each(|(own, more)| *own += more);
         self.units.add(&other.units);
+    }
+
+    pub(super) fn subtract(&mut self, part: &Usage) {
+        self.counters_mut()
+            .into_iter()
+            .zip(part.counters())
+            .for_each(|(own, less)| *own = own.saturating_sub(less));
+        self.units = self.units.minus(&part.units);
     }
 }
 
@@ -69,6 +102,15 @@ impl InstanceTime {
         self.burst_startup_millis += other.burst_startup_millis;
         self.sleep_millis += other.sleep_millis;
         self.sleep_mb_ms += other.sleep_mb_ms;
+    }
+
+    pub(super) fn subtract(&mut self, part: &InstanceTime) {
+        self.millis = self.millis.saturating_sub(part.millis);
+        self.memory_mb_ms = self.memory_mb_ms.saturating_sub(part.memory_mb_ms);
+        self.startup_millis = self.startup_millis.saturating_sub(part.startup_millis);
+        self.burst_startup_millis = self.burst_startup_millis.saturating_sub(part.burst_startup_millis);
+        self.sleep_millis = self.sleep_millis.saturating_sub(part.sleep_millis);
+        self.sleep_mb_ms = self.sleep_mb_ms.saturating_sub(part.sleep_mb_ms);
     }
 }
 

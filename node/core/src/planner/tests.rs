@@ -771,7 +771,15 @@ fn an_instance_ends_when_a_caller_that_pays_for_it_is_out_of_budget() {
         let usage = Usage { invocations: 1, busy_ms: 10, memory_mb_ms: 1_000, ..Usage::default() };
         let function = "f".parse().unwrap();
         let hour = world.state.clock.hour();
-        let rows = vec![UsageRow { account: account.clone(), function, instance, hour, usage, tenant: None }];
+        let rows = vec![UsageRow {
+            account: account.clone(),
+            function,
+            instance,
+            hour,
+            usage,
+            tenant: None,
+            detail: ledger::RowDetail::default(),
+        }];
         let node = NodeId(1);
         let incarnation = Incarnation(1);
         let record = ledger::Command::RecordUsage { node, incarnation, batch: 1, rows };

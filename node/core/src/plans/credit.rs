@@ -3,7 +3,9 @@
 //! Each such time begins and ends a price period, so the rows of a statement say which usage belongs to it.
 
 use std::ops::Range;
+use std::sync::Arc;
 
+use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Serialize};
 
 use super::{Amount, Plans};
@@ -22,8 +24,7 @@ const ENDLESS: Timestamp = Timestamp(u64::MAX);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credit {
-    /// The oldest first.
-    pub top_ups: Vec<TopUp>,
+    pub top_ups: TopUps,
     /// The sum of all top-ups.
     pub added: Amount,
     pub(crate) after_last_top_up: Amount,
@@ -38,6 +39,51 @@ pub struct TopUp {
     pub reference: String,
     pub amount: Amount,
     pub at: Timestamp,
+}
+
+/// Stored as a list, the oldest first. Each top-up copies it, which takes constant time.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Vec<TopUp>", into = "Vec<TopUp>")]
+pub struct TopUps {
+    in_order: Vector<Arc<TopUp>>,
+    by_reference: OrdMap<Arc<str>, Arc<TopUp>>,
+}
+
+impl TopUps {
+    /// The oldest first.
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &TopUp> {
+        self.in_order.iter().map(Arc::as_ref)
+    }
+
+    pub(crate) fn get(&self, reference: &str) -> Option<&TopUp> {
+        self.by_reference.get(reference).map(Arc::as_ref)
+    }
+
+    fn push(&mut self, top_up: TopUp) {
+        let top_up = Arc::new(top_up);
+        self.by_reference.insert(top_up.reference.as_str().into(), Arc::clone(&top_up));
+        self.in_order.push_back(top_up);
+    }
+
+    fn remove_oldest(&mut self) {
+        if let Some(oldest) = self.in_order.pop_front() {
+            self.by_reference.remove(oldest.reference.as_str());
+        }
+    }
+}
+
+impl From<Vec<TopUp>> for TopUps {
+    fn from(list: Vec<TopUp>) -> Self {
+        let mut all = TopUps::default();
+        list.into_iter().for_each(|top_up| all.push(top_up));
+        all
+    }
+}
+
+impl From<TopUps> for Vec<TopUp> {
+    fn from(all: TopUps) -> Self {
+        all.iter().cloned().collect()
+    }
 }
 
 /// A time in which an account is prepaid.
@@ -59,11 +105,11 @@ impl Credit {
             let added = self.added;
             return Err(Rejection::Conflict(format!("`amount`: only {added} of credit has been added")));
         }
-        if self.top_ups.len() >= TOP_UPS_MAX {
-            if top_up.at.since(self.top_ups[0].at) < RECOGNIZED_FOR {
+        if self.top_ups.in_order.len() >= TOP_UPS_MAX {
+            if top_up.at.since(self.top_ups.in_order[0].at) < RECOGNIZED_FOR {
                 return Err(Rejection::Limit { what: "top-ups in 400 days".into(), max: TOP_UPS_MAX as u64 });
             }
-            self.top_ups.remove(0);
+            self.top_ups.remove_oldest();
         }
         if top_up.amount > Amount::ZERO && !self.is_prepaid() {
             if self.spans.len() >= SPANS_MAX {

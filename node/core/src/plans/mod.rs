@@ -18,11 +18,11 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-pub use credit::{CREDIT_SINCE, Credit, TopUp};
+pub use credit::{CREDIT_SINCE, Credit, TopUp, TopUps};
 pub use currency::Currency;
 pub use decimal::{Amount, Decimal, InvalidDecimal, digits};
-pub(crate) use function_prices::Sale;
 pub use function_prices::{FunctionPrices, PRICED_FUNCTIONS_MAX};
+pub(crate) use function_prices::{Sale, parents_of};
 pub use prices::{MemorySize, Model, Prices, STEPS_MAX, Tier, TieredPrice};
 pub(crate) use schedule::Edit;
 pub use schedule::{RESCHEDULING_SINCE, Schedule};

@@ -86,6 +86,24 @@ impl<T: PartialEq> Timeline<T> {
         }
     }
 
+    /// A copy in which `change` has replaced the values that hold from `from` on. `None` if it replaces none.
+    pub(super) fn changed_from(&self, from: Timestamp, change: impl Fn(&T) -> Option<T>) -> Option<Self>
+    where
+        T: Clone,
+    {
+        let later = self.changes_after(from).iter().map(|(at, value)| (*at, value));
+        let values: Vec<_> = [(from, self.at(from))]
+            .into_iter()
+            .chain(later)
+            .map(|(at, old)| (at, old, change(old)))
+            .collect();
+        values.iter().any(|(.., new)| new.is_some()).then(|| {
+            let mut changed = self.clone();
+            values.into_iter().for_each(|(at, old, new)| changed.set(at, new.unwrap_or_else(|| old.clone())));
+            changed
+        })
+    }
+
     /// The first value remains, because it also holds before its start.
     fn cut(&mut self, from: Timestamp) {
         self.0.truncate(self.0.partition_point(|(known, _)| *known < from).max(1));

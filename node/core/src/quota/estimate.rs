@@ -2,7 +2,7 @@
 
 use crate::functions::Spec;
 use crate::ids::{FunctionName, UnitName};
-use crate::ledger::{Quantities, Size, UNIT_COUNT_MAX, UnitCounts};
+use crate::ledger::{Quantities, Reports, Size, UNIT_COUNT_MAX, UnitCounts};
 use crate::plans::{Decimal, FunctionPrices, Model, Prices, TieredPrice};
 use crate::references::Owner;
 use crate::statement::{GIB_SECOND, MILLION, amount};
@@ -14,8 +14,11 @@ const CALLS_BESIDE: u128 = 1000;
 const TEMPLATE_TOKENS: u64 = 256;
 /// The tokens that are expected of one choice whose request sets no limit.
 const GENERATED_TOKENS: u64 = 8192;
-/// The count of another unit that is expected of an account's first call. Later calls show better what to expect.
+/// The least count of another unit that is expected, until a function has reported for [`FIRST_REQUESTS`].
 const FIRST_COUNT: u64 = 1000;
+const FIRST_REQUESTS: u64 = 100;
+/// The least time that is reserved for a response that may outlast its deadline: its host needs that long to renew the reservation.
+const STREAM_MIN: Millis = Millis::from_secs(1);
 
 /// What a request says about the tokens that it needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +30,14 @@ pub struct TokenLimits {
     pub choices: u64,
 }
 
+/// See [`ClusterState::running_cost`](crate::ClusterState::running_cost).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RunningCost {
+    pub invocation: Decimal,
+    pub time: Decimal,
+    pub units: Decimal,
+}
+
 /// A call, and the usage before it in its month.
 #[derive(Debug)]
 pub(crate) struct Call<'a> {
@@ -36,8 +47,8 @@ pub(crate) struct Call<'a> {
     pub(crate) tokens: TokenLimits,
     /// The account's usage of all functions.
     pub(crate) used: &'a Quantities,
-    /// The account's usage of this function, in the month before too.
-    pub(crate) used_here: &'a Quantities,
+    /// What the function has reported to all accounts.
+    pub(crate) reports: Option<&'a Reports>,
 }
 
 /// Whether the units of this name are those of a language model.
@@ -45,47 +56,39 @@ pub fn is_tokens(unit: &UnitName) -> bool {
     unit.as_str().ends_with("tokens")
 }
 
+/// Whether they are tokens that a model generates, as opposed to those that it reads.
+pub fn is_generated_tokens(unit: &UnitName) -> bool {
+    is_tokens(unit) && has_word(unit, ["completion", "output", "reasoning"])
+}
+
+fn has_word(unit: &UnitName, words: [&str; 3]) -> bool {
+    words.iter().any(|word| unit.as_str().contains(word))
+}
+
 impl Call<'_> {
     /// The price of the invocation, of its whole time limit, and of its units.
     pub(crate) fn cost(&self, prices: &Prices) -> Decimal {
         let own = prices.functions.get(self.function).filter(|own| own.owner == *self.owner);
-        let invocations = self.used.invocations.into();
-        let price = own.and_then(|own| own.million_invocations);
-        let price =
-            price.unwrap_or_else(|| dearest(&prices.million_invocations, invocations, CALLS_BESIDE, 1, None));
-        let mut cost = amount(1, price, MILLION);
-        cost = cost.plus(busy_cost(
-            prices,
-            self.used,
-            self.spec.memory_mb,
-            self.spec.time_limit(),
-            CALLS_BESIDE,
-        ));
-        for (unit, price) in own.iter().flat_map(|own| &own.million_units) {
-            if self.spec.traffic.units.contains(unit) {
-                cost = cost.plus(amount(self.count(unit).min(UNIT_COUNT_MAX).into(), *price, MILLION));
-            }
-        }
-        cost
+        let least = if self.spec.traffic.stream_idle.is_some() { STREAM_MIN } else { Millis::ZERO };
+        let time = self.spec.time_limit().max(least);
+        let units = self.spec.traffic.units.iter().map(|unit| (unit, self.count(unit).min(UNIT_COUNT_MAX)));
+        invocation_cost(prices, own, self.used, CALLS_BESIDE)
+            .plus(busy_cost(prices, self.used, self.spec.memory_mb.into(), time, CALLS_BESIDE))
+            .plus(own.map_or(Decimal::ZERO, |own| units_cost(own, &units.collect())))
     }
 
     /// The most that the call is expected to report of a unit.
     fn count(&self, unit: &UnitName) -> u64 {
-        let reported = self.used_here.served.iter().flat_map(|served| served.units.iter());
-        let sum =
-            reported.filter(|(name, _)| *name == unit).fold(0, |sum: u64, (_, n)| sum.saturating_add(n));
-        let calls = self.used_here.invocations;
-        let usual = sum.div_ceil(calls.max(1)).saturating_mul(2);
+        let largest = self.reports.map_or(0, |reports| reports.largest(unit));
         if !is_tokens(unit) {
-            // The next call is larger than all before it with a probability of 1 / (calls + 1).
-            return usual.saturating_add(FIRST_COUNT.div_ceil(calls + 1));
+            let is_new = self.reports.is_none_or(|reports| reports.requests() < FIRST_REQUESTS);
+            return if is_new { largest.max(FIRST_COUNT) } else { largest };
         }
         let prompt = self.tokens.prompt_bytes.saturating_add(TEMPLATE_TOKENS);
-        let generated = self.tokens.generated.unwrap_or(usual.max(GENERATED_TOKENS));
-        let is_named = |words: [&str; 3]| words.iter().any(|word| unit.as_str().contains(word));
-        let each = if is_named(["completion", "output", "reasoning"]) {
+        let generated = self.tokens.generated.unwrap_or(largest.max(GENERATED_TOKENS));
+        let each = if is_generated_tokens(unit) {
             generated
-        } else if is_named(["prompt", "input", "cache"]) {
+        } else if has_word(unit, ["prompt", "input", "cache"]) {
             prompt
         } else {
             prompt.saturating_add(generated)
@@ -94,18 +97,28 @@ impl Call<'_> {
     }
 }
 
+/// The price of one invocation, in the dearest tier that so many `calls` reach.
+pub(crate) fn invocation_cost(
+    prices: &Prices,
+    own: Option<&FunctionPrices>,
+    used: &Quantities,
+    calls: u128,
+) -> Decimal {
+    let general = || dearest(&prices.million_invocations, used.invocations.into(), calls, 1, None);
+    amount(1, own.and_then(|own| own.million_invocations).unwrap_or_else(general), MILLION)
+}
+
 /// The price of one call's busy time, in the dearest tier that `calls` like it reach.
 pub(crate) fn busy_cost(
     prices: &Prices,
     used: &Quantities,
-    memory_mb: u32,
+    memory_mb: u64,
     busy: Millis,
     calls: u128,
 ) -> Decimal {
     if prices.model != Model::PerInvocation {
         return Decimal::ZERO;
     }
-    let memory_mb = u64::from(memory_mb);
     let mb_ms = u128::from(memory_mb * busy.0);
     let used = u128::from(used.busy_mb_ms + used.task_mb_ms);
     let of_size = prices.of_memory(Size::of(memory_mb).above_mb());
@@ -117,8 +130,8 @@ pub(crate) fn busy_cost(
 pub(crate) fn units_cost(prices: &FunctionPrices, units: &UnitCounts) -> Decimal {
     let mut cost = Decimal::ZERO;
     for (unit, count) in units.iter() {
-        if let Some(price) = prices.million_units.get(unit) {
-            cost = cost.plus(amount(count.into(), *price, MILLION));
+        if let Some(price) = prices.price_of(unit) {
+            cost = cost.plus(amount(count.into(), price, MILLION));
         }
     }
     cost

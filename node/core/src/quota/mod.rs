@@ -6,7 +6,8 @@
 //!
 //! **Invariant.** Only recorded spending refuses a call. What a call [may cost](estimate) is *reserved* from its grant until
 //! its usage is recorded, and calls wait while the reservations cover all that is left. So the last call that is granted is
-//! the only one that can exceed a budget, as long as none costs more than its reservation.
+//! the only one that can exceed a budget, as long as none costs more than its reservation. A response that is about to
+//! *renews* its reservation from what no other call has reserved, and ends if nothing is left.
 
 pub mod estimate;
 mod rate;
@@ -33,6 +34,8 @@ pub const ASK_EVERY: Millis = Millis(20);
 const SILENT: Millis = Millis::from_secs(5);
 /// A node whose calls wait loses its turn if it has not asked for this long.
 const TURN_MAX: Millis = Millis(5 * ASK_EVERY.0);
+/// Longer than a running call waits before it asks again.
+const KEPT_FOR_RUNNING: Millis = Millis(500);
 /// For requests that have not arrived yet, a node gets at most one in this many of the calls that the limits still allow.
 const AHEAD_IF_LEFT: u64 = 8;
 /// The calls per second that are admitted once a budget that throttles is used up.
@@ -78,6 +81,9 @@ pub struct Costs {
     pub ahead: Decimal,
     /// All that the node has reserved, for unused calls too.
     pub reserved: Decimal,
+    /// What its running calls need beyond that.
+    #[serde(with = "Since::<20>")]
+    pub renewal: Decimal,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,6 +95,9 @@ pub struct Grant {
     /// What is reserved for `calls`.
     #[serde(with = "Since::<19>")]
     pub reserved: Decimal,
+    /// The part of [`Costs::renewal`] that is reserved too.
+    #[serde(with = "Since::<20>")]
+    pub renewed: Decimal,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -146,6 +155,8 @@ pub struct Quota {
     nodes: BTreeMap<NodeId, Share>,
     /// The last entry of [`WARN_AT`] that was reached.
     warned: u8,
+    /// Until then, what other calls release is kept for running ones that could not renew their reservations.
+    kept_until: Millis,
 }
 
 /// What the leader knows of the calls on one node.
@@ -162,16 +173,18 @@ struct Share {
 
 impl Quota {
     /// Decides a request of a node. `funds` must have all usage that was recorded before the request was sent. `now` is read
-    /// from the leader's monotonic clock.
+    /// from the leader's monotonic clock. `for_running` is what [running calls](crate::ClusterState::left_for_running) have left.
     pub fn grant(
         &mut self,
         limits: &Limits,
         funds: Funds,
+        for_running: Option<Decimal>,
         node: NodeId,
         request: &Request,
         now: Millis,
     ) -> Grant {
         self.note(node, request, now);
+        let renewed = self.renew(for_running, node, request.costs.renewal, now);
         let waiting = u64::from(request.waiting);
         let mut left = u64::MAX;
         let mut refusal = None;
@@ -215,7 +228,7 @@ impl Quota {
             _ => None,
         };
         let calls = u32::try_from(calls).unwrap_or(u32::MAX);
-        Grant { subject: request.subject.clone(), calls, refusal, reserved }
+        Grant { subject: request.subject.clone(), calls, refusal, reserved, renewed }
     }
 
     /// The threshold for a warning, in percent of the budget, if it was reached since this method was last called.
@@ -246,10 +259,24 @@ impl Quota {
         }
     }
 
+    fn renew(&mut self, left: Option<Decimal>, node: NodeId, wanted: Decimal, now: Millis) -> Decimal {
+        let renewed = left.map_or(wanted, |left| wanted.min(left.minus(self.reserved())));
+        if renewed < wanted {
+            self.kept_until = now + KEPT_FOR_RUNNING;
+        }
+        let share = self.nodes.entry(node).or_default();
+        share.reserved = share.reserved.plus(renewed);
+        renewed
+    }
+
+    fn reserved(&self) -> Decimal {
+        self.nodes.values().map(|share| share.reserved).sum()
+    }
+
     /// How many of a request's calls may reserve their cost while `money` is left.
     fn affordable(&self, money: Decimal, node: NodeId, request: &Request, now: Millis) -> u64 {
-        let has_turn = self.has_turn(node, now);
-        let mut reserved: Decimal = self.nodes.values().map(|share| share.reserved).sum();
+        let has_turn = self.has_turn(node, now) && now >= self.kept_until;
+        let mut reserved = self.reserved();
         for (granted, cost) in (0..).zip(&request.costs.waiting) {
             let has_room = reserved < money || reserved.is_zero();
             let may_reserve = has_turn && has_room;

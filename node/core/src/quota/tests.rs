@@ -24,8 +24,14 @@ fn nodes_share_the_calls_in_flight() {
         // Node 2 is silent, so its calls count no longer.
         (6_000, 1, 9, 1, 9),
     ] {
-        let grant =
-            quota.grant(&limits, Funds::Unlimited, NodeId(node), &request(waiting, in_flight), Millis(at));
+        let grant = quota.grant(
+            &limits,
+            Funds::Unlimited,
+            None,
+            NodeId(node),
+            &request(waiting, in_flight),
+            Millis(at),
+        );
         assert_eq!(grant.calls, granted, "at {at}");
         let limit = grant.refusal.map(|refusal| refusal.limit);
         assert_eq!(limit, (granted < waiting).then_some(Limit::InFlight(10)), "at {at}");
@@ -42,7 +48,7 @@ fn nodes_share_the_calls_per_second() {
         // Node 3 has twice the demand of the others, and the order changes.
         for node in [1, 2, 3, 3].into_iter().cycle().skip(now / 7 % 4).take(4) {
             let now = Millis(u64::try_from(now).unwrap());
-            let grant = quota.grant(&limits, Funds::Unlimited, NodeId(node), &request(1, 0), now);
+            let grant = quota.grant(&limits, Funds::Unlimited, None, NodeId(node), &request(1, 0), now);
             *admitted.entry(node).or_insert(0) += grant.calls;
             if let Some(refusal) = grant.refusal {
                 assert!(refusal.retry_after.0 <= 1000, "{refusal:?}");
@@ -60,7 +66,7 @@ fn money(amount: u128) -> Decimal {
 /// The request of a node that has reserved `reserved`, for calls that may cost `waiting`.
 fn costly(reserved: u128, waiting: &[u128]) -> Request {
     let costs = waiting.iter().copied().map(money).collect();
-    let costs = Costs { waiting: costs, ahead: Decimal::ZERO, reserved: money(reserved) };
+    let costs = Costs { waiting: costs, reserved: money(reserved), ..Costs::default() };
     Request { costs, ..request(waiting.len().try_into().unwrap(), 0) }
 }
 
@@ -83,12 +89,45 @@ fn calls_wait_while_reservations_cover_what_is_left() {
         (6_200, 2_000, 2, 0, &[1], 1),
     ] {
         let request = costly(reserved, waiting);
-        let grant =
-            quota.grant(&Limits::default(), Funds::Left(money(left)), NodeId(node), &request, Millis(at));
+        let grant = quota.grant(
+            &Limits::default(),
+            Funds::Left(money(left)),
+            None,
+            NodeId(node),
+            &request,
+            Millis(at),
+        );
         assert_eq!(grant.calls as usize, granted, "at {at}");
         assert_eq!(grant.reserved, money(waiting[..granted].iter().sum()), "at {at}");
         let limit = grant.refusal.map(|refusal| refusal.limit);
         assert_eq!(limit, (granted < waiting.len()).then_some(Limit::Reserved), "at {at}");
+    }
+}
+
+#[test]
+fn running_calls_renew_from_what_nobody_has_reserved_and_before_new_ones() {
+    let mut quota = Quota::default();
+    for (at, node, reserved, renewal, waiting, renewed, granted) in [
+        (0, 1, 0, 0, &[60][..], 0, 1),
+        (1, 2, 10, 20, &[], 20, 0),
+        (2, 2, 30, 20, &[], 10, 0),
+        // The call of node 1 has ended. What it releases is kept for the running one.
+        (3, 1, 0, 0, &[60], 0, 0),
+        (250, 2, 40, 10, &[], 10, 0),
+        (600, 1, 0, 0, &[60], 0, 1),
+    ] {
+        let mut request = costly(reserved, waiting);
+        request.costs.renewal = money(renewal);
+        let left = money(100);
+        let grant = quota.grant(
+            &Limits::default(),
+            Funds::Left(left),
+            Some(left),
+            NodeId(node),
+            &request,
+            Millis(at),
+        );
+        assert_eq!((grant.renewed, grant.calls), (money(renewed), granted), "at {at}");
     }
 }
 
@@ -98,7 +137,7 @@ fn calls_ahead_take_a_small_part_of_what_is_left() {
         let mut request = Request { ahead: 50, ..costly(0, &[10]) };
         request.costs.ahead = money(10);
         let funds = Funds::Left(money(left));
-        let grant = Quota::default().grant(&Limits::default(), funds, NodeId(1), &request, Millis(1));
+        let grant = Quota::default().grant(&Limits::default(), funds, None, NodeId(1), &request, Millis(1));
         assert_eq!((grant.calls, grant.reserved), (calls, money(10 * u128::from(calls))), "{left}");
     }
 }
@@ -109,8 +148,14 @@ fn what_is_used_up_refuses_or_throttles() {
         [(Limit::Budget(money(1)), 0), (Limit::Credit, 0), (Limit::Throttled(money(1)), 1)]
     {
         let funds = Funds::UsedUp(Refusal { limit, retry_after: Millis(77) });
-        let grant =
-            Quota::default().grant(&Limits::default(), funds, NodeId(1), &costly(0, &[5, 5]), Millis(1));
+        let grant = Quota::default().grant(
+            &Limits::default(),
+            funds,
+            None,
+            NodeId(1),
+            &costly(0, &[5, 5]),
+            Millis(1),
+        );
         assert_eq!((grant.calls, grant.refusal.unwrap().limit), (granted, limit));
     }
 }

@@ -13,7 +13,7 @@ use crate::mutant;
 use crate::rejection::Rejection;
 use crate::statement::{Rows, TenantRows};
 use crate::units::{Millis, Month, Timestamp};
-use crate::version::Version;
+use crate::version::{SAFE_DEFAULTS_SINCE, Version};
 
 /// How the shares of callers in running instances are computed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub(super) enum Shares {
 }
 
 impl ClusterState {
-    /// The rows of a statement, with the time of running instances and of stored packages until now.
+    /// The rows of a statement, with running requests, and the time of running instances and of stored packages until now.
     pub(super) fn billable_rows(
         &self,
         account: &AccountName,
@@ -56,6 +56,9 @@ impl ClusterState {
                     quantities,
                 );
             });
+        }
+        for (row, period, quantities) in self.running_quantities(account, now) {
+            add(period, Some(row.function), Size::default(), quantities);
         }
         if let Some(stored) = billable.stored().get(account) {
             for (period, quantities) in self.stored_by_price(account, *stored, now) {
@@ -88,7 +91,28 @@ impl ClusterState {
                 },
             );
         }
+        for (row, period, quantities) in self.running_quantities(account, now.max(self.clock)) {
+            if let Some(tenant) = row.tenant
+                && billable.month_of(period) == month
+            {
+                let key = (period, Some(row.function), Size::default());
+                rows.entry(key).or_default().entry(tenant).or_default().add(&quantities);
+            }
+        }
         rows
+    }
+
+    /// The units of an account's running requests, each with its price period.
+    fn running_quantities(
+        &self,
+        account: &AccountName,
+        now: Timestamp,
+    ) -> impl Iterator<Item = (UsageRow, Timestamp, Quantities)> {
+        self.ledger.running.rows_of(account, now).map(move |row| {
+            let quantities =
+                Quantities { served: self.served(&row).into_iter().collect(), ..Quantities::default() };
+            (row, self.plans.price_period(account, now), quantities)
+        })
     }
 
     /// Visits what an account owes for a running instance until `now` beyond the ledger, by price period.
@@ -166,7 +190,8 @@ impl ClusterState {
             for (period, quantities) in self.charge_by_price(instance, &charge, until) {
                 self.ledger.billable.add(&charge.account, period, Some(function), tenant, size, &quantities);
             }
-            self.ledger.add_charge(function, tenant, charge);
+            let span = billing::span_in(instance, charge.hour, until);
+            self.ledger.add_charge(function, tenant, charge, &span, self.clock);
         }
     }
 
@@ -247,7 +272,7 @@ impl ClusterState {
             let size = Size::of(memory_mb);
             let tenant = instance.tenant.as_ref();
             self.ledger.billable.add(&charge.account, period, function, tenant, size, &quantities);
-            self.ledger.add_charge(&instance.function, tenant, charge);
+            self.ledger.add_charge(&instance.function, tenant, charge, &(now..now + Millis(1)), self.clock);
         }
     }
 
@@ -284,7 +309,9 @@ impl ClusterState {
         if self.version < UNITS_SINCE {
             return None;
         }
-        Some(Served { owner, invocations: row.usage.invocations, units: row.usage.units.clone() })
+        let units = row.usage.units.clone();
+        let inherits_prices = self.version >= SAFE_DEFAULTS_SINCE;
+        Some(Served { owner, invocations: row.usage.invocations, units, inherits_prices })
     }
 
     /// At [`UNITS_SINCE`], running tasks are marked. Their time until then keeps its price.
@@ -407,6 +434,11 @@ impl ClusterState {
             accounts.iter().for_each(|account| self.charge_stored(account, open.start()));
             self.ledger.billable.close(open);
             self.settle_credits();
+            let deleted =
+                self.ledger.reports.keys().filter(|name| self.functions.get(name.as_str()).is_none());
+            for name in deleted.cloned().collect::<Vec<_>>() {
+                self.ledger.reports.remove(&name);
+            }
         }
         Ok(())
     }

@@ -56,7 +56,7 @@ impl ClusterState {
         let holder = self.existing_holder(account)?;
         let first = || Credit { unsettled_from: self.clock.month(), ..Credit::default() };
         let mut credit = self.credit(account).cloned().unwrap_or_else(first);
-        if let Some(earlier) = credit.top_ups.iter().find(|earlier| earlier.reference == reference) {
+        if let Some(earlier) = credit.top_ups.get(reference) {
             if earlier.amount == amount {
                 return Ok(Reply::Unchanged);
             }

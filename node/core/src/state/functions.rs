@@ -94,8 +94,9 @@ impl ClusterState {
                 }
                 let limits = self.limits_of(owner);
                 let before = self.packages_of(name);
+                let former = self.functions.get(name.as_str()).map_or(owner, |it| &it.owner).clone();
                 self.functions.set_owner(name, owner, &limits)?;
-                self.follow_owner(name, owner, &before);
+                self.follow_owner(name, &former, owner, &before);
                 // The previous owner may have no other permission for it.
                 Ok(Reply::Revoked)
             }

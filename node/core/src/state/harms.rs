@@ -48,7 +48,6 @@ impl Command {
                     | F::RollBack { .. }
                     | F::Restore(_)
                     | F::Delete { .. }
-                    | F::Transfer(_)
             ) | Command::Accounts(accounts::Command::SetLimits { .. } | accounts::Command::Delete { .. })
                 | Command::Plans(plans::Command::Put { .. })
         )
@@ -77,7 +76,6 @@ impl ClusterState {
             Command::Functions(F::Delete { name, .. }) if is_deployment => {
                 [self.volumes_left(name, None), self.files_dropped(name, after)].concat()
             }
-            Command::Functions(F::Transfer(transfer)) => self.prices_left(&transfer.name, after),
             Command::Accounts(accounts::Command::SetLimits { name, limits }) => {
                 self.budget_dropped(name, limits).into_iter().collect()
             }
@@ -85,7 +83,7 @@ impl ClusterState {
                 self.balance_left(name).into_iter().collect()
             }
             Command::Plans(plans::Command::Put { name, prices, from, .. }) => {
-                self.prices_dropped(name, prices, *from)
+                [self.prices_dropped(name, prices, *from), self.prices_missing(name, prices)].concat()
             }
             _ => Vec::new(),
         }

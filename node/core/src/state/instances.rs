@@ -418,6 +418,7 @@ impl ClusterState {
         self.packages.replace_uses(ended.package.as_slice(), &[], now);
         self.charge(&ended, now);
         self.charge_burst(&ended, now);
+        self.settle_running(|_, instance| instance == id);
         let interval = Interval {
             instance: id,
             function: ended.function.clone(),

@@ -2,10 +2,12 @@
 
 use super::{ClusterState, CommandResult, Reply};
 use crate::billing;
-use crate::ids::{AccountName, FunctionName, Incarnation, NodeId, TenantId};
-use crate::ledger::{Command, Period, Selection, Sums, UsageRow};
+use crate::ids::{AccountName, FunctionName, Incarnation, InstanceId, NodeId, TenantId};
+use crate::instances::{Instance, Instances};
+use crate::ledger::{Charge, Command, Period, Selection, Sums, UsageRow};
 use crate::mutant;
-use crate::units::Month;
+use crate::units::{Hour, Month};
+use crate::version::SAFE_DEFAULTS_SINCE;
 
 impl ClusterState {
     pub(super) fn ledger_command(&mut self, command: &Command) -> CommandResult {
@@ -40,13 +42,61 @@ impl ClusterState {
             return;
         }
         for row in rows {
-            self.ledger.add_usage(row);
-            self.bill_usage(row);
-            self.count_share(row);
+            if row.is_plain() || self.version < SAFE_DEFAULTS_SINCE {
+                self.add_row(row);
+                continue;
+            }
+            let mut row = row.clone();
+            if row.detail.running.is_empty() {
+                let month = self.clock.month();
+                self.ledger.reports.entry(row.function.clone()).or_default().note(&mut row, month);
+            }
+            self.ledger.running.replace(&mut row);
+            self.add_row(&row);
+            let has_restarted = self.nodes.get(node).is_some_and(|known| known.incarnation > incarnation);
+            if has_restarted || self.instances.get(row.instance).is_none_or(|it| it.phase.is_ended()) {
+                self.settle_running(|_, instance| instance == row.instance);
+            }
         }
     }
 
-    /// Calls `visit` with all selected usage, including the time that running instances have cost so far. There may be
+    fn add_row(&mut self, row: &UsageRow) {
+        self.ledger.add_usage(row, self.clock);
+        self.bill_usage(row);
+        self.count_share(row);
+    }
+
+    /// Charges the units of the running requests on the chosen instances for good, because their last rows may never come.
+    pub(super) fn settle_running(&mut self, is_chosen: impl Fn(&Instances, InstanceId) -> bool) {
+        for row in self.ledger.running.take(self.clock, |instance| is_chosen(&self.instances, instance)) {
+            self.add_row(&row);
+        }
+    }
+
+    /// At [`SAFE_DEFAULTS_SINCE`]. What was used in this hour before has no parts.
+    pub(super) fn begin_parts_of_hours(&mut self) {
+        let is_unused = self.ledger.usage().is_empty() && self.ledger.instance_time().is_empty();
+        self.ledger.parts.begin(if is_unused { Hour(0) } else { self.clock.hour().next() });
+    }
+
+    fn running_rows(&self, selection: &Selection) -> impl Iterator<Item = UsageRow> {
+        let is_in_time = (selection.from..selection.to).contains(&self.clock);
+        self.ledger.running.rows(self.clock).filter(move |row| {
+            is_in_time
+                && selection.includes_account(&row.account)
+                && selection.includes_function(&row.function)
+        })
+    }
+
+    /// What a running instance has cost so far, as far as it is selected.
+    fn uncharged(&self, instance: &Instance, selection: &Selection) -> impl Iterator<Item = (Charge, Sums)> {
+        billing::charges(instance, self.clock).into_iter().filter_map(|charge| {
+            let sums = selection.part_of(&charge, &billing::span_in(instance, charge.hour, self.clock))?;
+            Some((charge, sums))
+        })
+    }
+
+    /// Calls `visit` with all selected usage, including what running instances and requests have cost so far. There may be
     /// several sums for the same account, function and period. Stops at the first error of `visit`.
     ///
     /// # Errors
@@ -61,13 +111,17 @@ impl ClusterState {
             if !selection.includes_function(&instance.function) {
                 continue;
             }
-            for charge in billing::charges(instance, self.clock) {
-                if selection.includes(&charge) {
-                    let period = self.ledger.rollups().period_of(charge.hour);
-                    let sums = Sums { time: charge.time, ..Sums::default() };
-                    visit(&charge.account, &instance.function, period, &sums)?;
-                }
+            for (charge, sums) in self.uncharged(instance, selection) {
+                visit(
+                    &charge.account,
+                    &instance.function,
+                    self.ledger.rollups().period_of(charge.hour),
+                    &sums,
+                )?;
             }
+        }
+        for UsageRow { account, function, hour, usage, .. } in self.running_rows(selection) {
+            visit(&account, &function, Period::Hour(hour), &Sums { usage, ..Sums::default() })?;
         }
         Ok(())
     }
@@ -86,12 +140,13 @@ impl ClusterState {
         for (_, instance) in self.instances.live().filter(|(_, it)| selection.includes_function(&it.function))
         {
             let Some(tenant) = &instance.tenant else { continue };
-            for charge in
-                billing::charges(instance, self.clock).iter().filter(|charge| selection.includes(charge))
-            {
-                let sums = Sums { time: charge.time, ..Sums::default() };
+            for (charge, sums) in self.uncharged(instance, selection) {
                 visit(&charge.account, &instance.function, tenant, charge.hour.day().month(), &sums)?;
             }
+        }
+        for UsageRow { account, function, tenant, usage, .. } in self.running_rows(selection) {
+            let Some(tenant) = tenant else { continue };
+            visit(&account, &function, &tenant, self.clock.month(), &Sums { usage, ..Sums::default() })?;
         }
         Ok(())
     }

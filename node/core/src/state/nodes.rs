@@ -22,6 +22,7 @@ impl ClusterState {
                 if self.nodes.register(*node, *incarnation, profile, self.clock)? {
                     // Processes end with their node. Containers keep running, and the restarted node adopts them.
                     self.lose(*node, "its node restarted", self.clock, |i| !i.engine.survives_node());
+                    self.settle_running(|instances, id| instances.get(id).is_none_or(|it| it.node == *node));
                     self.members.returned(*node);
                 }
                 if is_drained {

@@ -8,8 +8,10 @@ use crate::accounts::{Action, AtEnd};
 use crate::functions::{Function, Payer, Spec};
 use crate::ids::{AccountName, FunctionName};
 use crate::ledger::{Quantities, UNITS_SINCE, UnitCounts};
-use crate::plans::{Amount, Decimal, Model, Prices};
-use crate::quota::estimate::{Call, TokenLimits, busy_cost, is_next_free, units_cost};
+use crate::plans::{Amount, Decimal, FunctionPrices, Model, Prices};
+use crate::quota::estimate::{
+    Call, RunningCost, TokenLimits, busy_cost, invocation_cost, is_next_free, units_cost,
+};
 use crate::quota::{Balance, Funds, Limit, Limits, RESERVATIONS_SINCE, Refusal, Subject};
 use crate::statement::Terms;
 use crate::units::{Millis, Month, Timestamp};
@@ -130,44 +132,76 @@ impl ClusterState {
         }
         let Some(owner) = self.owner_of(function) else { return Decimal::ZERO };
         let now = now.max(self.clock);
-        let used = self.recorded(caller, None, now.month());
-        let mut used_here = self.recorded(caller, Some(function), now.month());
-        used_here.add(&self.recorded(caller, Some(function), Month(now.month().0.saturating_sub(1))));
-        let call = Call { function, owner: &owner, spec, tokens, used: &used, used_here: &used_here };
+        let used = self.recorded(caller, now.month());
+        let reports = self.ledger.reports.get(function);
+        let call = Call { function, owner: &owner, spec, tokens, used: &used, reports };
         call.cost(self.prices_of(caller, now))
     }
 
-    /// Whether budgets and credit let a response go on that is `overtime` past its time limit, and has reported `units` so far.
-    /// Both are recorded only at its end, so what is left must cover them.
-    pub fn affords_overtime(
+    /// What a running request costs at present prices: its invocation, some `busy` time, and all of its `units`. `None` if
+    /// neither a budget nor credit can end it.
+    pub fn running_cost(
         &self,
         caller: &AccountName,
         function: &FunctionName,
-        memory_mb: u32,
-        overtime: Millis,
+        memory_mb: u64,
+        busy: Millis,
         units: &UnitCounts,
         now: Timestamp,
-    ) -> bool {
-        let now = now.max(self.clock);
-        let cost = || {
+    ) -> Option<RunningCost> {
+        let limits = self.money_limits(caller);
+        let can_end = limits.is_prepaid || limits.budget.is_some_and(|it| it.at_end == AtEnd::Stop);
+        can_end.then(|| {
+            let now = now.max(self.clock);
             let prices = self.prices_of(caller, now);
-            let used = self.recorded(caller, None, now.month());
-            let owner = self.owner_of(function);
-            let own = prices.functions.get(function).filter(|own| Some(&own.owner) == owner.as_ref());
-            let of_units = own.map_or(Decimal::ZERO, |own| units_cost(own, units));
-            busy_cost(prices, &used, memory_mb, overtime, 1).plus(of_units)
-        };
-        // A budget that throttles ends no response.
-        let throttles = self.money_limits(caller).budget.is_some_and(|it| it.at_end == AtEnd::Throttle);
-        self.limited_subjects(caller, function).iter().all(|subject| {
-            let left = match (self.funds(subject, now), subject) {
-                (Funds::UsedUp(refusal), _) if !matches!(refusal.limit, Limit::Throttled(_)) => return false,
-                (_, Subject::Caller(_)) if throttles => self.credit_left(caller, now),
-                (Funds::Left(left), Subject::Caller(_)) => Some(left),
-                _ => None,
-            };
-            left.is_none_or(|left| cost() <= left)
+            let own = self.function_prices(caller, function, now);
+            let used = self.recorded(caller, now.month());
+            RunningCost {
+                invocation: invocation_cost(prices, own, &used, 1),
+                time: busy_cost(prices, &used, memory_mb, busy, 1),
+                units: own.map_or(Decimal::ZERO, |own| units_cost(own, units)),
+            }
         })
+    }
+
+    /// What is left for the running requests of an account. `None` without a limit. A budget that throttles ends none of them.
+    pub fn left_for_running(&self, account: &AccountName, now: Timestamp) -> Option<Decimal> {
+        if self.money_limits(account).budget.is_some_and(|it| it.at_end == AtEnd::Throttle) {
+            return self.credit_left(account, now);
+        }
+        match self.funds(&Subject::Caller(account.clone()), now) {
+            Funds::Unlimited => None,
+            Funds::Left(left) => Some(left),
+            Funds::UsedUp(_) => Some(Decimal::ZERO),
+        }
+    }
+
+    /// Whether no budget or credit is used up that would end a response after its time limit, or a connection.
+    pub fn affords_overtime(&self, caller: &AccountName, function: &FunctionName, now: Timestamp) -> bool {
+        self.limited_subjects(caller, function).iter().all(|subject| {
+            !matches!(
+                self.funds(subject, now),
+                Funds::UsedUp(Refusal { limit: Limit::Budget(_) | Limit::Credit, .. })
+            )
+        })
+    }
+
+    /// Whether an account pays for the units of a function that it does not manage: by its plan, or to whoever gets usage events.
+    pub fn buys_units(&self, account: &AccountName, function: &FunctionName, now: Timestamp) -> bool {
+        let prices = self.function_prices(account, function, now.max(self.clock));
+        let is_charged =
+            prices.is_some_and(FunctionPrices::charges_units) || self.ledger.export.receiver().is_some();
+        is_charged && !self.allows(account, Action::Manage, function)
+    }
+
+    fn function_prices(
+        &self,
+        account: &AccountName,
+        function: &FunctionName,
+        at: Timestamp,
+    ) -> Option<&FunctionPrices> {
+        let own = self.prices_of(account, at).functions.get(function)?;
+        (self.owner_of(function)? == own.owner).then_some(own)
     }
 
     /// What is left of a subject's budget and credit. Credit that is used up comes first, because no new month renews it.
@@ -185,7 +219,7 @@ impl ClusterState {
         // A budget of zero allows what is free.
         let is_free = || {
             matches!(subject, Subject::Owner(_))
-                || is_next_free(self.prices_of(account, now), &self.recorded(account, None, now.month()))
+                || is_next_free(self.prices_of(account, now), &self.recorded(account, now.month()))
         };
         if !left.is_zero() || spent.is_zero() && is_free() {
             return Funds::Left(credit.map_or(left, |credit| credit.min(left)));
@@ -219,12 +253,11 @@ impl ClusterState {
         Some(Balance { spent: charged.minus(refunded), renewed_in: month.next().start().since(now) })
     }
 
-    /// What the ledger has of an account in a month, for one function or for all.
-    fn recorded(&self, account: &AccountName, function: Option<&FunctionName>, month: Month) -> Quantities {
+    /// What the ledger has of an account in a month.
+    fn recorded(&self, account: &AccountName, month: Month) -> Quantities {
         let mut sum = Quantities::default();
-        for ((_, _, period, used, _), quantities) in self.ledger.billable.of(account, month) {
-            let is_chosen = function.is_none() || function == used.as_ref();
-            if is_chosen && self.is_in_scope(account, AccountScope::Present, *period) {
+        for ((_, _, period, ..), quantities) in self.ledger.billable.of(account, month) {
+            if self.is_in_scope(account, AccountScope::Present, *period) {
                 sum.add(quantities);
             }
         }

@@ -9,6 +9,7 @@ use crate::ids::{AccountName, FunctionName, PackageDigest};
 use crate::instances::{DrainReason, Instance};
 use crate::rejection::{Rejection, ResourceKind};
 use crate::secrets::SecretName;
+use crate::version::SAFE_DEFAULTS_SINCE;
 
 /// Without repetitions: an app and its workers need the same things.
 #[derive(Default)]
@@ -80,9 +81,13 @@ impl ClusterState {
     pub(super) fn follow_owner(
         &mut self,
         name: &FunctionName,
+        former: &AccountName,
         owner: &AccountName,
         packages: &[PackageDigest],
     ) {
+        if self.version >= SAFE_DEFAULTS_SINCE {
+            self.plans.follow_owner(name, &self.as_owner(former), &self.as_owner(owner), self.clock);
+        }
         self.give_instances(name, owner);
         self.after_new_version(name, packages);
         self.packages.give(&self.packages_of(name), owner);
@@ -115,7 +120,7 @@ impl ClusterState {
             self.volumes.update(id, |volume| volume.owner = owner.clone());
         }
         self.give_trash(name, former, owner);
-        self.follow_owner(name, owner, &before.packages_of(name));
+        self.follow_owner(name, &former.owner, owner, &before.packages_of(name));
         self.end_ownership(name, &former.owner);
         self.calls.give_jobs(name, &before.as_owner(&former.owner), &before.as_owner(owner));
 

@@ -83,6 +83,7 @@ impl Shop {
             hour: Timestamp(used_at).hour(),
             usage: Usage { invocations, ..Usage::default() },
             tenant: None,
+            detail: ledger::RowDetail::default(),
         };
         let record = ledger::Command::RecordUsage {
             node: NodeId(1),

@@ -711,5 +711,6 @@ fn usage_row(state: &ClusterState, row: &(u8, u8, u64, u32, u64)) -> UsageRow {
         hour: state.clock.hour(),
         usage: Usage { invocations: invocations.into(), busy_ms, ..Usage::default() },
         tenant: None,
+        detail: muster_core::ledger::RowDetail::default(),
     }
 }

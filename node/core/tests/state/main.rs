@@ -24,6 +24,7 @@ mod releases;
 mod restored_tenants;
 mod rollbacks;
 mod rollup;
+mod running;
 mod scheduled;
 mod seeds;
 mod services;

@@ -220,7 +220,15 @@ fn a_new_caller_takes_over_no_earlier_day_of_a_shared_instance() {
         let account = account(name);
         let function = function.clone();
         let hour = Timestamp(at).hour();
-        let rows = vec![UsageRow { account, function, instance, hour, usage, tenant: None }];
+        let rows = vec![UsageRow {
+            account,
+            function,
+            instance,
+            hour,
+            usage,
+            tenant: None,
+            detail: ledger::RowDetail::default(),
+        }];
         let incarnation = Incarnation(1);
         world.apply(at, Command::Ledger(ledger::Command::RecordUsage { node, incarnation, batch, rows }));
     };

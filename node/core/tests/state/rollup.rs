@@ -71,8 +71,15 @@ impl World {
                 let usage = Usage { invocations: invocations.into(), ..Usage::default() };
                 *self.hours.entry((account.clone(), function.clone(), hour.0)).or_default() +=
                     u64::from(invocations);
-                let rows =
-                    vec![UsageRow { account, function, instance: InstanceId(1), hour, usage, tenant: None }];
+                let rows = vec![UsageRow {
+                    account,
+                    function,
+                    instance: InstanceId(1),
+                    hour,
+                    usage,
+                    tenant: None,
+                    detail: muster_core::ledger::RowDetail::default(),
+                }];
                 let node = NodeId(1);
                 let incarnation = Incarnation(1);
                 let batch = self.sequence + 1;
@@ -127,7 +134,7 @@ impl World {
                     let day = |back| Day(self.now.hour().day().next().0 - back);
                     let (from, to) = (day(to).start(), day(from).start());
                     let selection = selection(account, function, from, to);
-                    if selection.unaligned_bound(rollups).is_some() {
+                    if selection.unaligned_bound(&self.state.ledger, self.now).is_some() {
                         assert!(
                             from.hour().day().month() < rollups.days_from(),
                             "whole days are always aligned: {selection:?}"

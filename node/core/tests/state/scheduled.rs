@@ -229,6 +229,7 @@ fn late_usage_is_priced_in_the_currency_of_its_statement() {
             hour: day(9).hour(),
             usage,
             tenant: None,
+            detail: ledger::RowDetail::default(),
         };
         let node = NodeId(1);
         let incarnation = Incarnation(1);

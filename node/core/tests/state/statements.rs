@@ -172,6 +172,7 @@ fn a_closed_month_does_not_change_and_late_usage_is_on_the_next_statement() {
         hour,
         usage,
         tenant: None,
+        detail: ledger::RowDetail::default(),
     }];
     world.apply(late, Command::Ledger(ledger::Command::RecordUsage { node, incarnation, batch: 2, rows }));
     let after = world
@@ -348,7 +349,15 @@ fn a_new_account_with_an_old_name_pays_nothing_for_the_old_one() {
         let account = account("alice");
         let function = function.clone();
         let hour = Timestamp(at).hour();
-        let rows = vec![UsageRow { account, function, instance, hour, usage, tenant: None }];
+        let rows = vec![UsageRow {
+            account,
+            function,
+            instance,
+            hour,
+            usage,
+            tenant: None,
+            detail: ledger::RowDetail::default(),
+        }];
         world.apply(at, Command::Ledger(ledger::Command::RecordUsage { node, incarnation, batch, rows }));
     };
     call(&mut world, at - 2_000, 2, instance);

@@ -20,7 +20,7 @@ use crate::generator::{self, FREE};
 use crate::world::{LAUNCH, World, account, without_usage};
 use crate::{bytes, decoded};
 
-fn run(world: &mut World, command: Command) {
+pub(crate) fn run(world: &mut World, command: Command) {
     world.apply(world.state.clock.0 + 1000, command);
 }
 
@@ -34,7 +34,7 @@ fn deploy(world: &mut World, name: &str, owner: &str, protocol: Protocol) {
     run(world, Command::Functions(put));
 }
 
-fn place(world: &mut World, function: &str) -> InstanceId {
+pub(crate) fn place(world: &mut World, function: &str) -> InstanceId {
     let version = world.state.functions.get(function).unwrap().current().number;
     let instance = InstanceId(world.state.clock.0);
     let function = function.parse().unwrap();
@@ -72,6 +72,7 @@ fn invoke(world: &mut World, function: &str, instance: InstanceId, tokens: u64) 
         hour,
         usage,
         tenant: None,
+        detail: ledger::RowDetail::default(),
     }];
     let node = NodeId(1);
     let incarnation = Incarnation(1);
@@ -94,7 +95,7 @@ fn set_plan(world: &mut World, of: &str, prices: Prices) {
 }
 
 /// An invocation costs 1, but one of `f` costs 2 and `token` for each token.
-fn sell(world: &mut World, token: u32) {
+pub(crate) fn sell(world: &mut World, token: u32) {
     let of_f = FunctionPrices {
         owner: world.state.as_owner(&account("owner")),
         million_invocations: "2000000".parse().ok(),
@@ -111,7 +112,7 @@ fn sell(world: &mut World, token: u32) {
     set_plan(world, "alice", prices);
 }
 
-fn lines(world: &World, of: &str) -> Vec<String> {
+pub(crate) fn lines(world: &World, of: &str) -> Vec<String> {
     let now = world.state.clock;
     let statement =
         decoded(&bytes(&world.state)).statement(&account(of), now.month(), None, AccountScope::Present, now);
@@ -211,18 +212,21 @@ fn a_request_reserves_what_it_may_cost() {
         assert_eq!(reservation(&world, units, generated, choices), expected, "{units:?} {generated:?}");
     }
     let instance = place(&mut world, "f");
-    (0..9).for_each(|_| invoke(&mut world, "f", instance, 10));
-    assert_eq!(
-        reservation(&world, &["unpriced"], None, 1),
-        "152",
-        "twice the usual count, and a tenth of 1,000"
-    );
-    world.apply(world.state.clock.month().next().start().0 + 1, Command::SetPaused { paused: false });
-    assert_eq!(reservation(&world, &["unpriced"], None, 1), "152", "a new month forgets nothing");
+    let reserved = |world: &World| reservation(world, &["unpriced"], None, 1);
+    (0..99).for_each(|_| invoke(&mut world, "f", instance, 10));
+    assert_eq!(reserved(&world), "1032", "the first requests say little");
+    invoke(&mut world, "f", instance, 70);
+    (0..50).for_each(|_| invoke(&mut world, "f", instance, 10));
+    assert_eq!(reserved(&world), "102", "the largest count");
+    for expected in ["102", "42"] {
+        world.apply(world.state.clock.month().next().start().0 + 1, Command::SetPaused { paused: false });
+        invoke(&mut world, "f", instance, 10);
+        assert_eq!(reserved(&world), expected, "it counts for one more month");
+    }
 }
 
 #[test]
-fn overtime_needs_the_money_for_its_time_and_the_reported_units() {
+fn a_running_request_costs_its_time_and_its_units_if_a_limit_can_end_it() {
     let mut world = without_usage().upgraded();
     let of_f = FunctionPrices {
         owner: world.state.as_owner(&account("owner")),
@@ -232,36 +236,46 @@ fn overtime_needs_the_money_for_its_time_and_the_reported_units() {
     let functions = [("f".parse().unwrap(), of_f)].into();
     let gib_second = TieredPrice::flat("8".parse().unwrap());
     set_plan(&mut world, "alice", Prices { gib_second, functions, ..generator::prices(FREE + 1) });
-    let affords = |world: &World, overtime_ms: u64, unit: &str, count: u64| {
+    let cost = |world: &World, busy_ms: u64, unit: &str, count: u64| {
         let unit: UnitName = unit.parse().unwrap();
         let units: UnitCounts = [(&unit, count)].into_iter().collect();
-        let function = "f".parse().unwrap();
         let state = &world.state;
-        state.affords_overtime(&account("alice"), &function, 128, Millis(overtime_ms), &units, state.clock)
+        let cost = state.running_cost(
+            &account("alice"),
+            &"f".parse().unwrap(),
+            128,
+            Millis(busy_ms),
+            &units,
+            state.clock,
+        );
+        let left = state.left_for_running(&account("alice"), state.clock);
+        assert_eq!(cost.is_some(), left.is_some());
+        cost.zip(left).map(|(cost, left)| format!("{} of {left}", cost.time.plus(cost.units)))
     };
-    assert!(affords(&world, 2000, "tokens", UNIT_COUNT_MAX), "without a limit");
+    assert_eq!(cost(&world, 2000, "tokens", UNIT_COUNT_MAX), None, "without a limit");
     // A second costs 1, and so do ten tokens.
-    for (at_end, overtime_ms, unit, count, expected) in [
-        (AtEnd::Stop, 500, "tokens", 0, true),
-        (AtEnd::Stop, 2000, "tokens", 0, false),
-        (AtEnd::Stop, 500, "tokens", 5, true),
-        (AtEnd::Stop, 500, "tokens", 6, false),
-        (AtEnd::Stop, 500, "unpriced", 6, true),
-        (AtEnd::Warn, 2000, "tokens", 100, true),
-        (AtEnd::Throttle, 2000, "tokens", 100, true),
+    for (at_end, busy_ms, unit, count, expected) in [
+        (AtEnd::Stop, 500, "tokens", 0, Some("0.5 of 1")),
+        (AtEnd::Stop, 2000, "tokens", 6, Some("2.6 of 1")),
+        (AtEnd::Stop, 500, "unpriced", 6, Some("0.5 of 1")),
+        (AtEnd::Warn, 2000, "tokens", 100, None),
+        (AtEnd::Throttle, 2000, "tokens", 100, None),
     ] {
         set_budget(&mut world, "1", at_end);
         assert_eq!(
-            affords(&world, overtime_ms, unit, count),
+            cost(&world, busy_ms, unit, count).as_deref(),
             expected,
-            "{at_end:?} {overtime_ms} {unit} {count}"
+            "{at_end:?} {busy_ms} {unit} {count}"
         );
     }
     let amount = "5".parse().unwrap();
     let top_up = ledger::Command::TopUp { account: account("alice"), reference: "a".to_owned(), amount };
     run(&mut world, Command::Ledger(top_up));
-    assert!(affords(&world, 0, "tokens", 50));
-    assert!(!affords(&world, 0, "tokens", 51), "credit is a limit beside a budget that throttles");
+    assert_eq!(
+        cost(&world, 0, "tokens", 50).unwrap(),
+        "5 of 5",
+        "credit is a limit beside a budget that throttles"
+    );
 }
 
 #[test]
@@ -381,6 +395,12 @@ fn the_largest_batch_and_the_largest_plan_fit_a_log_record() {
         hour: Hour(u32::MAX),
         usage,
         tenant: Some("t".repeat(256).parse().unwrap()),
+        detail: ledger::RowDetail {
+            minute: Some(59),
+            withdrawn: units.iter().map(|name| (name, most)).collect(),
+            stored: Some(ledger::StoredResponse { key: u128::MAX, access: ledger::Access::Read }),
+            ..ledger::RowDetail::default()
+        },
     };
     let of_one = FunctionPrices {
         owner: muster_core::references::Owner { account: owner, created_at: Timestamp(most) },

@@ -131,6 +131,7 @@ pub(crate) fn example() -> World {
         hour: Timestamp(LAUNCH + 1600).hour(),
         usage: Usage { invocations, busy_ms, memory_mb_ms: busy_ms * 128, ..Usage::default() },
         tenant: None,
+        detail: ledger::RowDetail::default(),
     };
     let rows = vec![row("alice", 3, 30), row("bob", 1, 10)];
     world.apply(

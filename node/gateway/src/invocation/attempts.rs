@@ -58,6 +58,7 @@ impl Invocation<'_> {
         let mut queued_at: Option<Instant> = None;
         let mut guesses = GUESSES_MAX;
         let mut runs = 0;
+        let mut deadline = self.deadline;
         let mut may_move = self.job().is_some();
         let mut chosen = slot.map(|slot| {
             let flight = self.pool.track(&slot);
@@ -67,7 +68,10 @@ impl Invocation<'_> {
             let (route, flight) = match chosen.take() {
                 Some(chosen) => chosen,
                 None => {
+                    let asked_at = queued_at.map(|_| Instant::now());
                     let route = self.route(&mut queued_at, &mut guesses).await;
+                    // Otherwise it could start too late to finish, and be charged for a 504.
+                    deadline += asked_at.or(queued_at).map_or(Duration::ZERO, |since| since.elapsed());
                     *wait = Some(queued_at.map_or(Duration::ZERO, |since| since.elapsed()));
                     route?
                 }
@@ -89,7 +93,7 @@ impl Invocation<'_> {
             let is_repeatable = self.spec.idempotent && self.job().is_none();
             let may_retry = is_repeatable && self.request.payload.is_replayable() && runs + 1 < RUNS_MAX;
             held.set_sent(true);
-            let error = match self.attempt(route, flight, queued_at, may_retry, body).await {
+            let error = match self.attempt(route, flight, queued_at, deadline, may_retry, body).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
@@ -121,6 +125,7 @@ impl Invocation<'_> {
         route: Route,
         mut flight: Flight<'_>,
         queued_at: Option<Instant>,
+        deadline: Instant,
         may_retry: bool,
         body: RequestBody,
     ) -> Result<Response<ResponseBody>, InvocationError> {
@@ -133,7 +138,7 @@ impl Invocation<'_> {
             invocation: self.id,
             billing: self.billing(may_retry),
             queued_at,
-            deadline: job.map_or(self.deadline, |job| Instant::now() + job.limit),
+            deadline: job.map_or(deadline, |job| Instant::now() + job.limit),
             streaming: self.streaming(),
             client: self.caller.connection().cloned(),
             version: self.callee.version,

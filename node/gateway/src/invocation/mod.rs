@@ -56,7 +56,7 @@ struct Invocation<'a> {
     alias: Option<AliasName>,
     spec: Local<Spec>,
     pool: Local<Pool>,
-    /// For a job, the end of its wait for a slot.
+    /// The end of its wait for a slot. Unless it is a job, also that of its run, which its waits postpone.
     deadline: Instant,
     /// What it reserves of the caller's budget or credit.
     cost: Decimal,
@@ -140,7 +140,7 @@ impl<'a> Invocation<'a> {
             durability: self.spec.usage_durability,
             may_retry,
             is_result_kept: self.caller.is_background(),
-            is_forwarded: false,
+            entry: None,
             cost: self.cost,
             reservation: None,
         }

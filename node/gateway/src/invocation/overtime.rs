@@ -1,10 +1,7 @@
 //! Decides whether a response may go on after its deadline: only while its caller has the money, and a job's account the right.
-//! The right of a client is [checked](crate::proxy::right) from the start.
+//! The right of a client is [checked](crate::proxy::right) from the start, and its host [renews](crate::running) its reservation.
 
 use std::time::Duration;
-
-use muster_core::ledger::UnitCounts;
-use muster_core::units::Millis;
 
 use super::Invocation;
 use crate::admission::admit::{check_owner, permitted};
@@ -25,25 +22,14 @@ impl Invocation<'_> {
         let is_background = self.caller.is_background();
         let callee = self.callee.clone();
         let target = self.request.target.clone();
-        let memory_mb = self.spec.memory_mb;
-        Box::new(move |overtime: Duration| {
+        Box::new(move |_overtime: Duration| {
             let state = control.state();
-            let now = control.now();
             let function = &callee.function;
             let may_run_job = || {
                 permitted(&state, Some(&account), &callee, Some(target.path())).is_ok()
                     && check_owner(&state, function, &recipient).is_ok()
             };
-            (!is_background || may_run_job())
-                && state.affords_overtime(
-                    &account,
-                    function,
-                    memory_mb,
-                    Millis::from_secs(overtime.as_secs()),
-                    // Only the host sees the units, and checks them there.
-                    &UnitCounts::default(),
-                    now,
-                )
+            (!is_background || may_run_job()) && state.affords_overtime(&account, function, control.now())
         })
     }
 }

@@ -40,7 +40,10 @@ impl Invocation<'_> {
             // This reads nothing yet, but lets a long wait read ahead.
             stages::receive_body(self, unread).await?;
         }
-        match self.while_caller_stays(self.ask_leader(held)).await? {
+        let asked_at = Instant::now();
+        let admitted = self.while_caller_stays(self.ask_leader(held)).await?;
+        self.deadline += asked_at.elapsed();
+        match admitted {
             // Only the leader counts invocations, so limits apply again when the quorum is back.
             Err(CallLimitError::NoLeader)
                 if !gateway.control.has_quorum() && gateway.outlives_quorum(needs) =>
@@ -66,7 +69,6 @@ impl Invocation<'_> {
 
     /// Waits for the leader's grant, and for the reservations of other requests if they take all that is left.
     pub(super) async fn ask_leader(&self, held: &mut RequestPermits) -> Result<(), CallLimitError> {
-        // The rest of the time limit is left for the function.
         let default_wait = (self.spec.time_limit().to_duration() / 2).min(WAIT_MAX);
         let wait = self.spec.max_wait.map_or(default_wait, |wait| wait.to_duration());
         let call = WantedCall {

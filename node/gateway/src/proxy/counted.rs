@@ -1,5 +1,6 @@
 //! The request and the response of a function with units.
 
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -7,10 +8,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{ACCEPT_ENCODING, CONTENT_LENGTH};
-use http::{HeaderMap, HeaderValue};
+use http::response::Parts;
+use http::{HeaderMap, HeaderValue, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::{Frame, SizeHint};
-use muster_core::units::Millis;
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
@@ -22,45 +23,84 @@ use crate::limits::{Interruption, Limits};
 use crate::proxy::attempt::Message;
 use crate::proxy::incoming::Incoming;
 use crate::proxy::metering::Billing;
-use crate::proxy::progress::Streaming;
 use crate::proxy::request_body::RequestBody;
+use crate::proxy::sold::{SoldRequest, not_sold};
+use crate::running::Tab;
 use crate::units::Units;
-use crate::units::request::Asked;
-use crate::units::tally::{ReportedUnits, is_event_stream, media_type};
+use crate::units::request::{Asked, Uncountable};
+use crate::units::stored::Identity;
+use crate::units::tally::{Cancelling, ReportedUnits, is_event_stream, is_streamed};
 use crate::units::unasked::{Unasked, UsageFilter};
+
+/// How much of a response is held back until its report shows that it may be passed on.
+const HELD_MAX_BYTES: usize = 32 << 20;
+/// For how long, if it has no length: it may be a stream of JSON.
+const HELD_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) struct CountedRequest {
     /// The headers that are sent in place of the message's own.
     pub(crate) headers: HeaderMap,
+    /// `None` if the request is free anyway.
+    pub(crate) sold: Option<Arc<SoldRequest>>,
     unasked: Unasked,
+    has_several_choices: bool,
     /// The part of [`Units::room`] that the buffered body takes.
     room: Option<OwnedSemaphorePermit>,
 }
 
 impl CountedRequest {
-    /// Changes the message so that the response can be counted.
+    /// Changes the message so that the response can be counted. The instance must have units.
     pub(crate) async fn prepare(
-        units: &Arc<Units>,
-        may_be_cancelled: bool,
+        gateway: &Gateway,
+        instance: &Instance,
+        billing: &Billing,
         message: &mut Message<'_>,
         limits: &mut Limits,
-    ) -> Result<(Box<CountedRequest>, Arc<Mutex<ReportedUnits>>), InvocationError> {
-        let mut request =
-            CountedRequest { headers: message.headers.clone(), unasked: Unasked::default(), room: None };
+    ) -> Result<(Box<CountedRequest>, Box<Mutex<ReportedUnits>>), InvocationError> {
+        let units = instance.units.as_ref().expect("the caller has checked it");
+        let path = message.target.path();
+        let route = units.route(message.method, path);
+        let state = gateway.control.state();
+        let is_customer = state.buys_units(&billing.account, &billing.function, gateway.control.now());
+        let function = state.functions.get(billing.function.as_str());
+        let allowed = function.and_then(|it| it.current().spec.traffic.allowed_paths.as_ref());
+        let needs_report = is_customer && !allowed.is_some_and(|paths| paths.covers(path));
+        let sold = SoldRequest::new(&gateway.losses, message.method, path, needs_report);
+        if sold.is_some()
+            && needs_report
+            && route.is_none()
+            && units.paths.lock().is_closed(&billing.account, path)
+        {
+            return Err(InvocationError::not_started(ErrorKind::Forbidden, not_sold(&billing.function)));
+        }
+        let headers = message.headers.clone();
+        let mut request = CountedRequest {
+            headers,
+            sold,
+            unasked: Unasked::default(),
+            has_several_choices: false,
+            room: None,
+        };
         request.headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         message.accepts_trailers = true;
         let mut asked = Asked::default();
-        if let Some(route) = units.route(message.method, message.target.path()) {
+        if let Some(route) = route {
             let body =
                 limits.apply(request.collect(units, &mut message.body)).await.map_err(interrupted)??;
             asked = units
-                .ask_for_usage(route, &body, may_be_cancelled)
+                .ask_for_usage(route, &body)
                 .map_err(|error| InvocationError::not_started(ErrorKind::Malformed, error.to_string()))?;
             request.unasked = asked.unasked;
+            request.has_several_choices = asked.has_several_choices;
             message.body = RequestBody::Whole(asked.body.take().unwrap_or(body));
         }
-        let tally = Arc::new(Mutex::new(ReportedUnits::new(Arc::clone(units), asked)));
-        Ok((Box::new(request), tally))
+        asked.identity = Identity::of_request(message.method, path);
+        asked.cancelling = match (instance.cancels_on_disconnect, is_customer) {
+            (false, _) => Cancelling::Never,
+            (true, true) => Cancelling::AfterPrompt,
+            (true, false) => Cancelling::AtOnce,
+        };
+        Ok((Box::new(request), Box::new(Mutex::new(ReportedUnits::new(Arc::clone(units), asked)))))
     }
 
     async fn collect(&mut self, units: &Units, body: &mut RequestBody) -> Result<Bytes, InvocationError> {
@@ -84,56 +124,53 @@ impl CountedRequest {
         Ok(collected.into())
     }
 
-    pub(crate) fn response(
+    /// Returns once the head may be passed on. `idle`: the longest pause of the response.
+    pub(crate) async fn response(
         &self,
-        headers: &mut HeaderMap,
+        head: &mut Parts,
         incoming: Incoming,
-        instance: Arc<Instance>,
-        deadline: Instant,
+        instance: &Arc<Instance>,
+        tab: Arc<Tab>,
         idle: Option<Duration>,
-    ) -> Incoming {
-        // A body with a length, or of plain JSON, is already generated, so a caller that leaves saves the function no work.
-        let is_generated = headers.contains_key(CONTENT_LENGTH) || media_type(headers) == "application/json";
-        let reads_until = (is_generated || !instance.cancels_on_disconnect).then_some(deadline);
-        let filter = if is_event_stream(headers) { self.unasked.filter() } else { None };
-        if filter.is_some() {
-            headers.remove(CONTENT_LENGTH);
+        limits: &mut Limits,
+    ) -> Result<Incoming, InvocationError> {
+        let needs_report = self.sold.as_ref().is_some_and(|sold| sold.needs_report(head));
+        let refusal = || InvocationError::started(ErrorKind::Forbidden, not_sold(&tab.billing.function));
+        if head.status == StatusCode::SWITCHING_PROTOCOLS {
+            let has_report = tab.tally().is_some_and(|tally| tally.has_report());
+            return if needs_report && !has_report { Err(refusal()) } else { Ok(incoming) };
         }
-        let incoming = Some(incoming);
-        let reads_for = idle.unwrap_or_default();
-        Incoming::Counted(Box::new(CountedResponse {
-            incoming,
-            instance,
-            reads_until,
-            reads_for,
+        let is_held = !is_streamed(&head.headers) && (needs_report || self.has_several_choices);
+        let is_whole = head.headers.contains_key(CONTENT_LENGTH) || self.has_several_choices;
+        let filter = if is_event_stream(&head.headers) { self.unasked.filter() } else { None };
+        if filter.is_some() {
+            head.headers.remove(CONTENT_LENGTH);
+        }
+        let mut response = Box::new(CountedResponse {
+            incoming: Some(incoming),
+            instance: Arc::clone(instance),
+            tab: Arc::clone(&tab),
+            is_read_on: true,
+            reads_for: idle.unwrap_or_default(),
             filter,
-            next: None,
-        }))
-    }
-}
-
-/// Allows overtime only while the caller can also pay for the units that the response has reported so far.
-pub(crate) fn require_funds(
-    gateway: &Gateway,
-    instance: &Instance,
-    billing: &Billing,
-    tally: &Arc<Mutex<ReportedUnits>>,
-    streaming: &mut Streaming,
-) {
-    let control = gateway.local_control.local().clone();
-    let memory_mb = u32::try_from(instance.memory_mb).unwrap_or(u32::MAX);
-    let account = billing.account.clone();
-    let function = billing.function.clone();
-    let tally = Arc::downgrade(tally);
-    let mut permission = streaming.permission.take();
-    streaming.permission = Some(Box::new(move |overtime: Duration| {
-        let is_affordable = tally.upgrade().is_none_or(|tally| {
-            let units = tally.lock().charged();
-            let overtime = Millis::from_secs(overtime.as_secs());
-            control.state().affords_overtime(&account, &function, memory_mb, overtime, &units, control.now())
+            ahead: VecDeque::new(),
         });
-        is_affordable && permission.as_mut().is_none_or(|allows| allows(overtime))
-    }));
+        if is_held {
+            let until = if is_whole { limits.deadline() } else { Instant::now() + HELD_MAX };
+            let holding = timeout_at(until, response.hold(self.has_several_choices));
+            let has_ended = limits.apply(holding).await == Ok(Ok(true));
+            let tally = tab.tally().expect("its function has units");
+            if tally.is_of_first_choice {
+                return Err(InvocationError::started(
+                    ErrorKind::Malformed,
+                    Uncountable::SeveralChoices.to_string(),
+                ));
+            } else if needs_report && has_ended && tally.is_uncounted() {
+                return Err(refusal());
+            }
+        }
+        Ok(Incoming::Counted(response))
+    }
 }
 
 fn interrupted(interruption: Interruption) -> InvocationError {
@@ -148,40 +185,63 @@ fn interrupted(interruption: Interruption) -> InvocationError {
 
 type NextFrame = Option<Result<Frame<Bytes>, ResponseError>>;
 
-/// A response that is read to its end even if its caller leaves, because the report comes last.
+/// A response that is read on after its caller has left, for as long as its report may still change what is charged.
 pub(crate) struct CountedResponse {
     /// Taken when this is dropped.
     incoming: Option<Incoming>,
     instance: Arc<Instance>,
-    /// Until when the response is read after its caller has left. `None` if the function must notice that the caller leaves, or
-    /// if nothing is left to read.
-    reads_until: Option<Instant>,
-    /// It is read for at least this long then, because a stream may have outlasted its deadline.
+    tab: Arc<Tab>,
+    /// False once it has ended or failed.
+    is_read_on: bool,
+    /// It is read on until its deadline, and at least for this long, because a stream may have outlasted that.
     reads_for: Duration,
     filter: Option<UsageFilter>,
-    /// The trailers, the error or the end that is returned after the bytes that the filter has held back.
-    next: Option<NextFrame>,
+    /// What was read, and has not been passed on.
+    ahead: VecDeque<NextFrame>,
 }
 
 impl CountedResponse {
+    /// Reads ahead until there is a report, or to the end if it `needs_whole_report`. Returns whether it has ended well.
+    async fn hold(&mut self, needs_whole_report: bool) -> bool {
+        let mut held_bytes = 0;
+        loop {
+            let has_report = self.tab.tally().is_none_or(|tally| tally.has_report());
+            let Some(incoming) = &mut self.incoming else { return false };
+            if has_report && !needs_whole_report || held_bytes > HELD_MAX_BYTES {
+                return false;
+            }
+            let next = poll_fn(|context| incoming.poll_frame(context)).await;
+            let data = next.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
+            let is_last = data.is_none() || incoming.is_end_stream();
+            let has_failed = matches!(next, Some(Err(_)));
+            held_bytes += data.map_or(0, Bytes::len);
+            self.ahead.push_back(next);
+            if is_last {
+                self.is_read_on = false;
+                return !has_failed;
+            }
+        }
+    }
+
     pub(crate) fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<NextFrame> {
         loop {
-            if let Some(next) = self.next.take() {
+            if let Some(next) = self.ahead.pop_front() {
                 return Poll::Ready(next);
             }
             let Some(incoming) = &mut self.incoming else { return Poll::Ready(None) };
+            if self.tab.is_unfunded() && !incoming.has_finished() {
+                return Poll::Ready(Some(Err(ResponseError::Deadline)));
+            }
             let next = ready!(incoming.poll_frame(context));
             let data = next.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
             let is_last = data.is_none() || incoming.is_end_stream();
-            if is_last {
-                self.reads_until = None;
-            }
+            self.is_read_on &= !is_last;
             let Some(filter) = &mut self.filter else { return Poll::Ready(next) };
             let passed = match data {
                 Some(data) if is_last => [filter.pass(data), filter.rest()].concat().into(),
                 Some(data) => filter.pass(data),
                 None => {
-                    self.next = Some(next);
+                    self.ahead.push_back(next);
                     filter.rest()
                 }
             };
@@ -196,35 +256,44 @@ impl CountedResponse {
     }
 
     pub(crate) fn is_end_stream(&self) -> bool {
-        self.next.is_none() && self.incoming.as_ref().is_none_or(Incoming::is_end_stream)
+        self.ahead.is_empty() && self.incoming.as_ref().is_none_or(Incoming::is_end_stream)
     }
 
     pub(crate) fn size_hint(&self) -> SizeHint {
-        match &self.incoming {
-            Some(incoming) if self.filter.is_none() => Incoming::size_hint(incoming),
-            _ => SizeHint::default(),
-        }
+        let left =
+            self.incoming.as_ref().filter(|_| self.filter.is_none()).and_then(|it| it.size_hint().exact());
+        let ahead = self.ahead.iter().flatten().flatten().filter_map(Frame::data_ref);
+        left.map_or_else(SizeHint::default, |left| {
+            SizeHint::with_exact(left + ahead.map(|data| data.len() as u64).sum::<u64>())
+        })
     }
 
     pub(crate) fn mark_failed(&mut self) {
-        self.reads_until = None;
+        self.is_read_on = false;
+        self.tab.stop();
         self.incoming.iter_mut().for_each(Incoming::mark_failed);
     }
 }
 
 impl Drop for CountedResponse {
     fn drop(&mut self) {
-        let Some(mut incoming) = self.incoming.take() else { return };
-        let Some(until) = self.reads_until else { return };
+        let Some(mut incoming) = self.incoming.take().filter(|_| self.is_read_on) else { return };
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         if incoming.has_finished() {
             return;
         }
-        let until = until.max(Instant::now() + self.reads_for);
+        self.tab.stop();
+        self.tab.doubt_entry();
+        let until = self.tab.deadline.max(Instant::now() + self.reads_for);
         let instance = Arc::clone(&self.instance);
+        let tab = Arc::clone(&self.tab);
         runtime.spawn(async move {
-            let reading =
-                async { while let Some(Ok(_)) = poll_fn(|context| incoming.poll_frame(context)).await {} };
+            let reading = async {
+                while tab.needs_report()
+                    && matches!(poll_fn(|context| incoming.poll_frame(context)).await, Some(Ok(_)))
+                {
+                }
+            };
             instance.removal.token.run_until_cancelled(timeout_at(until, reading)).await;
         });
     }

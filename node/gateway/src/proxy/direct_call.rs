@@ -97,8 +97,9 @@ pub(super) fn send<'a>(
     };
     let is_behind = meter.turn.as_ref().is_some_and(|turn| turn.is_behind);
     let sent =
-        DirectRequest::send(channel, meter.began, is_behind, |id, output| frame.write(id, all, output));
+        DirectRequest::send(channel, meter.tab.began, is_behind, |id, output| frame.write(id, all, output));
     meter.sent = sent.is_some();
+    meter.run();
     let call = sent.map(|request| DirectCall {
         instance: Arc::clone(instance),
         request,
@@ -210,7 +211,7 @@ impl DirectCall {
         meter.is_error = head.status.is_server_error();
         meter.response_bytes = body.len() as u64;
         meter.read_head(&head);
-        if meter.tally.is_some() {
+        if self.instance.units.is_some() {
             meter.read_frame(&Frame::data(body.clone()));
         }
         meter.turn.iter_mut().for_each(|turn| turn.report = Some(Report::Ran(ran)));

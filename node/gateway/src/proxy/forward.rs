@@ -29,7 +29,7 @@ use crate::instance::h2c::H2cClient;
 use crate::instance::sessions::Session;
 use crate::limits::{Interruption, Limits};
 use crate::proxy::attempt::{Attempt, Message};
-use crate::proxy::counted::{CountedRequest, require_funds};
+use crate::proxy::counted::CountedRequest;
 use crate::proxy::direct_call;
 use crate::proxy::h2c_response::H2cResponse;
 use crate::proxy::held::{HeldResponse, await_head};
@@ -39,12 +39,12 @@ use crate::proxy::job::{RECORDING_TIME, begin_job, require_lease};
 use crate::proxy::metering::{AttemptMeter, Outcome};
 use crate::proxy::request_body::{RequestBody, StreamedBody};
 use crate::proxy::response_body::ResponseBody;
-use crate::proxy::sold::SoldRequest;
 use crate::proxy::tcp;
 use crate::proxy::tunnel::Upgrade;
 use crate::proxy::turn;
 use crate::queue::instances::Instances;
 use crate::queue::pool::SlotGuard;
+use crate::running::Tab;
 
 /// How long an instance gets no requests after it refused a connection.
 pub(super) const AVOID_FOR: Duration = Duration::from_millis(100);
@@ -87,16 +87,13 @@ pub(crate) async fn forward(
     }
     let mut counted = None;
     let mut tally = None;
-    if let Some(units) = &instance.units {
-        let cancels = instance.cancels_on_disconnect;
-        let prepared = Box::pin(CountedRequest::prepare(units, cancels, &mut message, &mut limits)).await;
-        (counted, tally) = Some(prepared.map_err(|error| error.at(location))?).unzip();
-    }
-    if let Some((tally, streaming)) = tally.as_ref().zip(attempt.streaming.as_mut()) {
-        require_funds(gateway, &instance, &attempt.billing, tally, streaming);
+    if instance.units.is_some() {
+        let preparing =
+            CountedRequest::prepare(gateway, &instance, &attempt.billing, &mut message, &mut limits);
+        (counted, tally) = Some(Box::pin(preparing).await.map_err(|error| error.at(location))?).unzip();
     }
     let idle = attempt.streaming.as_ref().map(|streaming| streaming.idle);
-    let progress = attempt.take_progress();
+    let mut progress = attempt.take_progress();
     let mut message =
         Message { headers: counted.as_ref().map_or(message.headers, |it| &it.headers), ..message };
     // Before metering starts, so that callers are not billed for it.
@@ -135,22 +132,15 @@ pub(crate) async fn forward(
     // returned would hide that the first may have started.
     let is_safe = message.method.is_safe() && !billing.is_result_kept && !may_wait;
     let run = instances.runs.begin(&billing.function, instance.id, attempt.invocation);
-    let mut meter = Box::new(AttemptMeter::new(
-        instances.meter.local().clone(),
-        billing,
-        slot,
-        cold_start,
-        &message.body,
-    ));
+    let tab = Arc::new(Tab::new(billing, &instance, attempt.deadline, tally));
+    let tabs = gateway.tabs.local().clone();
+    let mut meter = Box::new(AttemptMeter::new(tabs, Arc::clone(&tab), slot, cold_start, &message.body));
     let may_return = may_wait || channel.is_some();
     meter.job = job;
     meter.run = run;
     meter.turn = turn;
     meter.may_return = may_return;
-    meter.tally = tally;
-    if meter.tally.is_some() {
-        meter.sold = SoldRequest::new(&gateway.losses, message.method, message.target.path());
-    }
+    meter.sold = counted.as_ref().and_then(|counted| counted.sold.clone());
     let reuse = instance.connections.reuse;
     let is_last = !reuse.allows_request(caller.is_none(), message.body.whole().map(|body| &body[..]));
     let is_through_adapter = instance.direct.is_some() && channel.is_none();
@@ -165,7 +155,7 @@ pub(crate) async fn forward(
         shows_exception: is_through_adapter && meter.may_show_exception(&*gateway.control),
         deadline: attempt.deadline,
         head_max_bytes: instances.config.upstream_head_max_bytes,
-        began: meter.began,
+        began: tab.began,
     };
     if is_behind {
         instances.metrics.sent_ahead.fetch_add(1, Relaxed);
@@ -208,6 +198,15 @@ pub(crate) async fn forward(
     }
 
     let (mut head, mut incoming) = response.into_parts();
+    if let Some(counted) = &counted {
+        let screening =
+            Box::pin(counted.response(&mut head, incoming, &instance, Arc::clone(&tab), idle, &mut limits));
+        incoming = screening.await.map_err(|error| error.at(location))?;
+    }
+    tab.begin_response();
+    if let Some(progress) = &mut progress {
+        progress.tab = Some(tab);
+    }
     if let Some(session) = attempt.affinity.and_then(|affinity| Session::of_response(affinity, &head.headers))
     {
         instance.sessions.insert(session, ());
@@ -245,10 +244,6 @@ pub(crate) async fn forward(
         Upgrade::write(protocol, &mut head.headers);
         upgrade.clone().connect_instance(upgraded, &instance, limits, progress);
         return Ok(Response::from_parts(head, ResponseBody::empty()));
-    }
-    if let Some(counted) = counted {
-        incoming =
-            counted.response(&mut head.headers, incoming, Arc::clone(&instance), attempt.deadline, idle);
     }
     if let Some(barrier) = &instance.barrier {
         let holding = Box::pin(HeldResponse::begin(barrier, incoming, &mut limits));
@@ -374,6 +369,7 @@ impl InstanceRequest<'_> {
                     }
                 },
             };
+            call.meter.iter_mut().for_each(|meter| meter.run());
             let mut exchange = connection.send(&request, body, call, self.head_max_bytes);
             // This wait is too short to need the limits.
             let is_held = || hints_to.is_some_and(ClientConnection::holds_write);
@@ -446,7 +442,11 @@ impl InstanceRequest<'_> {
         *request.method_mut() = method.clone();
         *request.uri_mut() = target.clone();
         *request.headers_mut() = headers;
-        let error = match limits.apply(client.send(request, || meter.sent = true)).await {
+        let begin = || {
+            meter.sent = true;
+            meter.run();
+        };
+        let error = match limits.apply(client.send(request, begin)).await {
             Ok(Ok(response)) => {
                 self.instance.health.responded();
                 let (mut head, body) = response.into_parts();

@@ -10,6 +10,7 @@ use http::response::Parts;
 use hyper::body::Frame;
 use muster_core::ids::AccountName;
 use muster_http1::{BoxError, End, Finish, Unfinished};
+use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use crate::headers::MUSTER_KEEP_ALIVE;
@@ -65,18 +66,23 @@ impl InstanceCall {
         }
         meter.abandon();
         let instance = Arc::clone(&self.instance);
-        let is_awaited = unfinished.is_request_complete() && !instance.cancels_on_disconnect;
-        let awaits_report = is_awaited && !meter.has_response && meter.tally.is_some();
-        if !awaits_report {
-            meter.cut();
-        }
+        // A customer's generation is cancelled only once its prompt is counted.
+        let is_in_time = Instant::now() < self.deadline;
+        let awaits_report =
+            unfinished.is_request_complete() && !meter.has_response && is_in_time && meter.tab.needs_report();
+        let is_cancelled = instance.cancels_on_disconnect;
+        let is_awaited = unfinished.is_request_complete() && !is_cancelled || awaits_report;
+        let is_job = meter.job.is_some();
+        let cancels_later = awaits_report && is_cancelled && !is_job;
         // The end of a job's response is the only sign that it has stopped.
-        let (until, max_bytes) = match (meter.has_response, meter.job.is_some() || awaits_report) {
+        let (until, max_bytes) = match (meter.has_response, is_job || awaits_report) {
             (true, false) => (Instant::now() + UNWANTED_MAX, UNWANTED_MAX_BYTES),
             (false, false) => (self.deadline + instance.overrun_max, UNWANTED_MAX_BYTES),
+            (_, true) if cancels_later => (self.deadline, u64::MAX),
             (_, true) => (self.deadline.max(Instant::now()) + instance.overrun_max, u64::MAX),
         };
         runtime.spawn(async move {
+            let is_counted = Notify::new();
             let finishing = async {
                 // Otherwise the function would wait for the rest of the request, or do work that is discarded.
                 if !is_awaited {
@@ -88,10 +94,17 @@ impl InstanceCall {
                     // A stream that goes on is ended by closing its connection. Only a job cannot be.
                     meter.has_response |= meter.job.is_none();
                 }
-                unfinished.wait_with(max_bytes, |frame| meter.read_frame(frame)).await.map(drop)
+                let read = |frame: &_| {
+                    meter.read_frame(frame);
+                    if awaits_report && !is_job && !meter.tab.needs_report() {
+                        is_counted.notify_one();
+                    }
+                };
+                unfinished.wait_with(max_bytes, read).await.map(drop)
             };
             let result = tokio::select! {
                 result = timeout_at(until, finishing) => result.ok(),
+                () = is_counted.notified() => Some(Ok(())),
                 () = instance.removal.token.cancelled() => None,
             };
             // The request may have killed the instance after its caller had left.
@@ -102,7 +115,7 @@ impl InstanceCall {
             if !ended {
                 meter.may_go_on();
             }
-            if !ended && !meter.has_response {
+            if !ended && !meter.has_response && !cancels_later {
                 instance.has_overrun.store(true, Relaxed);
             }
             meter.end_in_background(outcome);

@@ -1,20 +1,20 @@
-//! Measures and records the usage of each attempt exactly once, however it ends.
+//! Holds the slot of an attempt, and records the rest of its usage exactly once, however it ends.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use http::response::Parts;
 use hyper::body::Frame;
 use muster_core::functions::UsageDurability;
-use muster_core::ids::{AccountName, FunctionName, TenantId};
-use muster_core::ledger::{UnitCounts, Usage, UsageRow};
+use muster_core::ids::{AccountName, FunctionName, NodeId, TenantId};
+use muster_core::ledger::Usage;
 use muster_core::plans::Decimal;
 use muster_net::shards::Local;
-use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
-use crate::deps::{BoxFuture, ControlPlane, Meter, MeterError};
+use crate::deps::{BoxFuture, ControlPlane, MeterError, Reservation};
 use crate::error::ErrorKind;
 use crate::instance::ahead::{Report, Turn};
 use crate::instance::jobs::RunningJob;
@@ -22,8 +22,10 @@ use crate::instance::runs::RunGuard;
 use crate::proxy::request_body::{RequestBody, StreamedBody};
 use crate::proxy::sold::SoldRequest;
 use crate::queue::pool::SlotGuard;
-use crate::units::tally::ReportedUnits;
+use crate::running::{Ending, Place, Tab, Tabs};
 
+/// How long a response waits for the commit of its units, unless its function asks for it. Its caller pays in any case.
+const COMMIT_AWAITED: Duration = Duration::from_secs(5);
 /// How long a slot stays taken after its connection broke. A process that dies may accept connections for a moment after
 /// it has closed others, and the next request would die with it.
 const DYING_TIME: Duration = Duration::from_millis(20);
@@ -56,12 +58,12 @@ pub(crate) struct Billing {
     pub(crate) may_retry: bool,
     /// The result will be committed, which must not happen before the usage is.
     pub(crate) is_result_kept: bool,
-    /// Whether the request entered at another node. Otherwise this node commits the result, together with the usage.
-    pub(crate) is_forwarded: bool,
+    /// Where the request has entered, if that is another node. Otherwise this node commits the result, together with the usage.
+    pub(crate) entry: Option<NodeId>,
     /// What the attempt may cost, if the account has a budget or credit.
     pub(crate) cost: Decimal,
     /// Keeps `cost` reserved on the attempt's host.
-    pub(crate) reservation: Option<Arc<dyn Send + Sync>>,
+    pub(crate) reservation: Option<Arc<dyn Reservation>>,
 }
 
 impl Billing {
@@ -85,10 +87,11 @@ enum RequestBytes {
 
 /// Holds the slot of an attempt and measures its usage. Ends with [`AttemptMeter::end`] or when it is dropped.
 pub(crate) struct AttemptMeter {
-    meter: Local<dyn Meter>,
-    billing: Billing,
+    tabs: Local<Tabs>,
+    pub(crate) tab: Arc<Tab>,
+    /// Set while its usage is recorded as it goes.
+    place: Option<Place>,
     slot: Option<SlotGuard>,
-    pub(crate) began: Instant,
     /// Whether the connection broke before the response.
     has_broken: bool,
     cold_start: bool,
@@ -103,10 +106,8 @@ pub(crate) struct AttemptMeter {
     pub(crate) job: Option<Box<RunningJob>>,
     pub(crate) run: Option<RunGuard>,
     pub(crate) turn: Option<Turn>,
-    /// Set if the function has units. Other references are weak, so that recorded units never count a second time.
-    pub(crate) tally: Option<Arc<Mutex<ReportedUnits>>>,
-    /// Set while the response should report some of them.
-    pub(crate) sold: Option<Box<SoldRequest>>,
+    /// Set while the response should report units.
+    pub(crate) sold: Option<Arc<SoldRequest>>,
     /// Whether the adapter may return the request, and whether it has.
     pub(crate) may_return: bool,
     is_returned: bool,
@@ -114,17 +115,17 @@ pub(crate) struct AttemptMeter {
 
 impl AttemptMeter {
     pub(crate) fn new(
-        meter: Local<dyn Meter>,
-        billing: Billing,
+        tabs: Local<Tabs>,
+        tab: Arc<Tab>,
         slot: SlotGuard,
         cold_start: bool,
         body: &RequestBody,
     ) -> Self {
         AttemptMeter {
-            meter,
-            billing,
+            tabs,
+            tab,
+            place: None,
             slot: Some(slot),
-            began: Instant::now(),
             has_broken: false,
             cold_start,
             request: match body {
@@ -138,7 +139,6 @@ impl AttemptMeter {
             job: None,
             run: None,
             turn: None,
-            tally: None,
             sold: None,
             may_return: false,
             is_returned: false,
@@ -146,7 +146,7 @@ impl AttemptMeter {
     }
 
     pub(crate) fn may_show_exception(&self, control: &dyn ControlPlane) -> bool {
-        let Billing { account, function, is_for_account, .. } = &self.billing;
+        let Billing { account, function, is_for_account, .. } = &self.tab.billing;
         *is_for_account && control.state().clearance(account, function).is_some()
     }
 
@@ -155,25 +155,28 @@ impl AttemptMeter {
         if let Some(job) = &mut self.job {
             job.may_go_on = true;
         }
-        self.cut();
+        self.tab.cut();
     }
 
-    /// The response will not be read to its end, for a reason that is not the function's.
-    pub(crate) fn cut(&mut self) {
-        self.tally.iter().for_each(|tally| tally.lock().is_cut = true);
+    /// The function is working on the request. One that waits in its instance is short, or is returned.
+    #[inline]
+    pub(crate) fn run(&mut self) {
+        if self.place.is_none() && !self.turn.as_ref().is_some_and(|turn| turn.is_behind) {
+            self.place = Some(self.tabs.add(&self.tab));
+        }
     }
 
     #[inline]
     pub(crate) fn read_frame(&mut self, frame: &Frame<Bytes>) {
-        self.tally.iter().for_each(|tally| tally.lock().read_frame(frame));
+        self.tab.tally().iter_mut().for_each(|tally| tally.read_frame(frame));
     }
 
     /// Notes the units, and what the adapter says about a request that may have waited in the instance.
     pub(crate) fn read_head(&mut self, response: &Parts) {
-        if let Some(tally) = &self.tally {
-            tally.lock().read_head(response);
+        if let Some(mut tally) = self.tab.tally() {
+            tally.read_head(response);
             if let Some(slot) = &self.slot {
-                self.sold.take_if(|sold| !sold.read_head(response, &self.billing, &slot.instance));
+                self.sold.take_if(|sold| !sold.read_head(response, &self.tab.billing, &slot.instance));
             }
         }
         let report = self.may_return.then(|| Report::of(response.status, &response.headers)).flatten();
@@ -184,6 +187,10 @@ impl AttemptMeter {
     /// Nobody waits for the attempt any more.
     pub(crate) fn abandon(&mut self) {
         self.slot.iter_mut().for_each(SlotGuard::abandon);
+        self.tab.cut();
+        if !self.has_response {
+            self.tab.doubt_entry();
+        }
     }
 
     /// Sends no requests to the instance for a moment.
@@ -211,6 +218,9 @@ impl AttemptMeter {
     /// Like [`end`](Self::end), for a caller that has just read the clock.
     pub(crate) fn end_at(&mut self, mut outcome: Outcome, now: Instant) -> Option<UsageWrite> {
         let mut slot = self.slot.take()?;
+        if let Some(place) = self.place.take() {
+            self.tabs.remove(place);
+        }
         // Dropped before the slot, whose next request must find the instance free.
         let turn = self.turn.take();
         self.run = None;
@@ -220,9 +230,9 @@ impl AttemptMeter {
         if !self.sent {
             return None;
         }
-        let mut busy = now - self.began;
+        let mut busy = now - self.tab.began;
         if let Some((turn, pipeline)) = turn.zip(slot.instance.pipeline.as_ref()) {
-            busy = pipeline.end(&turn, self.began, now)?;
+            busy = pipeline.end(&turn, self.tab.began, now)?;
             if outcome == Outcome::Failed && turn.is_behind {
                 outcome = Outcome::Retried;
             }
@@ -231,20 +241,18 @@ impl AttemptMeter {
             return None;
         }
         slot.mark_served();
-        if let Some(tally) = &self.tally
-            && let Some(sold) = &self.sold
-            && outcome == Outcome::Answered
-            && tally.lock().is_uncounted()
-        {
-            sold.note_unreported(&self.billing, &slot.instance);
+        if let Some(sold) = self.sold.as_ref().filter(|_| outcome == Outcome::Answered) {
+            sold.note_end(&self.tab, &slot.instance);
         }
-        let units = self.tally.take().map(|tally| tally.lock().charged());
-        let row = self.row(&slot, outcome, busy, units.unwrap_or_default());
-        let recording = if self.billing.is_result_kept && self.billing.is_forwarded {
-            self.meter.record_before_result(row, self.billing.durability)
-        } else {
-            self.meter.record(row, self.billing.durability)
-        };
+        let ending = Ending { at: now, busy, usage: self.usage(outcome) };
+        if self.tab.is_entry_doubtful()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let recording =
+                runtime.spawn(record_after_asking(self.tabs.clone(), Arc::clone(&self.tab), ending, slot));
+            return Some(Box::pin(async { recording.await.unwrap_or(Err(MeterError::Stopping)) }));
+        }
+        let recording = record(&self.tabs, &self.tab, ending, true);
         // The slot is freed after the usage is recorded: when an instance is drained, the meter has all of its usage.
         if self.has_broken && !slot.instance.removal.token.is_cancelled() {
             tokio::spawn(async move {
@@ -258,9 +266,8 @@ impl AttemptMeter {
     /// Ends an attempt whose response the instance has not completed.
     pub(crate) fn end_broken_off(&mut self) {
         let is_by_caller = matches!(&self.request, RequestBytes::Streamed(body) if body.error().is_some());
-        if is_by_caller {
-            self.cut();
-        } else if let Some(slot) = &self.slot {
+        self.tab.cut();
+        if let Some(slot) = self.slot.as_ref().filter(|_| !is_by_caller) {
             slot.instance.health.set_dropped(true);
         }
         self.end_in_background(Outcome::Failed);
@@ -269,7 +276,7 @@ impl AttemptMeter {
     /// Ends an attempt without a response.
     pub(crate) fn end_failed(&mut self, kind: ErrorKind) {
         self.has_broken = kind == ErrorKind::Broken;
-        let is_retried = self.has_broken && self.billing.may_retry;
+        let is_retried = self.has_broken && self.tab.billing.may_retry;
         self.end_in_background(if is_retried { Outcome::Retried } else { Outcome::Failed });
     }
 
@@ -286,32 +293,51 @@ impl AttemptMeter {
         }
     }
 
-    fn row(&self, slot: &SlotGuard, outcome: Outcome, busy: Duration, units: UnitCounts) -> UsageRow {
-        // Rounded up: no attempt is free, and a busy instance is never billed as idle.
-        let busy_ms = u64::try_from(busy.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
+    fn usage(&self, outcome: Outcome) -> Usage {
         let invocations = u64::from(outcome != Outcome::Retried);
-        UsageRow {
-            account: self.billing.account.clone(),
-            function: self.billing.function.clone(),
-            tenant: self.billing.tenant.clone(),
-            instance: slot.instance.id,
-            hour: self.meter.hour(),
-            usage: Usage {
-                invocations,
-                failures: u64::from(outcome == Outcome::Failed),
-                errors: u64::from(outcome == Outcome::Answered && self.is_error),
-                cold_starts: if self.cold_start { invocations } else { 0 },
-                busy_ms,
-                memory_mb_ms: busy_ms.saturating_mul(slot.instance.memory_mb),
-                request_bytes: match &self.request {
-                    RequestBytes::Whole(bytes) => *bytes,
-                    RequestBytes::Streamed(source) => source.bytes(),
-                },
-                response_bytes: self.response_bytes,
-                units,
+        Usage {
+            invocations,
+            failures: u64::from(outcome == Outcome::Failed),
+            errors: u64::from(outcome == Outcome::Answered && self.is_error),
+            cold_starts: if self.cold_start { invocations } else { 0 },
+            request_bytes: match &self.request {
+                RequestBytes::Whole(bytes) => *bytes,
+                RequestBytes::Streamed(source) => source.bytes(),
             },
+            response_bytes: self.response_bytes,
+            ..Usage::default()
         }
     }
+}
+
+/// Records the last row of an attempt. See [`Tab::close`] for `has_lasted`.
+#[inline]
+fn record(tabs: &Tabs, tab: &Tab, ending: Ending, has_lasted: bool) -> Option<UsageWrite> {
+    let Billing { durability, is_result_kept, entry, .. } = tab.billing;
+    let (row, _reservation) = tab.close(&*tabs.meter, ending, has_lasted);
+    if is_result_kept && entry.is_none() || !is_result_kept && row.is_plain() {
+        return tabs.meter.record(row, durability);
+    }
+    let committed = tabs.meter.record_before_result(row, durability)?;
+    if is_result_kept || durability != UsageDurability::Interval {
+        return Some(committed);
+    }
+    let limit = tab.deadline.saturating_duration_since(Instant::now());
+    let limit = if limit.is_zero() { COMMIT_AWAITED } else { COMMIT_AWAITED.min(limit / 2) };
+    Some(Box::pin(async move { timeout(limit, committed).await.unwrap_or(Ok(())) }))
+}
+
+async fn record_after_asking(
+    tabs: Local<Tabs>,
+    tab: Arc<Tab>,
+    ending: Ending,
+    slot: SlotGuard,
+) -> Result<(), MeterError> {
+    let mut slot = Some(slot);
+    let has_lasted = tabs.has_lasted(tab.billing.entry, tab.began, &mut slot).await;
+    let recording = record(&tabs, &tab, ending, has_lasted);
+    drop(slot);
+    OptionFuture::from(recording).await.unwrap_or(Ok(()))
 }
 
 impl Drop for AttemptMeter {

@@ -1,5 +1,5 @@
 //! One attempt on an instance of this node. `forward` sends the request, `instance_call` holds the slot until the
-//! function has finished, `metering` records the usage, and `response_body` streams the response to the client.
+//! function has finished, `metering` records its end, and `response_body` streams the response to the client.
 //! `progress` limits the pauses of a response, and `right` ends it with its caller's permission.
 //! `direct_call` takes the place of `instance_call` on a handler's direct connection. `tunnel` carries WebSocket and other protocols.
 //! `counted` and `sold` have what a function with units needs in addition. `tcp` carries the connections of TCP functions.

@@ -9,6 +9,8 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::running::Tab;
+
 const OVERTIME_MAX: Duration = Duration::from_secs(24 * 3600);
 /// How often the permission is checked during overtime, and how often a reader that has stopped is looked at.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -55,6 +57,8 @@ pub(crate) struct Progress {
     /// How long the function has waited for the reader, less the time that the reader has made up.
     lag: Duration,
     watchdog: Option<Watchdog>,
+    /// On the attempt's host.
+    pub(crate) tab: Option<Arc<Tab>>,
 }
 
 impl Progress {
@@ -68,6 +72,7 @@ impl Progress {
             unread_since: None,
             lag: Duration::ZERO,
             watchdog: None,
+            tab: None,
         })
     }
 
@@ -81,6 +86,9 @@ impl Progress {
             if self.rules.lag_max.is_some_and(|max| self.lag > max) && self.applies_at(now) {
                 return false;
             }
+        }
+        if self.tab.as_ref().is_some_and(|tab| tab.is_unfunded()) {
+            return false;
         }
         if now < self.next_check {
             return true;

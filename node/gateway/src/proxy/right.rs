@@ -15,7 +15,6 @@ use muster_core::ClusterState;
 use muster_core::access::Via;
 use muster_core::functions::Callee;
 use muster_core::ids::{AccountName, AliasName};
-use muster_core::ledger::UnitCounts;
 use muster_core::references::Owner;
 use muster_core::units::{Millis, Timestamp};
 use muster_net::shards::Local;
@@ -126,9 +125,7 @@ impl Right {
     }
 
     fn has_funds(&self, state: &ClusterState, now: Timestamp) -> bool {
-        self.payer.as_ref().is_none_or(|payer| {
-            state.affords_overtime(payer, &self.callee.function, 0, Millis(0), &UnitCounts::default(), now)
-        })
+        self.payer.as_ref().is_none_or(|payer| state.affords_overtime(payer, &self.callee.function, now))
     }
 
     fn has_lease(&self) -> bool {

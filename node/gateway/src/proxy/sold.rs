@@ -1,4 +1,4 @@
-//! Decides which requests should have reported units, and notes those that have not.
+//! Decides which requests should have reported units, and notes those that have not. Customers do not get these.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use http::response::Parts;
 use http::{Method, StatusCode};
 use muster_api::headers::USAGE;
 use muster_core::accounts::Action;
-use muster_core::ids::InstanceId;
+use muster_core::ids::{FunctionName, InstanceId};
 use muster_core::units::Millis;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -17,14 +17,17 @@ use crate::instance::Instance;
 use crate::metrics::request_log::summary::is_health_check;
 use crate::metrics::unreported::Unreported;
 use crate::proxy::metering::Billing;
+use crate::running::Tab;
 use crate::units::tally::media_type;
 
 /// For this long after a deployment, the requests of a function's managers show what customers would get for nothing.
 const TRIAL: Millis = Millis::from_secs(600);
 /// The ends of the paths from which a GET fetches a static file, or the description of a server.
-const FREE_TO_GET: &str = ".html .css .js .ico .svg .woff2 /robots.txt /openapi.json /models /props /slots /metrics /api/tags /api/ps /version";
+const FREE_TO_GET: &str =
+    ".html .css .js .ico .svg .woff2 /robots.txt /openapi.json /models /props /api/tags /version";
 /// The routes of model servers that generate nothing. Whoever lists them in `allowed_paths` gives them away.
-const FREE_IF_ALLOWED: &str = "/tokenize /detokenize /count_tokens /input_tokens /apply-template /api/show";
+const FREE_IF_ALLOWED: &str =
+    "/tokenize /detokenize /count_tokens /input_tokens /apply-template /api/show /api/ps /slots /metrics";
 
 /// Where the requests without a report are noted.
 pub(crate) struct Losses {
@@ -38,16 +41,24 @@ pub(crate) struct SoldRequest {
     losses: Arc<Losses>,
     is_get: bool,
     path: String,
+    /// Whether its caller is a customer, and the owner has not listed its path.
+    needs_report: bool,
 }
 
 impl SoldRequest {
     /// `None` if the request is free anyway.
-    pub(crate) fn new(losses: &Arc<Losses>, method: &Method, path: &str) -> Option<Box<SoldRequest>> {
+    pub(crate) fn new(
+        losses: &Arc<Losses>,
+        method: &Method,
+        path: &str,
+        needs_report: bool,
+    ) -> Option<Arc<SoldRequest>> {
         (!is_free(method, path)).then(|| {
-            Box::new(SoldRequest {
+            Arc::new(SoldRequest {
                 losses: Arc::clone(losses),
                 is_get: method == Method::GET,
                 path: path.to_owned(),
+                needs_report,
             })
         })
     }
@@ -59,12 +70,34 @@ impl SoldRequest {
         if is_upgrade && !head.headers.contains_key(USAGE) {
             self.note_unreported(billing, instance);
         }
-        let is_home_page = self.path == "/" && media_type(&head.headers) == "text/html";
-        let is_file = self.is_get && (is_home_page || head.headers.contains_key(LAST_MODIFIED));
-        !is_upgrade && !is_file
+        !is_upgrade && !self.is_file(head)
     }
 
-    pub(crate) fn note_unreported(&self, billing: &Billing, instance: &Instance) {
+    /// Whether the caller gets a response only if that has a report.
+    pub(crate) fn needs_report(&self, head: &Parts) -> bool {
+        let is_success = head.status.is_success() || head.status == StatusCode::SWITCHING_PROTOCOLS;
+        self.needs_report && is_success && !self.is_file(head)
+    }
+
+    /// For a response that has ended.
+    pub(crate) fn note_end(&self, tab: &Tab, instance: &Instance) {
+        let Some((tally, units)) = tab.tally().zip(instance.units.as_ref()) else { return };
+        if tally.has_report() {
+            units.paths.lock().note_report(&self.path);
+        } else if tally.is_uncounted() {
+            if self.needs_report {
+                units.paths.lock().close(&tab.billing.account, &self.path);
+            }
+            self.note_unreported(&tab.billing, instance);
+        }
+    }
+
+    fn is_file(&self, head: &Parts) -> bool {
+        let is_home_page = self.path == "/" && media_type(&head.headers) == "text/html";
+        self.is_get && (is_home_page || head.headers.contains_key(LAST_MODIFIED))
+    }
+
+    fn note_unreported(&self, billing: &Billing, instance: &Instance) {
         let Losses { control, log, counts } = &*self.losses;
         let state = control.state();
         let now = control.now();
@@ -87,10 +120,19 @@ impl SoldRequest {
     }
 }
 
+/// Why a customer is refused.
+pub(crate) fn not_sold(function: &FunctionName) -> String {
+    format!(
+        "this path of `{function}` reports no units, so customers may request it only if `allowed_paths` lists it"
+    )
+}
+
 fn is_free(method: &Method, path: &str) -> bool {
     match *method {
         Method::HEAD | Method::OPTIONS => true,
         Method::GET if ends_in(path, FREE_TO_GET) || path.contains("/v1/models/") => true,
+        // What is stored there is charged when it is read for the first time.
+        Method::GET | Method::DELETE if path.starts_with("/v1/responses/") => true,
         _ => is_health_check(path.as_bytes()),
     }
 }

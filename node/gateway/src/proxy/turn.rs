@@ -31,7 +31,7 @@ pub(super) async fn take(
     if may_share && pipeline.is_short() {
         pipeline.share(&attempt.billing.account).ok_or_else(busy)
     } else {
-        Box::pin(alone(pipeline, attempt.deadline, attempt.billing.is_forwarded && !is_whole)).await
+        Box::pin(alone(pipeline, attempt.deadline, attempt.billing.entry.is_some() && !is_whole)).await
     }
 }
 

@@ -267,7 +267,7 @@ impl Instances {
     }
 
     /// Breaks off the requests on all instances, and waits until the meter has their usage. To be called before the
-    /// process exits, because a request records its usage only when it ends.
+    /// process exits, because a request records the rest of its usage when it ends.
     pub async fn abort_all(&self) {
         for entry in self.instances.lock().values() {
             entry.instance.removal.token.cancel();

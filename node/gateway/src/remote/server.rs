@@ -13,7 +13,7 @@ use muster_core::ids::NodeId;
 use muster_core::load::balance::Tier;
 use muster_net::rpc::{Refusal, Router, Server};
 use muster_net::shards::Local;
-use muster_net::{Body, Caller, ClientConnection, LogLimiter, boxed, linger};
+use muster_net::{Body, Caller, LogLimiter, boxed, linger};
 use tokio::time::{Instant, timeout};
 
 use crate::deps::BoxFuture;
@@ -47,6 +47,7 @@ impl Gateway {
         router.add(&RELEASE_SLOTS, self, release_slots);
         super::sessions::register(self, router);
         super::traffic::register(self, router);
+        crate::running::register(self, router);
         let gateway = Arc::clone(self);
         router.add_raw(INVOKE_PATH, move |request, caller| {
             let gateway = Arc::clone(&gateway);
@@ -141,7 +142,7 @@ async fn invoke(gateway: Arc<Gateway>, request: Request<Incoming>, caller: Calle
         }
         response
     };
-    let mut attempt = attempt(&envelope, spec.as_deref(), Some(Arc::clone(&caller.connection)));
+    let mut attempt = attempt(&envelope, spec.as_deref(), &caller);
     attempt.billing.reserve(&*gateway.control);
     let mut taken = take_slot(&gateway, &callee, pool.as_ref(), token, accepts);
     let mut waited_us = 0;
@@ -238,11 +239,7 @@ fn take_slot<'a>(
     }
 }
 
-fn attempt<'a>(
-    envelope: &'a Envelope<'_>,
-    spec: Option<&'a Spec>,
-    client: Option<Arc<ClientConnection>>,
-) -> Attempt<'a> {
+fn attempt<'a>(envelope: &'a Envelope<'_>, spec: Option<&'a Spec>, caller: &Caller) -> Attempt<'a> {
     let now = Instant::now();
     let Envelope { is_anonymous, durability, may_retry, is_result_kept, .. } = *envelope;
     let account = envelope.account.clone();
@@ -259,14 +256,14 @@ fn attempt<'a>(
             durability,
             may_retry,
             is_result_kept,
-            is_forwarded: true,
+            entry: caller.node,
             cost: envelope.cost.unwrap_or_default(),
             reservation: None,
         },
         queued_at: waited.map(|waited| now.checked_sub(waited).unwrap_or(now)),
         deadline: now + Duration::from_millis(envelope.left_ms),
         streaming: envelope.stream_idle_us.map(Duration::from_micros).map(Streaming::at_host),
-        client,
+        client: Some(Arc::clone(&caller.connection)),
         version: envelope.version,
         job: envelope.job,
         affinity: spec.and_then(|spec| spec.traffic.affinity.as_ref()),

@@ -2,10 +2,12 @@
 //!
 //! `request` makes sure that a caller cannot keep a report from being sent, `tally` collects the reports of one response, and
 //! `scanner` finds those in its body. `tokens` knows the formats of model servers. `unasked` hides a report that only the gateway
-//! has asked for.
+//! has asked for. `stored` recognizes a response that is read again, and `paths` remembers which paths report.
 
+mod paths;
 pub(crate) mod request;
 mod scanner;
+pub(crate) mod stored;
 pub(crate) mod tally;
 mod tokens;
 pub(crate) mod unasked;
@@ -42,6 +44,7 @@ pub(crate) struct Units {
     /// One permit for each byte of the requests that the gateway buffers in order to change them. They may take a quarter of
     /// the instance's memory, because each request is copied.
     pub(crate) room: Arc<Semaphore>,
+    pub(crate) paths: Mutex<paths::Paths>,
 }
 
 impl Units {
@@ -63,6 +66,7 @@ impl Units {
             complained: AtomicU64::new(0),
             is_llama_cpp: AtomicBool::new(false),
             servers: Mutex::default(),
+            paths: Mutex::default(),
         }
     }
 
@@ -76,6 +80,10 @@ impl Units {
         };
         let _is_full = self.complaints.try_send((self.instance, text));
     }
+}
+
+fn hash(text: &str) -> u128 {
+    u128::from_le_bytes(*blake3::hash(text.as_bytes()).as_bytes().first_chunk().expect("it has 32 bytes"))
 }
 
 #[cfg(test)]

@@ -10,6 +10,8 @@ use serde::de::DeserializeOwned;
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::Units;
+use super::stored::Identity;
+use super::tally::Cancelling;
 use super::unasked::Unasked;
 
 /// The most models of an instance whose server is remembered, and the longest name of one.
@@ -23,9 +25,11 @@ type Object = BTreeMap<String, Box<RawValue>>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
     /// OpenAI's completions, whose streams have no `usage` unless the request asks for it.
-    Completions,
+    Chat,
     /// The older kind of these, which takes several prompts.
     TextCompletions,
+    /// Either that kind, or llama.cpp's own.
+    Completions,
     /// The other routes of llama.cpp that generate text.
     LlamaCpp,
     /// The reranker of llama.cpp, which has no report in the format of Text Embeddings Inference.
@@ -45,9 +49,9 @@ pub(crate) enum Uncountable {
     #[error("the body must be a JSON object: {0}")]
     NoObject(#[from] serde_json::Error),
     #[error(
-        "this server counts only the first of several prompts: send one in each request, or set `stream`"
+        "this server counts only the first of several choices or prompts: ask for one in each request, or set `stream`"
     )]
-    SeveralPrompts,
+    SeveralChoices,
     #[error("this server counts no tokens for `texts`: send them as `documents`")]
     Texts,
 }
@@ -62,6 +66,10 @@ pub(crate) struct Asked {
     /// `None` if the body was not read, or the name is too long.
     pub(super) model: Option<String>,
     pub(super) choices_per_prompt: u64,
+    /// Whether several come in one JSON object, for which llama.cpp reports only the first.
+    pub(crate) has_several_choices: bool,
+    pub(crate) identity: Identity,
+    pub(crate) cancelling: Cancelling,
 }
 
 impl Units {
@@ -73,6 +81,7 @@ impl Units {
         let path = path.trim_end_matches('/');
         match path.rsplit('/').next()? {
             _ if path.ends_with("/v1/completions") => Some(Route::TextCompletions),
+            _ if path.ends_with("/chat/completions") => Some(Route::Chat),
             "completions" => Some(Route::Completions),
             "completion" | "infill" => Some(Route::LlamaCpp),
             "rerank" | "reranking" if self.is_llama_cpp.load(Relaxed) => Some(Route::Rerank),
@@ -80,19 +89,14 @@ impl Units {
         }
     }
 
-    /// Makes sure that the response has a report. A stream that `may_be_cancelled` gets one from its start, if its server is
+    /// Makes sure that the response has a report. A stream gets one from its start, if its server is
     /// known to offer that.
     ///
     /// # Errors
     /// If the body for a model server is no JSON object. A more lenient server might still generate text for it. Also
     /// if the server would not report all of its work.
-    pub(crate) fn ask_for_usage(
-        &self,
-        route: Route,
-        body: &[u8],
-        may_be_cancelled: bool,
-    ) -> Result<Asked, Uncountable> {
-        let is_completion = matches!(route, Route::Completions | Route::TextCompletions);
+    pub(crate) fn ask_for_usage(&self, route: Route, body: &[u8]) -> Result<Asked, Uncountable> {
+        let is_completion = matches!(route, Route::Chat | Route::Completions | Route::TextCompletions);
         let is_llama_cpp = self.is_llama_cpp.load(Relaxed);
         let mut request: Object = match serde_json::from_slice(body) {
             Err(error) if !body.is_empty() && (is_completion || is_llama_cpp) => return Err(error.into()),
@@ -113,14 +117,14 @@ impl Units {
         let is_stream = request
             .iter()
             .any(|(key, value)| is_key(key, "STREAM") && !matches!(value.get(), "false" | "null"));
-        if is_llama_cpp && route == Route::TextCompletions && !is_stream && has_several_prompts(&request) {
-            return Err(Uncountable::SeveralPrompts);
+        let server =
+            if is_llama_cpp { Some(Server::LlamaCpp) } else { self.servers.lock().get(&model).copied() };
+        let has_several = choices_per_prompt > 1 || has_several_prompts(&request);
+        asked.has_several_choices = has_several && is_completion && !is_stream;
+        if asked.has_several_choices && server == Some(Server::LlamaCpp) && route != Route::Completions {
+            return Err(Uncountable::SeveralChoices);
         }
-        let server = match is_stream && may_be_cancelled {
-            true if is_llama_cpp => Some(Server::LlamaCpp),
-            true => self.servers.lock().get(&model).copied(),
-            false => None,
-        };
+        let server = server.filter(|_| is_stream);
         asked.model = (model.len() <= MODEL_MAX_BYTES).then_some(model);
 
         // llama.cpp returns only these fields, if the request names any.
@@ -195,7 +199,7 @@ mod tests {
     #[test]
     fn no_spelling_gets_a_stream_without_usage() {
         let units = super::super::for_test(&["prompt_tokens"]).0;
-        let ask = |body: &str| units.ask_for_usage(Route::Completions, body.as_bytes(), true);
+        let ask = |body: &str| units.ask_for_usage(Route::Completions, body.as_bytes());
         let on = r#""stream_options":{"include_usage":true}"#;
         for (body, sent, is_wanted_by_caller) in [
             (
@@ -241,12 +245,15 @@ mod tests {
         let units = super::super::for_test(&["prompt_tokens"]).0;
         let is_refused = |path: &str, body: &str| {
             let route = units.route(&Method::POST, path).unwrap();
-            units.ask_for_usage(route, body.as_bytes(), false).is_err()
+            units.ask_for_usage(route, body.as_bytes()).is_err()
         };
         let several = r#"{"prompt": ["a", [1, 2]]}"#;
         assert!(!is_refused("/v1/completions", several), "other servers count all of them");
         units.is_llama_cpp.store(true, Relaxed);
         assert!(is_refused("/v1/completions", several));
+        assert!(
+            is_refused("/v1/completions", r#"{"n": 2}"#) && is_refused("/v1/chat/completions", r#"{"n": 2}"#)
+        );
         assert!(!is_refused("/completions", several));
         for counted in
             [r#"{"prompt": ["a", "b"], "stream": true}"#, r#"{"prompt": [1, "a"]}"#, r#"{"prompt": ["a"]}"#]
@@ -262,7 +269,7 @@ mod tests {
         units.is_llama_cpp.store(true, Relaxed);
         for path in ["/rerank", "/reranking", "/v1/rerank", "/v1/reranking"] {
             let route = units.route(&Method::POST, path).unwrap();
-            let ask = |body: &str| units.ask_for_usage(route, body.as_bytes(), false);
+            let ask = |body: &str| units.ask_for_usage(route, body.as_bytes());
             for refused in [r#"{"texts": ["a"]}"#, r#"{"documents": ["a"], "texts": null}"#] {
                 assert!(matches!(ask(refused), Err(Uncountable::Texts)), "{path} {refused}");
             }
@@ -275,7 +282,7 @@ mod tests {
     fn every_spelling_of_the_number_of_choices_counts() {
         let units = super::super::for_test(&["prompt_tokens"]).0;
         for body in [r#"{"n": 4}"#, r#"{"n": 4.0}"#, r#"{"n": 1, "n_cmpl": 4.5}"#] {
-            let asked = units.ask_for_usage(Route::Completions, body.as_bytes(), false).unwrap();
+            let asked = units.ask_for_usage(Route::Completions, body.as_bytes()).unwrap();
             assert_eq!(asked.choices_per_prompt, 4, "{body}");
         }
     }
@@ -283,7 +290,7 @@ mod tests {
     #[test]
     fn a_choice_of_fields_includes_the_report() {
         let units = super::super::for_test(&["prompt_tokens"]).0;
-        let ask = |body: &str| units.ask_for_usage(Route::LlamaCpp, body.as_bytes(), false).unwrap().body;
+        let ask = |body: &str| units.ask_for_usage(Route::LlamaCpp, body.as_bytes()).unwrap().body;
         assert_eq!(
             ask(r#"{"response_fields":["content"]}"#).unwrap(),
             r#"{"response_fields":["content","tokens_evaluated","tokens_predicted","timings"]}"#

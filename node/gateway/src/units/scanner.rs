@@ -17,6 +17,8 @@ const FIELDS: [&str; 9] = [
     "prompt_eval_cached_count",
     "eval_count",
 ];
+/// The fields that identify a response, at the top level or in a wrapper.
+const IDENTITY: [&str; 3] = ["id", "object", "background"];
 /// The depth of the fields of a choice: `{"choices": [{`.
 const CHOICE_DEPTH: u64 = 3;
 /// Only this much of a string is kept, which is enough to recognize each [`Key`].
@@ -28,7 +30,7 @@ const DATA: &[u8] = b"data:";
 pub(super) struct Value {
     /// The text of its last `usage` object. Cut off if that is too long.
     pub(super) usage: Option<Vec<u8>>,
-    /// Its other [`FIELDS`], and the `index` of a choice.
+    /// Its other [`FIELDS`], its [`IDENTITY`], and the `index` of a choice.
     pub(super) fields: serde_json::Map<String, serde_json::Value>,
     /// How many choices it has.
     pub(super) choices: u64,
@@ -173,7 +175,8 @@ impl Json {
         let name = match place {
             (CHOICE_DEPTH, b"index") => Some("index"),
             (2, b"usage") if self.is_in_wrapper => Some("usage"),
-            (1, word) => FIELDS.into_iter().find(|name| name.as_bytes() == word),
+            (2, word) if self.is_in_wrapper => IDENTITY.into_iter().find(|name| name.as_bytes() == word),
+            (1, word) => FIELDS.into_iter().chain(IDENTITY).find(|name| name.as_bytes() == word),
             _ => None,
         };
         if self.field.is_none() {

@@ -66,7 +66,7 @@ struct Case<'a> {
 
 impl Case<'_> {
     fn read(self, units: &Arc<Units>, pieces: &[&[u8]]) -> ReportedUnits {
-        let ask = |body: &str| units.ask_for_usage(Route::Completions, body.as_bytes(), true).unwrap();
+        let ask = |body: &str| units.ask_for_usage(Route::Completions, body.as_bytes()).unwrap();
         let mut tally = ReportedUnits::new(Arc::clone(units), self.request.map_or_else(Asked::default, ask));
         let is_stream = pieces.concat().starts_with(b"data:");
         let media_type = if is_stream { "text/event-stream" } else { "application/json" };
@@ -78,7 +78,9 @@ impl Case<'_> {
         for piece in pieces {
             tally.read_frame(&Frame::data(Bytes::copy_from_slice(piece)));
         }
-        tally.is_cut = self.is_cut;
+        if self.is_cut {
+            tally.cut();
+        }
         tally
     }
 
@@ -177,7 +179,6 @@ fn every_choice_is_charged() {
         events(&[&chat_token(0, 5), CHAT_END, &chat_token(1, 5), CHAT_END]),
         events(&[NATIVE_TOKEN, &second(NATIVE_TOKEN), NATIVE, &second(NATIVE)]),
         format!("[{NATIVE},{}]", second(NATIVE)),
-        merged.clone(),
     ] {
         two.check(&body, &[74, 10]);
     }
@@ -186,6 +187,8 @@ fn every_choice_is_charged() {
     }
     let total = r#"{"choices":[],"usage":{"prompt_tokens":37,"completion_tokens":10}}"#;
     two.check(&events(&[&vllm_token(0, 5), &vllm_token(1, 5), total, total]), &[37, 10]);
+    let of_first = two.read(&for_test(TWO).0, &[merged.as_bytes()]);
+    assert!(of_first.is_of_first_choice && of_first.charged().is_empty(), "it is refused");
     two.check(&merged.replace("timings", "other"), &[37, 5]);
 
     let many: Vec<_> = (0..3000).map(|index| chat_token(index, 2)).collect();
@@ -210,6 +213,34 @@ fn a_cancelled_stream_pays_for_what_the_server_has_told() {
 }
 
 #[test]
+fn what_is_reported_after_a_cut_is_charged_as_far_as_it_was_delivered() {
+    let text = r#"{"choices":[{"delta":{"content":"a"}}]}"#;
+    let end = |generated: u64| {
+        format!(r#"{{"usage":{{"prompt_tokens":37,"completion_tokens":{generated},"pages":8}}}}"#)
+    };
+    let pages = r#"{"usage":{"pages":3}}"#;
+    for (before, after, expected, was_settled) in [
+        (events(&[text; 2]), events(&[text, text, &end(4)]), [37, 2, 39, 8], false),
+        (events(&[text; 2]), events(&[text, text, &end(40)]), [37, 20, 57, 8], false),
+        (events(&[text; 2]), events(&[&end(40)]), [37, 40, 77, 8], false),
+        (events(&[pages, &vllm_token(0, 2)]), events(&[&vllm_token(0, 3), &end(9)]), [37, 2, 39, 3], true),
+        (events(&[pages, MESSAGE_START, MESSAGE_TOKEN]), events(&[MESSAGE_TOKEN]), [37, 1, 38, 3], false),
+        ("{".to_owned(), end(9)[1..].to_owned(), [37, 9, 46, 8], false),
+    ] {
+        let names = ["prompt_tokens", "completion_tokens", "total_tokens", "pages"];
+        let mut tally =
+            Case { is_cut: true, ..Case::default() }.read(&for_test(&names).0, &[before.as_bytes()]);
+        assert_eq!(tally.is_settled(), was_settled, "{before}");
+        tally.read_frame(&Frame::data(after.clone().into()));
+        assert_eq!(
+            names.map(|name| tally.charged().get(&name.parse().unwrap())),
+            expected,
+            "{before} {after}"
+        );
+    }
+}
+
+#[test]
 fn only_a_server_that_has_identified_itself_gets_its_own_options() {
     let plain = r#"{"model":"a","stream":true,"stream_options":{"include_usage":true}}"#;
     let llama_cpp = r#"{"model":"a","return_progress":true,"stream":true,"stream_options":{"include_usage":true},"timings_per_token":true}"#;
@@ -223,11 +254,11 @@ fn only_a_server_that_has_identified_itself_gets_its_own_options() {
     ] {
         let units = for_test(TWO).0;
         Case { request, header, ..Case::default() }.read(&units, &[body.as_bytes()]);
-        let ask = |may_be_cancelled| {
-            units.ask_for_usage(Route::Completions, plain.as_bytes(), may_be_cancelled).unwrap()
-        };
-        assert_eq!(ask(true).body.unwrap(), sent, "{body}");
-        assert_eq!(ask(false).body.unwrap(), plain, "{body}");
+        assert_eq!(
+            units.ask_for_usage(Route::Completions, plain.as_bytes()).unwrap().body.unwrap(),
+            sent,
+            "{body}"
+        );
     }
 }
 

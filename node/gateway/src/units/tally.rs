@@ -6,17 +6,18 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use http::HeaderMap;
-use http::header::{CONTENT_ENCODING, CONTENT_TYPE, SERVER};
+use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, SERVER};
 use http::response::Parts;
 use hyper::body::Frame;
 use muster_api::headers::USAGE;
 use muster_core::ids::UnitName;
-use muster_core::ledger::{UNIT_COUNT_MAX, UnitCounts};
+use muster_core::ledger::{StoredResponse, UNIT_COUNT_MAX, UnitCounts};
+use muster_core::quota::estimate::{is_generated_tokens, is_tokens};
 
 use super::Units;
 use super::request::{Asked, Server};
 use super::scanner::{Scanner, Value};
-use super::tokens::{TokenReports, count_at};
+use super::tokens::{Delivery, TokenReports, count_at, is_of_first_choice};
 
 pub(super) type Counts = BTreeMap<UnitName, u64>;
 
@@ -32,14 +33,36 @@ pub(crate) struct ReportedUnits {
     tokens: TokenReports,
     is_header_bad: bool,
     is_body_bad: bool,
-    /// The events with text that were passed on since generated tokens were last reported.
-    unreported: u64,
-    is_completion: bool,
-    /// The model that the request names, until the response shows which server it has.
-    model: Option<String>,
+    /// The events with text so far, and until the last report of generated tokens.
+    events: u64,
+    reported_events: u64,
+    /// How often generated tokens were reported.
+    reports: u64,
+    asked: Asked,
     is_success: bool,
-    /// Whether the gateway has stopped waiting for the response, because of its caller or its deadline.
-    pub(crate) is_cut: bool,
+    is_streamed: bool,
+    /// Whether several choices were asked for, and the report is only that of the first. Nothing is charged then.
+    pub(crate) is_of_first_choice: bool,
+    cut: Option<Cut>,
+}
+
+/// When a function learns that its caller has left.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Cancelling {
+    /// Not before the rest of its response could change nothing.
+    #[default]
+    Never,
+    AfterPrompt,
+    AtOnce,
+}
+
+/// What the caller had got when the response stopped reaching it.
+struct Cut {
+    found: Counts,
+    generated: u64,
+    reports: u64,
+    events: u64,
+    unreported_events: u64,
 }
 
 impl ReportedUnits {
@@ -51,18 +74,22 @@ impl ReportedUnits {
             found: Counts::new(),
             is_header_bad: false,
             is_body_bad: false,
-            unreported: 0,
+            events: 0,
+            reported_events: 0,
+            reports: 0,
             tokens: TokenReports::new(asked.choices_per_prompt),
-            is_completion: asked.is_completion,
-            model: asked.model,
+            asked,
             is_success: false,
-            is_cut: false,
+            is_streamed: false,
+            is_of_first_choice: false,
+            cut: None,
         }
     }
 
     pub(crate) fn read_head(&mut self, head: &Parts) {
         self.read_fields(&head.headers);
         self.is_success = head.status.is_success();
+        self.is_streamed = is_streamed(&head.headers);
         if head.headers.get(SERVER).is_some_and(|server| server == "llama.cpp") {
             self.units.is_llama_cpp.store(true, Relaxed);
         }
@@ -85,27 +112,115 @@ impl ReportedUnits {
         }
     }
 
+    /// The rest of the response does not reach the caller.
+    pub(crate) fn cut(&mut self) {
+        if self.cut.is_none() {
+            self.cut = Some(Cut {
+                found: self.found.clone(),
+                generated: self.tokens.generated().unwrap_or(0),
+                reports: self.reports,
+                events: self.events,
+                unreported_events: self.events - self.reported_events,
+            });
+        }
+    }
+
+    pub(crate) fn has_report(&self) -> bool {
+        !self.counts(Delivery::default()).is_empty()
+    }
+
     /// Whether the response has succeeded and was read to its end without a report of any declared unit.
     pub(crate) fn is_uncounted(&self) -> bool {
-        self.is_success && !self.is_cut && self.counts().is_empty()
+        let is_charged_later = self.asked.identity.is_openai_response();
+        self.is_success
+            && self.cut.is_none()
+            && !self.is_of_first_choice
+            && !is_charged_later
+            && !self.has_report()
+    }
+
+    /// Whether nothing that follows the cut is needed to charge for what came before it.
+    pub(crate) fn is_settled(&self) -> bool {
+        let counts = self.counts(Delivery::default());
+        let cancels = self.asked.cancelling != Cancelling::Never;
+        let has_reported_all = self.cut.as_ref().is_some_and(|cut| cut.unreported_events == 0);
+        let is_known = |name: &UnitName| match name.as_str() {
+            _ if self.stated.contains_key(name) => true,
+            _ if !is_tokens(name) => cancels || self.is_streamed && counts.contains_key(name),
+            _ if is_generated_tokens(name) => {
+                cancels || self.is_streamed && has_reported_all && self.reports > 0
+            }
+            part if part.contains("cache") => true,
+            _ => self.is_streamed && (self.tokens.has_prompt() || counts.contains_key(name)),
+        };
+        self.asked.cancelling == Cancelling::AtOnce || self.units.names.iter().all(is_known)
     }
 
     /// The units that are charged if the response ends now.
     pub(crate) fn charged(&self) -> UnitCounts {
-        self.counts().iter().map(|(name, count)| (name, *count)).collect()
+        let is_generation = self.asked.is_completion && self.is_streamed && self.is_success;
+        self.delivered(is_generation && self.reports == 0)
     }
 
-    fn counts(&self) -> Counts {
+    /// The units that are charged if the host fails now.
+    pub(crate) fn so_far(&self) -> UnitCounts {
+        if self.asked.identity.is_read() { UnitCounts::default() } else { self.delivered(true) }
+    }
+
+    pub(crate) fn stored(&self) -> Option<StoredResponse> {
+        // Whoever states a count for each read means it.
+        self.asked
+            .identity
+            .stored(!self.charged().is_empty(), self.cut.is_none())
+            .filter(|_| self.stated.is_empty())
+    }
+
+    /// `counts_events`: an event with text that no report covers is one token, which is the least that it can have.
+    fn delivered(&self, counts_events: bool) -> UnitCounts {
+        let mut delivery = Delivery::default();
+        match &self.cut {
+            None if counts_events => delivery.unreported = self.events - self.reported_events,
+            Some(cut) if cut.reports == self.reports => delivery.unreported = cut.unreported_events,
+            Some(cut) if self.is_streamed => delivery.undelivered = self.generated_after(cut),
+            None | Some(_) => {}
+        }
+        let mut counts = self.counts(delivery);
+        let running = self.cut.iter().filter(|_| self.is_streamed).flat_map(|cut| &cut.found);
+        for (name, before) in running.filter(|(name, _)| !is_tokens(name)) {
+            counts.entry(name.clone()).and_modify(|count| *count = (*count).min(*before));
+        }
+        counts.iter().map(|(name, count)| (name, *count)).collect()
+    }
+
+    /// The tokens that were reported after a cut are divided among the events that they cover.
+    fn generated_after(&self, cut: &Cut) -> u64 {
+        let later = self.tokens.generated().unwrap_or(0).saturating_sub(cut.generated);
+        let events_after = self.reported_events - cut.events;
+        match cut.unreported_events + events_after {
+            // A single report for text in an unknown format cannot be divided.
+            0 if self.reports == 1 => 0,
+            0 => later,
+            events => (u128::from(later) * u128::from(events_after))
+                .div_ceil(events.into())
+                .try_into()
+                .unwrap_or(later),
+        }
+    }
+
+    fn counts(&self, delivery: Delivery) -> Counts {
         let mut counts = Counts::new();
-        if self.is_header_bad {
+        if self.is_header_bad || self.is_of_first_choice {
             return counts;
         }
         if !self.is_body_bad {
             counts.clone_from(&self.found);
-            // Each unreported event is charged as one token, the least that it can have. Otherwise a caller would get its
-            // text for nothing by leaving before the report.
-            let unreported = if self.is_cut { self.unreported } else { 0 };
-            self.tokens.charge(&self.units.names, &self.stated, &mut counts, unreported, self.is_completion);
+            self.tokens.charge(
+                &self.units.names,
+                &self.stated,
+                &mut counts,
+                delivery,
+                self.asked.is_completion,
+            );
         }
         counts.extend(self.stated.clone());
         counts
@@ -149,7 +264,7 @@ impl ReportedUnits {
     }
 
     fn read_value(&mut self, value: Value) {
-        self.unreported += u64::from(value.has_text && !self.is_cut);
+        self.events += u64::from(value.has_text);
         if !self.is_body_bad
             && let Err(problem) = self.read_report(value)
         {
@@ -162,7 +277,7 @@ impl ReportedUnits {
         let mut report = serde_json::Value::Object(value.fields);
         let has_timings = count_at(&report, "timings.predicted_n").is_some();
         if (has_timings || value.is_from_vllm)
-            && let Some(model) = self.model.take()
+            && let Some(model) = self.asked.model.take()
         {
             self.units.note_server(model, if has_timings { Server::LlamaCpp } else { Server::Vllm });
         }
@@ -172,6 +287,7 @@ impl ReportedUnits {
         if value.is_element && !has_own_format && !is_llama_cpp {
             return Ok(());
         }
+        self.asked.identity.read(&report);
         if let Some(usage) = value.usage {
             report["usage"] = serde_json::from_slice(&usage)
                 .map_err(|_| "it is not a JSON object of at most 16 KiB".to_owned())?;
@@ -181,8 +297,12 @@ impl ReportedUnits {
         // Anthropic's format, which has no total, has no choices either.
         let is_of_one_choice =
             has_own_format || is_llama_cpp && count_at(&report, "usage.total_tokens").is_some();
-        if self.tokens.read(&report, value.choices, is_of_one_choice) {
-            self.unreported = 0;
+        self.is_of_first_choice |= self.asked.has_several_choices
+            && self.stated.is_empty()
+            && is_of_first_choice(&report, value.choices);
+        if self.tokens.read(&report, is_of_one_choice) {
+            self.reported_events = self.events;
+            self.reports += 1;
         }
         Ok(())
     }
@@ -194,6 +314,12 @@ impl ReportedUnits {
             .map(|name| Ok((name.clone(), checked(name.as_str(), object[name.as_str()].as_u64())?)))
             .collect()
     }
+}
+
+/// A body with a length, or of plain JSON, is already generated.
+pub(crate) fn is_streamed(headers: &HeaderMap) -> bool {
+    is_event_stream(headers)
+        || !headers.contains_key(CONTENT_LENGTH) && media_type(headers) != "application/json"
 }
 
 pub(crate) fn is_event_stream(headers: &HeaderMap) -> bool {
@@ -232,7 +358,9 @@ mod tests {
         let mut tally = ReportedUnits::new(units, Asked::default());
         tally.read_head(&head.body(()).unwrap().into_parts().0);
         tally.read_frame(&Frame::data(Bytes::copy_from_slice(body.as_bytes())));
-        tally.is_cut = is_cut;
+        if is_cut {
+            tally.cut();
+        }
         let counts = tally.charged();
         (
             counts.iter().map(|(name, count)| format!("{name}={count}")).collect::<Vec<_>>().join(" "),
@@ -285,7 +413,9 @@ mod tests {
             let mut tally = ReportedUnits::new(units, Asked { is_completion, ..Asked::default() });
             tally.read_head(&Response::builder().header(EVENTS.0, EVENTS.1).body(()).unwrap().into_parts().0);
             for is_cut in [false, false, true] {
-                tally.is_cut = is_cut;
+                if is_cut {
+                    tally.cut();
+                }
                 tally.read_frame(&Frame::data(TEXT.into()));
             }
             assert_eq!(

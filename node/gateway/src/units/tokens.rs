@@ -72,6 +72,13 @@ pub(super) struct TokenReports {
     ended: Tokens,
 }
 
+/// How the generated tokens that a caller has got differ from the reported ones.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Delivery {
+    pub(super) unreported: u64,
+    pub(super) undelivered: u64,
+}
+
 /// The prompt or the generated tokens.
 struct Quantity {
     /// The units that it can be charged as.
@@ -79,6 +86,7 @@ struct Quantity {
     count: Option<u64>,
     /// Tokens that belong to it, and that the server has left out of `count`.
     omitted: u64,
+    undelivered: u64,
     /// The unit that gives a part of it a price of its own.
     part_name: &'static str,
     part: Option<u64>,
@@ -89,22 +97,12 @@ impl TokenReports {
         TokenReports { choices_per_prompt, ..TokenReports::default() }
     }
 
-    /// Notes a report that covers `choices` choices, and returns whether it counts generated tokens.
+    /// Notes a report, and returns whether it counts generated tokens.
     /// `is_of_one_choice`: the server is llama.cpp, which never adds up its choices.
-    pub(super) fn read(&mut self, report: &Value, choices: u64, is_of_one_choice: bool) -> bool {
+    pub(super) fn read(&mut self, report: &Value, is_of_one_choice: bool) -> bool {
         let mut tokens = tokens_of(report);
         if tokens == Tokens::default() {
             return false;
-        }
-        // Without a stream, llama.cpp returns all choices with the report of the first, so that must stand for the others.
-        if choices > 1
-            && count_at(report, "timings.predicted_n").is_some_and(|first| tokens[GENERATED] == Some(first))
-        {
-            for (field, count) in tokens.iter_mut().enumerate() {
-                let times =
-                    if field < GENERATED { self.choices_per_prompt.clamp(1, choices) } else { choices };
-                *count = count.map(|first| first.saturating_mul(times).min(UNIT_COUNT_MAX));
-            }
         }
         let index = count_at(report, "index");
         if is_of_one_choice || index.is_some() && self.choices_per_prompt > 1 {
@@ -131,21 +129,36 @@ impl TokenReports {
         tokens[GENERATED].is_some()
     }
 
+    pub(super) fn generated(&self) -> Option<u64> {
+        self.totals().0[GENERATED]
+    }
+
+    pub(super) fn has_prompt(&self) -> bool {
+        self.totals().0[PROMPT].is_some()
+    }
+
+    /// Also returns whether they are the sums of choices.
+    fn totals(&self) -> (Tokens, bool) {
+        let running = self.by_choice.values().copied().fold(self.evicted, sum);
+        let has_choices = running != Tokens::default() || self.ended != Tokens::default();
+        (
+            std::array::from_fn(|field| self.whole[field].max(running[field]).max(self.ended[field])),
+            has_choices,
+        )
+    }
+
     /// Completes `found`, which has the counts that the body reports under declared names. The header's `stated` counts are
-    /// not charged again under another name. `unreported` generated tokens are added. If both names of a quantity are declared
+    /// not charged again under another name. If both names of a quantity are declared
     /// and the body has neither, `is_completion` chooses that of OpenAI's completions.
     pub(super) fn charge(
         &self,
         declared: &BTreeSet<UnitName>,
         stated: &Counts,
         found: &mut Counts,
-        unreported: u64,
+        delivery: Delivery,
         is_completion: bool,
     ) {
-        let running = self.by_choice.values().copied().fold(self.evicted, sum);
-        let has_choices = running != Tokens::default() || self.ended != Tokens::default();
-        let tokens: Tokens =
-            std::array::from_fn(|field| self.whole[field].max(running[field]).max(self.ended[field]));
+        let (tokens, has_choices) = self.totals();
         let unless_declared =
             |field: usize, name: &str| if declared.contains(name) { None } else { tokens[field] };
         let read = unless_declared(CACHE_READ, "cache_read_input_tokens");
@@ -156,6 +169,7 @@ impl TokenReports {
             names: ["prompt_tokens", "input_tokens"],
             count: if is_all_prompt { tokens[PROMPT].or(tokens[TOTAL]) } else { tokens[PROMPT] },
             omitted: add(read, written).unwrap_or(0),
+            undelivered: 0,
             part_name: "cached_tokens",
             part: read.or(tokens[CACHED]),
         };
@@ -166,15 +180,16 @@ impl TokenReports {
         let generated = Quantity {
             names: ["completion_tokens", "output_tokens"],
             count: tokens[GENERATED],
-            omitted: unreported + reasoning_apart,
+            omitted: delivery.unreported + reasoning_apart,
+            undelivered: delivery.undelivered,
             part_name: "reasoning_tokens",
             part: tokens[REASONING],
         };
         let mut total =
             tokens[TOTAL].map(|total| total - reasoning_apart).or(add(prompt.count, generated.count));
-        for Quantity { mut names, count, omitted, part_name, part } in [prompt, generated] {
+        for Quantity { mut names, count, omitted, undelivered, part_name, part } in [prompt, generated] {
             let omitted = (omitted > 0).then_some(omitted);
-            total = add(total, omitted);
+            total = add(total, omitted).map(|total| total.saturating_sub(undelivered));
             if names.iter().any(|name| stated.contains_key(*name)) {
                 continue;
             }
@@ -185,6 +200,7 @@ impl TokenReports {
             let unit = names.iter().find_map(|name| declared.get(*name));
             let exact = if has_choices { None } else { unit.and_then(|unit| found.get(unit).copied()) };
             let Some(whole) = add(exact.or(count), omitted) else { continue };
+            let whole = whole.saturating_sub(undelivered);
             let mut priced_apart = 0;
             if let Some((name, part)) = declared.get(part_name).zip(part) {
                 let reported = *found.entry(name.clone()).or_insert(part.min(whole));
@@ -198,6 +214,12 @@ impl TokenReports {
         }
         found.extend(declared.get("total_tokens").cloned().zip(total));
     }
+}
+
+/// Without a stream, llama.cpp returns all choices with the report of the first.
+pub(super) fn is_of_first_choice(report: &Value, choices: u64) -> bool {
+    let first = count_at(report, "timings.predicted_n");
+    choices > 1 && first.is_some() && first == tokens_of(report)[GENERATED]
 }
 
 fn tokens_of(report: &Value) -> Tokens {

@@ -24,7 +24,7 @@ use muster_core::instances::{self, DrainReason, LaunchCause, Trigger};
 use muster_core::ledger::{Usage, UsageRow};
 use muster_core::nodes::{self, Profile, Resources};
 use muster_core::secrets::SecretName;
-use muster_core::units::{Hour, Millis, Timestamp};
+use muster_core::units::{Millis, Timestamp};
 use muster_core::{Applied, ClusterState, Command, Entry, ProposalId};
 use muster_gateway::{
     BoxFuture, CallLimitError, Config, ControlPlane, Gateway, LimitedCall, Meter, MeterError, ReadyInstance,
@@ -115,8 +115,8 @@ pub(crate) struct Recorder {
 }
 
 impl Meter for Recorder {
-    fn hour(&self) -> Hour {
-        now().hour()
+    fn now(&self) -> Timestamp {
+        now()
     }
 
     fn record(
@@ -217,6 +217,7 @@ impl Cluster {
         let peers = config.peer_client(tls.clone());
         let gateway = Gateway::new(config, control, Arc::clone(&meter) as _, peers);
         tokio::spawn(gateway.recheck_queues());
+        tokio::spawn(gateway.follow_running());
         let public = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let node = Node {

@@ -38,8 +38,8 @@ impl ClusterState {
 
     pub(super) fn harms_of_spec(&self, name: &FunctionName, after: &ClusterState) -> Vec<Harm> {
         // The same spec may get another image.
-        let files = self.files_dropped(name, after);
-        let Some((function, new)) = self.with_new_spec(name, after) else { return files };
+        let losses = [self.files_dropped(name, after), self.units_given_away(name, after)].concat();
+        let Some((function, new)) = self.with_new_spec(name, after) else { return losses };
         let mut effects: BTreeSet<_> =
             function.admitting_specs().flat_map(|old| guards_dropped(old, new)).collect();
         if function.confining_spec().hosting.egress.is_some() && new.hosting.egress.is_none() {
@@ -50,7 +50,7 @@ impl ClusterState {
         }
         let opened =
             effects.iter().map(|effect| Consequence::Open.because(format!("`{name}` would lose {effect}")));
-        opened.chain(self.volumes_left(name, Some(new))).chain(files).collect()
+        opened.chain(self.volumes_left(name, Some(new))).chain(losses).collect()
     }
 
     /// A request to go back to an earlier spec does not itself say `durability = "snapshot"`.

@@ -1,11 +1,13 @@
 //! The prices, budgets and balances that a change would lose.
 
+use std::collections::BTreeSet;
+
 use crate::accounts::Limits;
 use crate::consequences::{Consequence, Harm};
-use crate::ids::{AccountName, FunctionName, PlanName};
-use crate::plans::{Amount, Prices, TieredPrice};
+use crate::ids::{AccountName, FunctionName, PlanName, UnitName};
+use crate::plans::{Amount, Prices, TieredPrice, parents_of};
 use crate::state::ClusterState;
-use crate::units::Timestamp;
+use crate::units::{Millis, Timestamp};
 
 impl ClusterState {
     pub(super) fn budget_dropped(&self, name: &AccountName, new: &Limits) -> Option<Harm> {
@@ -22,29 +24,70 @@ impl ClusterState {
         (balance != Amount::ZERO).then(|| Consequence::Money.because(what))
     }
 
-    /// A function's prices hold only for the owner that the plan names.
-    pub(super) fn prices_left(&self, app: &FunctionName, after: &ClusterState) -> Vec<Harm> {
-        let mut harms = Vec::new();
-        for name in self.with_environments(app) {
-            let Some(owner) =
-                self.owner_of(&name).filter(|owner| after.owner_of(&name).as_ref() != Some(owner))
-            else {
-                continue;
-            };
-            for (plan_name, plan) in self.plans.iter() {
-                let later = plan.prices.changes_after(self.clock).iter().map(|(_, prices)| prices);
-                let mut own = later
-                    .chain([plan.prices.at(self.clock)])
-                    .filter_map(|prices| prices.functions.get(&name));
-                if own.any(|prices| prices.owner == owner && prices.is_charged()) {
-                    harms.push(Consequence::Money.because(format!(
-                        "the prices of `{name}` in the plan `{plan_name}` hold only while `{}` owns it, so they would not be charged",
-                        owner.account
-                    )));
+    /// The units that a deployment adds although a plan with prices for the function has none for them, and the priced ones that
+    /// it drops.
+    pub(super) fn units_given_away(&self, name: &FunctionName, after: &ClusterState) -> Vec<Harm> {
+        let none = BTreeSet::new();
+        let old = self.units_of(name).unwrap_or(&none);
+        let Some(new) = after.units_of(name).filter(|new| *new != old) else { return Vec::new() };
+        let owner = after.owner_of(name);
+        let mut effects = BTreeSet::new();
+        for (plan_name, plan) in self.plans.iter() {
+            let later = plan.prices.changes_after(self.clock + Millis(1)).iter().map(|(_, prices)| prices);
+            let all = later.chain([plan.prices.at(self.clock + Millis(1))]);
+            // A developer must not learn the name of a private plan.
+            let plan =
+                if plan.is_private { "a private plan".to_owned() } else { format!("the plan `{plan_name}`") };
+            for own in all
+                .filter_map(|prices| prices.functions.get(name))
+                .filter(|own| Some(&own.owner) == owner.as_ref())
+            {
+                for unit in new.difference(old).filter(|unit| own.price_of(unit).is_none()) {
+                    effects.insert(format!("{plan} has no price for the new unit `{unit}` of `{name}`: set one first, \"0\" if it is free"));
+                }
+                // Without a unit of its own, a part counts as its parent.
+                let is_lost = |unit: &&UnitName| !parents_of(unit).any(|parent| new.contains(parent));
+                for unit in old
+                    .difference(new)
+                    .filter(is_lost)
+                    .filter(|unit| own.price_of(unit).is_some_and(|it| !it.is_zero()))
+                {
+                    effects.insert(format!("`{name}` would stop counting `{unit}`, which {plan} charges"));
                 }
             }
         }
-        harms
+        effects.into_iter().map(|effect| Consequence::Money.because(effect)).collect()
+    }
+
+    /// What the functions that a plan names would give away under it.
+    pub(super) fn prices_missing(&self, plan: &PlanName, prices: &Prices) -> Vec<Harm> {
+        let present = self.plans.get(plan.as_str()).map(|known| known.prices.at(self.clock + Millis(1)));
+        let mut effects = Vec::new();
+        for (name, own) in &prices.functions {
+            let Some(owner) = self.owner_of(name) else { continue };
+            if own.owner == owner {
+                for unit in
+                    self.units_of(name).into_iter().flatten().filter(|unit| own.price_of(unit).is_none())
+                {
+                    effects.push(format!(
+                        "`{name}` counts `{unit}`, and the plan `{plan}` has no price for it: set `functions.{name}.million_units.{unit}`, to \"0\" if it is free"
+                    ));
+                }
+            } else if present
+                .and_then(|it| it.functions.get(name))
+                .is_some_and(|old| old.owner == owner && old.is_charged())
+            {
+                effects.push(format!(
+                    "the plan `{plan}` would stop charging for `{name}`, which belongs to `{}`: correct `functions.{name}.owner`",
+                    owner.account
+                ));
+            }
+        }
+        effects.into_iter().map(|effect| Consequence::Money.because(effect)).collect()
+    }
+
+    fn units_of(&self, function: &FunctionName) -> Option<&BTreeSet<UnitName>> {
+        Some(&self.functions.get(function.as_str())?.current().spec.traffic.units)
     }
 
     /// `from`: when the `new` prices begin, if not now.

@@ -97,6 +97,7 @@ impl Cluster {
             hour,
             usage,
             tenant: None,
+            detail: ledger::RowDetail::default(),
         }];
         self.batch += 1;
         let node = NodeId(1);

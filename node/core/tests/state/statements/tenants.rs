@@ -144,6 +144,7 @@ impl Shop {
             hour: at.hour(),
             usage,
             tenant: self.tenant(visit),
+            detail: ledger::RowDetail::default(),
         }];
         let batch = self.world.state.clock.0;
         self.run(Command::Ledger(ledger::Command::RecordUsage {
@@ -284,6 +285,7 @@ fn a_month_of_usage_costs_a_tenant_few_bytes() {
             hour: Timestamp(LAUNCH + batch * 3_600_000).hour(),
             usage: usage.clone(),
             tenant: Some(format!("customer-{number}").parse().unwrap()),
+            detail: ledger::RowDetail::default(),
         };
         let rows = (0..200).map(row).collect();
         let record =

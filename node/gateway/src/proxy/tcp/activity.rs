@@ -142,7 +142,8 @@ impl State {
         usage.busy_ms = u64::try_from(busy.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
         usage.memory_mb_ms = usage.busy_ms.saturating_mul(self.slot.instance.memory_mb);
         if usage != Usage::default() {
-            let row = UsageRow { hour: self.meter.hour(), usage, ..self.row.clone() };
+            let mut row = UsageRow { usage, ..self.row.clone() };
+            row.set_time(self.meter.now());
             let _nothing_waits = self.meter.record(row, UsageDurability::Interval);
         }
     }

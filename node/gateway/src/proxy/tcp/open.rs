@@ -51,14 +51,7 @@ pub(crate) async fn open(
     slot.mark_served();
     let meter = instances.meter.local().clone();
     let Billing { account, function, tenant, durability, .. } = billing;
-    let row = UsageRow {
-        account,
-        function,
-        tenant,
-        instance: instance.id,
-        hour: meter.hour(),
-        usage: Usage::default(),
-    };
+    let row = UsageRow::new(account, function, instance.id, tenant, meter.now());
     let usage = Usage { invocations: 1, cold_starts: u64::from(cold_start), ..Usage::default() };
     if let Some(recording) = meter.record(UsageRow { usage, ..row.clone() }, durability) {
         recording

@@ -2,7 +2,7 @@ use futures_util::FutureExt;
 use muster_core::functions::UsageDurability;
 use muster_core::ids::{FunctionName, Generation, InstanceId};
 use muster_core::ledger::UsageRow;
-use muster_core::units::Hour;
+use muster_core::units::Timestamp;
 
 use super::*;
 use crate::config::Config;
@@ -14,8 +14,8 @@ use crate::queue::instances::{Instances, ReadyInstance};
 struct NoMeter;
 
 impl Meter for NoMeter {
-    fn hour(&self) -> Hour {
-        Hour(0)
+    fn now(&self) -> Timestamp {
+        Timestamp(0)
     }
 
     fn record(&self, _: UsageRow, _: UsageDurability) -> Option<BoxFuture<'static, Result<(), MeterError>>> {

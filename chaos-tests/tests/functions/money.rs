@@ -1,0 +1,315 @@
+//! A bill is what was delivered, whatever crashes, and a balance holds against all requests together.
+
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+
+use anyhow::ensure;
+use futures_util::future::join_all;
+use muster_api::Usage;
+use muster_chaos::{Cluster, Engine, Settings};
+use muster_testing::wait::until;
+use reqwest::{Method, Response};
+use tempfile::TempDir;
+
+use super::projects::{Desk, PYTHON};
+
+/// `/stream/N` sends N tokens, 20 a second, and reports them at its end. `/running/N` reports with each.
+const MODEL: &str = r#"
+import http.server, json, os, time
+stored = {}
+class Model(http.server.BaseHTTPRequestHandler):
+    def reply(self, value):
+        body = json.dumps(value).encode()
+        self.send_response(200)
+        self.send_header("Content-Type", "application/json")
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+    def event(self, value):
+        self.wfile.write(f"data: {json.dumps(value)}\n\n".encode())
+    def do_POST(self):
+        asked = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        name = f"resp_{len(stored)}"
+        stored[name] = {"id": name, "object": "response", "usage": {"input_tokens": 0, "output_tokens": 7}}
+        self.reply({**stored[name], "usage": None} if asked.get("background") else stored[name])
+    def do_GET(self):
+        kind, last = self.path.rsplit("/", 1)
+        if kind == "/v1/responses":
+            return self.reply(stored[last])
+        if kind == "/slow":
+            time.sleep(1)
+        if kind in ("/whole", "/slow"):
+            return self.reply({"usage": {"completion_tokens": int(last), "pages": int(last)}})
+        if kind == "/cached":
+            return self.reply({"usage": {"prompt_tokens": 100, "prompt_tokens_details": {"cached_tokens": 80}}})
+        if kind == "/nothing":
+            return self.reply({"embedding": [1]})
+        self.send_response(200)
+        self.send_header("Content-Type", "text/event-stream")
+        self.end_headers()
+        for count in range(1, int(last) + 1):
+            self.event({"content": "a", **({"usage": {"completion_tokens": count}} if kind == "/running" else {})})
+            time.sleep(0.05)
+        if kind != "/silent":
+            self.event({"usage": {"completion_tokens": int(last)}})
+    def log_message(self, *words):
+        pass
+http.server.ThreadingHTTPServer.request_queue_size = 64
+http.server.ThreadingHTTPServer((os.environ.get("MUSTER_BIND_ADDRESS", ""), int(os.environ["PORT"])), Model).serve_forever()
+"#;
+const SPEC: &str = "command = ['python3', 'model.py']\nconcurrency = 32\nscaling = { min = 1, max = 1 }\nstream_idle_ms = '1m'\n";
+const TOKENS: &str = "units = ['completion_tokens']\n";
+const BY_TOKEN: &str = "functions.llm.million_units.completion_tokens = '1000000'";
+
+/// The function `llm`, and its customer Ann.
+struct Shop {
+    desk: Desk,
+    key: String,
+}
+
+impl Shop {
+    async fn alone(spec: &str, prices: &str) -> Shop {
+        Shop::open(Desk::new(Engine::Process).await, spec, prices)
+    }
+
+    async fn of_three(spec: &str, prices: &str) -> Shop {
+        let cluster = Cluster::start(Settings::default()).await.unwrap();
+        Shop::open(Desk { cluster, dir: TempDir::new().unwrap() }, spec, prices)
+    }
+
+    fn open(desk: Desk, spec: &str, prices: &str) -> Shop {
+        desk.write("llm", &[("function.toml", &format!("{SPEC}{spec}")), ("model.py", MODEL)]);
+        desk.write(
+            "plan",
+            &[("plan.toml", &format!("name = 'p'\nmodel = 'per_invocation'\ncurrency = 'EUR'\n{prices}"))],
+        );
+        let (key, _) = desk.shell(
+            "(muster up llm; muster plans set plan/plan.toml; muster accounts create ann --grant llm --key-file ann.key; \
+             muster plans assign ann p) >/dev/null; cat ann.key",
+        );
+        Shop { desk, key: key.trim().to_owned() }
+    }
+
+    async fn host(&self) -> u64 {
+        self.desk.cluster.client().instances(Some("llm")).await.unwrap()[0].node
+    }
+
+    async fn get(&self, node: u64, path: &str) -> reqwest::Result<Response> {
+        self.desk
+            .cluster
+            .request(node, Method::GET, &format!("/function/llm/{path}"), Some(&self.key))
+            .send()
+            .await
+    }
+
+    /// Reads the whole response, and returns its status.
+    async fn status(&self, node: u64, path: &str) -> u16 {
+        let response = self.get(node, path).await.unwrap();
+        let status = response.status().as_u16();
+        let _may_be_cut = response.bytes().await;
+        status
+    }
+
+    async fn usage(&self) -> anyhow::Result<Usage> {
+        let cluster = &self.desk.cluster;
+        let rows: Vec<Usage> = cluster.get(cluster.running()[0], "/v1/usage?account=ann&by=total").await?;
+        Ok(rows.into_iter().next().unwrap_or_default())
+    }
+
+    async fn await_usage(&self, what: &str, holds: impl Fn(&Usage) -> bool) -> Usage {
+        let found = || async {
+            let usage = self.usage().await?;
+            ensure!(holds(&usage), "{usage:?}");
+            Ok(usage)
+        };
+        until(what, found).await.unwrap()
+    }
+
+    async fn total(&self) -> f64 {
+        let cluster = &self.desk.cluster;
+        let statement =
+            cluster.client_of(&cluster.running(), &self.key).statement("ann", &Default::default()).await;
+        statement.unwrap().total.parse().unwrap()
+    }
+}
+
+fn tokens(usage: &Usage) -> u64 {
+    usage.units.get("completion_tokens").copied().unwrap_or(0)
+}
+
+/// Counts the tokens of a stream until it ends or breaks.
+async fn receive(mut stream: Response, received: &AtomicU64) {
+    while let Ok(Some(chunk)) = stream.chunk().await {
+        received.fetch_add(String::from_utf8_lossy(&chunk).matches("content").count() as u64, SeqCst);
+    }
+}
+
+#[test(needs(PYTHON))]
+async fn a_killed_node_forgets_no_request_that_it_has_answered() {
+    let shop = Shop::alone("", "").await;
+    let answered = AtomicU64::new(0);
+    for round in 1..=3 {
+        let goal = answered.load(SeqCst) + 100;
+        let ask = || async {
+            while let Ok(response) = shop.get(1, "whole/1").await {
+                let is_whole = response.status() == 200 && response.bytes().await.is_ok();
+                if is_whole && answered.fetch_add(1, SeqCst) == goal {
+                    shop.desk.cluster.kill(1).unwrap();
+                }
+            }
+        };
+        tokio::join!(ask(), ask());
+        shop.desk.cluster.restart(1).await.unwrap();
+        let answered = answered.load(SeqCst);
+        let usage = shop.await_usage("all are charged", |usage| usage.invocations >= answered).await;
+        assert!(usage.invocations <= answered + 2 * round, "{usage:?} for {answered}");
+    }
+}
+
+#[test(needs(PYTHON))]
+async fn a_stream_costs_what_it_has_delivered_whichever_node_fails() {
+    for (path, is_host_lost) in [("stream/5000", true), ("running/5000", false), ("stream/5000", false)] {
+        let shop = Shop::of_three(TOKENS, BY_TOKEN).await;
+        let host = shop.host().await;
+        let entry = host % 3 + 1;
+        let received = AtomicU64::new(0);
+        let crash = async {
+            let usage = shop
+                .await_usage("the running stream is recorded", |usage| tokens(usage) > 0 && usage.busy_ms > 0)
+                .await;
+            shop.desk.cluster.kill_host(if is_host_lost { host } else { entry }).unwrap();
+            tokens(&usage)
+        };
+        let ((), before) = tokio::join!(receive(shop.get(entry, path).await.unwrap(), &received), crash);
+        let paid =
+            tokens(&shop.await_usage("it has ended", |usage| is_host_lost || usage.invocations == 1).await);
+        assert!((before..=received.load(SeqCst)).contains(&paid), "{path}: {paid} for {received:?}");
+    }
+}
+
+#[test(needs(PYTHON))]
+async fn a_whole_response_with_units_outlives_its_host() {
+    let shop = Shop::of_three(TOKENS, BY_TOKEN).await;
+    let host = shop.host().await;
+    assert_eq!([shop.status(host, "stream/3").await, shop.status(host, "whole/40").await], [200; 2]);
+    shop.desk.cluster.kill_host(host).unwrap();
+    assert_eq!(tokens(&shop.await_usage("a leader responds", |_| true).await), 43);
+}
+
+#[test(needs(PYTHON))]
+async fn parallel_streams_share_one_balance() {
+    // A second costs 0.1, and so do two tokens.
+    let by_token = "functions.llm.million_units.completion_tokens = '5000'";
+    for (spec, prices, count) in
+        [("", "prices.gib_second = '0.8'", 12), ("", "prices.gib_second = '0.8'", 1), (TOKENS, by_token, 1)]
+    {
+        let shop = Shop::of_three(&format!("timeout_ms = 2000\n{spec}"), prices).await;
+        let credit = if count == 1 { 0.5 } else { 4.0 };
+        shop.desk.shell(&format!("muster credit add ann {credit}"));
+        shop.desk.cluster.await_applied().await.unwrap();
+        let statuses = join_all((0..count).map(|at| shop.status(at % 3 + 1, "running/5000"))).await;
+        assert!(statuses.iter().all(|status| *status == 200), "{statuses:?}");
+        shop.await_usage("all have ended", |usage| usage.invocations == count).await;
+        let spent = shop.total().await;
+        assert!((0.8 * credit..credit + 0.5).contains(&spent), "{count} have spent {spent} of {credit}");
+    }
+}
+
+#[test(needs(PYTHON))]
+async fn large_requests_after_small_ones_do_not_overdraw() {
+    let shop = Shop::alone(
+        "units = ['pages']\nqueue.max_wait_ms = 20000",
+        "functions.llm.million_units.pages = '1000'",
+    )
+    .await;
+    shop.desk.shell("muster credit add ann 2");
+    for _ in 0..30 {
+        assert_eq!(shop.status(1, "whole/1").await, 200);
+    }
+    let statuses = join_all((0..20).map(|_| shop.status(1, "slow/1000"))).await;
+    assert_eq!(statuses.iter().filter(|status| **status == 200).count(), 2, "{statuses:?}");
+}
+
+#[test(needs(PYTHON))]
+async fn a_request_that_has_waited_gets_its_whole_timeout() {
+    let shop = Shop::alone("timeout_ms = 2800\nqueue.max_wait_ms = 2800\n", "").await;
+    shop.desk.shell("sed -i 's/concurrency = 32/concurrency = 1/' llm/function.toml; muster up llm");
+    let statuses = join_all((0..4).map(|_| shop.status(1, "slow/1"))).await;
+    let served = statuses.iter().filter(|status| **status == 200).count() as u64;
+    let usage = shop.await_usage("they are recorded", |usage| usage.invocations >= served).await;
+    assert_eq!((usage.invocations, usage.failures), (served, 0), "{statuses:?}");
+}
+
+#[test(needs(PYTHON))]
+async fn nothing_is_free_unless_someone_has_said_so() {
+    let shop =
+        Shop::alone("units = ['prompt_tokens']\n", "functions.llm.million_units.prompt_tokens = '1000000'")
+            .await;
+    let cost = async |path| {
+        let before = shop.total().await;
+        (shop.status(1, path).await, (shop.total().await - before).to_string())
+    };
+    let deploy =
+        |units: &str| format!("sed -i \"s/^units.*/units = [{units}]/\" llm/function.toml; muster up llm");
+    shop.desk.shell(&deploy("'prompt_tokens', 'cached_tokens'"));
+    assert_eq!(cost("cached/1").await, (200, "100".into()));
+    for (line, why) in [
+        (deploy("'prompt_tokens', 'pages'"), "no price for the new unit `pages`"),
+        (deploy(""), "would stop counting `prompt_tokens`"),
+        (
+            "sed 's/prompt_tokens/other/' plan/plan.toml | muster plans set -".to_owned(),
+            "counts `prompt_tokens`",
+        ),
+    ] {
+        let (_, said) = shop.desk.shell(&format!("! ({line})"));
+        assert!(said.contains(why), "{said}");
+    }
+    shop.desk.shell("muster accounts create models --role developer; muster owner llm models; muster plans set plan/plan.toml");
+    assert_eq!(cost("cached/1").await, (200, "100".into()));
+    let (_, said) = shop
+        .desk
+        .shell("! (cat plan/plan.toml; echo; echo \"functions.llm.owner = 'root'\") | muster plans set -");
+    assert!(said.contains("which belongs to `models`"), "{said}");
+}
+
+#[test(needs(PYTHON))]
+async fn customers_get_only_paths_that_report_or_are_listed() {
+    let shop = Shop::alone(TOKENS, BY_TOKEN).await;
+    for (path, status) in
+        [("whole/1", 200), ("nothing/1", 403), ("silent/1", 200), ("silent/1", 403), ("stream/1", 200)]
+    {
+        assert_eq!(shop.status(1, path).await, status, "{path}");
+    }
+    shop.desk.shell("muster invoke llm/nothing/1 -X GET | grep embedding");
+    shop.desk.shell("echo \"allowed_paths = ['/nothing']\" >>llm/function.toml; muster up llm");
+    assert_eq!([shop.status(1, "nothing/1").await, shop.status(1, "whole/1").await], [200, 403]);
+}
+
+#[test(needs(PYTHON))]
+async fn a_stored_response_is_charged_once() {
+    let shop = Shop::alone(TOKENS, BY_TOKEN).await;
+    for (number, body) in (0..).zip(["{}", r#"{"background": true}"#]) {
+        let creation =
+            shop.desk.cluster.request(1, Method::POST, "/function/llm/v1/responses", Some(&shop.key));
+        assert!(creation.body(body).send().await.unwrap().text().await.unwrap().contains("resp_"));
+        for _ in 0..3 {
+            assert_eq!(shop.status(1, &format!("v1/responses/resp_{number}")).await, 200);
+        }
+        assert_eq!(tokens(&shop.usage().await.unwrap()), 7 * (number + 1), "{body}");
+    }
+}
+
+#[test(needs(PYTHON))]
+async fn a_range_within_an_hour_is_honoured_or_refused() {
+    let shop = Shop::alone(TOKENS, BY_TOKEN).await;
+    assert_eq!(shop.status(1, "whole/5").await, 200);
+    let has_tokens = |options: &str| {
+        shop.desk.shell(&format!("muster usage --account ann {options}")).0.contains("completion_tokens=5")
+    };
+    assert!(
+        has_tokens("--from 10m")
+            && has_tokens("--from 24h --time-zone Asia/Kolkata")
+            && !has_tokens("--to 10m")
+    );
+    let (_, said) = shop.desk.shell("! muster usage --from $(date -u -d '5 min ago' +%FT%H:%M:30Z)");
+    assert!(said.contains("within a minute") && said.contains("the nearest bounds are"), "{said}");
+}

@@ -1,0 +1,86 @@
+//! What the ledger remembers of the units that single requests have reported: the largest counts, which later requests reserve,
+//! and what was charged for the responses that can be read again.
+
+use serde::{Deserialize, Serialize};
+
+use super::{UnitCounts, UsageRow};
+use crate::ids::{FunctionName, UnitName};
+use crate::maps::Map;
+use crate::units::Month;
+
+/// The stored responses of one function that are remembered. Each takes about 200 bytes on every node.
+pub const STORED_RESPONSES_MAX: usize = 20_000;
+
+/// A response that its function keeps, so that a later request can read it with its report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredResponse {
+    /// A hash of its id.
+    pub key: u128,
+    pub access: Access,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Access {
+    /// It was created, and its row is charged in full.
+    Creation,
+    /// Only what exceeds the earlier rows is charged.
+    Read,
+    /// The same, for a kind that is paid for at its creation unless that was remembered.
+    ReadOfPaid,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Reports {
+    /// How many requests have reported units.
+    requests: u64,
+    /// The month of the last one.
+    month: Month,
+    largest: UnitCounts,
+    /// That of the last month with requests before `month`. So one huge request is forgotten again.
+    largest_before: UnitCounts,
+    charged: Map<u128, UnitCounts>,
+    /// The keys of `charged`, the oldest first.
+    order: Map<u64, u128>,
+}
+
+pub(crate) type ReportsByFunction = Map<FunctionName, Reports>;
+
+impl Reports {
+    pub(crate) fn requests(&self) -> u64 {
+        self.requests
+    }
+
+    pub(crate) fn largest(&self, unit: &UnitName) -> u64 {
+        self.largest.get(unit).max(self.largest_before.get(unit))
+    }
+
+    /// Notes the row of one request, and takes off its units what was charged for the same response before.
+    pub(crate) fn note(&mut self, row: &mut UsageRow, month: Month) {
+        let units = &mut row.usage.units;
+        if !units.is_empty() {
+            if std::mem::replace(&mut self.month, month) != month {
+                self.largest_before = std::mem::take(&mut self.largest);
+            }
+            self.requests += 1;
+            self.largest.raise_to(units);
+        }
+        let Some(StoredResponse { key, access }) = row.detail.stored else { return };
+        let mut charged = match (access, self.charged.get(&key)) {
+            (Access::Creation, _) | (Access::Read, None) => UnitCounts::default(),
+            (Access::Read | Access::ReadOfPaid, Some(charged)) => charged.clone(),
+            (Access::ReadOfPaid, None) => return *units = UnitCounts::default(),
+        };
+        *units = units.minus(&charged);
+        charged.add(units);
+        if self.charged.insert(key, charged).is_none() {
+            let next = self.order.get_max().map_or(0, |(last, _)| last + 1);
+            self.order.insert(next, key);
+        }
+        if self.order.len() > STORED_RESPONSES_MAX
+            && let Some(&(first, oldest)) = self.order.get_min()
+        {
+            self.order.remove(&first);
+            self.charged.remove(&oldest);
+        }
+    }
+}
