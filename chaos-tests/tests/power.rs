@@ -191,6 +191,7 @@ async fn power_cut(cluster: &Cluster, survivors: Survivors) -> u64 {
         }
     }
     cluster.kill_all().unwrap();
+    cluster.numbers().into_iter().for_each(|node| cluster.lose_memory(node));
     before
         .iter()
         .map(|(node, before)| tell(*node, Command::Counters).dropped_bytes - before.dropped_bytes)

@@ -34,7 +34,7 @@ pub struct Bounds {
     /// A node without a quorum for this long reports that it is not ready.
     #[serde(default = "readiness_ms")]
     pub readiness_ms: u64,
-    /// With `usage_durability = "interval"`, a crash loses at most this much usage.
+    /// With `usage_durability = "interval"`, a power cut loses at most this much usage.
     pub usage_loss_ms: u64,
 }
 

@@ -59,6 +59,11 @@ impl Cluster {
             .is_some_and(|pid| nix::sys::signal::kill(Pid::from_raw(pid), Signal::SIGKILL).is_ok())
     }
 
+    /// Removes the shared memory of a node that has ended, as a power cut does.
+    pub fn lose_memory(&self, n: u64) {
+        muster_files::shared_memory::remove_for(&self.data_dir(n));
+    }
+
     /// Sends SIGKILL to all nodes, then waits until all have ended.
     pub fn kill_all(&self) -> Result<()> {
         for n in self.numbers() {

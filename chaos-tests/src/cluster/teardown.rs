@@ -42,7 +42,7 @@ impl Cluster {
                 problems.push(format!("{error:#}"));
             }
         }
-        self.numbers().into_iter().for_each(|n| muster_files::shared_memory::remove_for(&self.data_dir(n)));
+        self.numbers().into_iter().for_each(|n| self.lose_memory(n));
         problems.extend(self.end_guests().err().map(|error| format!("{error:#}")));
         for node in self.numbers().into_iter().chain(self.guest_numbers()) {
             problems.extend(self.remove_sandboxes(node).err().map(|error| format!("{error:#}")));

@@ -42,7 +42,7 @@ mod partial;
 mod partition;
 mod pause;
 pub(super) mod piece_damage;
-mod power_cut;
+pub(super) mod power_cut;
 mod reboot_all;
 mod saturation;
 mod slow_clients;

@@ -10,12 +10,13 @@ use muster_faultdisk::{Command, Survivors};
 use super::{Fault, FaultInfo, Layer, Prerequisite, Target, node_exit};
 use crate::Cluster;
 
+pub(in crate::chaos) const NAME: &str = "power-cut";
 /// The node may see an error of its disk just before it is killed.
 const EXIT_MESSAGES: &[&str] = &["Input/output error"];
 /// Under load, a node writes all the time. Without a write in this time, the power is cut anyway.
 const WRITES_WITHIN: Duration = Duration::from_secs(1);
 
-const INFO: FaultInfo = FaultInfo::new("power-cut", Layer::Process, (100, 5_000))
+const INFO: FaultInfo = FaultInfo::new(NAME, Layer::Process, (100, 5_000))
     .needing(Prerequisite::Disks)
     .restarting()
     .with_exit_messages(EXIT_MESSAGES);
@@ -45,6 +46,7 @@ impl Fault for PowerCut {
             }
             tokio::task::block_in_place(|| cluster.kill(node))?;
             cluster.kill_helper(node, "muster-volumes");
+            cluster.lose_memory(node);
             let after = cluster.disk(node).tell(&Command::Counters)?;
             if after.cuts == before + 1 && !cluster.running().contains(&node) {
                 affected.push(node);

@@ -1,7 +1,7 @@
 //! The usage ledger counts every acknowledged invocation once, and none that did not run.
 //!
 //! For each account and function, the count is at least the number of acknowledged invocations and at most the number that
-//! may have run. With `usage_durability = "interval"`, a killed node may lose its most recent records; times in which the
+//! may have run. With `usage_durability = "interval"`, a power cut may lose the most recent records; times in which the
 //! machine was too slow are subtracted. The charged instance time must match the time that instances ran.
 //!
 //! A destroyed store takes the records with it that were not in the ledger yet, unless the durability is `replicated`.
@@ -13,7 +13,7 @@ use muster_api::UsageDurability;
 use super::super::catalog;
 use super::super::disturbance::Spans;
 use super::super::evidence::Evidence;
-use super::super::faults::clock_drift;
+use super::super::faults::{clock_drift, power_cut};
 use super::super::history::Entry;
 use super::super::op::{Op, Verdict};
 use super::{Finding, Invariant};
@@ -178,7 +178,7 @@ fn accounts(run: &Evidence) -> BTreeMap<&str, &str> {
     accounts
 }
 
-/// The times of crashes, which may lose records that are written at intervals.
+/// The times of power cuts, which may lose records that are written at intervals.
 struct Crashes {
     by_node: BTreeMap<u64, Spans>,
     stalls: Spans,
@@ -190,7 +190,8 @@ struct Crashes {
 
 impl Crashes {
     fn of(run: &Evidence) -> Self {
-        let hit = |node| run.of_nodes().filter(move |window| window.nodes.contains(&node));
+        let cuts = || run.windows.iter().filter(|window| window.fault == power_cut::NAME);
+        let hit = |node| cuts().filter(move |window| window.nodes.contains(&node));
         let spans = |node| Spans::new(hit(node).map(|window| (window.begin_us, window.healed_us)));
         let by_node = (1..=run.plan.nodes).map(|node| (node, spans(node))).collect();
         let stalls = Spans::new(run.stalls.iter().copied());
@@ -331,6 +332,10 @@ mod tests {
         Row { account, function, invocations, instance_ms, ..Row::default() }
     }
 
+    fn cut(node: u64, begin_ms: u64, end_ms: u64) -> Window {
+        Window { fault: power_cut::NAME.into(), ..window(&[node], begin_ms, end_ms) }
+    }
+
     fn on(host: u64) -> Outcome {
         Outcome { host: Some(host), ..done() }
     }
@@ -345,13 +350,14 @@ mod tests {
             ("in doubt and counted", "replicated", vec![on(1), unknown()], 2, true),
             ("in doubt and not counted", "replicated", vec![on(1), unknown()], 1, true),
             ("refused and counted", "acknowledged", vec![on(1), refused()], 2, false),
-            ("lost though no node was killed", "interval", vec![on(2), on(2)], 1, false),
-            ("lost with its node", "interval", vec![on(2), on(1)], 1, true),
-            ("durable, though its node was killed", "acknowledged", vec![on(2), on(1)], 1, false),
+            ("lost though its node has run on", "interval", vec![on(2), on(2)], 1, false),
+            ("lost by a kill", "interval", vec![on(2), on(3)], 1, false),
+            ("lost by a power cut", "interval", vec![on(2), on(1)], 1, true),
+            ("durable in a power cut", "acknowledged", vec![on(2), on(1)], 1, false),
             ("no invocation", "acknowledged", vec![], 1, false),
         ] {
             let mut run = evidence();
-            run.windows.push(window(&[1], 150, 300));
+            run.windows.extend([cut(1, 150, 300), window(&[3], 150, 300)]);
             for outcome in outcomes {
                 push(&mut run, 100, Some((110, outcome)), invoke(function, "user-a"));
             }
@@ -395,10 +401,10 @@ mod tests {
             ("for too short", vec![(2_000, 2_500)], false),
             ("for long enough", vec![(1_500, 4_000)], true),
             ("twice", vec![(1_500, 2_500), (3_000, 4_200)], true),
-            ("after the node was killed", vec![(4_200, 9_000)], false),
+            ("after the power cut", vec![(4_200, 9_000)], false),
         ] {
             let mut run = evidence();
-            run.windows.push(window(&[1], 4_100, 9_000));
+            run.windows.push(cut(1, 4_100, 9_000));
             run.stalls = stalls.into_iter().map(|(from, to)| (from * 1_000, to * 1_000)).collect();
             push(&mut run, 100, Some((1_100, on(1))), invoke("interval", "user-a"));
             run.final_state.usage = vec![row("interval", 0, 0)];
