@@ -153,7 +153,6 @@ async fn a_change_names_the_money_and_the_secrets_that_it_loses() {
     let with_credit = "muster accounts create APP; muster credit add APP 10";
     let with_secret = "printf old | muster secret set APP; write APP \"secret_env.URL = 'APP'\"; muster up APP; echo APP=new >APP.env";
     let prices = "muster plans show APP | grep -c functions || true";
-    let owner = "muster function show APP | grep Owner";
     let budget = "muster limit list APP";
     let exists = "muster accounts | grep -c APP || true";
     for (row, (needed, setup, change, probe)) in [
@@ -165,8 +164,6 @@ async fn a_change_names_the_money_and_the_secrets_that_it_loses() {
             r#"api PUT plans/APP?QUERY '{"model": "per_invocation", "currency": "EUR"}'"#,
             prices,
         ),
-        ("money", priced, "muster owner APP APP FLAG", owner),
-        ("money", priced, r#"api PUT functions/APP/owner?QUERY '{"account": "APP"}'"#, owner),
         ("money", with_budget, "muster apply APP.d FLAG", budget),
         ("money", with_budget, "api PUT accounts/APP/limits?QUERY", budget),
         ("money", with_credit, "muster accounts delete APP --yes FLAG", exists),

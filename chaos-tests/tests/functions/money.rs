@@ -207,8 +207,10 @@ async fn parallel_streams_share_one_balance() {
         shop.desk.shell(&format!("muster credit add ann {credit}"));
         shop.desk.cluster.await_applied().await.unwrap();
         let statuses = join_all((0..count).map(|at| shop.status(at % 3 + 1, "running/5000"))).await;
-        assert!(statuses.iter().all(|status| *status == 200), "{statuses:?}");
-        shop.await_usage("all have ended", |usage| usage.invocations == count).await;
+        // One that is late finds the credit reserved.
+        let served = statuses.iter().filter(|status| **status == 200).count() as u64;
+        assert!(served > count / 2, "{statuses:?}");
+        shop.await_usage("all have ended", |usage| usage.invocations == served).await;
         let spent = shop.total().await;
         assert!((0.8 * credit..credit + 0.5).contains(&spent), "{count} have spent {spent} of {credit}");
     }
@@ -279,7 +281,7 @@ async fn customers_get_only_paths_that_report_or_are_listed() {
     {
         assert_eq!(shop.status(1, path).await, status, "{path}");
     }
-    shop.desk.shell("muster invoke llm/nothing/1 -X GET | grep embedding");
+    shop.desk.shell("muster invoke llm --path /nothing/1 | grep embedding");
     shop.desk.shell("echo \"allowed_paths = ['/nothing']\" >>llm/function.toml; muster up llm");
     assert_eq!([shop.status(1, "nothing/1").await, shop.status(1, "whole/1").await], [200, 403]);
 }

@@ -343,7 +343,9 @@ async fn record_after_asking(
 impl Drop for AttemptMeter {
     /// The client closed the connection, or the attempt was aborted.
     fn drop(&mut self) {
-        self.may_go_on();
-        self.end_in_background(if self.has_response { Outcome::Answered } else { Outcome::Failed });
+        if self.slot.is_some() {
+            self.may_go_on();
+            self.end_in_background(if self.has_response { Outcome::Answered } else { Outcome::Failed });
+        }
     }
 }

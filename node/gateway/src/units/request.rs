@@ -303,7 +303,8 @@ mod tests {
     #[test]
     fn only_completions_of_functions_with_tokens_are_changed() {
         for (unit, method, path, route) in [
-            ("prompt_tokens", Method::POST, "/v1/chat/completions", Some(Route::Completions)),
+            ("prompt_tokens", Method::POST, "/v1/chat/completions", Some(Route::Chat)),
+            ("prompt_tokens", Method::POST, "/completions", Some(Route::Completions)),
             ("prompt_tokens", Method::POST, "/v1/%43ompletions/", Some(Route::TextCompletions)),
             ("prompt_tokens", Method::POST, "/completion", Some(Route::LlamaCpp)),
             ("prompt_tokens", Method::POST, "/infill", Some(Route::LlamaCpp)),

@@ -143,7 +143,7 @@ async fn the_time_of_a_failed_request_is_not_billed_to_the_next_one() {
 }
 
 #[tokio::test]
-async fn a_slow_request_keeps_its_slot_and_is_billed_after_its_deadline() {
+async fn a_slow_request_keeps_its_slot_and_is_billed_until_its_deadline() {
     let (cluster, alpha, _) = warm(1, Protocol::Lines).await;
     let started = alpha.handler.started.load(SeqCst);
     let billed = cluster.usage().1.busy_ms;
@@ -158,7 +158,7 @@ async fn a_slow_request_keeps_its_slot_and_is_billed_after_its_deadline() {
     );
     alpha.gate.add_permits(1);
     holds(|| cluster.in_flight() == 0).await;
-    assert_eq!(cluster.usage().1.busy_ms - billed, 10_040);
+    assert_eq!(cluster.usage().1.busy_ms - billed, 10_000);
 }
 
 #[tokio::test]

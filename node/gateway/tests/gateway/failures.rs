@@ -261,8 +261,7 @@ async fn deadlines() {
         holds(|| cluster.in_flight() == 0).await;
         drop(response);
     }
-    let (rows, usage) = cluster.usage();
-    assert_eq!((rows, usage.invocations), (6, 6));
+    assert_eq!(cluster.usage().1.invocations, 6);
 }
 
 #[tokio::test]

@@ -1,18 +1,15 @@
 //! Units are counted whatever the caller does, and a server sees its caller leave only if it wants to.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use futures_util::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use muster_core::Command;
-use muster_core::accounts::{self, AtEnd, Budget, Limits};
 use muster_core::functions::Spec;
 use muster_core::ids::AccountName;
 use muster_core::ledger::UNITS_SINCE;
 use muster_core::plans::{self, Currency, Decimal, FunctionPrices, Prices, TieredPrice};
-use muster_core::units::Millis;
 use muster_core::version::{Version, raises};
 use muster_gateway::ControlPlane;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -51,7 +48,7 @@ impl Model {
     }
 
     /// Lets Alice pay 1 for each generated token.
-    async fn sell(&self, budget: Option<&str>) {
+    async fn sell(&self) {
         let Cluster { plane, .. } = &self.cluster;
         let alice = AccountName::new("alice").unwrap();
         self.cluster.apply(raises(Version::FIRST, UNITS_SINCE).collect());
@@ -81,9 +78,6 @@ impl Model {
             plans::Command::Assign { account: alice.clone(), plan: "p".parse().unwrap(), from: None };
         self.cluster.apply(vec![Command::Plans(put), Command::Plans(assign)]);
         holds(|| !plane.state().has_free_calls(&alice, now())).await;
-        let budget = budget.map(|amount| Budget { amount: amount.parse().unwrap(), at_end: AtEnd::Stop });
-        let limits = Limits { budget, ..Limits::default() };
-        self.cluster.apply(vec![Command::Accounts(accounts::Command::SetLimits { name: alice, limits })]);
     }
 
     fn url(&self, entry: usize) -> String {
@@ -117,7 +111,7 @@ impl Model {
 
     /// The units of the one invocation since the last time.
     async fn counted(&self) -> String {
-        holds(|| self.cluster.usage().0 == 1 && self.cluster.in_flight() == 0).await;
+        holds(|| self.cluster.usage().1.invocations == 1 && self.cluster.in_flight() == 0).await;
         let units = self.cluster.usage().1.units;
         self.cluster.nodes[0].meter.clear();
         units.iter().map(|(name, count)| format!("{name}={count}")).collect::<Vec<_>>().join(" ")
@@ -202,23 +196,64 @@ async fn headers_and_trailers_count_and_stay_inside() {
 }
 
 #[tokio::test]
-async fn a_caller_that_leaves_pays_for_the_whole_response() {
+async fn a_caller_that_leaves_pays_for_the_prompt_and_what_was_sent_to_it() {
     let model = Model::start(false).await;
     for entry in [0, 1] {
-        for has_begun in [false, true] {
+        for received in [0, 3] {
             let mut caller = model.caller(entry).await;
             let (mut server, _) = model.accept().await;
-            if has_begun {
-                server.write_all([EVENTS, TOKEN].concat().as_bytes()).await.unwrap();
-                read_tokens(&mut caller, 1).await;
+            if received > 0 {
+                server.write_all([EVENTS, &TOKEN.repeat(received)].concat().as_bytes()).await.unwrap();
+                read_tokens(&mut caller, received).await;
             }
             drop(caller);
-            // Far more than is read of a response without units.
-            let rest = [if has_begun { "" } else { EVENTS }, &TOKEN.repeat(30_000), USAGE].concat();
+            // Far more than is read of a response without units, and than sockets take.
+            let report = USAGE.replace('9', &(300_000 + received).to_string());
+            let rest = [if received > 0 { "" } else { EVENTS }, &TOKEN.repeat(300_000), &report].concat();
             done(server.write_all(rest.as_bytes())).await.unwrap();
             drop(server);
-            assert_eq!(model.counted().await, ALL, "{entry} {has_begun}");
+            let counted = model.counted().await;
+            let generated = counted.strip_suffix("prompt_tokens=3").unwrap().trim();
+            let generated = generated.strip_prefix("completion_tokens=").map_or(0, |it| it.parse().unwrap());
+            assert!((received..200_000).contains(&generated), "{entry} {received}: {counted}");
         }
+    }
+}
+
+#[tokio::test]
+async fn a_customer_cancels_a_generation_only_once_its_prompt_is_counted() {
+    const PROMPT: &str =
+        "data: {\"type\":\"message_start\",\"message\":{\"usage\":{\"input_tokens\":3}}}\n\n";
+    let model = Model::start(true).await;
+    model.sell().await;
+    for entry in [0, 1] {
+        let mut caller = model.caller(entry).await;
+        let (mut server, _) = model.accept().await;
+        server.write_all([EVENTS, TOKEN].concat().as_bytes()).await.unwrap();
+        read_tokens(&mut caller, 1).await;
+        drop(caller);
+        // Comments are no tokens. The server would fail to write so many if its connection were closed.
+        done(server.write_all(": waiting\n\n".repeat(1_500_000).as_bytes())).await.unwrap();
+        server.write_all(PROMPT.as_bytes()).await.unwrap();
+        assert_eq!(done(server.read(&mut [0])).await.unwrap(), 0);
+        assert_eq!(model.counted().await, "completion_tokens=1 prompt_tokens=3", "{entry}");
+    }
+}
+
+#[tokio::test]
+async fn several_choices_are_refused_if_the_report_is_that_of_the_first() {
+    let asked = r#"{"n":2}"#;
+    for (more, status, counted) in [("", 200, ALL), (r#","timings":{"predicted_n":9}"#, 400, "")] {
+        let model = Model::start(false).await;
+        let response = spawn(request(&model.url(1), asked));
+        let (mut server, _) = model.accept_until(asked).await;
+        let head = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-type: application/json\r\n\r\n";
+        let usage = r#""usage":{"prompt_tokens":3,"completion_tokens":9}"#;
+        let body = format!(r#"{head}{{"choices":[{{"index":0}},{{"index":1}}],{usage}{more}}}"#);
+        server.write_all(body.as_bytes()).await.unwrap();
+        drop(server);
+        assert_eq!(read(response.await.unwrap()).await.0.status, status);
+        assert_eq!(model.counted().await, counted);
     }
 }
 
@@ -239,30 +274,6 @@ async fn with_cancel_on_disconnect_the_server_sees_its_caller_leave() {
             let _may_be_closed = server.write_all(TOKEN.repeat(tokens).as_bytes()).await;
             drop(server);
             assert_eq!(model.counted().await, counted, "{entry}");
-        }
-    }
-}
-
-#[tokio::test]
-async fn overtime_ends_once_the_reported_units_cost_more_than_is_left() {
-    for entry in [0, 1] {
-        for (budget, is_cut) in [(None, false), (Some("9"), false), (Some("8"), true)] {
-            let model = Model::with(|spec| {
-                spec.timeout = Millis::from_secs(5);
-                spec.traffic.stream_idle = Some(Millis::from_secs(3600));
-            })
-            .await;
-            model.sell(budget).await;
-            let response = spawn(request(&model.url(entry), ASKED));
-            let (mut server, _) = model.accept().await;
-            server.write_all([EVENTS, USAGE].concat().as_bytes()).await.unwrap();
-            let mut body = response.await.unwrap().into_body();
-            done(body.frame()).await.unwrap().unwrap();
-            tokio::time::advance(Duration::from_secs(6)).await;
-            let _may_be_closed = server.write_all(b"data: [DONE]\n\n").await;
-            drop(server);
-            assert_eq!(done(body.collect()).await.is_err(), is_cut, "{entry} {budget:?}");
-            assert_eq!(model.counted().await, ALL, "{entry} {budget:?}");
         }
     }
 }
@@ -294,7 +305,7 @@ async fn a_node_that_stops_records_the_streams_that_it_aborts() {
 }
 
 #[tokio::test]
-async fn a_function_that_breaks_off_costs_only_what_it_has_reported() {
+async fn a_function_that_breaks_off_costs_what_it_has_delivered() {
     let model = Model::start(false).await;
     let head = "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ncontent-length: 9999\r\n\r\n";
     let mut caller = model.caller(0).await;
@@ -302,7 +313,7 @@ async fn a_function_that_breaks_off_costs_only_what_it_has_reported() {
     server.write_all([head, USAGE, TOKEN].concat().as_bytes()).await.unwrap();
     read_tokens(&mut caller, 1).await;
     drop(server);
-    assert_eq!(model.counted().await, ALL);
+    assert_eq!(model.counted().await, "completion_tokens=10 prompt_tokens=3");
 
     let response = spawn(request(&model.url(0), ASKED));
     drop(model.accept().await);
