@@ -154,7 +154,12 @@ def test_each_route_is_billed_with_a_new_and_a_cached_prompt(customer, path, str
 
 @plain_and_streamed
 @pytest.mark.parametrize("path", ["/v1/chat/completions", "/v1/completions", "/v1/responses", "/completion"])
-def test_each_choice_is_billed(customer, path, stream):
+def test_each_choice_is_billed_or_the_request_is_refused(customer, path, stream):
+    if not stream and path.endswith("/completions"):
+        with pytest.raises(openai.BadRequestError, match="only the first"):
+            ask(customer, path, story(customer), stream, n=2, ignore_eos=True)
+        assert not customer.shop.api("GET", f"/v1/statements/{customer.name}")["lines"]
+        return
     ask(customer, path, story(customer), stream, n=2, ignore_eos=True)
     assert customer.check_statement()["completion_tokens"] == 2 * TOKENS
 
