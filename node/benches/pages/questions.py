@@ -97,6 +97,11 @@ QUESTIONS = (
         [Benchmark("forwarding.py --rounds 5 --seconds 3", QUICK, ("nginx", "wrk", "openssl"), rows.forwarding)],
     ),
     Question(
+        "What do credit, budgets and rate limits cost?",
+        "Requests enter at the host of a stock nginx, and reach no limit. The top-ups are those of one account, one after the other.",
+        [Benchmark("limits.py --rounds 5 --seconds 3", QUICK, ("nginx", "wrk"), rows.limits)],
+    ),
+    Question(
         "How fast are Python and Node handlers?",
         """One instance of a template of `muster new` runs in a sandbox. Rounds last 2 s. Rates have 32 connections, first with the
         template's `concurrency` of 1. The comparison is the same handler file in an ordinary server behind a plain nginx: one process

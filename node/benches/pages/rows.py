@@ -100,6 +100,13 @@ def forwarding(results: Json) -> Iterator[Row]:
             yield beside(label, unit, ours, "two nginx", theirs)
 
 
+def limits(results: Json) -> Iterator[Row]:
+    for connections, title in (("1", "1 connection"), ("32", "32 connections")):
+        for limit in ("credit", "budget", "rate limit"):
+            yield beside(f"{limit.capitalize()}, {title}", "/s", results[connections][limit], "no limit", results[connections]["none"])
+    yield beside("2,000 top-ups", " s", results["top-ups"]["2000"], "200 top-ups", results["top-ups"]["200"])
+
+
 def writes(results: Json) -> Iterator[Row]:
     for clients, result in results.items():
         ours, etcd = ([each["per_second"] for each in result["rounds"][name]] for name in ("muster", "etcd"))
