@@ -274,6 +274,17 @@ async fn nothing_is_free_unless_someone_has_said_so() {
 }
 
 #[test(needs(PYTHON))]
+async fn a_new_model_is_not_free_because_the_plan_has_forgotten_it() {
+    let shop = Shop::alone(TOKENS, BY_TOKEN).await;
+    let ask = "MUSTER_KEY=$(cat ann.key) muster invoke new --path /whole/1";
+    shop.desk.shell("cp -r llm new; sed -i s/llm/new/ new/function.toml; muster up new; muster grant ann new; muster invoke new --path /whole/1");
+    let (_, said) = shop.desk.shell(&format!("! {ask}"));
+    assert!(said.contains("functions.new.million_units"), "{said}");
+    let free = "echo; echo \"functions.new.million_units.completion_tokens = '0'\"";
+    shop.desk.shell(&format!("(cat plan/plan.toml; {free}) | muster plans set -; {ask}"));
+}
+
+#[test(needs(PYTHON))]
 async fn customers_get_only_paths_that_report_or_are_listed() {
     let shop = Shop::alone(TOKENS, BY_TOKEN).await;
     for (path, status) in
@@ -293,6 +304,8 @@ async fn a_stored_response_is_charged_once() {
         let creation =
             shop.desk.cluster.request(1, Method::POST, "/function/llm/v1/responses", Some(&shop.key));
         assert!(creation.body(body).send().await.unwrap().text().await.unwrap().contains("resp_"));
+        shop.desk
+            .shell(&format!("muster invoke llm --path /v1/responses/resp_{number} | grep output_tokens"));
         for _ in 0..3 {
             assert_eq!(shop.status(1, &format!("v1/responses/resp_{number}")).await, 200);
         }
@@ -303,7 +316,9 @@ async fn a_stored_response_is_charged_once() {
 #[test(needs(PYTHON))]
 async fn a_range_within_an_hour_is_honoured_or_refused() {
     let shop = Shop::alone(TOKENS, BY_TOKEN).await;
+    let before = jiff::Timestamp::now();
     assert_eq!(shop.status(1, "whole/5").await, 200);
+    let after = jiff::Timestamp::now();
     let has_tokens = |options: &str| {
         shop.desk.shell(&format!("muster usage --account ann {options}")).0.contains("completion_tokens=5")
     };
@@ -312,6 +327,8 @@ async fn a_range_within_an_hour_is_honoured_or_refused() {
             && has_tokens("--from 24h --time-zone Asia/Kolkata")
             && !has_tokens("--to 10m")
     );
-    let (_, said) = shop.desk.shell("! muster usage --from $(date -u -d '5 min ago' +%FT%H:%M:30Z)");
+    assert!(has_tokens("--from $(date -u -d '5 min ago' +%FT%H:%M:30Z)"), "that minute has no usage");
+    // One of these is in the minute of the request.
+    let (_, said) = shop.desk.shell(&format!("! muster usage --from {before:.3} --to {after:.3}"));
     assert!(said.contains("within a minute") && said.contains("the nearest bounds are"), "{said}");
 }

@@ -451,6 +451,10 @@ mod tests {
             error.contains("a midnight in `time_zone`, 2026-11-10T23:00:00.000Z, lies within a day"),
             "{error}"
         );
+        assert!(
+            rows("2026-01-01T00:00:01Z", "2026-12-01", Granularity::Total).is_ok(),
+            "that month is empty"
+        );
         assert!(Zone::named("Mars/Olympus").is_err());
     }
 

@@ -17,6 +17,8 @@ pub struct StoredResponse {
     /// A hash of its id.
     pub key: u128,
     pub access: Access,
+    /// Whether the request is that of an account that does not manage the function.
+    pub is_by_customer: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,9 +40,16 @@ pub(crate) struct Reports {
     largest: UnitCounts,
     /// That of the last month with requests before `month`. So one huge request is forgotten again.
     largest_before: UnitCounts,
-    charged: Map<u128, UnitCounts>,
+    charged: Map<u128, Charged>,
     /// The keys of `charged`, the oldest first.
     order: Map<u64, u128>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Charged {
+    units: UnitCounts,
+    /// A manager who reads such a response leaves its cost to the customer.
+    is_of_customer: bool,
 }
 
 pub(crate) type ReportsByFunction = Map<FunctionName, Reports>;
@@ -64,14 +73,16 @@ impl Reports {
             self.requests += 1;
             self.largest.raise_to(units);
         }
-        let Some(StoredResponse { key, access }) = row.detail.stored else { return };
+        let Some(StoredResponse { key, access, is_by_customer }) = row.detail.stored else { return };
         let mut charged = match (access, self.charged.get(&key)) {
-            (Access::Creation, _) | (Access::Read, None) => UnitCounts::default(),
-            (Access::Read | Access::ReadOfPaid, Some(charged)) => charged.clone(),
-            (Access::ReadOfPaid, None) => return *units = UnitCounts::default(),
+            (Access::Creation, _) | (Access::Read, None) => {
+                Charged { units: UnitCounts::default(), is_of_customer: is_by_customer }
+            }
+            (_, Some(charged)) if is_by_customer || !charged.is_of_customer => charged.clone(),
+            (Access::Read | Access::ReadOfPaid, _) => return *units = UnitCounts::default(),
         };
-        *units = units.minus(&charged);
-        charged.add(units);
+        *units = units.minus(&charged.units);
+        charged.units.add(units);
         if self.charged.insert(key, charged).is_none() {
             let next = self.order.get_max().map_or(0, |(last, _)| last + 1);
             self.order.insert(next, key);

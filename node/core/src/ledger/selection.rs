@@ -43,11 +43,13 @@ impl Ledger {
 }
 
 impl Selection {
-    /// The first bound in the past that does not fall between two periods. Usage before and after it cannot be told apart.
+    /// The first bound in the past that lies within a period with selected usage. What was before it cannot be told from the rest.
     pub fn unaligned_bound(&self, ledger: &Ledger, now: Timestamp) -> Option<UnalignedBound> {
         let check = |at: Timestamp, at_start| {
             let period = (at < now).then(|| ledger.period_around(at, now))?;
-            (period.start != at).then_some(UnalignedBound { at_start, period })
+            let within = Selection { from: period.start, to: period.end, ..self.clone() };
+            let has_usage = || within.read_ledger(ledger, |_, _, _, _| Err(())).is_err();
+            (period.start != at && has_usage()).then_some(UnalignedBound { at_start, period })
         };
         check(self.from, true).or_else(|| check(self.to, false))
     }

@@ -159,6 +159,18 @@ pub struct Quota {
     kept_until: Millis,
 }
 
+/// See [`ClusterState::sale`](crate::ClusterState::sale).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sale {
+    /// It manages the function.
+    Own,
+    /// It pays for them, by its plan or to whoever gets usage events.
+    Charged,
+    /// Its plan charges for such units of the same owner, and does not name this function.
+    Unpriced,
+    Free,
+}
+
 /// What the leader knows of the calls on one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Share {

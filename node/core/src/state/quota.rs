@@ -12,7 +12,7 @@ use crate::plans::{Amount, Decimal, FunctionPrices, Model, Prices};
 use crate::quota::estimate::{
     Call, RunningCost, TokenLimits, busy_cost, invocation_cost, is_next_free, units_cost,
 };
-use crate::quota::{Balance, Funds, Limit, Limits, RESERVATIONS_SINCE, Refusal, Subject};
+use crate::quota::{Balance, Funds, Limit, Limits, RESERVATIONS_SINCE, Refusal, Sale, Subject};
 use crate::statement::Terms;
 use crate::units::{Millis, Month, Timestamp};
 
@@ -186,12 +186,34 @@ impl ClusterState {
         })
     }
 
-    /// Whether an account pays for the units of a function that it does not manage: by its plan, or to whoever gets usage events.
-    pub fn buys_units(&self, account: &AccountName, function: &FunctionName, now: Timestamp) -> bool {
-        let prices = self.function_prices(account, function, now.max(self.clock));
-        let is_charged =
-            prices.is_some_and(FunctionPrices::charges_units) || self.ledger.export.receiver().is_some();
-        is_charged && !self.allows(account, Action::Manage, function)
+    /// What the units of a function are to an account.
+    pub fn sale(&self, account: &AccountName, function: &FunctionName, now: Timestamp) -> Sale {
+        let now = now.max(self.clock);
+        if self.allows(account, Action::Manage, function) {
+            return Sale::Own;
+        }
+        let prices = self.function_prices(account, function, now);
+        if prices.is_some_and(FunctionPrices::charges_units) || self.ledger.export.receiver().is_some() {
+            return Sale::Charged;
+        }
+        let owner = self.owner_of(function);
+        let units = || self.units_of(function).into_iter().flatten();
+        let charges_the_same = |other: &FunctionPrices| {
+            Some(&other.owner) == owner.as_ref()
+                && units().any(|unit| other.price_of(unit).is_some_and(|price| !price.is_zero()))
+        };
+        let is_forgotten =
+            prices.is_none() && self.prices_of(account, now).functions.values().any(charges_the_same);
+        if is_forgotten { Sale::Unpriced } else { Sale::Free }
+    }
+
+    /// Whether some plan charges for the units of a function.
+    pub fn has_unit_prices(&self, function: &FunctionName, now: Timestamp) -> bool {
+        let mut prices = self
+            .plans
+            .iter()
+            .filter_map(|(_, plan)| plan.prices.at(now.max(self.clock)).functions.get(function));
+        prices.any(FunctionPrices::charges_units)
     }
 
     fn function_prices(

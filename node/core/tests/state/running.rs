@@ -98,7 +98,10 @@ fn a_stored_response_is_charged_once() {
             world,
             instance,
             count,
-            RowDetail { stored: Some(StoredResponse { key, access }), ..RowDetail::default() },
+            RowDetail {
+                stored: Some(StoredResponse { key, access, is_by_customer: true }),
+                ..RowDetail::default()
+            },
         )
     };
     for (key, access, count, cost) in [
@@ -148,7 +151,7 @@ proptest! {
             let to = from + length * 5 * MINUTE;
             let is_known = |at: u64| at + 180 * MINUTE >= now || at.is_multiple_of(30 * MINUTE);
             let sums = used(&world, from, to);
-            prop_assert_eq!(sums.is_some(), is_known(from) && is_known(to));
+            prop_assert!(sums.is_some() || !is_known(from) || !is_known(to));
             let Some(sums) = sums else { continue };
             prop_assert_eq!(sums.usage.invocations, times.range(from..to).map(|(_, count)| count).sum::<u64>());
             prop_assert_eq!(sums.time.millis, to.min(now).saturating_sub(from.max(placed_at)));

@@ -398,7 +398,11 @@ fn the_largest_batch_and_the_largest_plan_fit_a_log_record() {
         detail: ledger::RowDetail {
             minute: Some(59),
             withdrawn: units.iter().map(|name| (name, most)).collect(),
-            stored: Some(ledger::StoredResponse { key: u128::MAX, access: ledger::Access::Read }),
+            stored: Some(ledger::StoredResponse {
+                key: u128::MAX,
+                access: ledger::Access::Read,
+                is_by_customer: true,
+            }),
             ..ledger::RowDetail::default()
         },
     };

@@ -12,6 +12,7 @@ use http::response::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::{Frame, SizeHint};
+use muster_core::quota::Sale;
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
@@ -24,7 +25,7 @@ use crate::proxy::attempt::Message;
 use crate::proxy::incoming::Incoming;
 use crate::proxy::metering::Billing;
 use crate::proxy::request_body::RequestBody;
-use crate::proxy::sold::{SoldRequest, not_sold};
+use crate::proxy::sold::{SoldRequest, not_priced, not_sold};
 use crate::running::Tab;
 use crate::units::Units;
 use crate::units::request::{Asked, Uncountable};
@@ -61,11 +62,16 @@ impl CountedRequest {
         let path = message.target.path();
         let route = units.route(message.method, path);
         let state = gateway.control.state();
-        let is_customer = state.buys_units(&billing.account, &billing.function, gateway.control.now());
+        let now = gateway.control.now();
+        let sale = state.sale(&billing.account, &billing.function, now);
+        let is_customer = sale == Sale::Charged;
         let function = state.functions.get(billing.function.as_str());
         let allowed = function.and_then(|it| it.current().spec.traffic.allowed_paths.as_ref());
         let needs_report = is_customer && !allowed.is_some_and(|paths| paths.covers(path));
         let sold = SoldRequest::new(&gateway.losses, message.method, path, needs_report);
+        if sold.is_some() && sale == Sale::Unpriced {
+            return Err(InvocationError::not_started(ErrorKind::Forbidden, not_priced(&billing.function)));
+        }
         if sold.is_some()
             && needs_report
             && route.is_none()
@@ -94,11 +100,13 @@ impl CountedRequest {
             request.has_several_choices = asked.has_several_choices;
             message.body = RequestBody::Whole(asked.body.take().unwrap_or(body));
         }
-        asked.identity = Identity::of_request(message.method, path);
-        asked.cancelling = match (instance.cancels_on_disconnect, is_customer) {
-            (false, _) => Cancelling::Never,
-            (true, true) => Cancelling::AfterPrompt,
-            (true, false) => Cancelling::AtOnce,
+        asked.identity = Identity::of_request(message.method, path, sale != Sale::Own);
+        asked.cancelling = match sale {
+            _ if !instance.cancels_on_disconnect => Cancelling::Never,
+            Sale::Charged => Cancelling::AfterPrompt,
+            // This node may not know yet of the plan that the caller has just got.
+            Sale::Free if state.has_unit_prices(&billing.function, now) => Cancelling::AfterPrompt,
+            Sale::Own | Sale::Free | Sale::Unpriced => Cancelling::AtOnce,
         };
         Ok((Box::new(request), Box::new(Mutex::new(ReportedUnits::new(Arc::clone(units), asked)))))
     }

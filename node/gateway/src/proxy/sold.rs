@@ -127,6 +127,12 @@ pub(crate) fn not_sold(function: &FunctionName) -> String {
     )
 }
 
+pub(crate) fn not_priced(function: &FunctionName) -> String {
+    format!(
+        "your plan charges for such units, but has no price for those of `{function}`: an admin must set `functions.{function}.million_units`, to \"0\" if they are free"
+    )
+}
+
 fn is_free(method: &Method, path: &str) -> bool {
     match *method {
         Method::HEAD | Method::OPTIONS => true,

@@ -15,15 +15,17 @@ pub(crate) struct Identity {
     id: Option<String>,
     object: Option<String>,
     is_background: bool,
+    is_by_customer: bool,
 }
 
 impl Identity {
-    pub(crate) fn of_request(method: &Method, path: &str) -> Identity {
+    pub(crate) fn of_request(method: &Method, path: &str, is_by_customer: bool) -> Identity {
         // Other requests generate, and a caller can choose the id of what they return.
         let may_read = method == Method::GET || path.ends_with("/cancel");
         Identity {
             read_path: may_read.then(|| path.to_owned()),
             is_message: path.ends_with("/v1/messages"),
+            is_by_customer,
             ..Identity::default()
         }
     }
@@ -64,6 +66,6 @@ impl Identity {
                 (self.is_openai_response() || has_units && !self.is_message).then_some(Access::Creation)
             }
         };
-        Some(StoredResponse { key: super::hash(id), access: access? })
+        Some(StoredResponse { key: super::hash(id), access: access?, is_by_customer: self.is_by_customer })
     }
 }

@@ -249,7 +249,8 @@ async fn several_choices_are_refused_if_the_report_is_that_of_the_first() {
         let (mut server, _) = model.accept_until(asked).await;
         let head = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-type: application/json\r\n\r\n";
         let usage = r#""usage":{"prompt_tokens":3,"completion_tokens":9}"#;
-        let body = format!(r#"{head}{{"choices":[{{"index":0}},{{"index":1}}],{usage}{more}}}"#);
+        let choice = r#"{"finish_reason":"stop"}"#;
+        let body = format!(r#"{head}{{"choices":[{choice},{choice}],{usage}{more}}}"#);
         server.write_all(body.as_bytes()).await.unwrap();
         drop(server);
         assert_eq!(read(response.await.unwrap()).await.0.status, status);

@@ -86,7 +86,7 @@ impl ClusterState {
         effects.into_iter().map(|effect| Consequence::Money.because(effect)).collect()
     }
 
-    fn units_of(&self, function: &FunctionName) -> Option<&BTreeSet<UnitName>> {
+    pub(in crate::state) fn units_of(&self, function: &FunctionName) -> Option<&BTreeSet<UnitName>> {
         Some(&self.functions.get(function.as_str())?.current().spec.traffic.units)
     }
 
