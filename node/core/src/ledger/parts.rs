@@ -76,15 +76,17 @@ impl Parts {
         }
     }
 
-    /// The part of a row from a bound on that [`step_at`](Self::step_at) allows, or that is in the future.
+    /// The part of a row from a bound on that [`step_at`](Self::step_at) allows, or that lies in an empty period.
     pub(super) fn after(&self, key: &RowKey, bound: Timestamp) -> Sums {
         let (account, function, hour) = key;
-        if bound == hour.start() + HALF_HOUR {
-            return self.second_halves.get(key).cloned().unwrap_or_default();
-        }
-        let mut sums = Sums::default();
+        let half = hour.start() + HALF_HOUR;
+        let (mut sums, end) = if bound <= half {
+            (self.second_halves.get(key).cloned().unwrap_or_default(), half)
+        } else {
+            (Sums::default(), hour.next().start())
+        };
         let mut minute = bound.ceil(MINUTE);
-        while minute < hour.next().start() {
+        while minute < end {
             self.minutes.get(&(minute, account.clone(), function.clone())).inspect(|part| sums.add(part));
             minute = minute + MINUTE;
         }
