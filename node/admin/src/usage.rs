@@ -115,7 +115,7 @@ async fn get_usage(
         }
     }
     let grain = grain(params.by);
-    let zone = zone.filter(|_| matches!(grain, Granularity::Day | Granularity::Month));
+    let zone = if matches!(grain, Granularity::Day | Granularity::Month) { zone } else { None };
     let query =
         Query { selection, rows_of, grain, zone, now: app.consensus.now().max(published.state.clock) };
     // Up to a million rows are read, which would block a thread of the async runtime for too long.

@@ -42,7 +42,10 @@ impl Zone {
     }
 
     fn with_offset(&self, local: &str) -> Option<String> {
-        let time: DateTime = local.parse().ok().filter(|_| local.parse::<jiff::Timestamp>().is_err())?;
+        if local.parse::<jiff::Timestamp>().is_ok() {
+            return None;
+        }
+        let time: DateTime = local.parse().ok()?;
         let at = self.0.to_timestamp(time).ok()?;
         Some(format!("{:.3}", at.display_with_offset(self.0.to_offset(at))))
     }

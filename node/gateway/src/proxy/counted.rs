@@ -268,8 +268,10 @@ impl CountedResponse {
     }
 
     pub(crate) fn size_hint(&self) -> SizeHint {
-        let left =
-            self.incoming.as_ref().filter(|_| self.filter.is_none()).and_then(|it| it.size_hint().exact());
+        if self.filter.is_some() {
+            return SizeHint::default();
+        }
+        let left = self.incoming.as_ref().and_then(|it| it.size_hint().exact());
         let ahead = self.ahead.iter().flatten().flatten().filter_map(Frame::data_ref);
         left.map_or_else(SizeHint::default, |left| {
             SizeHint::with_exact(left + ahead.map(|data| data.len() as u64).sum::<u64>())
@@ -285,9 +287,9 @@ impl CountedResponse {
 
 impl Drop for CountedResponse {
     fn drop(&mut self) {
-        let Some(mut incoming) = self.incoming.take().filter(|_| self.is_read_on) else { return };
+        let Some(mut incoming) = self.incoming.take() else { return };
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        if incoming.has_finished() {
+        if !self.is_read_on || incoming.has_finished() {
             return;
         }
         self.tab.stop();

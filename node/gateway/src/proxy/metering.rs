@@ -241,7 +241,9 @@ impl AttemptMeter {
             return None;
         }
         slot.mark_served();
-        if let Some(sold) = self.sold.as_ref().filter(|_| outcome == Outcome::Answered) {
+        if outcome == Outcome::Answered
+            && let Some(sold) = &self.sold
+        {
             sold.note_end(&self.tab, &slot.instance);
         }
         let ending = Ending { at: now, busy, usage: self.usage(outcome) };
@@ -267,7 +269,7 @@ impl AttemptMeter {
     pub(crate) fn end_broken_off(&mut self) {
         let is_by_caller = matches!(&self.request, RequestBytes::Streamed(body) if body.error().is_some());
         self.tab.cut();
-        if let Some(slot) = self.slot.as_ref().filter(|_| !is_by_caller) {
+        if !is_by_caller && let Some(slot) = &self.slot {
             slot.instance.health.set_dropped(true);
         }
         self.end_in_background(Outcome::Failed);

@@ -91,7 +91,8 @@ impl Tabs {
         let busy_ms = tab.busy_ms(&state, now).max(state.funds.checked_ms);
         let funds = &mut state.funds;
         let step = Millis(busy_ms - funds.checked_ms);
-        let (account, function) = (&tab.billing.account, &tab.billing.function);
+        let account = &tab.billing.account;
+        let function = &tab.billing.function;
         let Some(cost) =
             cluster.running_cost(account, function, tab.memory_mb, step, &units, self.control.now())
         else {
