@@ -344,6 +344,7 @@ impl ClusterState {
         }
         let ProposalId { node, incarnation, sequence } = entry.proposal;
         self.proposals.insert(node, (incarnation, sequence));
+        self.settle_before_new_prices(entry.at);
         self.clock = if mutant!("clock-runs-back") { entry.at } else { self.clock.max(entry.at) };
         Applied::Results(self.execute_all(&entry.commands))
     }

@@ -1,8 +1,8 @@
 //! The units of requests that are still running.
 //!
 //! Only the last report of a response is charged, and it may be lower than what was counted before. The ledger's rows never
-//! shrink, so these units are kept apart until their request ends. Statements and balances include them. If the host fails, they
-//! are *settled*: added to the rows as they are.
+//! shrink, so these units are kept apart until their request ends. Statements and balances include them. If the host fails or their price is
+//! about to change, they are *settled*: added to the rows as they are.
 //!
 //! **Invariant.** Settling is safe at any time. A request that goes on afterwards withdraws more than is here, and the difference
 //! is taken off what it records.
@@ -48,9 +48,13 @@ impl Running {
         own.map(move |(key, units)| row(key, units, now))
     }
 
-    /// Removes the units on the chosen instances, and returns them.
-    pub(crate) fn take(&mut self, now: Timestamp, is_chosen: impl Fn(InstanceId) -> bool) -> Vec<UsageRow> {
-        let keys: Vec<Key> = self.0.keys().filter(|key| is_chosen(key.2)).cloned().collect();
+    /// Removes the chosen units, and returns them.
+    pub(crate) fn take(
+        &mut self,
+        now: Timestamp,
+        is_chosen: impl Fn(&AccountName, InstanceId) -> bool,
+    ) -> Vec<UsageRow> {
+        let keys: Vec<Key> = self.0.keys().filter(|key| is_chosen(&key.0, key.2)).cloned().collect();
         keys.iter().filter_map(|key| Some(row(key, &self.0.remove(key)?, now))).collect()
     }
 }

@@ -6,7 +6,7 @@ use crate::ids::{AccountName, FunctionName, Incarnation, InstanceId, NodeId, Ten
 use crate::instances::{Instance, Instances};
 use crate::ledger::{Charge, Command, Period, Selection, Sums, UsageRow};
 use crate::mutant;
-use crate::units::{Hour, Month};
+use crate::units::{Hour, Month, Timestamp};
 use crate::version::SAFE_DEFAULTS_SINCE;
 
 impl ClusterState {
@@ -68,7 +68,16 @@ impl ClusterState {
 
     /// Charges the units of the running requests on the chosen instances for good, because their last rows may never come.
     pub(super) fn settle_running(&mut self, is_chosen: impl Fn(&Instances, InstanceId) -> bool) {
-        for row in self.ledger.running.take(self.clock, |instance| is_chosen(&self.instances, instance)) {
+        for row in self.ledger.running.take(self.clock, |_, instance| is_chosen(&self.instances, instance)) {
+            self.add_row(&row);
+        }
+    }
+
+    /// Charges the units of running requests at their present prices, if others begin by the time `next`.
+    pub(super) fn settle_before_new_prices(&mut self, next: Timestamp) {
+        let has_new_prices =
+            |account: &_, _| next > self.clock && self.plans.next_period(account, self.clock) <= next;
+        for row in self.ledger.running.take(self.clock, has_new_prices) {
             self.add_row(&row);
         }
     }

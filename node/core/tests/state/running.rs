@@ -90,6 +90,19 @@ fn a_running_request_is_charged_until_its_last_row_replaces_that() {
 }
 
 #[test]
+fn a_new_price_leaves_what_a_running_request_has_used() {
+    let (mut world, instance) = shop();
+    let detail = RowDetail { running: tokens(10), ..RowDetail::default() };
+    let rows = vec![row(&world, instance, 0, detail)];
+    record(&mut world, rows);
+    sell(&mut world, 3);
+    let detail = RowDetail { withdrawn: tokens(10), ..RowDetail::default() };
+    let rows = vec![row(&world, instance, 15, detail)];
+    record(&mut world, rows);
+    assert_eq!(lines(&world, "alice"), ["f: 10 tokens = 10", "f: 5 tokens = 15"]);
+}
+
+#[test]
 fn a_stored_response_is_charged_once() {
     use Access::{Creation, Read, ReadOfPaid};
     let (mut world, instance) = shop();
