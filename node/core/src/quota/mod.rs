@@ -166,7 +166,7 @@ pub enum Sale {
     Own,
     /// It pays for them, by its plan or to whoever gets usage events.
     Charged,
-    /// Its plan charges for such units of the same owner, and does not name this function.
+    /// Its plan charges for other units of the same owner, and does not name this function.
     Unpriced,
     Free,
 }

@@ -193,18 +193,17 @@ impl ClusterState {
             return Sale::Own;
         }
         let prices = self.function_prices(account, function, now);
-        if prices.is_some_and(FunctionPrices::charges_units) || self.ledger.export.receiver().is_some() {
-            return Sale::Charged;
-        }
         let owner = self.owner_of(function);
-        let units = || self.units_of(function).into_iter().flatten();
-        let charges_the_same = |other: &FunctionPrices| {
-            Some(&other.owner) == owner.as_ref()
-                && units().any(|unit| other.price_of(unit).is_some_and(|price| !price.is_zero()))
-        };
-        let is_forgotten =
-            prices.is_none() && self.prices_of(account, now).functions.values().any(charges_the_same);
-        if is_forgotten { Sale::Unpriced } else { Sale::Free }
+        let sells_units =
+            |other: &FunctionPrices| Some(&other.owner) == owner.as_ref() && other.charges_units();
+        if prices.is_none() && self.prices_of(account, now).functions.values().any(sells_units) {
+            Sale::Unpriced
+        } else if prices.is_some_and(FunctionPrices::charges_units) || self.ledger.export.receiver().is_some()
+        {
+            Sale::Charged
+        } else {
+            Sale::Free
+        }
     }
 
     /// Whether some plan charges for the units of a function.
