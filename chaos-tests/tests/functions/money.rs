@@ -29,14 +29,19 @@ class Model(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
         asked = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         name = f"resp_{len(stored)}"
-        stored[name] = {"id": name, "object": "response", "usage": {"input_tokens": 0, "output_tokens": 7}}
+        stored[name] = {"id": name, "object": "response", "background": "background" in asked, "usage": {"input_tokens": 0, "output_tokens": 7}}
         self.reply({**stored[name], "usage": None} if asked.get("background") else stored[name])
     def do_GET(self):
         kind, last = self.path.rsplit("/", 1)
         if kind == "/v1/responses":
             return self.reply(stored[last])
-        if kind == "/slow":
+        if kind in ("/slow", "/stated"):
             time.sleep(1)
+        if kind == "/busy":
+            time.sleep(int(last))
+            return self.reply({"usage": {"completion_tokens": 1}})
+        if kind == "/decimal":
+            return self.reply({"usage": {"completion_tokens": float(last)}})
         if kind in ("/whole", "/slow"):
             return self.reply({"usage": {"completion_tokens": int(last), "pages": int(last)}})
         if kind == "/cached":
@@ -45,6 +50,9 @@ class Model(http.server.BaseHTTPRequestHandler):
             return self.reply({"embedding": [1]})
         self.send_response(200)
         self.send_header("Content-Type", "text/event-stream")
+        if kind == "/stated":
+            self.send_header("Muster-Usage", f"pages={last}")
+            last = 1
         self.end_headers()
         for count in range(1, int(last) + 1):
             self.event({"content": "a", **({"usage": {"completion_tokens": count}} if kind == "/running" else {})})
@@ -218,17 +226,58 @@ async fn parallel_streams_share_one_balance() {
 
 #[test(needs(PYTHON))]
 async fn large_requests_after_small_ones_do_not_overdraw() {
-    let shop = Shop::alone(
-        "units = ['pages']\nqueue.max_wait_ms = 20000",
-        "functions.llm.million_units.pages = '1000'",
-    )
-    .await;
-    shop.desk.shell("muster credit add ann 2");
-    for _ in 0..30 {
+    for path in ["slow", "stated"] {
+        let shop = Shop::of_three("units = ['pages']", "functions.llm.million_units.pages = '1000'").await;
+        shop.desk.shell("muster credit add ann 10");
+        shop.desk.cluster.await_applied().await.unwrap();
         assert_eq!(shop.status(1, "whole/1").await, 200);
+        let served = async |count: u64| {
+            let path = format!("{path}/{count}");
+            let statuses = join_all((0..20).map(|at| shop.status(at % 3 + 1, &path))).await;
+            assert!(statuses.iter().all(|status| [200, 429].contains(status)), "{statuses:?}");
+            statuses.iter().filter(|status| **status == 200).count() as u64
+        };
+        assert_eq!(served(100).await, 20, "there is enough for all of them");
+        let large = served(3000).await;
+        assert!((3..=4).contains(&large), "{path}: {large}");
+        let pages = 2001 + 3000 * large;
+        shop.await_usage("what was delivered is charged", |usage| usage.units.get("pages") == Some(&pages))
+            .await;
     }
-    let statuses = join_all((0..20).map(|_| shop.status(1, "slow/1000"))).await;
-    assert_eq!(statuses.iter().filter(|status| **status == 200).count(), 2, "{statuses:?}");
+}
+
+#[test(needs(PYTHON))]
+async fn a_single_request_may_cost_more_than_is_left() {
+    let shop = Shop::alone("units = ['pages']", "functions.llm.million_units.pages = '1000'").await;
+    shop.desk.shell("muster credit add ann 0.5");
+    assert_eq!([shop.status(1, "whole/5000").await, shop.status(1, "whole/1").await], [200, 429]);
+    assert_eq!(shop.total().await.to_string(), "5");
+}
+
+#[test(needs(PYTHON))]
+async fn a_response_that_its_entry_node_has_lost_costs_no_units() {
+    let shop = Shop::of_three(TOKENS, BY_TOKEN).await;
+    let host = shop.host().await;
+    let entry = host % 3 + 1;
+    let crash = async {
+        shop.await_usage("it runs", |usage| usage.busy_ms > 0).await;
+        shop.desk.cluster.kill_host(entry).unwrap();
+    };
+    let (lost, ()) = tokio::join!(shop.get(entry, "busy/8"), crash);
+    assert!(lost.is_err());
+    // It began later, and ends later.
+    assert_eq!(shop.status(host, "busy/9").await, 200);
+    let usage = shop.await_usage("the second is charged", |usage| usage.invocations > 0).await;
+    assert_eq!((usage.invocations, tokens(&usage)), (1, 1));
+}
+
+#[test(needs(PYTHON))]
+async fn a_malformed_report_makes_nothing_free() {
+    let shop = Shop::alone(&format!("{TOKENS}allowed_paths = ['/decimal']"), BY_TOKEN).await;
+    assert_eq!(shop.status(1, "decimal/3600").await, 200);
+    let refusal = shop.get(1, "decimal/0.5").await.unwrap().text().await.unwrap();
+    assert!(refusal.contains("no whole number"), "{refusal}");
+    assert_eq!(tokens(&shop.usage().await.unwrap()), 3600);
 }
 
 #[test(needs(PYTHON))]
@@ -277,10 +326,10 @@ async fn nothing_is_free_unless_someone_has_said_so() {
 async fn a_new_model_is_not_free_because_the_plan_has_forgotten_it() {
     let shop = Shop::alone(TOKENS, BY_TOKEN).await;
     let ask = "MUSTER_KEY=$(cat ann.key) muster invoke new --path /whole/1";
-    shop.desk.shell("cp -r llm new; sed -i s/llm/new/ new/function.toml; muster up new; muster grant ann new; muster invoke new --path /whole/1");
+    shop.desk.shell("cp -r llm new; sed -i 's/llm/new/; s/completion_tokens/pages/' new/function.toml; muster up new; muster grant ann new; muster invoke new --path /whole/1");
     let (_, said) = shop.desk.shell(&format!("! {ask}"));
     assert!(said.contains("functions.new.million_units"), "{said}");
-    let free = "echo; echo \"functions.new.million_units.completion_tokens = '0'\"";
+    let free = "echo; echo \"functions.new.million_units.pages = '0'\"";
     shop.desk.shell(&format!("(cat plan/plan.toml; {free}) | muster plans set -; {ask}"));
 }
 
@@ -331,4 +380,6 @@ async fn a_range_within_an_hour_is_honoured_or_refused() {
     // One of these is in the minute of the request.
     let (_, said) = shop.desk.shell(&format!("! muster usage --from {before:.3} --to {after:.3}"));
     assert!(said.contains("within a minute") && said.contains("the nearest bounds are"), "{said}");
+    let (_, said) = shop.desk.shell("! muster usage --from 10m --to 20m");
+    assert!(said.contains("later than `to`"), "{said}");
 }

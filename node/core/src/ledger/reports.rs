@@ -33,9 +33,7 @@ pub enum Access {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Reports {
-    /// How many requests have reported units.
-    requests: u64,
-    /// The month of the last one.
+    /// The month of the last request with units.
     month: Month,
     largest: UnitCounts,
     /// That of the last month with requests before `month`. So one huge request is forgotten again.
@@ -55,12 +53,9 @@ struct Charged {
 pub(crate) type ReportsByFunction = Map<FunctionName, Reports>;
 
 impl Reports {
-    pub(crate) fn requests(&self) -> u64 {
-        self.requests
-    }
-
-    pub(crate) fn largest(&self, unit: &UnitName) -> u64 {
-        self.largest.get(unit).max(self.largest_before.get(unit))
+    /// `None` until the function has reported any unit.
+    pub(crate) fn largest(&self, unit: &UnitName) -> Option<u64> {
+        (!self.largest.is_empty()).then(|| self.largest.get(unit).max(self.largest_before.get(unit)))
     }
 
     /// Notes the row of one request, and takes off its units what was charged for the same response before.
@@ -70,7 +65,6 @@ impl Reports {
             if std::mem::replace(&mut self.month, month) != month {
                 self.largest_before = std::mem::take(&mut self.largest);
             }
-            self.requests += 1;
             self.largest.raise_to(units);
         }
         let Some(StoredResponse { key, access, is_by_customer }) = row.detail.stored else { return };

@@ -14,9 +14,8 @@ const CALLS_BESIDE: u128 = 1000;
 const TEMPLATE_TOKENS: u64 = 256;
 /// The tokens that are expected of one choice whose request sets no limit.
 const GENERATED_TOKENS: u64 = 8192;
-/// The least count of another unit that is expected, until a function has reported for [`FIRST_REQUESTS`].
+/// The count of another unit that is expected until a function has reported.
 const FIRST_COUNT: u64 = 1000;
-const FIRST_REQUESTS: u64 = 100;
 /// The least time that is reserved for a response that may outlast its deadline: its host needs that long to renew the reservation.
 const STREAM_MIN: Millis = Millis::from_secs(1);
 
@@ -79,13 +78,12 @@ impl Call<'_> {
 
     /// The most that the call is expected to report of a unit.
     fn count(&self, unit: &UnitName) -> u64 {
-        let largest = self.reports.map_or(0, |reports| reports.largest(unit));
+        let largest = self.reports.and_then(|reports| reports.largest(unit));
         if !is_tokens(unit) {
-            let is_new = self.reports.is_none_or(|reports| reports.requests() < FIRST_REQUESTS);
-            return if is_new { largest.max(FIRST_COUNT) } else { largest };
+            return largest.unwrap_or(FIRST_COUNT);
         }
         let prompt = self.tokens.prompt_bytes.saturating_add(TEMPLATE_TOKENS);
-        let generated = self.tokens.generated.unwrap_or(largest.max(GENERATED_TOKENS));
+        let generated = self.tokens.generated.unwrap_or(largest.unwrap_or(0).max(GENERATED_TOKENS));
         let each = if is_generated_tokens(unit) {
             generated
         } else if has_word(unit, ["prompt", "input", "cache"]) {

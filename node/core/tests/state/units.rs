@@ -213,8 +213,8 @@ fn a_request_reserves_what_it_may_cost() {
     }
     let instance = place(&mut world, "f");
     let reserved = |world: &World| reservation(world, &["unpriced"], None, 1);
-    (0..99).for_each(|_| invoke(&mut world, "f", instance, 10));
-    assert_eq!(reserved(&world), "1032", "the first requests say little");
+    invoke(&mut world, "f", instance, 10);
+    assert_eq!(reserved(&world), "42", "small requests run side by side from the second on");
     invoke(&mut world, "f", instance, 70);
     (0..50).for_each(|_| invoke(&mut world, "f", instance, 10));
     assert_eq!(reserved(&world), "102", "the largest count");

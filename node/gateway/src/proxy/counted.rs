@@ -12,7 +12,9 @@ use http::response::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::{Frame, SizeHint};
+use muster_api::ErrorCode;
 use muster_core::quota::Sale;
+use muster_net::shards::Local;
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
@@ -25,8 +27,8 @@ use crate::proxy::attempt::Message;
 use crate::proxy::incoming::Incoming;
 use crate::proxy::metering::Billing;
 use crate::proxy::request_body::RequestBody;
-use crate::proxy::sold::{SoldRequest, not_priced, not_sold};
-use crate::running::Tab;
+use crate::proxy::sold::{SoldRequest, not_priced, not_readable, not_sold};
+use crate::running::{Tab, Tabs};
 use crate::units::Units;
 use crate::units::request::{Asked, Uncountable};
 use crate::units::stored::Identity;
@@ -43,6 +45,8 @@ pub(crate) struct CountedRequest {
     pub(crate) headers: HeaderMap,
     /// `None` if the request is free anyway.
     pub(crate) sold: Option<Arc<SoldRequest>>,
+    is_customer: bool,
+    tabs: Local<Tabs>,
     unasked: Unasked,
     has_several_choices: bool,
     /// The part of [`Units::room`] that the buffered body takes.
@@ -83,6 +87,8 @@ impl CountedRequest {
         let mut request = CountedRequest {
             headers,
             sold,
+            is_customer,
+            tabs: gateway.tabs.local().clone(),
             unasked: Unasked::default(),
             has_several_choices: false,
             room: None,
@@ -148,7 +154,9 @@ impl CountedRequest {
             let has_report = tab.tally().is_some_and(|tally| tally.has_report());
             return if needs_report && !has_report { Err(refusal()) } else { Ok(incoming) };
         }
-        let is_held = !is_streamed(&head.headers) && (needs_report || self.has_several_choices);
+        let may_be_charged = self.is_customer && tab.tally().is_some_and(|tally| tally.reads_body());
+        let is_held =
+            !is_streamed(&head.headers) && (needs_report || may_be_charged || self.has_several_choices);
         let is_whole = head.headers.contains_key(CONTENT_LENGTH) || self.has_several_choices;
         let filter = if is_event_stream(&head.headers) { self.unasked.filter() } else { None };
         if filter.is_some() {
@@ -163,22 +171,39 @@ impl CountedRequest {
             filter,
             ahead: VecDeque::new(),
         });
+        let mut has_ended = false;
         if is_held {
             let until = if is_whole { limits.deadline() } else { Instant::now() + HELD_MAX };
             let holding = timeout_at(until, response.hold(self.has_several_choices));
-            let has_ended = limits.apply(holding).await == Ok(Ok(true));
-            let tally = tab.tally().expect("its function has units");
+            has_ended = limits.apply(holding).await == Ok(Ok(true));
+        }
+        if let Some(tally) = tab.tally() {
+            let is_sold = self.is_customer && self.sold.is_some() && head.status.is_success();
             if tally.is_of_first_choice {
+                let detail = Uncountable::SeveralChoices.to_string();
+                return Err(InvocationError::started(ErrorKind::Malformed, detail));
+            } else if is_sold && tally.is_malformed() {
                 return Err(InvocationError::started(
-                    ErrorKind::Malformed,
-                    Uncountable::SeveralChoices.to_string(),
+                    ErrorKind::Forbidden,
+                    not_readable(&tab.billing.function),
                 ));
             } else if needs_report && has_ended && tally.is_uncounted() {
                 return Err(refusal());
             }
         }
+        if !self.tabs.is_afforded(&tab).await {
+            return Err(withheld());
+        }
         Ok(Incoming::Counted(response))
     }
+}
+
+fn withheld() -> InvocationError {
+    let detail = "other requests of the account have taken the rest of its budget or credit, so this response is withheld, \
+                  and its units are not charged";
+    InvocationError::started(ErrorKind::RateLimited, detail)
+        .with_code(ErrorCode::BudgetExhausted)
+        .retry_after(SOON_S)
 }
 
 fn interrupted(interruption: Interruption) -> InvocationError {

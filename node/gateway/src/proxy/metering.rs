@@ -247,7 +247,7 @@ impl AttemptMeter {
             sold.note_end(&self.tab, &slot.instance);
         }
         let ending = Ending { at: now, busy, usage: self.usage(outcome) };
-        if self.tab.is_entry_doubtful()
+        if (self.tab.is_entry_doubtful() || self.tabs.is_in_excess(&self.tab))
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             let recording =
@@ -336,7 +336,13 @@ async fn record_after_asking(
     slot: SlotGuard,
 ) -> Result<(), MeterError> {
     let mut slot = Some(slot);
-    let has_lasted = tabs.has_lasted(tab.billing.entry, tab.began, &mut slot).await;
+    let has_lasted =
+        !tab.is_entry_doubtful() || tabs.has_lasted(tab.billing.entry, tab.began, &mut slot).await;
+    if has_lasted && tabs.is_in_excess(&tab) {
+        // Other callers must not wait for this account's balance.
+        slot = None;
+        tabs.is_afforded(&tab).await;
+    }
     let recording = record(&tabs, &tab, ending, has_lasted);
     drop(slot);
     OptionFuture::from(recording).await.unwrap_or(Ok(()))

@@ -127,9 +127,15 @@ pub(crate) fn not_sold(function: &FunctionName) -> String {
     )
 }
 
+pub(crate) fn not_readable(function: &FunctionName) -> String {
+    format!(
+        "`{function}` has sent a malformed report of its units, such as a count that is no whole number: its log has the details"
+    )
+}
+
 pub(crate) fn not_priced(function: &FunctionName) -> String {
     format!(
-        "your plan charges for such units, but has no price for those of `{function}`: an admin must set `functions.{function}.million_units`, to \"0\" if they are free"
+        "your plan charges for units, but has no price for those of `{function}`: an admin must set `functions.{function}.million_units`, to \"0\" if they are free"
     )
 }
 

@@ -45,6 +45,16 @@ impl Funds {
         Funds { reservation, granted, ..Funds::default() }
     }
 
+    pub(super) fn granted(&self) -> Decimal {
+        self.granted
+    }
+
+    /// Replaces the reservation with one that is larger by `more`.
+    pub(super) fn extend(&mut self, more: Decimal, reserve: impl FnOnce(Decimal) -> Arc<dyn Reservation>) {
+        self.granted = self.granted.plus(more);
+        self.reservation = Some(reserve(self.granted.minus(self.released)));
+    }
+
     /// The cost of what a record would have now.
     pub(super) fn recordable(&self, with_units: bool) -> Decimal {
         if with_units { self.cost.time.plus(self.cost.units) } else { self.cost.time }

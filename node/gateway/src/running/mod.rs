@@ -1,9 +1,10 @@
 //! Records the usage of attempts while they run, and keeps their reservations ahead of their cost.
 //!
-//! Each attempt has a [`Tab`]. A short one is recorded only at its end. `funds` renews its reservation, and `entry` finds out whether
-//! the node that has forwarded it is still there.
+//! Each attempt has a [`Tab`]. A short one is recorded only at its end. `funds` renews its reservation, `excess` withholds a response
+//! that its account cannot pay, and `entry` finds out whether the node that has forwarded it is still there.
 
 mod entry;
+mod excess;
 mod funds;
 mod tab;
 

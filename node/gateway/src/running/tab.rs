@@ -10,6 +10,7 @@ use muster_core::ledger::{UnitCounts, Usage, UsageRow};
 use muster_core::plans::Decimal;
 use muster_core::version::SAFE_DEFAULTS_SINCE;
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::entry::Presence;
@@ -30,6 +31,8 @@ pub(crate) struct Tab {
     /// Whether the caller has got the head of the response. Otherwise nothing after the deadline is charged.
     has_begun: AtomicBool,
     is_unfunded: AtomicBool,
+    /// False if the response is withheld, so that its units are not charged.
+    pub(super) is_afforded: OnceCell<bool>,
     state: Mutex<State>,
 }
 
@@ -82,6 +85,7 @@ impl Tab {
             tally,
             has_begun: AtomicBool::new(false),
             is_unfunded: AtomicBool::new(false),
+            is_afforded: OnceCell::new(),
             state: Mutex::new(state),
         }
     }
@@ -89,6 +93,11 @@ impl Tab {
     #[inline]
     pub(crate) fn tally(&self) -> Option<MutexGuard<'_, ReportedUnits>> {
         self.tally.as_ref().map(|tally| tally.lock())
+    }
+
+    #[inline]
+    pub(super) fn has_units(&self) -> bool {
+        self.tally.is_some()
     }
 
     pub(crate) fn begin_response(&self) {
@@ -146,7 +155,12 @@ impl Tab {
         let mut row = self.row(meter);
         row.usage = usage;
         let is_late = !self.has_begun() && at >= self.deadline && row.usage.failures > 0;
-        if let Some(tally) = self.tally().filter(|_| has_lasted && !is_late) {
+        let is_withheld = self.is_afforded.get() == Some(&false);
+        if has_lasted
+            && !is_late
+            && !is_withheld
+            && let Some(tally) = self.tally()
+        {
             row.usage.units = tally.charged();
             row.detail.stored = tally.stored();
         }
@@ -179,7 +193,10 @@ impl Tab {
     }
 
     pub(super) fn units_so_far(&self) -> UnitCounts {
-        self.tally().filter(|_| self.has_begun()).map(|tally| tally.so_far()).unwrap_or_default()
+        match self.tally() {
+            Some(tally) if self.has_begun() => tally.so_far(),
+            _ => UnitCounts::default(),
+        }
     }
 
     pub(super) fn busy_ms(&self, state: &State, now: Instant) -> u64 {

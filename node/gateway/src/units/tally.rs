@@ -17,7 +17,7 @@ use muster_core::quota::estimate::{is_generated_tokens, is_tokens};
 use super::Units;
 use super::request::{Asked, Server};
 use super::scanner::{Scanner, Value};
-use super::tokens::{Delivery, TokenReports, count_at, is_of_first_choice};
+use super::tokens::{Delivery, TokenReports, count_at, is_of_first_choice, whole_number};
 
 pub(super) type Counts = BTreeMap<UnitName, u64>;
 
@@ -127,6 +127,16 @@ impl ReportedUnits {
 
     pub(crate) fn has_report(&self) -> bool {
         !self.counts(Delivery::default()).is_empty()
+    }
+
+    /// Whether its body can have a report.
+    pub(crate) fn reads_body(&self) -> bool {
+        self.scanner.is_some()
+    }
+
+    /// Whether a malformed report has left nothing to charge.
+    pub(crate) fn is_malformed(&self) -> bool {
+        (self.is_header_bad || self.is_body_bad) && !self.has_report()
     }
 
     /// Whether the response has succeeded and was read to its end without a report of any declared unit.
@@ -246,6 +256,7 @@ impl ReportedUnits {
                 item.split_once('=').ok_or_else(|| format!("{} is not NAME=COUNT", quoted(item)))?;
             let name = name.trim();
             let digits = digits.trim();
+            let digits = digits.strip_suffix(".0").unwrap_or(digits);
             let parsed = if digits.starts_with('+') { None } else { digits.parse().ok() };
             let count = checked(name, parsed)?;
             match self.units.names.get(name) {
@@ -311,7 +322,7 @@ impl ReportedUnits {
     fn parse_object(&self, object: &serde_json::Value) -> Result<Counts, String> {
         let reported = self.units.names.iter().filter(|name| !object[name.as_str()].is_null());
         reported
-            .map(|name| Ok((name.clone(), checked(name.as_str(), object[name.as_str()].as_u64())?)))
+            .map(|name| Ok((name.clone(), checked(name.as_str(), whole_number(&object[name.as_str()]))?)))
             .collect()
     }
 }
@@ -373,6 +384,7 @@ mod tests {
         for (header, counts, complaints) in [
             ("pages=2, completion_tokens = 40,", "completion_tokens=40 pages=2", 0),
             ("pages=0", "", 0),
+            ("pages=3600.0", "pages=3600", 0),
             ("pages=1000000000000", "pages=1000000000000", 0),
             ("pages=2, words=3", "pages=2", 1),
             ("pages=1000000000001", "", 1),
@@ -400,6 +412,13 @@ mod tests {
             (&[JSON], r#"{"usage":{"pages":3,"completion_tokens":null}}"#, "pages=3", 0),
             (&[JSON], r#"{"usage":{"pages":3,"completion_tokens":"7"}}"#, "", 1),
             (&[JSON, (USAGE, "pages=5")], r#"{"usage":{"pages":-1}}"#, "pages=5", 1),
+            (
+                &[JSON],
+                r#"{"usage":{"pages":3600.0,"completion_tokens":1e2}}"#,
+                "completion_tokens=100 pages=3600",
+                0,
+            ),
+            (&[JSON], r#"{"usage":{"pages":0.5}}"#, "", 1),
             (&[JSON], "{}", "", 0),
         ] {
             assert_eq!(tally(headers, body, false), (counts.to_owned(), complaints), "{headers:?} {body}");

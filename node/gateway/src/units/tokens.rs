@@ -242,7 +242,14 @@ fn tokens_of(report: &Value) -> Tokens {
 /// The count at a path with dots.
 pub(super) fn count_at(report: &Value, path: &str) -> Option<u64> {
     let value = path.split('.').try_fold(report, |value, key| value.get(key))?;
-    value.as_u64().filter(|count| *count <= UNIT_COUNT_MAX)
+    whole_number(value).filter(|count| *count <= UNIT_COUNT_MAX)
+}
+
+/// In JSON, `3600.0` is the same number as `3600`.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the cast saturates")]
+pub(super) fn whole_number(value: &Value) -> Option<u64> {
+    let number = value.as_f64()?;
+    (number >= 0.0 && number.fract() == 0.0).then_some(number as u64)
 }
 
 fn sum(left: Tokens, right: Tokens) -> Tokens {
