@@ -107,7 +107,8 @@ impl Calls {
             }
             code => ended(FAILED, Some(format!("the command exited with code {code}"))),
         };
-        Attempt { ran: began.map(|began| began.elapsed()), ..attempt }
+        // As in cron: half of its work may be done, and the next run comes anyway.
+        Attempt { ran: began.map(|began| began.elapsed()), is_final: code != 0, ..attempt }
     }
 
     async fn place(&self, call: &Call, number: u64) -> Result<InstanceId, (u16, String)> {

@@ -33,6 +33,8 @@ pub(super) struct Attempt {
     pub(super) problem: Option<String>,
     /// Whether it is certain that the function did not receive the request.
     pub(super) not_started: bool,
+    /// Whether it is not retried, whatever its status is.
+    pub(super) is_final: bool,
     pub(super) retry_after: Option<Duration>,
     /// Set if the function may have got a job, and has not responded completely.
     pub(super) broken_off: Option<BrokenOff>,

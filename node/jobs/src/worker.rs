@@ -158,9 +158,12 @@ impl Calls {
                 Err(problem) => Attempt::failed(problem.to_string()),
             };
             let now = self.consensus.now();
-            let after = self
-                .consensus
-                .with_state(|state| state.after_attempt(call, attempt.result(), now, random::id()));
+            let after = if attempt.is_final {
+                NextStep::Dead
+            } else {
+                self.consensus
+                    .with_state(|state| state.after_attempt(call, attempt.result(), now, random::id()))
+            };
             let pause = attempt.retry_after.filter(|pause| {
                 matches!(after, NextStep::Postpone { .. })
                     && !call.is_ahead()
@@ -318,6 +321,7 @@ impl Calls {
                     problem: failure.map(|_| problem_of(&answer)),
                     answer: Some(answer),
                     not_started,
+                    is_final: false,
                     retry_after,
                     broken_off: if failure.is_some() && !not_started {
                         broken_off(attempted.has_crashed)

@@ -120,9 +120,9 @@ impl Printed for Overlap {}
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub enum CatchUp {
     /// They are skipped.
-    #[default]
     None,
     /// Only the newest one runs.
+    #[default]
     One,
     /// All of them run, one after the other unless `overlap` is `allow`.
     All,
