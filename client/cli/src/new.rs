@@ -123,7 +123,6 @@ mod tests {
             let file = function_file::parse(&text.replace(NAME, "a-b"), false).unwrap();
             assert_eq!(file.name, "a-b");
             assert!(file.spec.scaling.sleep_after_ms.is_some() && file.spec.close_old_versions);
-            assert_eq!(file.spec.stream_idle_ms, Some(60_000));
             assert_eq!(file.spec.image.is_some(), *language == Language::Docker);
             // The settings in comments are valid too, and have the default values.
             let all = text.replace(NAME, "a-b").replace("\n# ", "\n").replace("Some settings", "# ");

@@ -26,6 +26,8 @@ use crate::{Settings, describe};
 const BUFFERED_MAX_BYTES: usize = 1 << 20;
 /// With `stream_idle_ms`, output is held back for only this long. A program that prints an error and exits still gets a 500.
 const HELD_MAX: Duration = Duration::from_millis(250);
+/// The default of `stream_idle_ms`.
+const STREAM_IDLE: Duration = Duration::from_secs(60);
 const PIECE_BYTES: usize = 64 << 10;
 /// How much of the answer of a program that fails goes to the log.
 const LOGGED_MAX_BYTES: usize = 4 << 10;
@@ -76,8 +78,12 @@ pub(crate) async fn answer(settings: &Settings, request: Request) -> Result<Resp
         if buffered.len() > BUFFERED_MAX_BYTES {
             break false;
         }
-        if settings.stream_idle.is_some() && held_until.is_none() {
-            held_until = Some(Instant::now() + HELD_MAX.min(settings.timeout / 2));
+        let now = Instant::now();
+        if settings.stream_idle.is_some() {
+            held_until.get_or_insert(now + HELD_MAX.min(settings.timeout / 2));
+        } else if now - began >= settings.timeout / 2 {
+            // It still flows, so it is sent rather than timed out.
+            held_until = Some(call.deadline - settings.timeout / 10);
         }
     };
     let lines = headers.read();
@@ -85,7 +91,7 @@ pub(crate) async fn answer(settings: &Settings, request: Request) -> Result<Resp
     let mut response = if is_complete {
         Response::new(buffered.clone().into())
     } else {
-        Response::new(stream(buffered.clone(), call, headers, settings.stream_idle))
+        Response::new(stream(buffered.clone(), call, headers, settings.stream_idle.unwrap_or(STREAM_IDLE)))
     };
     set_head(&mut response, &lines)?;
     if !response.headers().contains_key(header::CONTENT_TYPE) && !buffered.is_empty() {
@@ -226,14 +232,12 @@ async fn upload(
 
 /// Sends the rest of an answer while the program writes it. Each piece moves the deadline to at least `idle` from now. Before the
 /// first deadline, the node decides how long a pause may be.
-fn stream(buffered: Bytes, mut call: RequestProcess, mut headers: SidePipe, idle: Option<Duration>) -> Body {
+fn stream(buffered: Bytes, mut call: RequestProcess, mut headers: SidePipe, idle: Duration) -> Body {
     let (sender, body) = Body::channel();
     tokio::spawn(async move {
         let mut piece = buffered;
         while sender.send(piece).await {
-            if let Some(idle) = idle {
-                call.deadline = call.deadline.max(Instant::now() + idle);
-            }
+            call.deadline = call.deadline.max(Instant::now() + idle);
             let next = tokio::select! {
                 next = call.next_in_time() => next,
                 () = sender.closed() => return,

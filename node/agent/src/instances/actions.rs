@@ -532,7 +532,7 @@ fn is_awaited(state: &ClusterState, id: InstanceId, instance: &Instance) -> bool
 fn may_finish_streams(state: &ClusterState, id: InstanceId) -> bool {
     let Some(instance) = state.instances.get(id) else { return false };
     let Some(function) = state.functions.get(instance.function.as_str()) else { return false };
-    let streams = |spec: Arc<Spec>| spec.traffic.stream_idle.is_some() && !spec.has_local_volumes();
+    let streams = |spec: Arc<Spec>| !spec.has_local_volumes();
     instance.tenant.is_none()
         && !is_awaited(state, id, instance)
         && spec_of(state, instance).is_some_and(streams)

@@ -89,12 +89,12 @@ pub struct FunctionSpec {
     #[cfg_attr(feature = "openapi", schema(default = defaults::concurrency))]
     pub concurrency: u32,
     /// The time limit of an invocation, in milliseconds: 1 to 86,400,000, so an invocation may run for up to 24 hours. The wait
-    /// for a slot or a cold start does not count, and has the same limit. Without `stream_idle_ms`, it also ends downloads, event streams and WebSockets.
+    /// for a slot or a cold start does not count, and has the same limit. A response that has begun may outlast it.
     #[serde(default = "defaults::timeout_ms")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::timeout_ms))]
     pub timeout_ms: u64,
     /// Once a response has begun, this limits its pauses in place of `timeout_ms`, in milliseconds: 1 to 86,400,000. The response
-    /// then ends at the latest 24 hours after `timeout_ms`. `muster new` and `muster up` write it for new projects.
+    /// then ends at the latest 24 hours after `timeout_ms`. If absent, 60,000, but no pause ends a response before `timeout_ms`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream_idle_ms: Option<u64>,
     /// How long an instance may take from launch to ready, in milliseconds: 1 to 3,600,000 (one hour).

@@ -12,6 +12,8 @@ use crate::ledger::UNITS_MAX;
 use crate::units::Millis;
 use crate::version::Version;
 
+/// The default of [`Traffic::stream_idle`].
+pub const STREAM_IDLE: Millis = Millis::from_secs(60);
 /// From this version on, a spec may set [`Traffic::stream_idle`].
 pub const STREAM_IDLE_SINCE: Version = Version(19);
 /// The highest value of both limits on anonymous requests.
@@ -54,7 +56,7 @@ pub struct Traffic {
     /// What callers who do not manage the function may request. `None`: every path.
     #[serde(with = "Since::<19>")]
     pub allowed_paths: Option<PathPrefixes>,
-    /// The longest pause of a response that has begun. `None`: the function's timeout covers the whole response.
+    /// The longest pause of a response that has begun. `None`: [`STREAM_IDLE`], and any pause until the function's timeout.
     #[serde(with = "Since::<19>")]
     pub stream_idle: Option<Millis>,
     /// Where the function counts as public.

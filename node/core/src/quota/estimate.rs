@@ -16,7 +16,7 @@ const TEMPLATE_TOKENS: u64 = 256;
 const GENERATED_TOKENS: u64 = 8192;
 /// The count of another unit that is expected until a function has reported.
 const FIRST_COUNT: u64 = 1000;
-/// The least time that is reserved for a response that may outlast its deadline: its host needs that long to renew the reservation.
+/// The least time that is reserved, because a response may outlast its deadline: its host needs that long to renew the reservation.
 const STREAM_MIN: Millis = Millis::from_secs(1);
 
 /// What a request says about the tokens that it needs.
@@ -68,8 +68,7 @@ impl Call<'_> {
     /// The price of the invocation, of its whole time limit, and of its units.
     pub(crate) fn cost(&self, prices: &Prices) -> Decimal {
         let own = prices.functions.get(self.function).filter(|own| own.owner == *self.owner);
-        let least = if self.spec.traffic.stream_idle.is_some() { STREAM_MIN } else { Millis::ZERO };
-        let time = self.spec.time_limit().max(least);
+        let time = self.spec.time_limit().max(STREAM_MIN);
         let units = self.spec.traffic.units.iter().map(|unit| (unit, self.count(unit).min(UNIT_COUNT_MAX)));
         invocation_cost(prices, own, self.used, CALLS_BESIDE)
             .plus(busy_cost(prices, self.used, self.spec.memory_mb.into(), time, CALLS_BESIDE))

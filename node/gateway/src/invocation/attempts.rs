@@ -26,6 +26,13 @@ use crate::remote::client::Destination;
 /// How often an idempotent function may run for one invocation.
 const RUNS_MAX: u32 = 3;
 
+/// What applies to one attempt.
+struct Terms {
+    deadline: Instant,
+    may_retry: bool,
+    is_limited: bool,
+}
+
 impl Invocation<'_> {
     /// `wait` is set to the time from when the request was first queued until it got its last slot, or gave up.
     pub(super) fn serve(
@@ -93,7 +100,8 @@ impl Invocation<'_> {
             let is_repeatable = self.spec.idempotent && self.job().is_none();
             let may_retry = is_repeatable && self.request.payload.is_replayable() && runs + 1 < RUNS_MAX;
             held.set_sent(true);
-            let error = match self.attempt(route, flight, queued_at, deadline, may_retry, body).await {
+            let terms = Terms { deadline, may_retry, is_limited: held.limited.is_some() };
+            let error = match self.attempt(route, flight, queued_at, terms, body).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
@@ -125,8 +133,7 @@ impl Invocation<'_> {
         route: Route,
         mut flight: Flight<'_>,
         queued_at: Option<Instant>,
-        deadline: Instant,
-        may_retry: bool,
+        Terms { deadline, may_retry, is_limited }: Terms,
         body: RequestBody,
     ) -> Result<Response<ResponseBody>, InvocationError> {
         let Gateway { remote, metrics, .. } = &**self.gateway;
@@ -139,7 +146,7 @@ impl Invocation<'_> {
             billing: self.billing(may_retry),
             queued_at,
             deadline: job.map_or(deadline, |job| Instant::now() + job.limit),
-            streaming: self.streaming(),
+            streaming: self.streaming(is_limited),
             client: self.caller.connection().cloned(),
             version: self.callee.version,
             job,

@@ -3,15 +3,17 @@
 
 use std::time::Duration;
 
+use muster_core::units::Millis;
+
 use super::Invocation;
 use crate::admission::admit::{check_owner, permitted};
 use crate::proxy::progress::{Permission, Streaming};
 
 impl Invocation<'_> {
-    /// `None` if the deadline applies to the whole response.
-    pub(super) fn streaming(&self) -> Option<Streaming> {
-        let idle = self.spec.traffic.stream_idle?;
-        Some(Streaming::at_entry(idle.to_duration(), self.permission()))
+    /// `is_limited`: whether a limit has admitted the request.
+    pub(super) fn streaming(&self, is_limited: bool) -> Streaming {
+        let idle = self.spec.traffic.stream_idle.map(Millis::to_duration);
+        Streaming::at_entry(idle, (is_limited || self.caller.is_background()).then(|| self.permission()))
     }
 
     /// It does not need the node's permission lease, so that an election cuts no stream.

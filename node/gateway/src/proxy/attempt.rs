@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::instance::jobs::TimedJob;
 use crate::proxy::metering::Billing;
-use crate::proxy::progress::{Progress, Streaming};
+use crate::proxy::progress::Streaming;
 use crate::proxy::request_body::RequestBody;
 use crate::proxy::tunnel::Upgrade;
 
@@ -21,20 +21,13 @@ pub(crate) struct Attempt<'a> {
     pub(crate) queued_at: Option<Instant>,
     pub(crate) deadline: Instant,
     /// Replaces the deadline once the response has begun.
-    pub(crate) streaming: Option<Streaming>,
+    pub(crate) streaming: Streaming,
     /// The connection that the response goes to. Aborted if the client does not read it in time.
     pub(crate) client: Option<Arc<ClientConnection>>,
     /// The version that the request names. `None`: the current one.
     pub(crate) version: Option<u64>,
     pub(crate) job: Option<TimedJob>,
     pub(crate) affinity: Option<&'a Affinity>,
-}
-
-impl Attempt<'_> {
-    /// `None` if the deadline applies to the whole response.
-    pub(crate) fn take_progress(&mut self) -> Option<Box<Progress>> {
-        Some(Progress::new(self.streaming.take()?, self.deadline, self.billing.is_result_kept))
-    }
 }
 
 /// The request for the function. It borrows what it can, because each step copies it.

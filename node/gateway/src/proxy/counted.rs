@@ -145,7 +145,7 @@ impl CountedRequest {
         incoming: Incoming,
         instance: &Arc<Instance>,
         tab: Arc<Tab>,
-        idle: Option<Duration>,
+        idle: Duration,
         limits: &mut Limits,
     ) -> Result<Incoming, InvocationError> {
         let needs_report = self.sold.as_ref().is_some_and(|sold| sold.needs_report(head));
@@ -167,7 +167,7 @@ impl CountedRequest {
             instance: Arc::clone(instance),
             tab: Arc::clone(&tab),
             is_read_on: true,
-            reads_for: idle.unwrap_or_default(),
+            reads_for: idle,
             filter,
             ahead: VecDeque::new(),
         });

@@ -37,6 +37,7 @@ use crate::proxy::incoming::Incoming;
 use crate::proxy::instance_call::{InstanceCall, InstanceResponse};
 use crate::proxy::job::{RECORDING_TIME, begin_job, require_lease};
 use crate::proxy::metering::{AttemptMeter, Outcome};
+use crate::proxy::progress::Progress;
 use crate::proxy::request_body::{RequestBody, StreamedBody};
 use crate::proxy::response_body::ResponseBody;
 use crate::proxy::tcp;
@@ -74,9 +75,7 @@ pub(crate) async fn forward(
     if let Some(timed) = attempt.job {
         job = Some(Box::pin(begin_job(gateway, &instance, timed)).await?);
         attempt.deadline = Instant::now() + timed.limit;
-        if let Some(streaming) = &mut attempt.streaming {
-            require_lease(gateway, streaming);
-        }
+        require_lease(gateway, &mut attempt.streaming);
     }
     instance.note_deadline(attempt.deadline);
     let mut limits = Limits::new(attempt.deadline, Arc::clone(&instance.removal));
@@ -92,8 +91,8 @@ pub(crate) async fn forward(
             CountedRequest::prepare(gateway, &instance, &attempt.billing, &mut message, &mut limits);
         (counted, tally) = Some(Box::pin(preparing).await.map_err(|error| error.at(location))?).unzip();
     }
-    let idle = attempt.streaming.as_ref().map(|streaming| streaming.idle);
-    let mut progress = attempt.take_progress();
+    let idle = attempt.streaming.idle;
+    let mut progress = Progress::new(attempt.streaming, attempt.deadline, attempt.billing.is_result_kept);
     let mut message =
         Message { headers: counted.as_ref().map_or(message.headers, |it| &it.headers), ..message };
     // Before metering starts, so that callers are not billed for it.
@@ -204,9 +203,7 @@ pub(crate) async fn forward(
         incoming = screening.await.map_err(|error| error.at(location))?;
     }
     tab.begin_response();
-    if let Some(progress) = &mut progress {
-        progress.tab = Some(tab);
-    }
+    progress.tab = Some(tab);
     if let Some(session) = attempt.affinity.and_then(|affinity| Session::of_response(affinity, &head.headers))
     {
         instance.sessions.insert(session, ());

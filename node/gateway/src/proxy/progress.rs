@@ -1,9 +1,10 @@
-//! The limits of a response that has begun, for a function with `stream_idle_ms`. They replace the attempt's deadline, and the
+//! The limits of a response that has begun. They replace the attempt's deadline, and the
 //! time after that deadline is the response's *overtime*.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_core::functions::STREAM_IDLE;
 use muster_net::ClientConnection;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -26,6 +27,8 @@ pub(crate) type Permission = Box<dyn FnMut(Duration) -> bool + Send + Sync>;
 
 /// What applies to an attempt's response once it has begun.
 pub(crate) struct Streaming {
+    /// `stream_idle_ms`. Without it, the rules apply only during overtime.
+    pub(crate) stated_idle: Option<Duration>,
     /// The longest pause of the function.
     pub(crate) idle: Duration,
     /// How far the reader may fall behind. `None` if the reader is the entry node, which limits its own.
@@ -34,12 +37,14 @@ pub(crate) struct Streaming {
 }
 
 impl Streaming {
-    pub(crate) fn at_entry(idle: Duration, permission: Permission) -> Self {
-        Streaming { idle, lag_max: Some(idle.clamp(LAG_MIN, LAG_MAX)), permission: Some(permission) }
+    pub(crate) fn at_entry(stated_idle: Option<Duration>, permission: Option<Permission>) -> Self {
+        let rules = Streaming::at_host(stated_idle);
+        Streaming { lag_max: Some(rules.idle.clamp(LAG_MIN, LAG_MAX)), permission, ..rules }
     }
 
-    pub(crate) fn at_host(idle: Duration) -> Self {
-        Streaming { idle, lag_max: None, permission: None }
+    pub(crate) fn at_host(stated_idle: Option<Duration>) -> Self {
+        let idle = stated_idle.unwrap_or(STREAM_IDLE.to_duration());
+        Streaming { stated_idle, idle, lag_max: None, permission: None }
     }
 }
 
@@ -48,7 +53,7 @@ pub(crate) struct Progress {
     rules: Streaming,
     deadline: Instant,
     /// Whether the rules apply only during overtime. A job may print a line and then work in silence.
-    is_result_kept: bool,
+    is_patient: bool,
     next_check: Instant,
     /// Since when the reader waits for the function.
     paused_since: Option<Instant>,
@@ -64,9 +69,9 @@ pub(crate) struct Progress {
 impl Progress {
     pub(crate) fn new(rules: Streaming, deadline: Instant, is_result_kept: bool) -> Box<Self> {
         Box::new(Progress {
+            is_patient: is_result_kept || rules.stated_idle.is_none(),
             rules,
             deadline,
-            is_result_kept,
             next_check: deadline,
             paused_since: None,
             unread_since: None,
@@ -102,7 +107,7 @@ impl Progress {
     pub(crate) fn wait(&mut self, now: Instant) -> Option<Instant> {
         let since = *self.paused_since.get_or_insert(now);
         let mut until = since + self.rules.idle;
-        if self.is_result_kept {
+        if self.is_patient {
             until = until.max(self.deadline);
         }
         (now < until).then_some(until.min(self.next_check))
@@ -123,12 +128,13 @@ impl Progress {
             && let Some(lag_max) = self.rules.lag_max
         {
             let watchdog = self.watchdog.get_or_insert_with(|| Watchdog::start(Arc::clone(client)));
-            *watchdog.abort_at.lock() = Some(now + lag_max.saturating_sub(self.lag));
+            let at = now + lag_max.saturating_sub(self.lag);
+            *watchdog.abort_at.lock() = Some(if self.is_patient { at.max(self.deadline) } else { at });
         }
     }
 
     fn applies_at(&self, now: Instant) -> bool {
-        !self.is_result_kept || now >= self.deadline
+        !self.is_patient || now >= self.deadline
     }
 }
 
@@ -160,7 +166,7 @@ mod tests {
     const MINUTE: Duration = Duration::from_secs(60);
 
     fn progress(deadline: Instant, is_result_kept: bool) -> Box<Progress> {
-        Progress::new(Streaming::at_entry(5 * MINUTE, Box::new(|_| true)), deadline, is_result_kept)
+        Progress::new(Streaming::at_entry(Some(5 * MINUTE), None), deadline, is_result_kept)
     }
 
     #[test]
@@ -176,6 +182,18 @@ mod tests {
             }
             let minutes = (now - began).as_secs() / 60;
             assert!((least_minutes..=most_minutes).contains(&minutes), "{part_takes_s}: {minutes}");
+        }
+    }
+
+    #[test]
+    fn by_default_a_pause_ends_a_response_only_after_its_deadline() {
+        for (timeout_minutes, paused_at_minute, minutes) in [(10, 0, 10), (10, 20, 21)] {
+            let began = Instant::now();
+            let mut progress =
+                Progress::new(Streaming::at_entry(None, None), began + timeout_minutes * MINUTE, false);
+            progress.pause_from(began + paused_at_minute * MINUTE);
+            let end = began + minutes * MINUTE;
+            assert!(progress.wait(end - MINUTE / 60).is_some() && progress.wait(end).is_none());
         }
     }
 

@@ -44,7 +44,7 @@ struct Delivery {
     /// `None` after the end of the body or an error, and for a response without a body.
     incoming: Option<CoalescedBody>,
     limits: Option<Limits>,
-    /// Moves the deadline of `limits`.
+    /// Moves the deadline of `limits`. `None` once the function has finished.
     progress: Option<Box<Progress>>,
     /// What is left of a frame that is passed on in parts.
     rest: Bytes,
@@ -65,7 +65,7 @@ impl ResponseBody {
     pub(crate) fn new(
         incoming: Incoming,
         limits: Limits,
-        progress: Option<Box<Progress>>,
+        progress: Box<Progress>,
         client: Option<Arc<ClientConnection>>,
     ) -> Self {
         // Filled in place: a whole `Delivery` would be copied with the room for its timer.
@@ -74,7 +74,7 @@ impl ResponseBody {
             delivery.incoming = Some(CoalescedBody::new(incoming));
         }
         delivery.limits = Some(limits);
-        delivery.progress = progress;
+        delivery.progress = Some(progress);
         delivery.client = client;
         ResponseBody(delivery)
     }

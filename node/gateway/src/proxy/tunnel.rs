@@ -1,5 +1,5 @@
 //! Connections that speak another protocol after an answer 101, such as WebSocket. They have the same limits as any
-//! other request: a tunnel ends at the function's deadline, or after `stream_idle_ms` without data in either direction.
+//! other request: a tunnel ends after `stream_idle_ms` without data in either direction.
 //! It also ends with its caller's right.
 
 use std::io;
@@ -105,7 +105,7 @@ impl Upgrade {
         upgraded: Upgraded<InstanceSocket, InstanceCall>,
         instance: &Instance,
         limits: Limits,
-        progress: Option<Box<Progress>>,
+        progress: Box<Progress>,
     ) -> tokio::task::JoinHandle<()> {
         let barrier = instance.barrier.clone();
         let tunnels = instance.tunnels.clone();
@@ -129,12 +129,7 @@ impl Upgrade {
     }
 
     /// Connects the client with another node, which runs the instance.
-    pub(crate) fn connect_node(
-        self,
-        node: Upgraded<Socket, Lease>,
-        limits: Limits,
-        progress: Option<Box<Progress>>,
-    ) {
+    pub(crate) fn connect_node(self, node: Upgraded<Socket, Lease>, limits: Limits, progress: Box<Progress>) {
         if self.is_tcp() {
             self.connect_tcp(TcpConnection::new(node.io, node.read, limits.removal()));
             return;
@@ -150,9 +145,8 @@ impl Upgrade {
         first: &[u8],
         server: impl AsyncRead + AsyncWrite,
         mut limits: Limits,
-        progress: Option<Box<Progress>>,
+        mut progress: Box<Progress>,
     ) -> Result<io::Result<()>, Interruption> {
-        let Some(mut progress) = progress else { return limits.apply(self.copy(first, server)).await };
         let active_at = Mutex::new(Instant::now());
         let note_activity = |_: &[u8]| *active_at.lock() = Instant::now();
         let server = InspectWriter::new(InspectReader::new(server, note_activity), note_activity);

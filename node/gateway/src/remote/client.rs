@@ -35,6 +35,7 @@ use crate::proxy::attempt::{Attempt, Message};
 use crate::proxy::incoming::Incoming;
 use crate::proxy::job::RECORDING_TIME;
 use crate::proxy::metering::Billing;
+use crate::proxy::progress::Progress;
 use crate::proxy::request_body::StreamedBody;
 use crate::proxy::response_body::ResponseBody;
 use crate::proxy::tunnel::Upgrade;
@@ -258,12 +259,10 @@ impl RemoteGateways {
                     body.answer_began();
                 }
                 // The host ends a pause itself, and may need time to record the usage after the last part.
-                if let Some(streaming) = &mut attempt.streaming {
-                    streaming.idle += RECORDING_TIME;
-                }
+                attempt.streaming.idle += RECORDING_TIME;
                 // A job's time limit began only when the host started it.
-                attempt.deadline = limits.deadline();
-                let progress = attempt.take_progress();
+                let progress =
+                    Progress::new(attempt.streaming, limits.deadline(), attempt.billing.is_result_kept);
                 if let Some((upgrade, node)) = upgrade.zip(incoming.upgrade()) {
                     upgrade.clone().connect_node(node, limits, progress);
                     return Ok(Response::from_parts(head, ResponseBody::empty()));
@@ -381,7 +380,7 @@ fn envelope<'a>(attempt: &Attempt<'a>, wait_key: Option<KeyId>, now: Instant) ->
         job: attempt.job,
         wait_key,
         cost: (!cost.is_zero()).then_some(cost),
-        stream_idle_us: attempt.streaming.as_ref().map(|streaming| as_us(streaming.idle)),
+        stream_idle_us: attempt.streaming.stated_idle.map(as_us),
         is_for_account: attempt.billing.is_for_account,
         tenant: attempt.billing.tenant.clone(),
     }

@@ -262,7 +262,7 @@ fn attempt<'a>(envelope: &'a Envelope<'_>, spec: Option<&'a Spec>, caller: &Call
         },
         queued_at: waited.map(|waited| now.checked_sub(waited).unwrap_or(now)),
         deadline: now + Duration::from_millis(envelope.left_ms),
-        streaming: envelope.stream_idle_us.map(Duration::from_micros).map(Streaming::at_host),
+        streaming: Streaming::at_host(envelope.stream_idle_us.map(Duration::from_micros)),
         client: Some(Arc::clone(&caller.connection)),
         version: envelope.version,
         job: envelope.job,

@@ -246,7 +246,12 @@ async fn deadlines() {
         alpha.gate.add_permits(1);
         holds(|| cluster.in_flight() == 0).await;
     }
-    // After the head of the response, the connection is closed.
+    // After the head of the response, the connection is closed once it has paused for too long.
+    cluster.deploy("alpha", |spec| {
+        spec.timeout = Millis(400);
+        spec.traffic.stream_idle = Some(Millis(400));
+    });
+    cluster.run(0, "alpha", alpha.addr);
     for entry in [0, 1] {
         alpha.gate.add_permits(1);
         let response = call(request(&cluster.url(entry, "alpha/stream"), "")).await;
