@@ -414,7 +414,8 @@ pub enum Protocol {
     /// The function is a worker without a port. `scaling.min` instances run, and at least one.
     None,
     /// The function is a private TCP server at `port`, such as a database. Other functions list it in `services`, and people
-    /// use `muster tunnel`. Each connection takes a slot, and `timeout_ms` limits only its wait for one.
+    /// use `muster tunnel`. Each connection takes a slot, and `timeout_ms` limits only its wait for a start. One past the last slot
+    /// is refused after a second, or after `queue.max_wait_ms`.
     Tcp,
 }
 

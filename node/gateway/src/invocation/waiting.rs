@@ -21,6 +21,8 @@ use crate::remote::polling::start_polling;
 
 /// How often a waiting request is judged again, unless its timeout is short.
 const REVIEW_EVERY: Millis = Millis::from_secs(1);
+/// How long a TCP connection waits if no further instance can start. Pools keep their connections, so a slot rarely becomes free.
+const CONNECTION_WAIT_MAX: Millis = Millis::from_secs(1);
 
 impl Invocation<'_> {
     /// Awaits `wait`, and makes sure that the node notices if the caller leaves meanwhile.
@@ -172,6 +174,10 @@ impl Invocation<'_> {
                 wait.served_since = Some(wait.served_since.unwrap_or(ready_at).min(ready_at));
                 awake += 1;
             }
+        }
+        if self.spec.is_tcp() && awake >= if self.callee.tenant.is_some() { 1 } else { self.spec.scaling.max }
+        {
+            wait.max.get_or_insert(CONNECTION_WAIT_MAX);
         }
         // While the only instance loads again, nothing serves.
         wait.served_since =

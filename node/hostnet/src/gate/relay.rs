@@ -1,13 +1,14 @@
 //! Passes each connection of an instance on to a service. An address is reached from the host's own network, so it may be on the
 //! host's loopback, and the host's firewall needs no exception. A function is reached through the instance's [`Connector`].
 
+use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, ErrorKind, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -17,7 +18,7 @@ use muster_core::services::{Endpoint, Target};
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::io::{InspectReader, InspectWriter};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -25,10 +26,12 @@ use super::addresses::look_up;
 use super::transactions::{Session, Transactions};
 use crate::reach::{Connector, Reach};
 
-/// Connections of one instance to one address. Each takes two files of the node; more wait.
+/// Connections of one instance to one address. Each takes two files of the node.
 const ADDRESS_CONNECTIONS_MAX: usize = 128;
 /// The same for a function, whose slots limit all of its callers together.
 const FUNCTION_CONNECTIONS_MAX: usize = TCP_CONCURRENCY as usize;
+/// Connections past the limit are refused once none has ended for this long. A burst of short ones only waits.
+const FULL_MAX: Duration = Duration::from_secs(1);
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 /// After this time without a connection, the service's next address is tried as well (RFC 8305).
 const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
@@ -103,16 +106,37 @@ async fn serve(listener: TcpListener, route: Arc<Route>, transactions: Transacti
     };
     let mut connections = JoinSet::new();
     let mut next_line = Instant::now();
+    let mut complain = |why: &dyn Display| {
+        if Instant::now() >= next_line {
+            next_line = Instant::now() + LINE_PAUSE;
+            (route.log)(format!("the node cannot connect to the service `{}`: {why}", route.name));
+        }
+    };
+    let mut last_begun = Instant::now();
     loop {
+        let is_full = connections.len() >= connections_max;
+        let accepting = async {
+            if is_full {
+                sleep_until(last_begun + FULL_MAX).await;
+            }
+            listener.accept().await
+        };
         tokio::select! {
+            biased;
             Some(ended) = connections.join_next() => {
-                if let Ok(Err(error)) = ended && Instant::now() >= next_line {
-                    next_line = Instant::now() + LINE_PAUSE;
-                    (route.log)(format!("the node cannot connect to the service `{}`: {error}", route.name));
+                if let Ok(Err(error)) = ended {
+                    complain(&error);
                 }
             }
-            accepted = listener.accept(), if connections.len() < connections_max => match accepted {
-                Ok((instance, _)) => drop(connections.spawn(pass_on(instance, Arc::clone(&route), transactions.session()))),
+            accepted = accepting => match accepted {
+                Ok((instance, _)) if is_full => {
+                    let _is_closed = instance.set_zero_linger();
+                    complain(&format_args!("this instance has {connections_max} connections to it, which is the limit"));
+                }
+                Ok((instance, _)) => {
+                    last_begun = Instant::now();
+                    connections.spawn(pass_on(instance, Arc::clone(&route), transactions.session()));
+                }
                 Err(_) => sleep(ACCEPT_PAUSE).await,
             },
         }
@@ -162,7 +186,7 @@ async fn to_address(mut instance: TcpStream, to: &Endpoint, mut session: Session
     let (from, to) = service.split();
     let mut observed = tokio::io::join(InspectReader::new(from, |bytes: &[u8]| session.observe(bytes)), to);
     if tokio::io::copy_bidirectional(&mut instance, &mut observed).await.is_err() {
-        let _closed = instance.set_zero_linger();
+        let _closed = [&instance, &service].map(TcpStream::set_zero_linger);
     }
     Ok(())
 }

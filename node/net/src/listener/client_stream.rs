@@ -2,12 +2,14 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::rt::TokioIo;
 use muster_tls::TlsStream;
+use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio_util::either::Either;
 use tokio_util::sync::WaitForCancellationFutureOwned;
@@ -36,6 +38,7 @@ pub(super) struct ClientStream {
     trailers: Option<Trailers>,
     /// What is left of the early hints that are being written.
     hints: Vec<u8>,
+    is_shut_down: bool,
     // Fields are dropped in this order: the socket first.
     entry: TableEntry,
     _tracked: TaskTrackerToken,
@@ -70,6 +73,7 @@ impl ClientStream {
             watch,
             trailers: None,
             hints: Vec::new(),
+            is_shut_down: false,
             home: Home::current(),
             entry,
             _tracked: tracked,
@@ -92,7 +96,14 @@ impl ClientStream {
         !self.entry.0.has_request() && self.watch.as_ref().is_some_and(|watch| watch.client().holds_write())
     }
 
+    fn is_plain_tcp(&self) -> bool {
+        self.entry.0.is_plain_tcp.load(Relaxed)
+    }
+
     fn check_write(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        if self.is_plain_tcp() && self.io.get_mut().lift() {
+            SockRef::from(socket(&self.io)).set_tcp_user_timeout(None)?;
+        }
         check(&self.entry, &mut self.write_abort, context)
     }
 
@@ -187,6 +198,7 @@ impl Drop for ClientStream {
     fn drop(&mut self) {
         let stream = self.io.get_ref();
         let hides_cut_off = self.watch.as_ref().is_some_and(|watch| watch.client().exchange.hides_cut_off());
+        let hides_cut_off = hides_cut_off || self.is_plain_tcp() && !self.is_shut_down;
         if hides_cut_off || stream.is_stalled() || self.entry.0.was_evicted() && stream.has_written() {
             // Without a reset, the kernel would keep the unread data long after the socket is closed, and an HTTP/1.0
             // client would take a response that was cut off for a complete one.
@@ -255,7 +267,9 @@ impl Write for ClientStream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.check_write(context)?;
-        Pin::new(&mut self.io).poll_shutdown(context)
+        ready!(Pin::new(&mut self.io).poll_shutdown(context))?;
+        self.is_shut_down = true;
+        Poll::Ready(Ok(()))
     }
 
     fn is_write_vectored(&self) -> bool {

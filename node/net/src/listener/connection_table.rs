@@ -93,6 +93,8 @@ pub(super) struct ConnectionRecord {
     has_body: AtomicBool,
     /// Whether it carries another protocol now. It is then in use until it closes.
     is_upgraded: AtomicBool,
+    /// Whether that is the protocol of a TCP function, whose ends set their own pace and see no other sign of a cut than a reset.
+    pub(super) is_plain_tcp: AtomicBool,
     /// The account whose key was shown last. Where both are locked, the table's state is locked first.
     account: Mutex<Option<AccountName>>,
     /// The requests that send a body, by their number.
@@ -205,6 +207,7 @@ impl ConnectionTable {
             had_request: AtomicBool::new(false),
             has_body: AtomicBool::new(false),
             is_upgraded: AtomicBool::new(false),
+            is_plain_tcp: AtomicBool::new(false),
             account: Mutex::default(),
             bodies: Mutex::default(),
             was_evicted: AtomicBool::new(false),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use http::header::{CONNECTION, CONTENT_LENGTH, HeaderValue};
+use http::header::{CONNECTION, CONTENT_LENGTH, HeaderValue, UPGRADE};
 use http::{Method, Request, Response, StatusCode, Version};
 use hyper::body::{Body as _, Incoming};
 use muster_api::{ErrorCode, headers};
@@ -100,6 +100,8 @@ impl Service {
             return response.map(|body| ResponseBody::new(body, client, framing, active));
         }
         if status == StatusCode::SWITCHING_PROTOCOLS {
+            let is_plain_tcp = response.headers().get(UPGRADE).is_some_and(|it| it == headers::TCP_UPGRADE);
+            client.record().is_plain_tcp.store(is_plain_tcp, Relaxed);
             client.record().set_upgraded();
             self.close_state.upgraded();
         } else if self.shutdown.is_cancelled() {

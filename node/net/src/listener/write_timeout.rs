@@ -16,7 +16,8 @@ const PROGRESS_MIN_BYTES: usize = 128 * 1024;
 /// time in which a write waits counts: a function may be slow to answer.
 pub(super) struct WriteTimeout<T> {
     io: T,
-    limit: Duration,
+    /// `None` once it is lifted.
+    limit: Option<Duration>,
     /// While a write waits: since when, and the timer that ends it.
     stalled: Option<(Instant, Pin<Box<Sleep>>)>,
     /// How long writes have waited, and how much was written, since [`PROGRESS_MIN_BYTES`] were last complete.
@@ -27,7 +28,20 @@ pub(super) struct WriteTimeout<T> {
 
 impl<T> WriteTimeout<T> {
     pub(super) fn new(io: T, limit: Duration) -> Self {
-        WriteTimeout { io, limit, stalled: None, waited: Duration::ZERO, written: 0, has_written: false }
+        WriteTimeout {
+            io,
+            limit: Some(limit),
+            stalled: None,
+            waited: Duration::ZERO,
+            written: 0,
+            has_written: false,
+        }
+    }
+
+    /// Lets writes wait for any time. Returns false if they may already.
+    pub(super) fn lift(&mut self) -> bool {
+        self.stalled = None;
+        self.limit.take().is_some()
     }
 
     pub(super) fn get_mut(&mut self) -> &mut T {
@@ -54,7 +68,8 @@ impl<T> WriteTimeout<T> {
             }
             return wrote;
         }
-        let left = self.limit.saturating_sub(self.waited);
+        let Some(limit) = self.limit else { return wrote };
+        let left = limit.saturating_sub(self.waited);
         let (_, stalled) = self.stalled.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(left))));
         stalled.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }

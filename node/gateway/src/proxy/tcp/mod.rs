@@ -6,6 +6,7 @@
 mod activity;
 pub(crate) mod open;
 mod reply;
+mod reset;
 
 use std::io;
 

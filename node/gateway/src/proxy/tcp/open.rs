@@ -9,6 +9,7 @@ use muster_core::ledger::{Usage, UsageRow};
 
 use super::TcpConnection;
 use super::activity::Activity;
+use super::reset::ResetOnCut;
 use crate::admission::admit::wrong_protocol;
 use crate::error::{ErrorKind, InvocationError};
 use crate::limits::{Interruption, Limits};
@@ -58,7 +59,7 @@ pub(crate) async fn open(
             .await
             .map_err(|error| InvocationError::started(ErrorKind::Unrecorded, error.to_string()))?;
     }
-    let socket = hold(socket, instance.barrier.clone());
+    let socket = hold(ResetOnCut::new(socket), instance.barrier.clone());
     let mut connection = TcpConnection::new(socket, Bytes::new(), limits.removal());
     connection.checks.activity = Some(Activity::new(slot, meter, row, Arc::clone(&instances.metrics)));
     upgrade.connect_tcp(connection);
