@@ -144,6 +144,11 @@ impl Client {
         self.whole(List::instances(function, None, false)).await
     }
 
+    /// Stops an instance within seconds, and breaks off its requests. This does not wait for its end.
+    pub async fn stop_instance(&self, id: &str) -> Result<(), Error> {
+        self.delete(&["v1", "instances", id], &[]).await
+    }
+
     /// The leader's recent decisions and their reasons, for one function or all.
     pub async fn decisions(&self, function: Option<&str>) -> Result<Vec<Decision>, Error> {
         self.whole(List::decisions(function)).await

@@ -1,4 +1,4 @@
-//! `muster instances`: list instances.
+//! `muster instances`: list instances, and stop one.
 
 use muster_client::List;
 use muster_client::api::Instance;
@@ -6,7 +6,7 @@ use muster_client::api::Instance;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{memory, moment};
-use super::output::Table;
+use super::output::{Table, note};
 use super::paging::Paging;
 use super::{completion, nouns};
 
@@ -34,6 +34,13 @@ pub(super) enum Verb {
         /// The id of the instance
         id: String,
     },
+    /// Stop an instance within seconds, and break off its requests
+    ///
+    /// Another one starts if the function needs it. To replace instances without cutting a request, use `muster deploy --restart`.
+    Stop {
+        /// The id of the instance
+        id: String,
+    },
     #[command(hide = true)]
     Delete(nouns::Ignored),
 }
@@ -49,8 +56,13 @@ impl Verb {
                 let instance = nouns::find(all, &what, |instance| instance.id == id)?;
                 context.output.show(&instance, || table(std::slice::from_ref(&instance)).only_row())
             }
+            Verb::Stop { id } => {
+                context.client.stop_instance(&id).await.changing(format_args!("stop instance `{id}`"))?;
+                note(&format!("instance `{id}` is stopping"));
+                Ok(())
+            }
             Verb::Delete(_) => Err(Failure::Usage(
-                "the cluster starts and stops instances itself: `muster deploy --restart` replaces those of a function, and \
+                "`muster instances stop` ends one instance, `muster deploy --restart` replaces those of a function, and \
                  `muster nodes drain` those of a node"
                     .into(),
             )),

@@ -1,14 +1,16 @@
 //! Instances of functions.
 
 use axum::extract::State;
+use axum::http::StatusCode;
 use muster_api as api;
 use muster_controller::Load;
-use muster_core::ClusterState;
 use muster_core::accounts::{Action, Right};
 use muster_core::ids::{FunctionName, InstanceId};
-use muster_core::instances::{Instance, Trigger};
+use muster_core::instances::{self, Instance, Trigger};
 use muster_core::private::Clearance;
+use muster_core::rejection::{Rejection, ResourceKind};
 use muster_core::units::Timestamp;
+use muster_core::{ClusterState, Command};
 use muster_problem::ApiError;
 use muster_util::time::time;
 use serde::Deserialize;
@@ -16,13 +18,13 @@ use utoipa_axum::router::OpenApiRouter;
 
 use super::app::App;
 use super::endpoints::routes;
-use super::extract::{Caller, Consistency};
+use super::extract::{Caller, Consistency, NoParams, Params, Path};
 use super::functions::spec::private;
 use super::functions::{forbidden, may_see};
 use super::paging::{Page, PageParams, Paged, unknown_position};
 
 pub(super) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new().routes(routes!(list_instances))
+    OpenApiRouter::new().routes(routes!(list_instances)).routes(routes!(stop_instance))
 }
 
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
@@ -59,7 +61,10 @@ async fn list_instances(
     let loads = app.controller.loads().await;
     let published = app.consensus.state();
     let state = &published.state;
-    if let Some(name) = name.as_ref().filter(|name| !may_see(state, &caller, name)) {
+    if let Some(name) = &name
+        && !may_see(state, &caller, name)
+        && !state.instances.of_function(name.as_str()).any(|(_, i)| is_shown(state, &caller, i))
+    {
         return Err(forbidden(&caller, Action::Invoke, name));
     }
     if let Some(name) = &name
@@ -79,10 +84,7 @@ async fn list_instances(
         .filter(|(_, i)| params.all || !i.phase.is_ended())
         .filter(|(_, i)| name.as_ref().is_none_or(|name| i.function == *name))
         .filter(|(_, i)| tenant.is_none() || i.tenant == tenant && clearance(i).is_some())
-        .filter(|(_, i)| may_see(state, &caller, &i.function))
-        .filter(|(_, i)| {
-            caller.has(Right::ReadFunctions) || is_of_present_function(state, &i.function, i.placed_at)
-        })
+        .filter(|(_, i)| is_shown(state, &caller, i))
         .collect();
     found.sort_by_key(|(_, i)| (i.function.clone(), i.generation));
     // One that has ended since the previous page is still known.
@@ -90,7 +92,7 @@ async fn list_instances(
         state
             .instances
             .get(id)
-            .filter(|i| may_see(state, &caller, &i.function))
+            .filter(|i| may_see(state, &caller, &i.function) || is_shown(state, &caller, i))
             .ok_or_else(|| unknown_position(id))
     };
     let after = paging.after::<InstanceId>()?.map(position).transpose()?;
@@ -100,6 +102,40 @@ async fn list_instances(
         .first_of(later, |(id, _)| *id)
         .map(|(id, found)| instance(id, found, loads.get(&id), clearance(found)));
     Ok(shown)
+}
+
+/// Stops an instance within seconds, and breaks off its requests.
+///
+/// For operators, and accounts that manage its function. Another instance starts if one is needed.
+#[utoipa::path(
+    delete,
+    path = "/v1/instances/{id}",
+    responses((status = 204, description = "It is stopping, or has ended."), (status = 403), (status = 404))
+)]
+async fn stop_instance(
+    State(app): State<App>,
+    caller: Caller,
+    Path(id): Path<String>,
+    _: Params<NoParams>,
+) -> Result<StatusCode, ApiError> {
+    let id: InstanceId = id.parse()?;
+    app.consensus.linearize().await?;
+    let state = app.consensus.cluster_state();
+    let found = state.instances.get(id).filter(|instance| is_shown(&state, &caller, instance));
+    let found =
+        found.ok_or_else(|| Rejection::NotFound { kind: ResourceKind::Instance, name: id.to_string() })?;
+    if !found.phase.is_ended() {
+        caller.change(&app, Command::Instances(instances::Command::Stop { instance: id })).await?;
+    }
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn is_shown(state: &ClusterState, caller: &Caller, instance: &Instance) -> bool {
+    let Instance { function, placed_at, .. } = instance;
+    let is_of_known_function =
+        caller.has(Right::ReadFunctions) || is_of_present_function(state, function, *placed_at);
+    may_see(state, caller, function) && is_of_known_function
+        || state.is_left_over_of(&caller.account, instance) && caller.reaches(state, function)
 }
 
 /// Whether something that happened at this time was about the function that has this name now. It may have been about a

@@ -64,6 +64,7 @@ mod sessions;
 mod sleep;
 mod standing;
 mod statements;
+mod stops;
 mod teams;
 mod tenant_jobs;
 mod tenants;

@@ -87,6 +87,7 @@ pub use metrics::{MetricWriter, Metrics};
 pub use proxy::tcp::TcpConnection;
 pub use queue::instances::{Instances, ReadyInstance};
 pub use refusals::{Refusals, Refused};
+pub use running::Work;
 
 /// Whether [`Gateway::handle`] must answer a request of the public listener.
 pub fn is_invocation<B>(request: &Request<B>) -> bool {

@@ -8,7 +8,7 @@ use muster_agent::commands::Commands;
 use muster_api::{ExecInput, ExecMessage};
 use muster_core::calls::{Call, CallId, CallKind, Command, ScheduleKey};
 use muster_core::ids::InstanceId;
-use muster_core::instances::{self, Exec, Phase};
+use muster_core::instances::{self, DrainReason, Exec, Phase};
 use muster_core::{ClusterState, Command as Any, Rejection};
 use muster_util::random;
 use tokio::time::{Instant, sleep};
@@ -78,11 +78,10 @@ impl Calls {
         let code = loop {
             let found = self.consensus.with_state(|state| state.instances.get(instance).cloned());
             let Some(phase) = found.as_ref().map(|it| it.phase).filter(|phase| phase.is_wanted()) else {
+                let is_final = found.as_ref().is_some_and(|it| it.drain_reason == Some(DrainReason::Stopped));
                 let why = found.and_then(|it| it.observed.clone()).map(|why| format!(": {why}"));
-                return Attempt::failed(format!(
-                    "the instance of the command has ended{}",
-                    why.unwrap_or_default()
-                ));
+                let problem = format!("the instance of the command has ended{}", why.unwrap_or_default());
+                return Attempt { is_final, ..Attempt::failed(problem) };
             };
             // A node without a quorum lets the command's lease expire, because another node will repeat the run.
             if phase == Phase::Ready && self.consensus.holds_lease() {

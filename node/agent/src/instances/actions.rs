@@ -11,15 +11,16 @@ use muster_core::ids::{FunctionName, Generation, InstanceId};
 use muster_core::instances::{self, Instance};
 use muster_core::reconcile::AgentAction;
 use muster_core::units::{Millis, Timestamp};
-use muster_core::{ClusterState, Command, mutant};
+use muster_core::{ClusterState, Command};
 use muster_engine::{CallCredentials, Engine, EngineError, Launch, LocalInstance, RunState};
 use muster_gateway::ReadyInstance;
 use muster_net::tasks::{Retry, jittered};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use super::context::Context;
+use super::draining::finish_in_flight;
 use super::startup::{Failure, Startup};
 use super::{lambda, one_off, reach, reuse, sleep};
 use crate::images::ProvisionError;
@@ -28,12 +29,6 @@ use crate::volumes::VolumeError;
 /// How long the report that an instance has ended or sleeps waits for its usage to be in the ledger. Later usage is
 /// still counted, but no longer considered when the instance's cost is split among callers.
 pub(super) const SETTLE_LIMIT: Duration = Duration::from_secs(10);
-/// How much longer a drain waits for responses that outlast their deadlines. An endless one must not keep an old version, a node or
-/// the room for a new instance.
-const STREAMS_DRAIN_MAX: Duration = Duration::from_secs(3600);
-/// How long WebSockets keep the next instance waiting. They have no end, and their clients reconnect.
-const TUNNELS_DRAIN_MAX: Duration = Duration::from_secs(5);
-const STREAMS_REVIEW_EVERY: Duration = Duration::from_secs(1);
 /// The pause before a launch is retried after a temporary failure.
 const RETRY: Retry = Retry::every(Duration::from_millis(500));
 /// The pauses before a launch is retried after an internal error of the engine. After the last one the instance fails,
@@ -486,57 +481,6 @@ async fn drain(context: &Context, id: InstanceId, instance: &Instance) -> Outcom
     finish_in_flight(context, id).await;
     remove(context, id, Some(instance.engine), grace_of(context, id)).await;
     report_stopped(context, id, instance.generation).await
-}
-
-/// Stops new requests to an instance and waits for those in flight, until their deadlines.
-async fn finish_in_flight(context: &Context, id: InstanceId) {
-    let host = context.gateway.instances();
-    host.drain(id);
-    if context.consensus.with_state(|state| blocks_successor(state, id))
-        && timeout(TUNNELS_DRAIN_MAX, host.drained(id)).await.is_err()
-    {
-        host.end_tunnels(id);
-    }
-    let grace = Duration::from_millis(context.settings.drain_grace_ms);
-    if mutant!("drain-does-not-wait") || host.drained_in_time(id, grace).await {
-        return;
-    }
-    let streams_end = Instant::now() + STREAMS_DRAIN_MAX;
-    while Instant::now() < streams_end && context.consensus.with_state(|state| may_finish_streams(state, id))
-    {
-        if timeout(STREAMS_REVIEW_EVERY, host.drained(id)).await.is_ok() {
-            return;
-        }
-    }
-    tracing::warn!(instance = %id, "requests were still in flight after their deadlines");
-}
-
-/// Whether the next instance starts only after this one has stopped, so that new requests wait for the drain.
-fn blocks_successor(state: &ClusterState, id: InstanceId) -> bool {
-    state.instances.get(id).is_some_and(|instance| {
-        instance.tenant.is_some()
-            || spec_of(state, instance).is_some_and(|spec| spec.has_single_writer())
-            || is_awaited(state, id, instance)
-    })
-}
-
-/// Whether a launch waits for what an instance has written outside of volumes.
-fn is_awaited(state: &ClusterState, id: InstanceId, instance: &Instance) -> bool {
-    let callee = instance.callee();
-    let mut launching = state.instances.serving(&callee).filter(|(_, it)| it.phase.is_launching());
-    state.has_data(id) && launching.any(|(successor, _)| state.predecessors_of(successor) == [id])
-}
-
-/// Whether a drain waits for responses that outlast their deadlines. Not for a tenant or with a local volume, because callers may
-/// have to wait until this instance has stopped.
-fn may_finish_streams(state: &ClusterState, id: InstanceId) -> bool {
-    let Some(instance) = state.instances.get(id) else { return false };
-    let Some(function) = state.functions.get(instance.function.as_str()) else { return false };
-    let streams = |spec: Arc<Spec>| !spec.has_local_volumes();
-    instance.tenant.is_none()
-        && !is_awaited(state, id, instance)
-        && spec_of(state, instance).is_some_and(streams)
-        && !function.current().spec.has_local_volumes()
 }
 
 async fn report_stopped(context: &Context, id: InstanceId, generation: Generation) -> Outcome {

@@ -9,6 +9,7 @@ mod abandoned;
 mod actions;
 mod context;
 mod cpu;
+mod draining;
 mod firewall;
 mod found_ports;
 mod idle_pause;

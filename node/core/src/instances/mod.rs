@@ -129,6 +129,10 @@ pub enum Command {
         instance: InstanceId,
         generation: Generation,
     },
+    /// Ends an instance within seconds, also one that drains already.
+    Stop {
+        instance: InstanceId,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -117,6 +117,10 @@ pub enum DrainReason {
     GaveWay,
     /// Its successor waits for what it has written outside of volumes.
     Handover,
+    /// Somebody has asked for it, so its requests are not waited for.
+    Stopped,
+    /// It still worked on a job that was cancelled.
+    CancelledJob,
 }
 
 impl fmt::Display for DrainReason {
@@ -137,6 +141,8 @@ impl fmt::Display for DrainReason {
             DrainReason::TenantDeleted => "its tenant was deleted",
             DrainReason::GaveWay => "idle longest when another tenant needed its place",
             DrainReason::Handover => "its successor takes over its files",
+            DrainReason::Stopped => "it was stopped on request",
+            DrainReason::CancelledJob => "it still worked on a job that was cancelled",
             DrainReason::Unsupervised => {
                 "it may still run an async invocation from before its node restarted"
             }

@@ -51,9 +51,11 @@ impl ClusterState {
             // Hosts propose these. The leader records its own.
             Command::Drain {
                 instance,
-                reason: reason @ (DrainReason::Overrun | DrainReason::Unsupervised),
+                reason:
+                    reason @ (DrainReason::Overrun | DrainReason::Unsupervised | DrainReason::CancelledJob),
             } => self.drain_and_record(*instance, *reason, &reason.to_string()),
             Command::Drain { instance, reason } => self.drain(*instance, *reason),
+            Command::Stop { instance } => self.stop_instance(*instance),
             Command::MarkStopped { instance, generation } => {
                 self.end(*instance, Some(*generation), Phase::Stopped, None, None, self.clock)
             }

@@ -56,6 +56,10 @@ impl ClusterState {
             Command::Instances(instances::Command::Exec(exec)) => {
                 self.check_protection_of_version(actor, &exec.function, exec.version)
             }
+            Command::Instances(instances::Command::Stop { instance }) => self
+                .instances
+                .get(*instance)
+                .map_or(Ok(()), |it| self.check_app(actor, &it.owner, &it.function)),
             Command::Volumes(
                 volumes::Command::Request { volume, .. }
                 | volumes::Command::Restore { volume, .. }

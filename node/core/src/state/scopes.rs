@@ -127,6 +127,9 @@ impl ClusterState {
             ) => manages(function),
             Command::Trash(crate::trash::Command::Undelete { app, .. }) => manages(app),
             Command::Instances(instances::Command::Exec(exec)) => manages(&exec.function),
+            Command::Instances(instances::Command::Stop { instance }) => {
+                self.instances.get(*instance).is_none_or(|it| manages(&it.function))
+            }
             Command::Calls(calls::Command::Schedule(
                 ScheduleCommand::Pause { key } | ScheduleCommand::Resume { key },
             )) => manages(&key.function),

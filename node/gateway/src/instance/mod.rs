@@ -21,7 +21,6 @@ use muster_core::authority::ConnectionToken;
 use muster_core::ids::{Generation, InstanceId};
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use crate::deps::WriteBarrier;
 use crate::instance::ahead::{LOADING, Pipeline};
@@ -62,8 +61,6 @@ pub(crate) struct Instance {
     pub(crate) connection_token: Option<ConnectionToken>,
     /// Cancelled when the instance is removed. Requests that still run on it get no response.
     pub(crate) removal: Arc<Removal>,
-    /// Cancelled to end its WebSockets and other upgraded connections.
-    pub(crate) tunnels: CancellationToken,
     pub(crate) slots: Slots,
     /// Notified when its last slot becomes free.
     pub(crate) idle: Notify,

@@ -108,7 +108,7 @@ impl Upgrade {
         progress: Box<Progress>,
     ) -> tokio::task::JoinHandle<()> {
         let barrier = instance.barrier.clone();
-        let tunnels = instance.tunnels.clone();
+        upgraded.finish.meter.iter().for_each(|meter| meter.tab.become_tunnel());
         tokio::spawn(async move {
             let Upgraded { io, read, finish: mut call } = upgraded;
             let sent = AtomicU64::new(0);
@@ -119,7 +119,7 @@ impl Upgrade {
             count(&read, &received);
             let io = InspectReader::new(hold(io, barrier), |bytes| count(bytes, &received));
             let io = InspectWriter::new(io, |bytes| count(bytes, &sent));
-            let ended = tunnels.run_until_cancelled(self.copy_within(&read, io, limits, progress)).await;
+            let ended = self.copy_within(&read, io, limits, progress).await;
             tracing::debug!(?ended, "a tunnel to an instance ended");
             if let Some(meter) = &mut call.meter {
                 meter.count_tunnel(sent.load(Relaxed), received.load(Relaxed));

@@ -17,7 +17,6 @@ use muster_net::simulated::Network;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout_at};
-use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
 use crate::deps::{InstancePauser, Meter, WriteBarrier};
@@ -162,7 +161,6 @@ impl Instances {
             }),
             connection_token: ready.connection_token,
             removal: Arc::default(),
-            tunnels: CancellationToken::new(),
             slots: Slots::default(),
             idle: Notify::new(),
             health: Health::default(),
@@ -198,13 +196,6 @@ impl Instances {
             entry.instance.drain();
             // It must be able to handle SIGTERM.
             entry.instance.set_tired(false);
-        }
-    }
-
-    /// Closes the WebSockets and other upgraded connections of an instance. Its other requests continue.
-    pub fn end_tunnels(&self, id: InstanceId) {
-        if let Some(entry) = self.get(id) {
-            entry.instance.tunnels.cancel();
         }
     }
 

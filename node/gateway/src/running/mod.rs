@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use muster_core::ids::NodeId;
+use muster_core::ids::{InstanceId, NodeId};
 use muster_net::PeerClient;
 use muster_net::shards::PerWorker;
 use muster_net::tasks::tick_within;
@@ -46,7 +46,23 @@ pub(crate) struct Tabs {
 /// The place of a tab in [`Tabs`].
 pub(crate) struct Place(Home, usize);
 
+/// What a stop would break off, the least harm first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Work {
+    /// A WebSocket or the like. It has no end, and its client reconnects.
+    Tunnel,
+    /// A response that has begun, and may have no end.
+    Stream,
+    /// A job, or a request without a response yet.
+    Awaited,
+}
+
 impl Gateway {
+    /// The weightiest of the requests on an instance of this node.
+    pub fn work_of(&self, instance: InstanceId) -> Option<Work> {
+        self.tabs.local().all(|tab| tab.instance == instance).iter().map(|tab| tab.work()).max()
+    }
+
     /// Records the usage of running attempts, and renews their reservations. Never resolves.
     pub fn follow_running(&self) -> impl Future<Output = ()> + Send + use<> {
         let tabs = Arc::clone(self.tabs.local());

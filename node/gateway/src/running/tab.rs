@@ -13,6 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
+use super::Work;
 use super::entry::Presence;
 use super::funds::Funds;
 use crate::deps::Meter;
@@ -22,7 +23,7 @@ use crate::units::tally::ReportedUnits;
 
 pub(crate) struct Tab {
     pub(crate) billing: Billing,
-    instance: InstanceId,
+    pub(super) instance: InstanceId,
     pub(super) memory_mb: u64,
     pub(crate) began: Instant,
     pub(crate) deadline: Instant,
@@ -30,6 +31,7 @@ pub(crate) struct Tab {
     tally: Option<Box<Mutex<ReportedUnits>>>,
     /// Whether the caller has got the head of the response. Otherwise nothing after the deadline is charged.
     has_begun: AtomicBool,
+    is_tunnel: AtomicBool,
     is_unfunded: AtomicBool,
     /// False if the response is withheld, so that its units are not charged.
     pub(super) is_afforded: OnceCell<bool>,
@@ -84,6 +86,7 @@ impl Tab {
             deadline,
             tally,
             has_begun: AtomicBool::new(false),
+            is_tunnel: AtomicBool::new(false),
             is_unfunded: AtomicBool::new(false),
             is_afforded: OnceCell::new(),
             state: Mutex::new(state),
@@ -102,6 +105,20 @@ impl Tab {
 
     pub(crate) fn begin_response(&self) {
         self.has_begun.store(true, Relaxed);
+    }
+
+    pub(crate) fn become_tunnel(&self) {
+        self.is_tunnel.store(true, Relaxed);
+    }
+
+    pub(super) fn work(&self) -> Work {
+        if self.is_tunnel.load(Relaxed) {
+            Work::Tunnel
+        } else if self.has_begun() && !self.billing.is_result_kept {
+            Work::Stream
+        } else {
+            Work::Awaited
+        }
     }
 
     pub(super) fn has_begun(&self) -> bool {

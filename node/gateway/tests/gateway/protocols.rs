@@ -90,7 +90,7 @@ async fn a_client_and_a_function_change_the_protocol() {
 }
 
 #[tokio::test]
-async fn ending_the_tunnels_of_an_instance_spares_its_other_requests() {
+async fn a_tunnel_weighs_less_than_a_request_that_awaits_its_response() {
     for entry in [0, 1] {
         let cluster = Cluster::start(2).await;
         let (listener, addr) = listen().await;
@@ -121,21 +121,18 @@ async fn ending_the_tunnels_of_an_instance_spares_its_other_requests() {
         tunnel.write_u8(8).await.unwrap();
         assert_eq!(done(client.read_u8()).await.unwrap(), 8);
 
-        cluster.nodes[0].gateway.instances().end_tunnels(instance);
+        let work = || cluster.nodes[0].gateway.work_of(instance);
+        assert_eq!(work(), Some(muster_gateway::Work::Awaited));
+        ordinary.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\ndone").await.unwrap();
+        assert_eq!(read(calling.await.unwrap()).await.1, "done");
+        holds(|| work() == Some(muster_gateway::Work::Tunnel)).await;
+
+        cluster.nodes[0].gateway.instances().remove(instance);
         done(client.read_u8()).await.unwrap_err();
         done(tunnel.read_u8()).await.unwrap_err();
-        holds(|| cluster.in_flight() == 1 && cluster.usage().0 == 1).await;
+        holds(|| cluster.usage().1.invocations == 2).await;
         let (_, usage) = cluster.usage();
-        assert_eq!(
-            (usage.invocations, usage.failures, usage.request_bytes, usage.response_bytes),
-            (1, 0, 2, 1)
-        );
-
-        ordinary.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\ndone").await.unwrap();
-        let (head, body) = read(calling.await.unwrap()).await;
-        assert_eq!(head.status, 200);
-        assert_eq!(body, "done");
-        holds(|| cluster.in_flight() == 0).await;
+        assert_eq!((usage.failures, usage.response_bytes), (0, 1 + 4));
     }
 }
 

@@ -7,7 +7,7 @@ use crate::audit::Change;
 use crate::calls::{self, CallKind, ScheduleCommand};
 use crate::instances::{self, Exec, ONE_OFFS_SINCE, REFUSALS_SINCE};
 use crate::load::SIGNALS_SINCE;
-use crate::version::Version;
+use crate::version::{SAFE_DEFAULTS_SINCE, Version};
 
 pub(super) fn instance(command: &instances::Command, is_requested: bool) -> Facts<'_> {
     use instances::{Command as C, DecidedAction as A, DrainReason as R, Trigger as T};
@@ -24,7 +24,7 @@ pub(super) fn instance(command: &instances::Command, is_requested: bool) -> Fact
             R::Unsupervised => Version(3),
             R::Sick | R::Spread => SIGNALS_SINCE,
             R::Volume => crate::volumes::VOLUMES_SINCE,
-            R::Handover => crate::version::SAFE_DEFAULTS_SINCE,
+            R::Handover | R::Stopped | R::CancelledJob => SAFE_DEFAULTS_SINCE,
             R::TenantDeleted | R::GaveWay => crate::tenants::TENANTS_SINCE,
         }),
         C::MarkStarting { .. } | C::MarkReady { .. } | C::MarkFailed { .. } => of_nodes(FIRST),
@@ -39,6 +39,15 @@ pub(super) fn instance(command: &instances::Command, is_requested: bool) -> Fact
         C::MarkCrashed { .. } => of_nodes(SIGNALS_SINCE),
         C::PassRelease { .. } => of_nodes(ONE_OFFS_SINCE),
         C::Return { .. } => of_nodes(crate::nodes::RETURNS_SINCE),
+        C::Stop { instance } => {
+            let permission = when(|state, caller| {
+                state.instances.get(*instance).is_none_or(|it| state.may_stop(&caller.account, it))
+            });
+            audited(SAFE_DEFAULTS_SINCE, permission, Nothing, move |state| {
+                let function = &state.instances.get(*instance)?.function;
+                Some(Change::new("function.stop_instance", function, format_args!("instance {instance}")))
+            })
+        }
         // The run of a schedule. One each minute would push all other entries out of the audit log.
         C::Exec(_) if !is_requested => of_nodes(ONE_OFFS_SINCE),
         C::Exec(Exec { function, program, version, instance, by, .. }) => {
