@@ -128,5 +128,5 @@ class Job:
         return complete(_invocations.result(self._nodes, self.id, self._item, timeout))
 
     def cancel(self) -> bool:
-        """Returns false if the job had already succeeded or failed. A running attempt may still finish its work."""
+        """Returns false if the job had already succeeded or failed. A running attempt is stopped."""
         return complete(_invocations.cancel(self._nodes, self.id))

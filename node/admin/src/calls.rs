@@ -222,7 +222,7 @@ async fn redrive_invocation(
     Ok((StatusCode::ACCEPTED, Json(status(&app.consensus.cluster_state(), id, &call))))
 }
 
-/// Cancels an invocation. If it is running, the function may still finish its work.
+/// Cancels an invocation. If it is running, its work and its cost end within seconds.
 #[utoipa::path(
     delete,
     path = "/v1/invocations/{id}",

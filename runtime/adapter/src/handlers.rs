@@ -43,6 +43,11 @@ pub(crate) fn has_builtin_handler(command: &[String]) -> bool {
     command.iter().any(|word| word == PYTHON || word == NODE)
 }
 
+/// Node cannot interrupt a function.
+pub(crate) fn can_cancel(command: &[String]) -> bool {
+    command.iter().any(|word| word == PYTHON)
+}
+
 /// Whether a command starts Node itself with the built-in handler. Node cannot redirect its own stdout, so the adapter gives the
 /// protocol a socket. A wrapper might close it.
 pub(crate) fn takes_socket(command: &[String]) -> bool {

@@ -140,6 +140,17 @@ impl Lines {
                 exchange.response(limit).await
             }
             Some(Step::Expire { id }) => self.resume(id, &head, &body)?.response(Duration::ZERO).await,
+            Some(Step::Cancel { invocation }) => {
+                if handlers::can_cancel(&self.settings.command)
+                    && let Some(program) = &*self.program.lock()
+                {
+                    program
+                        .pending
+                        .lock()
+                        .write(format!("{}\n", serde_json::json!({ "cancel": invocation })).into_bytes());
+                }
+                Ok(StatusCode::NO_CONTENT.into_response())
+            }
             Some(Step::Close) => {
                 self.direct_closed.notify_waiters();
                 Ok(StatusCode::NO_CONTENT.into_response())

@@ -41,6 +41,8 @@ pub enum Step<'a> {
     Expire { id: u64 },
     /// The connection to a replaced handler has no requests left, so the handler may be killed.
     Close,
+    /// Interrupts an invocation, if the handler can. This also holds for one that has come through the adapter.
+    Cancel { invocation: &'a str },
 }
 
 /// A line for the handler.
@@ -72,6 +74,7 @@ impl<'a> Step<'a> {
                 Some(Step::Resume { id: id.parse().ok()?, ran_us: ran_us.parse().ok()? })
             }
             ("expire", id) => Some(Step::Expire { id: id.parse().ok()? }),
+            ("cancel", invocation) => Some(Step::Cancel { invocation }),
             ("close", "") => Some(Step::Close),
             _ => None,
         }
@@ -85,6 +88,7 @@ impl fmt::Display for Step<'_> {
             Step::Withdraw { id } => write!(f, "withdraw {id}"),
             Step::Resume { id, ran_us } => write!(f, "resume {id} {ran_us}"),
             Step::Expire { id } => write!(f, "expire {id}"),
+            Step::Cancel { invocation } => write!(f, "cancel {invocation}"),
             Step::Close => f.write_str("close"),
         }
     }

@@ -7,6 +7,7 @@ use muster_core::calls::{self, AbandonedAttempt, CallId};
 use muster_core::ids::InstanceId;
 use muster_core::instances::{Command, DrainReason, Phase};
 use muster_core::units::Timestamp;
+use muster_core::version::SAFE_DEFAULTS_SINCE;
 use muster_core::{ClusterState, Command as Any};
 use tokio::time::Instant;
 
@@ -64,10 +65,14 @@ impl AbandonedWork {
     }
 }
 
-/// Drains instances that still work on a request long after its deadline. Their other requests may finish.
+/// Drains instances that still work on a request long after its deadline, or on a cancelled job. Their other requests may finish.
 pub(super) fn replace_overrun(context: &Context) {
-    let overrun = context.gateway.instances().overrun();
-    drain(context, &context.consensus.cluster_state(), overrun, DrainReason::Overrun);
+    let host = context.gateway.instances();
+    let state = context.consensus.cluster_state();
+    let is_cancelled = |id: &InstanceId| host.has_cancelled_job(*id) && state.version >= SAFE_DEFAULTS_SINCE;
+    let (cancelled, overrun) = host.overrun().into_iter().partition(is_cancelled);
+    drain(context, &state, cancelled, DrainReason::CancelledJob);
+    drain(context, &state, overrun, DrainReason::Overrun);
 }
 
 fn drain(context: &Context, state: &ClusterState, instances: Vec<InstanceId>, reason: DrainReason) {

@@ -6,13 +6,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
-use muster_core::calls::CallId;
+use muster_core::calls::{CallId, Phase};
 use muster_core::ids::InstanceId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
+use tokio::time::sleep;
 
+use crate::deps::ControlPlane;
 use crate::instance::Instance;
+
+const CHECK_EVERY: Duration = Duration::from_millis(200);
+/// A job that still runs this long after its cancellation costs nothing more, and its instance is replaced.
+const STOPS_WITHIN: Duration = Duration::from_secs(2);
 
 /// One attempt of an async invocation.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -98,6 +104,30 @@ pub(crate) struct RunningJob {
 }
 
 impl RunningJob {
+    /// For a job that nobody waits for. Resolves if it was cancelled and has had a moment to stop.
+    pub(crate) fn outlasts_cancellation(
+        &self,
+        control: Arc<dyn ControlPlane>,
+    ) -> impl Future<Output = ()> + use<> {
+        let call = self.key.0;
+        let instance = Arc::clone(&self.instance);
+        async move {
+            while !control.state().calls.get(call).is_some_and(|it| matches!(it.phase, Phase::Cancelled)) {
+                sleep(CHECK_EVERY).await;
+            }
+            if let Some(direct) = &instance.direct {
+                direct.cancel(&call.to_string()).await;
+            }
+            sleep(STOPS_WITHIN).await;
+            instance.has_cancelled_job.store(true, SeqCst);
+        }
+    }
+
+    /// Whether its instance works on a job that was cancelled, which may be this one.
+    pub(crate) fn is_beside_cancelled(&self) -> bool {
+        self.instance.has_cancelled_job.load(SeqCst)
+    }
+
     /// Waits until the job may begin.
     pub(crate) async fn turn(&self) {
         if self.runs_alone {

@@ -71,6 +71,8 @@ pub(crate) struct Instance {
     pub(crate) overrun_max: Duration,
     /// Whether a request has run longer, or a job may still run unobserved.
     pub(crate) has_overrun: AtomicBool,
+    /// Whether that is because of a job that was cancelled.
+    pub(crate) has_cancelled_job: AtomicBool,
     /// The latest deadline of its requests, in whole seconds after `ready_at`, rounded up.
     pub(crate) last_deadline_s: AtomicU64,
     pub(crate) company: Company,

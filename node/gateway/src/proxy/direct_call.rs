@@ -220,7 +220,12 @@ impl DirectCall {
 
     async fn await_end(mut self, invocation: String) {
         let mut limits = self.last_limits();
-        match limits.apply(self.reply()).await {
+        let cancelled = self.meter.outlasts_cancellation();
+        let reply = tokio::select! {
+            reply = limits.apply(self.reply()) => reply,
+            () = cancelled => Err(Interruption::Deadline),
+        };
+        match reply {
             Ok(Reply::Response(response, ran)) => {
                 self.answered(response, ran);
                 self.meter.end_in_background(Outcome::Failed);

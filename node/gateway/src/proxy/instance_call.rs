@@ -83,6 +83,7 @@ impl InstanceCall {
         };
         runtime.spawn(async move {
             let is_counted = Notify::new();
+            let cancelled = meter.outlasts_cancellation();
             let finishing = async {
                 // Otherwise the function would wait for the rest of the request, or do work that is discarded.
                 if !is_awaited {
@@ -106,6 +107,7 @@ impl InstanceCall {
                 result = timeout_at(until, finishing) => result.ok(),
                 () = is_counted.notified() => Some(Ok(())),
                 () = instance.removal.token.cancelled() => None,
+                () = cancelled => None,
             };
             // The request may have killed the instance after its caller had left.
             if is_awaited && matches!(result, Some(Err(_))) {

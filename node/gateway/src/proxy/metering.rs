@@ -24,6 +24,9 @@ use crate::proxy::sold::SoldRequest;
 use crate::queue::pool::SlotGuard;
 use crate::running::{Ending, Place, Tab, Tabs};
 
+/// An instance that a cancelled job keeps busy is drained well within this time.
+const REPLACED_WITHIN: Duration = Duration::from_secs(60);
+
 /// How long a response waits for the commit of its units, unless its function asks for it. Its caller pays in any case.
 const COMMIT_AWAITED: Duration = Duration::from_secs(5);
 /// How long a slot stays taken after its connection broke. A process that dies may accept connections for a moment after
@@ -152,6 +155,10 @@ impl AttemptMeter {
 
     /// The attempt will end without a sign that the function has stopped working on it.
     pub(crate) fn may_go_on(&mut self) {
+        // Otherwise the next job would get the slot, and wait behind this one.
+        if self.job.as_deref().is_some_and(RunningJob::is_beside_cancelled) {
+            self.avoid_instance(REPLACED_WITHIN);
+        }
         if let Some(job) = &mut self.job {
             job.may_go_on = true;
         }
@@ -190,6 +197,17 @@ impl AttemptMeter {
         self.tab.cut();
         if !self.has_response {
             self.tab.doubt_entry();
+        }
+    }
+
+    /// See [`RunningJob::outlasts_cancellation`]. Never resolves for a request.
+    pub(crate) fn outlasts_cancellation(&self) -> impl Future<Output = ()> + use<> {
+        let of_job = self.job.as_ref().map(|job| job.outlasts_cancellation(Arc::clone(&self.tabs.control)));
+        async move {
+            match of_job {
+                Some(outlasted) => outlasted.await,
+                None => std::future::pending().await,
+            }
         }
     }
 

@@ -168,6 +168,7 @@ impl Instances {
                 .then(|| Arc::clone(&self.reloads)),
             overrun_max: Duration::from_millis(self.config.overrun_max_ms),
             has_overrun: AtomicBool::new(false),
+            has_cancelled_job: AtomicBool::new(false),
             last_deadline_s: AtomicU64::new(0),
             sessions: Sessions::default(),
             company: Company::default(),
@@ -328,6 +329,11 @@ impl Instances {
         let instances = self.instances.lock();
         let overrun = instances.iter().filter(|(_, entry)| entry.instance.has_overrun.load(Relaxed));
         overrun.map(|(id, _)| *id).collect()
+    }
+
+    /// Whether an instance is [`overrun`](Self::overrun) by a job that was cancelled.
+    pub fn has_cancelled_job(&self, id: InstanceId) -> bool {
+        self.get(id).is_some_and(|entry| entry.instance.has_cancelled_job.load(Relaxed))
     }
 
     /// Where an instance on this node listens.

@@ -35,7 +35,7 @@ const RECORDED_AFTER: Duration = Duration::from_secs(1);
 /// The attempts that instances on this node are working on.
 pub(crate) struct Tabs {
     pub(crate) meter: Arc<dyn Meter>,
-    control: Arc<dyn ControlPlane>,
+    pub(crate) control: Arc<dyn ControlPlane>,
     peers: PeerClient,
     started_at: Instant,
     open: PerWorker<Slab<Arc<Tab>>>,

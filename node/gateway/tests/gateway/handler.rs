@@ -62,7 +62,7 @@ impl Handler {
                 Response::builder().status(299).header("muster-ran", ran_us)
             }
             Step::Expire { .. } => Response::builder().status(504),
-            Step::Close => Response::builder().status(204),
+            Step::Close | Step::Cancel { .. } => Response::builder().status(204),
         };
         response.body(Bytes::new()).unwrap()
     }

@@ -67,8 +67,8 @@ poller = select.poll()
 lines = []
 # For each running generator, what to call with the adapter's `next`.
 streams = {}
-# Has an entry for each request in a thread or task.
-running = set()
+# Each request in a thread, or its task, with the request.
+running = {}
 node = loop = None
 is_child = is_closed = is_retiring = is_retired = False
 
@@ -290,7 +290,8 @@ def context_of(line: dict) -> SimpleNamespace:
 
 class Request:
     # `node` is the connection that waits for the request's frame, if any.
-    __slots__ = ("id", "context", "began", "node")
+    # `thread` is set while the function runs in a thread of its own.
+    __slots__ = ("id", "context", "began", "node", "thread")
 
 
 def split(result: object) -> tuple:
@@ -532,6 +533,28 @@ def unwatch(descriptor: int) -> None:
         (loop.remove_reader if is_async else poller.unregister)(descriptor)
 
 
+class JobCancelled(BaseException):
+    pass
+
+
+def cancel(invocation: str) -> None:
+    """A thread gets the exception once it runs Python code again."""
+    for key, request in list(running.items()):
+        if request.context.invocation_id != invocation:
+            continue
+        if is_async:
+            key.cancel()
+            continue
+        import ctypes
+
+        thread = getattr(request, "thread", None)
+        if thread:
+            ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), ctypes.py_object(JobCancelled))
+            if not request.thread:
+                # The function has just returned, and the thread's next request must not get the exception.
+                ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), None)
+
+
 def read_lines(unread: bytearray = bytearray()) -> None:
     global is_closed, is_retired
     try:
@@ -556,6 +579,8 @@ def read_lines(unread: bytearray = bytearray()) -> None:
             tell = streams.get(line["id"])
             if tell:
                 tell(line["next"])
+        elif "cancel" in line:
+            cancel(line["cancel"])
         elif "retired" in line:
             is_retired = True
         else:
@@ -689,7 +714,10 @@ def next_request() -> "Request | None":
 def serve(request: Request) -> None:
     try:
         context = request.context
-        result = handle(event_of(context.body), context)
+        try:
+            result = handle(event_of(context.body), context)
+        finally:
+            request.thread = None
         if type(result) in PLAIN:
             return answer(request, None, result)
         head, body = split(complete(result) if hasattr(type(result), "__await__") else result)
@@ -744,17 +772,19 @@ def serve_in_threads():
     def work() -> None:
         attributes = vars(threading.current_thread())
         own = len(attributes)
+        thread = threading.get_ident()
         while True:
             request = queued.get()
+            request.thread = thread
             contextvars.Context().run(serve, request)
-            running.discard(request)
+            del running[request]
             del request
             if has_locals or threading.local is not WatchedLocal or len(attributes) != own:
                 return
             idle.append(None)
 
     def start(request: Request) -> None:
-        running.add(request)
+        running[request] = request
         queued.put(request)
         if idle:
             idle.pop()
@@ -765,13 +795,13 @@ def serve_in_threads():
 
 
 def advance(done=None):
-    running.discard(done)
+    running.pop(done, None)
     while parallel or not running:
         request = next_request()
         if request is None:
             return loop.stop() if is_finished() else None
         task = loop.create_task(serve_as_task(request))
-        running.add(task)
+        running[task] = request
         task.add_done_callback(advance)
 
 

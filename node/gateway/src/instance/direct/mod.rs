@@ -67,6 +67,11 @@ impl Direct {
         None
     }
 
+    /// Asks the handler to interrupt an invocation, on whichever way it has got that.
+    pub(crate) async fn cancel(&self, invocation: &str) {
+        let _replaced_otherwise = timeout(STEP_TIMEOUT, ask(self.adapter, Step::Cancel { invocation })).await;
+    }
+
     pub(crate) fn is_open(&self) -> bool {
         self.state.lock().channel.as_ref().is_some_and(|channel| channel.takes_requests())
     }
