@@ -7,7 +7,7 @@ services:
     # So that the node sees the addresses of its clients.
     network_mode: host
     restart: unless-stopped
-    stop_grace_period: 2m
+    stop_grace_period: 65m
     ulimits:
       nofile: ${MUSTER_OPEN_FILES:-65536}
       core: 0

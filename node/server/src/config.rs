@@ -149,7 +149,8 @@ impl Http {
         let possible = files.public_connections();
         let all = self.connections_max.unwrap_or(CONNECTIONS_MAX).min(possible);
         let of_address = self.connections_per_address.unwrap_or(all.div_ceil(2)).min(all);
-        let mut limits = Limits::for_public(all, of_address);
+        // The node decides how long it waits for its requests when it stops.
+        let mut limits = Limits { grace: Duration::MAX, ..Limits::for_public(all, of_address) };
         if let Some(of_account) = self.connections_per_account {
             limits.connections.per_account = of_account;
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use muster_core::handover::{Handover, Progress};
 use muster_core::ids::Incarnation;
 use muster_core::{Command, nodes};
+use muster_gateway::Work;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::services::Services;
@@ -17,6 +18,10 @@ const PLACED_WITHIN: Duration = Duration::from_millis(1_500);
 const PLACEMENT_SYNCS: u32 = 4;
 /// How long the last volumes may take to close. One that stays open keeps its app waiting for this node.
 const CLOSED_WITHIN: Duration = Duration::from_secs(10);
+/// How long jobs and requests may take to finish. Keep it below `TimeoutStopSec=`.
+const AWAITED_MAX: Duration = Duration::from_secs(3600);
+/// The same for responses that have begun, some of which have no end.
+const STREAMS_MAX: Duration = Duration::from_secs(60);
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 
 impl Services {
@@ -42,6 +47,22 @@ impl Services {
             .is_err()
         {
             tracing::warn!("replacements for the instances of this node were still starting when it stopped");
+        }
+    }
+
+    /// Waits for the work that `find` returns. Nothing is waited for if the host or the whole cluster is going down.
+    pub(crate) async fn await_work(&self, began: Instant, find: impl Fn() -> Option<Work>) {
+        let is_awaited = |work| match work {
+            Work::Awaited => began.elapsed() < AWAITED_MAX,
+            Work::Stream => began.elapsed() < STREAMS_MAX,
+            Work::Tunnel => false,
+        };
+        let mut has_said_so = false;
+        while find().is_some_and(is_awaited) && self.may_commit() && !crate::signals::is_host_stopping() {
+            if began.elapsed() > LIMIT && !std::mem::replace(&mut has_said_so, true) {
+                tracing::info!("this node stops once its jobs and requests have ended");
+            }
+            sleep(CHECK_EVERY).await;
         }
     }
 

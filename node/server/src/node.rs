@@ -27,6 +27,7 @@ use muster_net::socket::listen;
 use muster_storage::blobs::Files;
 use muster_storage::{Options, Store};
 use muster_util::random;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -230,18 +231,30 @@ impl Node {
 
     /// Hands over leadership and instances, finishes the requests in flight, ships usage, and closes the store.
     pub async fn stop(self) {
-        self.services.hand_over(self.incarnation).await;
+        let services = &self.services;
+        let gateway = &services.gateway;
+        services.hand_over(self.incarnation).await;
+        // With the port still open, because no other node may serve its clients.
+        let began = Instant::now();
+        services.await_work(began, || gateway.work_before(began)).await;
+        let is_overdue = async || {
+            tokio::time::sleep(STOP_LIMIT).await;
+            services
+                .await_work(began, || gateway.work_before(Instant::now()).max(gateway.forwarded_work()))
+                .await;
+            // The last response is still on its way.
+            tokio::time::sleep(SETTLE_LIMIT).await;
+        };
         self.stop_public.cancel();
         self.public.close();
-        if tokio::time::timeout(STOP_LIMIT, self.public.wait()).await.is_err() {
-            tracing::warn!("requests were still in flight when the node stopped");
+        tokio::select! {
+            () = self.public.wait() => {}
+            () = is_overdue() => tracing::warn!("requests were still in flight when the node stopped"),
         }
         // After its own requests, because those may use its instances.
-        let finishing = async {
-            tokio::join!(self.services.gateway.instances().drain_all(), self.services.finish_jobs())
-        };
-        if tokio::time::timeout(STOP_LIMIT, finishing).await.is_err() {
-            tracing::warn!("jobs or requests from other nodes were still in flight when the node stopped");
+        tokio::select! {
+            _ = async { tokio::join!(gateway.instances().drain_all(), services.finish_jobs()) } => {}
+            () = is_overdue() => tracing::warn!("jobs or requests from other nodes were still in flight when the node stopped"),
         }
         if !self.services.meter.settle(SETTLE_LIMIT).await {
             tracing::info!("some usage stays in the journal until the next start");

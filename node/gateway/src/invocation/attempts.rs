@@ -1,5 +1,6 @@
 //! Runs the attempts of an invocation: one, and more if a retry is safe.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -184,9 +185,18 @@ impl Invocation<'_> {
             }
             Route::Node(node) => Destination { node, token: None, wait_key: self.wait_key() },
         };
+        let awaited = Arc::clone(&remote.awaited);
         // Boxed, so that the future of an attempt on this node stays small.
-        let result = muster_net::boxed(|| remote.invoke(to, attempt, message, &mut flight, metrics)).await;
+        let mut result =
+            muster_net::boxed(|| remote.invoke(to, attempt, message, &mut flight, metrics)).await;
         flight.end(&result);
+        if let Ok(response) = &mut result {
+            response.body_mut().count_in(if self.caller.is_background() {
+                awaited
+            } else {
+                Arc::clone(&remote.streams)
+            });
+        }
         result
     }
 }

@@ -58,6 +58,7 @@ struct Delivery {
     abort_timer: Option<AbortOnDropHandle<()>>,
     /// An error that has not been returned yet.
     error: Option<ResponseError>,
+    count: Option<Arc<()>>,
 }
 
 impl ResponseBody {
@@ -87,6 +88,11 @@ impl ResponseBody {
     pub(crate) fn require(&mut self, right: Right) {
         let length = self.0.incoming.as_ref().and_then(|body| body.size_hint().exact());
         self.0.right = Some(RightCheck::for_response(right, length));
+    }
+
+    /// Holds `count` until the response has ended.
+    pub(crate) fn count_in(&mut self, count: Arc<()>) {
+        self.0.count = Some(count);
     }
 
     pub(crate) fn with_timer(mut self, timer: InvocationTimer) -> Self {

@@ -71,6 +71,9 @@ pub(crate) struct RemoteGateways {
     /// Whether `avoided` has entries, so that requests seldom lock it.
     avoids_any: AtomicBool,
     links: PerWorker<BTreeMap<NodeId, Arc<Link>>>,
+    /// Each attempt holds the first until its response begins, and then the second.
+    pub(crate) awaited: Arc<()>,
+    pub(crate) streams: Arc<()>,
 }
 
 /// What a worker keeps of a node from one attempt to the next.
@@ -90,6 +93,8 @@ impl RemoteGateways {
         RemoteGateways {
             control,
             client,
+            awaited: Arc::default(),
+            streams: Arc::default(),
             connect_timeout: config.connect_timeout(),
             avoid_for: Duration::from_millis(config.avoid_ms),
             avoided: Mutex::default(),

@@ -63,6 +63,18 @@ impl Gateway {
         self.tabs.local().all(|tab| tab.instance == instance).iter().map(|tab| tab.work()).max()
     }
 
+    /// The same for all requests that began on this node's instances before some time.
+    pub fn work_before(&self, time: Instant) -> Option<Work> {
+        self.tabs.local().all(|tab| tab.began < time).iter().map(|tab| tab.work()).max()
+    }
+
+    /// The same for the requests that this node has sent to others, without tunnels.
+    pub fn forwarded_work(&self) -> Option<Work> {
+        [(Work::Awaited, &self.remote.awaited), (Work::Stream, &self.remote.streams)]
+            .into_iter()
+            .find_map(|(work, count)| (Arc::strong_count(count) > 1).then_some(work))
+    }
+
     /// Records the usage of running attempts, and renews their reservations. Never resolves.
     pub fn follow_running(&self) -> impl Future<Output = ()> + Send + use<> {
         let tabs = Arc::clone(self.tabs.local());
