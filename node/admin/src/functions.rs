@@ -396,7 +396,7 @@ fn function(
         changed_at: time(current.created_at),
         spec: spec::to_api(&current.spec, caller.spec_clearance(state, name)),
         instances,
-        health: match (health.is_crash_loop() || function.has_given_way(), failing) {
+        health: match (health.is_crash_loop() || function.has_yielded(), failing) {
             _ if current.release.has_failed() => "release_failed".to_owned(),
             (true, _) => "crash_loop".to_owned(),
             (false, true) => "failing".to_owned(),
@@ -406,7 +406,7 @@ fn function(
         last_failure: failing
             .then(|| health.last_reason.shown(clearance, health.last_observed.as_deref()))
             .or_else(|| super::release::failure(state, caller, name)),
-        retry_at: (failing && !function.has_given_way()).then(|| time(health.retry_at())),
+        retry_at: (failing && !function.has_yielded()).then(|| time(health.retry_at())),
         blocked: None,
         waits_for: None,
         fallback_version: state.serving_fallback(name),

@@ -71,7 +71,10 @@ impl Handover<'_> {
     /// Whether a volume that another node could take is about to be closed. A sleeper that drains opens it once more for SIGTERM.
     pub fn is_closing_volumes(&self) -> bool {
         let is_leaving = |id, instance: &Instance| {
-            instance.phase == Phase::Draining && (!instance.volumes.is_empty() || self.state.has_data(id))
+            let function = self.state.functions.get(instance.function.as_str());
+            let is_guarded = function.is_some_and(|it| it.current().spec.is_guarded());
+            instance.phase == Phase::Draining
+                && (is_guarded || !instance.volumes.is_empty() || self.state.has_data(id))
         };
         let is_idle = |volume: &Volume| {
             self.state.users_of(volume).all(|(_, user)| !user.phase.is_wanted() || user.sleep.is_asleep())

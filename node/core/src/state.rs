@@ -61,6 +61,7 @@ mod secrets;
 mod senders;
 mod services;
 mod sessions;
+mod singletons;
 mod sleep;
 mod standing;
 mod statements;
@@ -335,6 +336,9 @@ pub struct ClusterState {
     pub(crate) former_secrets: Remembered<Timestamp>,
     #[serde(with = "Since::<20>")]
     pub trash: crate::trash::Trash,
+    /// Until when the lost instance of a singleton may still run.
+    #[serde(with = "Since::<20>")]
+    singleton_fences: BTreeMap<FunctionName, Timestamp>,
 }
 
 impl ClusterState {

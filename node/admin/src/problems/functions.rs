@@ -54,7 +54,7 @@ fn failed_start(
         ClusterProblem::warning("deployment_failed", None, message).about(format_args!("version {number}"))
     };
     let has_had_its_attempts = health.is_crash_loop()
-        || function.has_given_way()
+        || function.has_yielded()
         || health.last_failure_at + NEXT_ATTEMPT_WITHIN <= now;
     if current.release.has_failed() {
         Some(failed_deployment(format!("the release command of version {number} has failed")))

@@ -393,11 +393,11 @@ async fn launch(
                 }
             }
         }
-        if launch.spec.has_local_volumes()
+        if launch.spec.is_guarded()
             && let Err(why) = context.volumes.require_guard(engine.as_ref()).await
         {
             context.proof.doubt();
-            let observed = "its node cannot guard its volume, and `engine.trusted` is not set";
+            let observed = "its node cannot guard it, and `engine.trusted` is not set";
             return Err(Failure { reason: why.to_string(), observed: Some(observed.to_owned()) });
         }
         if launch.volumes.len() < instance.volumes.len() {
@@ -423,7 +423,7 @@ async fn launch(
                 observed: Some("the files of the previous instance cannot be read".to_owned()),
             })?;
         }
-        let launching = context.volumes.launch(engine.as_ref(), &launch);
+        let launching = context.volumes.launch(engine, instance, &launch);
         match context.launches.in_turn(id, instance, host_cpu_millis, launching).await {
             Ok(addr) => return Ok(addr),
             // The image was removed after it was provided. The caller's deadline limits the retries.

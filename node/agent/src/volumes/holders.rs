@@ -1,5 +1,5 @@
-//! The instances that have volumes. The agent pauses, resumes and stops them through here, so that none runs while its volume
-//! is closed or is being read for a snapshot.
+//! The instances that are [guarded](muster_core::functions::Spec::is_guarded). The agent pauses, resumes and stops them through here, so
+//! that none runs beside its successor, or while its volume is closed or is being read for a snapshot.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_core::ids::{CopyId, InstanceId, VolumeId};
+use muster_core::instances::Instance;
 use muster_core::units::Millis;
 use muster_core::{ClusterState, mutant};
 use muster_engine::{Engine, EngineError, Launch, LocalInstance, RunState};
@@ -21,10 +22,12 @@ const STILL_WITHIN: Duration = Duration::from_secs(1);
 /// Stands for a copy that is not the current one.
 const ABANDONED: CopyId = CopyId(0);
 
-/// An instance that has local volumes.
+/// An instance that is guarded.
 #[derive(Clone, Debug)]
 pub(super) struct Holder {
+    pub(super) id: InstanceId,
     pub(super) engine: Arc<dyn Engine>,
+    /// Empty if it has no local volume.
     pub(super) copies: Vec<HeldCopy>,
     pub(super) stage: Stage,
 }
@@ -92,7 +95,11 @@ impl Volumes {
             };
             let volumes = instance.volumes.iter().filter_map(|id| Some((*id, state.volumes.get(*id)?)));
             let local: Vec<_> = volumes.filter(|(_, volume)| !volume.is_shared).collect();
-            let Some((_, first)) = local.first() else { continue };
+            let key = match local.first() {
+                Some((_, first)) => AppKey::of(first),
+                None if is_guarded(&state, instance) => AppKey::of_instance(instance),
+                None => continue,
+            };
             let began = instance.ready_at.or(instance.ended_at).unwrap_or(state.clock);
             let copies = local.iter().map(|(id, volume)| {
                 // A copy that is elsewhere, or newer than the instance, is not the one that the instance has open.
@@ -104,8 +111,9 @@ impl Volumes {
                 (true, false) => Stage::Fenced,
                 (false, _) => Stage::Running,
             };
-            let holder = Holder { engine: Arc::clone(engine), copies: copies.collect(), stage };
-            let app = host.app(&AppKey::of(first));
+            let holder =
+                Holder { id: found.instance, engine: Arc::clone(engine), copies: copies.collect(), stage };
+            let app = host.app(&key);
             host.add_holder(&app, found.instance, holder);
             host.tend_soon(&app);
         }
@@ -115,18 +123,28 @@ impl Volumes {
     /// Launches an instance, once [`attach`](Self::attach) has opened its volumes. No snapshot is taken while it starts.
     pub(crate) async fn launch(
         &self,
-        engine: &dyn Engine,
+        engine: &Arc<dyn Engine>,
+        instance: &Instance,
         launch: &Launch,
     ) -> Result<SocketAddr, EngineError> {
-        let Some(app) = self.0.app_of(launch.instance) else { return engine.launch(launch).await };
+        let id = launch.instance;
+        if self.0.app_of(id).is_none() && self.0.consensus.with_state(|state| is_guarded(state, instance)) {
+            let holder = Holder { id, engine: Arc::clone(engine), copies: Vec::new(), stage: Stage::Opening };
+            self.0.add_holder(&self.0.app(&AppKey::of_instance(instance)), id, holder);
+        }
+        let engine = engine.as_ref();
+        let Some(app) = self.0.app_of(id) else { return engine.launch(launch).await };
         {
             let _no_snapshot = app.pausing.lock().await;
             app.set_stage(launch.instance, Stage::Starting);
         }
         self.0.renew_lease(engine, launch.instance).await;
-        if !self.0.has_lease() || app.holders().iter().any(|(_, holder)| !self.0.may_run(holder)) {
+        let is_held_up = |(other, holder): &(InstanceId, Holder)| {
+            (*other == id || !holder.copies.is_empty()) && !self.0.may_run(holder)
+        };
+        if !self.0.has_lease() || app.holders().iter().any(is_held_up) {
             let problem = "this node has no quorum".to_owned();
-            return Err(EngineError::Unexpected { operation: "use a volume", problem });
+            return Err(EngineError::Unexpected { operation: "start a guarded instance", problem });
         }
         let addr = engine.launch(launch).await?;
         app.set_stage(launch.instance, Stage::Running);
@@ -284,7 +302,7 @@ impl HostVolumes {
                     holder.engine.stop(id, Millis::ZERO).await.map(|()| self.remove_holder(id))
                 }
                 Stage::Running if !has_lease => {
-                    tracing::warn!(instance = %id, "an instance with a volume is paused until this node has a quorum");
+                    tracing::warn!(instance = %id, "an instance is paused until this node has a quorum");
                     holder.engine.pause(id).await.map(|()| app.set_stage(id, Stage::Fenced))
                 }
                 // A holder whose volumes are closed stays fenced until the keeper has opened them.
@@ -295,20 +313,35 @@ impl HostVolumes {
                 _ => Ok(()),
             };
             if let Err(error) = changed {
-                tracing::warn!(instance = %id, "an instance with a volume cannot be fenced: {}", error.reason());
+                tracing::warn!(instance = %id, "an instance cannot be fenced: {}", error.reason());
             }
         };
         join_all(app.holders().into_iter().map(fence)).await;
     }
 }
 
-/// Whether a holder's copy is abandoned, or the cluster has ended its instance during the launch.
+/// Whether a holder's copy is abandoned, or the cluster has ended its instance during the launch, or for good.
 fn must_stop(id: InstanceId, holder: &Holder, state: &ClusterState) -> bool {
     let has_ended = state.instances.get(id).is_none_or(|instance| instance.phase.is_ended());
     match holder.stage {
         Stage::Stopping => false,
         Stage::Opening | Stage::Starting => has_ended,
+        _ if holder.copies.is_empty() => {
+            has_ended && state.instances.get(id).is_none_or(|it| !state.takes_back(id, it.generation))
+        }
         _ => holder.has_abandoned_copy(state),
+    }
+}
+
+/// For an instance without a local volume. A command has a lease of its own.
+fn is_guarded(state: &ClusterState, instance: &Instance) -> bool {
+    let version = state.functions.get(instance.function.as_str()).and_then(|it| it.version(instance.version));
+    !instance.is_one_off() && version.is_some_and(|version| version.spec.is_guarded())
+}
+
+impl AppKey {
+    fn of_instance(instance: &Instance) -> AppKey {
+        AppKey { name: instance.function.clone(), tenant: instance.tenant.clone() }
     }
 }
 

@@ -63,7 +63,7 @@ impl HostVolumes {
     }
 
     /// Like [`has_lease`](Self::has_lease). If the holder has a log, this host must not count as down either, because the fence of its
-    /// volume runs from then on.
+    /// volume runs from then on. One without a volume must not count as lost.
     pub(super) fn may_run(&self, holder: &Holder) -> bool {
         self.has_lease()
             && self.consensus.with_state(|state| {
@@ -71,6 +71,9 @@ impl HostVolumes {
                     |held: &HeldCopy| state.volumes.get(held.volume).is_some_and(|it| it.log.is_some());
                 let is_down =
                     state.nodes.get(self.node).is_some_and(|node| node.condition == Condition::Down);
+                if holder.copies.is_empty() {
+                    return state.instances.get(holder.id).is_some_and(|it| !it.phase.is_ended());
+                }
                 !is_down || !holder.copies.iter().any(has_log)
             })
     }
@@ -120,10 +123,7 @@ impl HostVolumes {
             let renewed = guard::renew(engine.as_ref(), awake.clone(), until).await;
             let is_failing = renewed.is_err();
             if !was_failing && let Err(error) = &renewed {
-                tracing::warn!(
-                    "instances with volumes may keep running if this node dies: {}",
-                    error.reason()
-                );
+                tracing::warn!("guarded instances may keep running if this node dies: {}", error.reason());
             }
             // The answer that was lost may have named any of them.
             let lapsed = if is_failing == was_failing { renewed.unwrap_or_default() } else { awake };

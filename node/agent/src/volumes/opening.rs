@@ -96,7 +96,7 @@ impl Volumes {
                 host.add_holder(
                     &app,
                     id,
-                    Holder { engine: Arc::clone(engine), copies, stage: Stage::Opening },
+                    Holder { id, engine: Arc::clone(engine), copies, stage: Stage::Opening },
                 );
             }
             Ok(())

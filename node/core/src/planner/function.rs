@@ -9,6 +9,7 @@ mod preempt;
 mod release;
 mod secrets;
 mod sickness;
+mod singletons;
 mod sleep;
 mod spread;
 mod tenants;
@@ -138,15 +139,15 @@ pub(super) fn plan(
 }
 
 /// Until the release command of the current version has passed, the previous version is scaled as if it were the current one.
-/// So it is if the current one cannot start, and both have volumes.
+/// So it is if the current one cannot start, and the two must not run side by side.
 pub(super) fn to_serve<'a>(context: &Context<'a>, callee: &Callee) -> Option<ResolvedCallee<'a>> {
     let called = context.state.called(callee, context.now)?;
     if called.is_tenant {
         return Some(called);
     }
     let spec = &called.version.spec;
-    let gives_way = spec.has_local_volumes()
-        && (called.function.has_given_way() || context.state.never_fits(spec).is_some());
+    let gives_way = (spec.has_local_volumes() || spec.is_singleton())
+        && (called.function.has_yielded() || context.state.never_fits(spec).is_some());
     if called.version.release.has_passed() && !gives_way {
         Some(called)
     } else {

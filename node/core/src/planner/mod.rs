@@ -151,7 +151,7 @@ fn active(
     for (name, function) in state.functions.iter() {
         let release = &function.current().release;
         if release.is_due()
-            || (!release.has_passed() || function.has_given_way())
+            || (!release.has_passed() || function.has_yielded())
                 && function.fallback().is_some_and(|old| old.scaling().min > 0)
         {
             callees.insert(name.clone().into());

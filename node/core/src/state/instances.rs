@@ -18,6 +18,7 @@ use crate::nodes::{Condition, Resources};
 use crate::rejection::{Rejection, ResourceKind};
 use crate::sleep::Sleep;
 use crate::units::Timestamp;
+use crate::version::SAFE_DEFAULTS_SINCE;
 use crate::version::Version;
 
 /// From this cluster version on, commands take a function's recovery into account, and the end of an instance stores it.
@@ -147,6 +148,13 @@ impl ClusterState {
         let accountable = function.accountable(|name| self.accounts.is_admin(name)).clone();
         if !cause.trigger.is_one_off() && callee.tenant.is_none() {
             self.check_below_maximum(callee, version, cause.trigger)?;
+            let must_wait = || {
+                self.singleton_predecessors(name).next().is_some()
+                    || self.is_singleton_fenced(name, self.clock)
+            };
+            if spec.is_singleton() && !by_version && self.version >= SAFE_DEFAULTS_SINCE && must_wait() {
+                return Err(Rejection::Stale(format!("the previous instance of `{name}` may still run")));
+            }
         }
         let resources = spec.resources();
         self.check_owner_room(name, resources, InstanceTotals::default())?;
@@ -335,6 +343,13 @@ impl ClusterState {
                     .expect("it is live");
             }
         }
+    }
+
+    /// Ends all instances of a node that is out of reach, where they may still run.
+    pub(super) fn lose_all(&mut self, node: NodeId, reason: &str, at: Timestamp) {
+        let lost: Vec<_> = self.instances.on_node(node).map(|(_, instance)| Arc::clone(instance)).collect();
+        lost.iter().for_each(|instance| self.fence_successor(instance));
+        self.lose(node, reason, at, |_| true);
     }
 
     /// Ends those instances of a node that `which` selects, as lost. They ran until `at`.

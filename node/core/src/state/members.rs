@@ -38,7 +38,7 @@ impl ClusterState {
             }
             Command::Expel { node } => {
                 if self.members.expel(*node)? {
-                    self.lose(*node, "its node was removed", self.clock, |_| true);
+                    self.lose_all(*node, "its node was removed", self.clock);
                     self.nodes.forget(*node);
                     self.settle_volumes_of_removed(*node);
                 }
@@ -88,7 +88,7 @@ impl ClusterState {
         self.nodes.set_condition(id, incarnation, Condition::Draining, reason, now)?;
         if force {
             self.nodes.set_condition(id, incarnation, Condition::Down, reason, now)?;
-            self.lose(id, "its node was removed", self.clock, |_| true);
+            self.lose_all(id, "its node was removed", self.clock);
         }
         Ok(())
     }

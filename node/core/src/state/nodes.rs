@@ -78,7 +78,7 @@ impl ClusterState {
                 let changed =
                     self.nodes.set_condition(*node, *incarnation, *condition, reason, self.clock)?;
                 if changed && *condition == Condition::Down {
-                    self.lose(*node, "its node went down", self.nodes.down_since(self.clock), |_| true);
+                    self.lose_all(*node, "its node went down", self.nodes.down_since(self.clock));
                 }
             }
         }

@@ -40,6 +40,9 @@ impl ClusterState {
         let mut rivals: Vec<_> = rivals.collect();
         rivals.sort_by_key(|(_, other)| (other.callee() != lost.callee(), Reverse(other.generation)));
         let mut next = self.clone();
+        if !next.lift_fence(lost) {
+            return None;
+        }
         let mut rivals = rivals.into_iter();
         while !next.has_room_for(lost) {
             let reason = format!("instance {id} has returned, and needed its place");

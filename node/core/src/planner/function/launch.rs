@@ -72,6 +72,9 @@ impl FunctionPlanner<'_, '_> {
                 self.make_room_among_callers(known);
                 return launched;
             };
+            if self.wait_for_predecessor(known) {
+                return launched;
+            }
             self.place(node, grows);
         }
         wanted
@@ -114,6 +117,7 @@ impl FunctionPlanner<'_, '_> {
         let is_slow = |m: &WantedInstance<'_>| self.context.now.since(m.instance.placed_at) >= limit;
         self.callee.version.is_none()
             && !self.called.is_tenant
+            && !self.called.function.current().spec.is_singleton()
             && self.called.function.current().release.has_passed()
             && self.called.function.fallback().is_some_and(|old| {
                 // Two versions with a volume never run side by side.

@@ -61,7 +61,7 @@ impl<'a> FunctionPlanner<'_, 'a> {
         let is_at_maximum = running >= fallback.scaling().max as usize;
         let planned = std::mem::replace(&mut self.called, fallback);
         match self.choose().ok().and_then(|node| self.node_sparing_callees(node)) {
-            Some(node) if !is_at_maximum && self.has_room() => {
+            Some(node) if !is_at_maximum && !self.is_singleton() && self.has_room() => {
                 self.launch_successor(first.id, node, format!("replaces instance {}; {WHY}", first.id));
             }
             // The usual rules launch the replacement.

@@ -16,7 +16,7 @@ impl FunctionPlanner<'_, '_> {
             return;
         }
         let node = self.choose().ok();
-        let node = if self.room_below_maximum() > 0 { node } else { None };
+        let node = if self.room_below_maximum() > 0 && !self.is_singleton() { node } else { None };
         match node.and_then(|node| self.node_sparing_callees(node)) {
             Some(node) => {
                 self.launch_successor(member.id, node, format!("replaces instance {}; {why}", member.id))

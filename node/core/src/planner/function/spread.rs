@@ -72,6 +72,7 @@ impl<'a> FunctionPlanner<'_, 'a> {
             && !will_shrink
             && !self.called.is_tenant
             && !self.called.version.spec.has_local_volumes()
+            && !self.is_singleton()
             && (self.room_below_maximum() > 0 || inventory.in_flight < other_slots)
             && inventory.launching() + inventory.leaving() + inventory.draining == 0
             && inventory.staying_ready.iter().all(is_old)

@@ -52,9 +52,12 @@ fn the_previous_version_serves_while_an_accessory_fails() {
 
     world.broken.insert("f-db");
     deploy(&mut world, "b", "db:2");
+    assert_eq!(ready(&world, "f"), [(1, 2)]);
+    // The previous accessory has stopped for its successor, and starts again.
+    world.broken.clear();
+    world.ticks(Millis::from_secs(70));
     assert_eq!((ready(&world, "f"), ready(&world, "f-db")), (vec![(1, 2)], vec![(1, 2)]));
 
-    world.broken.clear();
     deploy(&mut world, "b", "db:3");
     assert_eq!((ready(&world, "f"), ready(&world, "f-db")), (vec![(3, 2)], vec![(3, 2)]));
 }

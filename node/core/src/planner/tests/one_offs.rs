@@ -177,21 +177,29 @@ fn a_new_worker_is_not_slow_while_it_proves_itself() {
             world.put("f", |spec| {
                 spec.protocol = protocol;
                 spec.memory_mb = memory_mb;
-                spec.scaling.min = 1;
+                // A single worker would stop before its successor starts.
+                spec.scaling.min = 2;
                 spec.startup_timeout = Millis::from_secs(60);
             });
         };
         let mut world = upgraded(2);
         put(&mut world, 100);
         world.ticks(Millis::from_secs(5));
-        let (instance, old) = world.of("f", Phase::Ready)[0];
-        let generation = old.generation;
+        let fail = |(instance, old): (_, &instances::Instance)| {
+            let generation = old.generation;
+            Command::Instances(C::MarkFailed {
+                instance,
+                generation,
+                reason: "killed".into(),
+                observed: None,
+            })
+        };
+        let failures = world.of("f", Phase::Ready).into_iter().map(fail).collect();
         put(&mut world, 50);
         world.tick();
         world.frozen = true;
         world.ticks(SECOND);
-        let failed = C::MarkFailed { instance, generation, reason: "killed".into(), observed: None };
-        world.apply(vec![Command::Instances(failed)]);
+        world.apply(failures);
         world.ticks(Millis::from_secs(starting_s));
         assert_eq!(serving(&world).contains(&1), falls_back, "{protocol:?} after {starting_s} s");
     }

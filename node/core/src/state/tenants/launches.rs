@@ -18,7 +18,9 @@ pub(crate) enum TenantObstacle {
     Occupied,
     #[error("the tenant is being deleted")]
     Deleting,
-    #[error("the tenant waits until its interrupted release command has certainly ended")]
+    #[error(
+        "the tenant waits until its lost instance or its interrupted release command has certainly stopped"
+    )]
     Fenced,
     #[error("the tenant's release command waits because the cluster is paused")]
     Paused,
