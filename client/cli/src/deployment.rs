@@ -11,6 +11,7 @@ pub(crate) mod image;
 pub(crate) mod keep;
 pub(crate) mod plan;
 pub(crate) mod secrets;
+mod slow_start;
 pub(crate) mod source;
 pub(crate) mod volumes;
 pub(crate) mod wait;

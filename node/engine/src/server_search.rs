@@ -60,7 +60,8 @@ struct Candidate {
 
 impl Search<'_> {
     /// Never returns if the instance listens at [`addr`](Self::addr), or if the engine cannot see or reach its sockets.
-    pub async fn find(&self) -> Server {
+    /// `is_quiet`: whether it has done no work for so long that it cannot be initializing a database.
+    pub async fn find(&self, is_quiet: &(dyn Fn() -> bool + Sync)) -> Server {
         let began = Instant::now();
         let mut is_http = BTreeMap::new();
         let mut waiting_since = None;
@@ -77,6 +78,7 @@ impl Search<'_> {
             }
             if let Some((listener, wait)) = self.best(&listening, &mut is_http).await
                 && waiting_since.get_or_insert_with(Instant::now).elapsed() >= wait
+                && (self.spec.protocol != Protocol::Tcp || self.known.is_some() || is_quiet())
                 && let Some(server) = self.reach(listener).await
             {
                 return server;
@@ -141,6 +143,11 @@ impl Search<'_> {
     }
 }
 
+/// While the image of a database creates its files, it runs a temporary server on the loopback.
+fn may_be_temporary(spec: &Spec) -> bool {
+    spec.protocol == Protocol::Tcp && spec.source.command().is_none()
+}
+
 fn may_choose_port(spec: &Spec) -> bool {
     let is_http = matches!(spec.protocol, Protocol::Http1 | Protocol::H2c);
     is_http && spec.source.command().is_none() && spec.port == DEFAULT_PORT
@@ -159,9 +166,7 @@ fn candidates(
     let declared = |port, wait| Candidate { port, wait, is_declared: true };
     let mut all: Vec<_> = known.map(|port| declared(port, Duration::ZERO)).into_iter().collect();
     if !may_choose_port(spec) {
-        // While the image of a database creates its files, it runs a temporary server on the loopback.
-        let may_be_temporary = spec.protocol == Protocol::Tcp && spec.source.command().is_none();
-        all.push(declared(own, if may_be_temporary { short_wait } else { Duration::ZERO }));
+        all.push(declared(own, if may_be_temporary(spec) { short_wait } else { Duration::ZERO }));
         return all;
     }
     let ranked = |ports: BTreeSet<u16>| {

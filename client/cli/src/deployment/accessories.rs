@@ -6,15 +6,15 @@ mod images;
 use std::time::{Duration, Instant};
 
 use muster_client::api::{Function, FunctionSpec};
-use muster_client::{Client, Error, LogFilter, LogQuery};
 
 pub(crate) use images::{Images, prepare};
 
+use super::slow_start;
 use super::wait::{MARGIN, unobserved};
 use super::workers::name_of;
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::output::{escaped, note};
+use crate::output::note;
 
 const POLL: Duration = Duration::from_millis(100);
 /// Enough for the reason why a server has exited.
@@ -45,7 +45,9 @@ pub(super) async fn wait(
         let Some(accessory) = waits_for else { return Ok(()) };
         let why =
             last_failure.or(blocked).unwrap_or_else(|| format!("its accessory `{accessory}` is starting"));
-        if health == "release_failed" || began.elapsed() >= within {
+        let is_late = began.elapsed() >= within
+            && (context.timeout.is_some() || !slow_start::goes_on(&context.client, &accessory).await);
+        if health == "release_failed" || is_late {
             let mut lines = vec![format!("version {version} of `{app}` has not started: {why}")];
             let what = if spec.is_worker() { "the worker stays at" } else { "invocations go to" };
             lines.extend(fallback_version.map(|serving| format!("{what} version {serving}")));
@@ -53,7 +55,9 @@ pub(super) async fn wait(
                 lines.push("the new version takes over if it starts later, unless you roll back".to_owned());
             }
             // The failure is reported even if its log cannot be read.
-            lines.extend(last_output(&context.client, &accessory).await.unwrap_or_default());
+            lines.extend(
+                slow_start::last_output(&context.client, &accessory, LOG_LINES).await.unwrap_or_default(),
+            );
             lines.push(format!("`muster logs {accessory}` shows its output"));
             return Err(Failure::failed(lines.join("\n  ")));
         }
@@ -63,15 +67,4 @@ pub(super) async fn wait(
         }
         tokio::time::sleep(POLL).await;
     }
-}
-
-async fn last_output(client: &Client, function: &str) -> Result<Vec<String>, Error> {
-    let mut filter = LogFilter::default();
-    filter.tail = Some(LOG_LINES);
-    let mut reader = client.read_logs(function, &LogQuery::default(), &filter).await?;
-    let mut lines = Vec::new();
-    while let Some(line) = reader.next().await? {
-        lines.push(format!("| {}", escaped(&line.text)));
-    }
-    Ok(lines)
 }

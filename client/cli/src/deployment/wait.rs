@@ -5,7 +5,7 @@ use std::time::Duration;
 use muster_client::Error;
 use muster_client::api::Function;
 
-use super::{accessories, workers};
+use super::{accessories, slow_start, workers};
 use crate::context::Context;
 use crate::failure::{ErrorContext, Failure};
 use crate::output::note;
@@ -34,6 +34,19 @@ pub(crate) async fn for_one(
     function: &Function,
     is_unchanged: bool,
 ) -> Result<Function, Failure> {
+    let mut starting: Vec<String> = accessories::declared(&function.name, &function.spec).collect();
+    starting.push(function.name.clone());
+    tokio::select! {
+        ready = until_ready(context, function, is_unchanged) => ready,
+        never = slow_start::show_output(&context.client, starting) => match never {},
+    }
+}
+
+async fn until_ready(
+    context: &Context,
+    function: &Function,
+    is_unchanged: bool,
+) -> Result<Function, Failure> {
     let Function { name, version, spec, .. } = function;
     accessories::wait(context, name, *version, spec).await?;
     if spec.scaling.min > 1 {
@@ -41,7 +54,14 @@ pub(crate) async fn for_one(
     }
     let within = context.timeout.unwrap_or(Duration::from_millis(spec.startup_timeout_ms) + MARGIN);
     let observed = |why: &str| note(&format!("not ready yet: {why}"));
-    let ready = match context.client.wait_ready_observed(name, within, observed).await {
+    let waited = loop {
+        let waited = context.client.wait_ready_observed(name, within, observed).await;
+        let is_late = matches!(waited, Err(Error::NotReady { .. })) && context.timeout.is_none();
+        if !is_late || !slow_start::goes_on(&context.client, name).await {
+            break waited;
+        }
+    };
+    let ready = match waited {
         Err(error @ Error::NotReady { .. }) => {
             return Err(Failure::failed(format!(
                 "{error}\n  `muster logs {name}` shows its output; the function stays deployed"

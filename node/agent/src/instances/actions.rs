@@ -207,6 +207,14 @@ async fn start(
             context.volumes.begin_service(id).await;
         }
         let reuse = if has_slots { Some(reuse::decide(context, instance, addr).await) } else { None };
+        // Its writes could be undone until the cluster knows that it is ready.
+        while has_slots && context.consensus.with_state(|state| state.has_new_volume(instance)) {
+            propose(context, instances::Command::MarkReady { instance: id, generation: instance.generation })
+                .await;
+            if context.consensus.with_state(|state| state.has_new_volume(instance)) {
+                tokio::time::sleep(RETRY.jittered()).await;
+            }
+        }
         Ok::<_, Failure>((addr, reuse))
     };
     let started: Result<_, Failure> = tokio::select! {

@@ -22,6 +22,7 @@ mod log_gc;
 mod one_off;
 mod outside;
 mod probe;
+mod progress;
 mod reach;
 mod reloads;
 mod remarks;

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_core::functions::Spec;
+use muster_core::functions::{STARTUP_SILENCE_MAX, STARTUP_TIMEOUT_MAX, Spec};
 use muster_core::ids::InstanceId;
 use muster_core::instances::{self, Instance};
 use muster_core::load::cpu::CpuTimes;
@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::actions::{engine, engine_of, mark};
 use super::context::Context;
+use super::progress::{self, Progress};
 use super::{found_ports, millis_since, probe};
 
 /// When a starting instance is first observed. Most instances are ready before that.
@@ -32,6 +33,8 @@ const MEASURE_EVERY: Duration = Duration::from_millis(100);
 /// Each look at an instance's sockets walks the host's whole table of connections, which slows down its start. Tenants start
 /// often, so theirs begins late, unless this host has had to search for the version's server before.
 const TENANT_SEARCH_AFTER: Duration = Duration::from_secs(1);
+/// For this long, a first start on a new volume may be silent before it listens: a dump may wait for a lock or a download.
+const FIRST_START_QUIET: Duration = Duration::from_secs(240);
 
 /// Why an instance failed.
 #[derive(Debug)]
@@ -66,6 +69,8 @@ pub(super) struct Startup<'c> {
     limit: Millis,
     /// Where the instance should listen, once it was launched, or where its server was found.
     addr: Mutex<Option<SocketAddr>>,
+    /// When its program was last seen working.
+    worked_at: Mutex<Option<Instant>>,
 }
 
 /// Ends a starting instance's claim on the CPU when it is dropped.
@@ -84,11 +89,21 @@ impl<'c> Startup<'c> {
         instance: &'c Instance,
         spec: Option<Arc<Spec>>,
     ) -> Self {
-        let limit = spec.as_ref().map_or(Millis::from_secs(60), |spec| spec.startup_timeout);
-        Startup { context, id, instance, spec, began: Instant::now(), limit, addr: Mutex::default() }
+        let limit = spec.as_ref().map_or(STARTUP_SILENCE_MAX, |spec| spec.startup_timeout);
+        Startup {
+            context,
+            id,
+            instance,
+            spec,
+            began: Instant::now(),
+            limit,
+            addr: Mutex::default(),
+            worked_at: Mutex::default(),
+        }
     }
 
-    /// The end of the start-up timeout. It moves while the instance waits for its code, its turn or a core.
+    /// The end of the start-up timeout. It moves while the instance waits for its code, its turn or a core, and by default
+    /// while it makes progress.
     pub(super) fn deadline(&self) -> Instant {
         self.began + (self.limit + self.context.launches.delay(self.id)).to_duration()
     }
@@ -159,7 +174,15 @@ impl<'c> Startup<'c> {
         if self.instance.tenant.is_some() && search.known.is_none() {
             sleep(TENANT_SEARCH_AFTER).await;
         }
-        let server = search.find().await;
+        // Many databases listen only on localhost when they are run as a command.
+        let quiet = match search.spec.source.command() {
+            None => self.limit() * 3 / 4,
+            Some(_) if self.context.consensus.with_state(|state| state.has_new_volume(self.instance)) => {
+                self.limit() / 4
+            }
+            Some(_) => Duration::ZERO,
+        };
+        let server = search.find(&|| self.quiet_for() >= quiet).await;
         self.launched_at(server.listener);
         let port = server.listener.port();
         if search.known != Some(port) {
@@ -203,7 +226,44 @@ impl<'c> Startup<'c> {
             biased;
             loaded = loaded => loaded,
             never = self.measure(), if self.instance.phase.is_launching() => match never {},
+            never = Box::pin(self.follow_progress()) => match never {},
         }
+    }
+
+    async fn follow_progress(&self) -> Infallible {
+        let Startup { context, id, instance, .. } = *self;
+        let path = self.spec.as_ref().and_then(|spec| spec.readiness_path.as_deref());
+        let loading_since = Instant::now();
+        let mut progress = Progress::default();
+        loop {
+            sleep(progress::LOOK_EVERY).await;
+            let addr = *self.addr.lock();
+            let Some((engine, addr)) = engine(context, instance.engine).zip(addr) else { continue };
+            let mut has_worked = progress.has_advanced(engine.as_ref(), id).await;
+            if let Some(path) = path {
+                has_worked = has_worked && !progress::rejects_probe(engine.as_ref(), addr, path).await;
+            }
+            if has_worked {
+                *self.worked_at.lock() = Some(Instant::now());
+            }
+            let may_be_quiet = loading_since.elapsed() < FIRST_START_QUIET
+                && context.consensus.with_state(|state| state.has_new_volume(instance))
+                && engine.listening(id).await.is_some_and(|it| it.addresses.is_empty());
+            if (has_worked || may_be_quiet) && self.limit == STARTUP_SILENCE_MAX {
+                let until =
+                    (Instant::now() + self.limit()).min(loading_since + STARTUP_TIMEOUT_MAX.to_duration());
+                let more = until.saturating_duration_since(self.deadline());
+                context.launches.excuse(
+                    id,
+                    instance.engine,
+                    Millis(more.as_millis().try_into().unwrap_or(0)),
+                );
+            }
+        }
+    }
+
+    fn quiet_for(&self) -> Duration {
+        self.worked_at.lock().unwrap_or(self.began).elapsed()
     }
 
     async fn measure(&self) -> Infallible {
@@ -268,7 +328,18 @@ impl<'c> Startup<'c> {
         let limit = self.limit;
         let observed = self.observe().await;
         let cause = observed.clone().or(error).map(|why| format!(": {why}")).unwrap_or_default();
-        Failure { reason: format!("the instance was not ready within {limit}{cause}"), observed }
+        let is_extended =
+            limit == STARTUP_SILENCE_MAX && self.began.elapsed() > self.limit() + self.limit() / 4;
+        let reason = if is_extended {
+            format!(
+                "the instance was not ready after {} s, and had made no progress for {} s{cause}",
+                self.began.elapsed().as_secs(),
+                self.quiet_for().as_secs()
+            )
+        } else {
+            format!("the instance was not ready within {limit}{cause}")
+        };
+        Failure { reason, observed }
     }
 
     async fn observe(&self) -> Option<String> {

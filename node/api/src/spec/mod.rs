@@ -98,7 +98,8 @@ pub struct FunctionSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream_idle_ms: Option<u64>,
     /// How long an instance may take from launch to ready, in milliseconds: 1 to 3,600,000 (one hour).
-    /// Time in which it waits for its turn, a core or its code does not count.
+    /// Time in which it waits for its turn, a core or its code does not count. The default limits only a silence: a start
+    /// that uses the CPU, reads, writes or prints may take an hour. Any other value limits the whole start.
     #[serde(default = "defaults::startup_timeout_ms")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::startup_timeout_ms))]
     pub startup_timeout_ms: u64,

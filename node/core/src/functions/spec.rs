@@ -312,6 +312,8 @@ pub const WAITING_MAX: u32 = 100_000;
 /// A day: longer work belongs in a queue, not behind an open connection.
 pub const TIMEOUT_MAX: Millis = Millis::from_secs(24 * 3600);
 pub const STARTUP_TIMEOUT_MAX: Millis = Millis::from_secs(3600);
+/// The default of `startup_timeout`. Unlike any other value, it limits only the time without progress.
+pub const STARTUP_SILENCE_MAX: Millis = Millis::from_secs(60);
 
 impl Spec {
     /// A function with the defaults of the API.
@@ -325,7 +327,7 @@ impl Spec {
             cpu_millis: 1000,
             concurrency: 1,
             timeout: Millis(30_000),
-            startup_timeout: Millis(60_000),
+            startup_timeout: STARTUP_SILENCE_MAX,
             scaling: ScalingPolicy::default(),
             max_waiting: 1000,
             payer: Payer::Owner,

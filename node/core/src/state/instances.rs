@@ -259,6 +259,9 @@ impl ClusterState {
                 }
             }
         })?;
+        if let Some(ready) = self.instances.get(id).filter(|it| it.ready_at.is_some()).cloned() {
+            self.keep_writes_of(&ready);
+        }
         if to == Phase::Ready
             && let Some(instance) = self.instances.get(id).filter(|instance| !instance.is_one_off())
             && let Some(function) = self.functions.get(instance.function.as_str())

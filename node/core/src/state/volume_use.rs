@@ -235,6 +235,9 @@ impl ClusterState {
                 }
             });
         }
+        if instance.is_task {
+            self.keep_writes_of(instance);
+        }
     }
 
     /// Whether the files that a lost instance has open are still the current ones.
@@ -422,6 +425,7 @@ impl ClusterState {
                 self.drain_users(volume, RESIZED, |_| true);
             }
         }
+        self.undo_first_start(instance);
     }
 
     /// Whether a command or a release has it.

@@ -1,5 +1,6 @@
 //! Applies the commands of [`volumes`](crate::volumes).
 
+mod beginning;
 mod defaults;
 mod log;
 mod outside;
@@ -105,12 +106,16 @@ impl ClusterState {
     pub(super) fn volumes_command(&mut self, command: &Command) -> CommandResult {
         let version = self.version;
         match *command {
-            Command::Seed { volume, content } => self.change_volume(volume, |volume, now| {
-                if volume.history.latest().is_none() {
-                    volume.add_snapshot(Cause::First, content, now, version);
-                }
-                Ok(())
-            }),
+            Command::Seed { volume, content } => {
+                let may_begin_again = self.may_begin_again(volume);
+                self.change_volume(volume, |volume, now| {
+                    if volume.history.latest().is_none() {
+                        volume.add_snapshot(Cause::First, content, now, version);
+                        volume.beginning = may_begin_again.then_some(content);
+                    }
+                    Ok(())
+                })
+            }
             Command::Open { volume, revision, instance, copy, is_new } => {
                 let opened = if is_new { Opened::New(copy, None) } else { Opened::Current(copy) };
                 self.open_volume(volume, revision, instance, opened)
@@ -390,6 +395,7 @@ impl ClusterState {
             // Who asks for the latest snapshot must not get that of an unfinished restore.
             volume.restoring = if version >= SUCCESSION_SINCE { next } else { next.or(volume.restoring) };
             volume.last_restore = Some(change);
+            volume.beginning = None;
             Ok(())
         })?;
         if !waits_for_restorer {

@@ -274,6 +274,9 @@ pub struct Volume {
     /// volume without a stated size, apart from those of tenants.
     #[serde(with = "Since::<20>")]
     pub is_elastic: bool,
+    /// Its first content, for as long as no instance has been ready with it. A start that fails until then begins again from this.
+    #[serde(with = "Since::<20>")]
+    pub beginning: Option<Content>,
 }
 
 /// Leaves an app room to work with files that take this much.
@@ -319,6 +322,7 @@ impl Volume {
             is_resize_postponed: false,
             log: None,
             is_elastic: false,
+            beginning: None,
         }
     }
 
@@ -402,7 +406,7 @@ impl Volume {
     pub(crate) fn contents(&self) -> Vec<Content> {
         let kept = self.history.iter().map(|snapshot| snapshot.content);
         let base = self.log.as_ref().map(|log| log.base);
-        kept.chain(self.restoring.map(|(_, content)| content)).chain(base).collect()
+        kept.chain(self.restoring.map(|(_, content)| content)).chain(base).chain(self.beginning).collect()
     }
 
     pub(crate) fn check_revision(&self, revision: u64) -> Result<(), Rejection> {

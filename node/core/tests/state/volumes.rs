@@ -86,6 +86,11 @@ impl Run {
         let mut run = Run { world, id, number: 1 };
         run.take(Step::Launch(1));
         assert!(run.volume().is_open);
+        let instance = InstanceId(run.number.into());
+        let generation = run.world.state.instances.get(instance).unwrap().generation;
+        let now = run.world.state.clock.0;
+        run.world.apply(now, Command::Instances(instances::Command::MarkStarting { instance, generation }));
+        run.world.apply(now, Command::Instances(instances::Command::MarkReady { instance, generation }));
         run
     }
 

@@ -103,7 +103,7 @@ async fn the_server_is_found_where_it_listens() {
             addr,
             known: None,
         };
-        let server = timeout(DEADLINE, search.find()).await.expect(variables);
+        let server = timeout(DEADLINE, search.find(&|| true)).await.expect(variables);
         assert_eq!(server.listener.port(), expected, "{variables}");
         let boot = get(server.addr, "/boot").await;
         assert_ne!(boot, "0", "{variables}");

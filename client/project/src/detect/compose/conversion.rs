@@ -15,8 +15,6 @@ use crate::detect::shell::quote;
 use crate::detect::tree::{capture, matches, regex};
 use crate::detect::usage::{Usage, entries, items};
 
-/// The default of `startup_timeout_ms`, to which a health check's `start_period` is added.
-const STARTUP_MS: i64 = 60_000;
 /// The memory of a service without a limit. It is also the default of an accessory.
 pub(super) const MEMORY_MB: u32 = 512;
 
@@ -126,9 +124,8 @@ impl<'d> Converter<'_, 'd> {
                 part.set("cpu_millis", millis);
             }
         }
-        if let Some(period) = self.duration_ms(&keys["healthcheck"]["start_period"]) {
-            part.set("startup_timeout_ms", period.saturating_add(STARTUP_MS));
-        }
+        // A start takes as long as it makes progress.
+        self.usage.take(&keys["healthcheck"]["start_period"]);
         part
     }
 

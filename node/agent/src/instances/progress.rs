@@ -1,0 +1,46 @@
+//! Finds out whether an instance that starts is still working.
+
+use std::hash::{BuildHasher, RandomState};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use http::StatusCode;
+use muster_core::ids::InstanceId;
+use muster_engine::Engine;
+use muster_engine::readiness::ReadinessError;
+
+pub(super) const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// Between two looks. The timers of an idle server take less.
+const CPU_MIN_US: u64 = 40_000;
+const IO_MIN_BYTES: u64 = 4096;
+
+/// What the instance had done at the last look.
+#[derive(Default)]
+pub(super) struct Progress {
+    cpu_us: u64,
+    io_bytes: u64,
+    output: Option<u64>,
+    hasher: RandomState,
+}
+
+impl Progress {
+    /// Whether it has used the CPU, read, written or printed since the last look.
+    pub(super) async fn has_advanced(&mut self, engine: &dyn Engine, id: InstanceId) -> bool {
+        let output = self.hasher.hash_one(engine.output(id).await.unwrap_or_default());
+        let has_printed = self.output.replace(output).is_some_and(|before| before != output);
+        let Some(activity) = engine.activity(id).await else { return has_printed };
+        let cpu_us = activity.cpu.used_us;
+        let io_bytes = activity.threads.values().map(|thread| thread.io_bytes).sum();
+        // The sums fall when a process ends.
+        let has_computed = std::mem::replace(&mut self.cpu_us, cpu_us).abs_diff(cpu_us) >= CPU_MIN_US;
+        let has_transferred =
+            std::mem::replace(&mut self.io_bytes, io_bytes).abs_diff(io_bytes) >= IO_MIN_BYTES;
+        has_printed || has_computed || has_transferred
+    }
+}
+
+/// Whether a server has started, and rejects its readiness probe. Its only work may be to log that.
+pub(super) async fn rejects_probe(engine: &dyn Engine, addr: SocketAddr, path: &str) -> bool {
+    let probed = engine.probe(addr, Some(path)).await;
+    matches!(probed, Err(ReadinessError::Status { status, .. }) if status != StatusCode::SERVICE_UNAVAILABLE)
+}
