@@ -54,6 +54,9 @@ class Model(http.server.BaseHTTPRequestHandler):
             self.send_header("Muster-Usage", f"pages={last}")
             last = 1
         self.end_headers()
+        if kind == "/burst":
+            time.sleep(1)
+            return [self.event({"usage": {"pages": count}}) for count in range(1, int(last) + 1)]
         for count in range(1, int(last) + 1):
             self.event({"content": "a", **({"usage": {"completion_tokens": count}} if kind == "/running" else {})})
             time.sleep(0.05)
@@ -244,6 +247,42 @@ async fn large_requests_after_small_ones_do_not_overdraw() {
         shop.await_usage("what was delivered is charged", |usage| usage.units.get("pages") == Some(&pages))
             .await;
     }
+}
+
+#[test(needs(PYTHON))]
+async fn fast_streams_after_a_small_request_do_not_overdraw() {
+    let shop = Shop::of_three("units = ['pages']", "functions.llm.million_units.pages = '10000'").await;
+    shop.desk.shell("muster credit add ann 10");
+    shop.desk.cluster.await_applied().await.unwrap();
+    assert_eq!(shop.status(1, "whole/1").await, 200);
+    let pages = async |at: u64, count: u64| {
+        let mut stream = shop.get(at % 3 + 1, &format!("burst/{count}")).await.unwrap();
+        let mut text = String::new();
+        while let Ok(Some(chunk)) = stream.chunk().await {
+            text += &String::from_utf8_lossy(&chunk);
+        }
+        text.matches("\"usage\"").count() as u64
+    };
+    assert_eq!(join_all((0..10).map(|at| pages(at, 20))).await, [20; 10], "there is enough for all of them");
+    let received: u64 = join_all((0..20).map(|at| pages(at, 300))).await.iter().sum();
+    assert!((400..=1400).contains(&received), "{received} pages for the rest of 799");
+    shop.await_usage(&format!("the {received} pages are charged"), |usage| {
+        usage.units.get("pages") == Some(&(201 + received))
+    })
+    .await;
+}
+
+#[test(needs(PYTHON))]
+async fn the_large_request_of_one_account_holds_up_no_other() {
+    let shop = Shop::alone(
+        "units = ['pages']\nqueue.max_wait_ms = 500",
+        "functions.llm.million_units.pages = '10000'",
+    )
+    .await;
+    shop.desk.shell("muster credit add ann 5");
+    assert_eq!(shop.status(1, "whole/1").await, 200);
+    shop.desk.shell("muster invoke llm --path /whole/1000");
+    assert_eq!(join_all((0..12).map(|_| shop.status(1, "slow/1"))).await, [200; 12]);
 }
 
 #[test(needs(PYTHON))]

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{UnitCounts, UsageRow};
-use crate::ids::{FunctionName, UnitName};
+use crate::ids::{AccountName, FunctionName, UnitName};
 use crate::maps::Map;
 use crate::units::Month;
 
@@ -35,12 +35,21 @@ pub enum Access {
 pub(crate) struct Reports {
     /// The month of the last request with units.
     month: Month,
-    largest: UnitCounts,
+    largest: Largest,
     /// That of the last month with requests before `month`. So one huge request is forgotten again.
-    largest_before: UnitCounts,
+    largest_before: Largest,
     charged: Map<u128, Charged>,
     /// The keys of `charged`, the oldest first.
     order: Map<u64, u128>,
+}
+
+/// The most that single requests have reported.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Largest {
+    of_all: UnitCounts,
+    /// Such a response cannot be withheld, so every account reserves these.
+    reported_late: UnitCounts,
+    by_account: Map<AccountName, UnitCounts>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,9 +62,17 @@ struct Charged {
 pub(crate) type ReportsByFunction = Map<FunctionName, Reports>;
 
 impl Reports {
-    /// `None` until the function has reported any unit.
-    pub(crate) fn largest(&self, unit: &UnitName) -> Option<u64> {
-        (!self.largest.is_empty()).then(|| self.largest.get(unit).max(self.largest_before.get(unit)))
+    /// What a request of an account may report. `None` until the function has reported any unit.
+    pub(crate) fn largest(&self, account: &AccountName, unit: &UnitName) -> Option<u64> {
+        let months = [&self.largest, &self.largest_before];
+        let most = |counts: fn(&Largest) -> &UnitCounts| {
+            months.map(|month| counts(month).get(unit)).into_iter().max()
+        };
+        match months.iter().filter_map(|month| month.by_account.get(account)).map(|own| own.get(unit)).max() {
+            Some(own) => most(|month| &month.reported_late).max(Some(own)),
+            None if self.largest.of_all.is_empty() => None,
+            None => most(|month| &month.of_all),
+        }
     }
 
     /// Notes the row of one request, and takes off its units what was charged for the same response before.
@@ -65,7 +82,11 @@ impl Reports {
             if std::mem::replace(&mut self.month, month) != month {
                 self.largest_before = std::mem::take(&mut self.largest);
             }
-            self.largest.raise_to(units);
+            self.largest.of_all.raise_to(units);
+            self.largest.by_account.entry(row.account.clone()).or_default().raise_to(units);
+            if row.detail.is_reported_late {
+                self.largest.reported_late.raise_to(units);
+            }
         }
         let Some(StoredResponse { key, access, is_by_customer }) = row.detail.stored else { return };
         let mut charged = match (access, self.charged.get(&key)) {

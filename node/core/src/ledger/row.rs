@@ -31,6 +31,8 @@ pub struct RowDetail {
     /// The `running` units of the request's previous row, which this one replaces.
     pub withdrawn: UnitCounts,
     pub stored: Option<StoredResponse>,
+    /// Whether its units were first reported after its response had begun.
+    pub is_reported_late: bool,
 }
 
 impl UsageRow {

@@ -1,7 +1,7 @@
 //! What a call may cost, before it has run.
 
 use crate::functions::Spec;
-use crate::ids::{FunctionName, UnitName};
+use crate::ids::{AccountName, FunctionName, UnitName};
 use crate::ledger::{Quantities, Reports, Size, UNIT_COUNT_MAX, UnitCounts};
 use crate::plans::{Decimal, FunctionPrices, Model, Prices, TieredPrice};
 use crate::references::Owner;
@@ -40,6 +40,7 @@ pub struct RunningCost {
 /// A call, and the usage before it in its month.
 #[derive(Debug)]
 pub(crate) struct Call<'a> {
+    pub(crate) caller: &'a AccountName,
     pub(crate) function: &'a FunctionName,
     pub(crate) owner: &'a Owner,
     pub(crate) spec: &'a Spec,
@@ -77,7 +78,7 @@ impl Call<'_> {
 
     /// The most that the call is expected to report of a unit.
     fn count(&self, unit: &UnitName) -> u64 {
-        let largest = self.reports.and_then(|reports| reports.largest(unit));
+        let largest = self.reports.and_then(|reports| reports.largest(self.caller, unit));
         if !is_tokens(unit) {
             return largest.unwrap_or(FIRST_COUNT);
         }

@@ -134,8 +134,14 @@ impl ClusterState {
         let now = now.max(self.clock);
         let used = self.recorded(caller, now.month());
         let reports = self.ledger.reports.get(function);
-        let call = Call { function, owner: &owner, spec, tokens, used: &used, reports };
+        let call = Call { caller, function, owner: &owner, spec, tokens, used: &used, reports };
         call.cost(self.prices_of(caller, now))
+    }
+
+    /// Whether an account has credit, or a budget that stops.
+    pub fn can_end_requests(&self, account: &AccountName) -> bool {
+        let limits = self.money_limits(account);
+        limits.is_prepaid || limits.budget.is_some_and(|it| it.at_end == AtEnd::Stop)
     }
 
     /// What a running request costs at present prices: its invocation, some `busy` time, and all of its `units`. `None` if
@@ -149,9 +155,7 @@ impl ClusterState {
         units: &UnitCounts,
         now: Timestamp,
     ) -> Option<RunningCost> {
-        let limits = self.money_limits(caller);
-        let can_end = limits.is_prepaid || limits.budget.is_some_and(|it| it.at_end == AtEnd::Stop);
-        can_end.then(|| {
+        self.can_end_requests(caller).then(|| {
             let now = now.max(self.clock);
             let prices = self.prices_of(caller, now);
             let own = self.function_prices(caller, function, now);

@@ -396,6 +396,7 @@ fn the_largest_batch_and_the_largest_plan_fit_a_log_record() {
         usage,
         tenant: Some("t".repeat(256).parse().unwrap()),
         detail: ledger::RowDetail {
+            is_reported_late: true,
             minute: Some(59),
             withdrawn: units.iter().map(|name| (name, most)).collect(),
             stored: Some(ledger::StoredResponse {

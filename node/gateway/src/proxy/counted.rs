@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
+use crate::deps::BoxFuture;
 use crate::error::{ErrorKind, InvocationError, ResponseError, SOON_S};
 use crate::gateway::Gateway;
 use crate::instance::Instance;
@@ -46,6 +47,8 @@ pub(crate) struct CountedRequest {
     /// `None` if the request is free anyway.
     pub(crate) sold: Option<Arc<SoldRequest>>,
     is_customer: bool,
+    /// Whether its account has credit or a budget.
+    is_limited: bool,
     tabs: Local<Tabs>,
     unasked: Unasked,
     has_several_choices: bool,
@@ -88,6 +91,7 @@ impl CountedRequest {
             headers,
             sold,
             is_customer,
+            is_limited: state.can_end_requests(&billing.account),
             tabs: gateway.tabs.local().clone(),
             unasked: Unasked::default(),
             has_several_choices: false,
@@ -170,6 +174,8 @@ impl CountedRequest {
             reads_for: idle,
             filter,
             ahead: VecDeque::new(),
+            tabs: self.is_limited.then(|| self.tabs.clone()),
+            affording: None,
         });
         let mut has_ended = false;
         if is_held {
@@ -194,13 +200,21 @@ impl CountedRequest {
         if !self.tabs.is_afforded(&tab).await {
             return Err(withheld());
         }
+        if let Some(mut tally) = tab.tally() {
+            // A customer's response would have been held.
+            let is_early = !self.is_customer && tally.reads_body() && !is_streamed(&head.headers);
+            tally.pass_head(is_early);
+            if !response.ahead.is_empty() {
+                tally.pass_body();
+            }
+        }
         Ok(Incoming::Counted(response))
     }
 }
 
 fn withheld() -> InvocationError {
     let detail = "other requests of the account have taken the rest of its budget or credit, so this response is withheld, \
-                  and its units are not charged";
+                  and its units are not charged. A retry needs another `Idempotency-Key`, if this request had one";
     InvocationError::started(ErrorKind::RateLimited, detail)
         .with_code(ErrorCode::BudgetExhausted)
         .retry_after(SOON_S)
@@ -231,6 +245,10 @@ pub(crate) struct CountedResponse {
     filter: Option<UsageFilter>,
     /// What was read, and has not been passed on.
     ahead: VecDeque<NextFrame>,
+    /// Set if its account has credit or a budget.
+    tabs: Option<Local<Tabs>>,
+    /// A frame that exceeds the reservation, and whether it may be passed on.
+    affording: Option<(NextFrame, BoxFuture<'static, bool>)>,
 }
 
 impl CountedResponse {
@@ -261,13 +279,9 @@ impl CountedResponse {
             if let Some(next) = self.ahead.pop_front() {
                 return Poll::Ready(next);
             }
-            let Some(incoming) = &mut self.incoming else { return Poll::Ready(None) };
-            if self.tab.is_unfunded() && !incoming.has_finished() {
-                return Poll::Ready(Some(Err(ResponseError::Deadline)));
-            }
-            let next = ready!(incoming.poll_frame(context));
+            let next = ready!(self.poll_afforded(context));
             let data = next.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
-            let is_last = data.is_none() || incoming.is_end_stream();
+            let is_last = data.is_none() || self.incoming.as_ref().is_none_or(Incoming::is_end_stream);
             self.is_read_on &= !is_last;
             let Some(filter) = &mut self.filter else { return Poll::Ready(next) };
             let passed = match data {
@@ -284,16 +298,48 @@ impl CountedResponse {
         }
     }
 
+    /// The function's next frame, or an error if the account has nothing left for it.
+    fn poll_afforded(&mut self, context: &mut Context<'_>) -> Poll<NextFrame> {
+        let unfunded = || Poll::Ready(Some(Err(ResponseError::Deadline)));
+        let next = loop {
+            if let Some((_, affording)) = &mut self.affording {
+                ready!(affording.as_mut().poll(context));
+                break self.affording.take().and_then(|(next, _)| next);
+            }
+            let Some(incoming) = &mut self.incoming else { return Poll::Ready(None) };
+            if self.tab.is_unfunded() && !incoming.has_finished() {
+                return unfunded();
+            }
+            let next = ready!(incoming.poll_frame(context));
+            match &self.tabs {
+                Some(tabs) if tabs.is_in_excess(&self.tab) => {
+                    let tabs = tabs.clone();
+                    let tab = Arc::clone(&self.tab);
+                    self.affording = Some((next, Box::pin(async move { tabs.is_afforded(&tab).await })));
+                }
+                _ => break next,
+            }
+        };
+        match self.tab.tally() {
+            Some(tally) if tally.is_withheld() => return unfunded(),
+            Some(mut tally) => tally.pass_body(),
+            None => {}
+        }
+        Poll::Ready(next)
+    }
+
     pub(crate) fn has_finished(&mut self) -> bool {
         self.incoming.as_mut().is_none_or(Incoming::has_finished)
     }
 
     pub(crate) fn is_end_stream(&self) -> bool {
-        self.ahead.is_empty() && self.incoming.as_ref().is_none_or(Incoming::is_end_stream)
+        self.ahead.is_empty()
+            && self.affording.is_none()
+            && self.incoming.as_ref().is_none_or(Incoming::is_end_stream)
     }
 
     pub(crate) fn size_hint(&self) -> SizeHint {
-        if self.filter.is_some() {
+        if self.filter.is_some() || self.affording.is_some() {
             return SizeHint::default();
         }
         let left = self.incoming.as_ref().and_then(|it| it.size_hint().exact());

@@ -1,76 +1,106 @@
-//! Lets a report that exceeds its reservation reach the caller only if the account has something left for it.
+//! Lets what exceeds a reservation reach the caller only if the account has something left for it.
 //!
 //! Nothing tells the size of a request that is larger than any before, and many such requests may run at once. So they take turns at
-//! the balance, like new requests. Those that find it used up are withheld, and their units are not charged.
+//! the balance, like new requests. Once that is used up, the rest of a response is withheld, and is not charged.
 
 use std::time::Duration;
 
+use muster_core::ledger::UnitCounts;
 use muster_core::plans::Decimal;
+use muster_core::quota::estimate::RunningCost;
 use muster_core::units::Millis;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Tab, Tabs};
 
 const ASK_EVERY: Duration = Duration::from_millis(50);
-/// A leader that is silent for this long is taken to be gone.
+/// A leader that is silent for this long is taken to be gone. The response goes on then.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// The longest wait for the reservations of other requests.
 const WAIT_MAX: Duration = Duration::from_secs(60);
+/// Nodes give back within this time what they have reserved for requests that did not come.
+const STREAM_WAIT_MAX: Duration = Duration::from_secs(2);
+/// A stream asks for this part of its cost on top, so that it need not ask for each event.
+const AHEAD_DIVISOR: u128 = 4;
 
 impl Tabs {
-    /// Whether an attempt must wait for [`is_afforded`](Self::is_afforded) before its last row is recorded.
+    /// Whether what was read last must wait for [`is_afforded`](Self::is_afforded) before it is passed on or recorded.
     #[inline]
     pub(crate) fn is_in_excess(&self, tab: &Tab) -> bool {
-        tab.has_units() && !tab.has_begun() && !tab.is_afforded.initialized() && self.excess(tab).is_some()
+        tab.has_units() && self.excess(tab).is_some()
     }
 
-    /// Decides once whether a response that has not begun may be passed on.
+    /// Whether what was read last may be passed on.
     pub(crate) async fn is_afforded(&self, tab: &Tab) -> bool {
-        let decide = async || match self.excess(tab) {
-            Some(cost) => self.reserve_anew(tab, cost).await,
-            None => true,
-        };
-        *tab.is_afforded.get_or_init(decide).await
+        let _alone = tab.affording.lock().await;
+        if let Some((excess, units)) = self.excess(tab) {
+            let wanted = if tab.has_begun() {
+                excess.plus(Decimal::from_trillionths(units.trillionths() / AHEAD_DIVISOR))
+            } else {
+                units
+            };
+            let granted = self.claim_in_turn(tab, wanted).await;
+            // As at an admission, any rest is enough.
+            if granted.is_zero() {
+                // A renewal that was under way may have covered it.
+                if self.excess(tab).is_some() {
+                    tab.withhold();
+                }
+            } else if let Some(mut state) = tab.unless_ended() {
+                state
+                    .funds
+                    .extend(granted.max(excess), |amount| self.control.reserve(&tab.billing.account, amount));
+                self.reserved.notify_one();
+            }
+        }
+        tab.tally().is_none_or(|tally| !tally.is_withheld())
     }
 
-    /// The cost of the reported units, if the reservation does not cover it.
-    fn excess(&self, tab: &Tab) -> Option<Decimal> {
-        let units = tab.tally()?.charged();
+    /// By how much the cost exceeds the reservation, and the cost of the units. `None` also if withholding would save nothing.
+    fn excess(&self, tab: &Tab) -> Option<(Decimal, Decimal)> {
+        let cluster = self.control.state();
+        if !cluster.can_end_requests(&tab.billing.account) {
+            return None;
+        }
+        let (units, least) = tab.tally().map(|mut tally| (tally.charged(), tally.charged_if_withheld()))?;
         let state = tab.unless_ended()?;
         let busy = Millis(tab.busy_ms(&state, Instant::now()));
-        let cost = self.control.state().running_cost(
-            &tab.billing.account,
-            &tab.billing.function,
-            tab.memory_mb,
-            busy,
-            &units,
-            self.control.now(),
-        )?;
-        let total = cost.invocation.plus(cost.time).plus(cost.units);
-        (!cost.units.is_zero() && total > state.funds.granted()).then_some(cost.units)
+        let cost_of = |units: &UnitCounts| -> Option<RunningCost> {
+            cluster.running_cost(
+                &tab.billing.account,
+                &tab.billing.function,
+                tab.memory_mb,
+                busy,
+                units,
+                self.control.now(),
+            )
+        };
+        let cost = cost_of(&units)?;
+        let excess = cost.invocation.plus(cost.time).plus(cost.units).minus(state.funds.granted());
+        (!excess.is_zero() && cost_of(&least)?.units < cost.units).then_some((excess, cost.units))
     }
 
-    async fn reserve_anew(&self, tab: &Tab, cost: Decimal) -> bool {
-        let account = &tab.billing.account;
-        // Otherwise requests that have reserved all between them would wait for each other.
-        if let Some(mut state) = tab.unless_ended() {
-            state.funds.reservation = None;
-        }
-        let claim = self.control.reserve(account, Decimal::ZERO);
+    async fn claim(&self, tab: &Tab, wanted: Decimal) -> Decimal {
+        let claim = self.control.reserve(&tab.billing.account, Decimal::ZERO);
+        timeout(ANSWER_MAX, claim.renew(wanted)).await.unwrap_or(wanted)
+    }
+
+    /// A response that has not begun gives its own reservation back, or requests that have reserved all between them would wait for
+    /// each other. A stream has spent its own, so it waits only briefly.
+    async fn claim_in_turn(&self, tab: &Tab, wanted: Decimal) -> Decimal {
         let now = Instant::now();
-        let until = now + (tab.deadline.saturating_duration_since(now) / 2).min(WAIT_MAX);
-        // As at an admission, any rest is enough. The response goes on if no leader responds.
-        while timeout(ANSWER_MAX, claim.renew(cost)).await == Ok(Decimal::ZERO) {
-            let left = self.control.state().left_for_running(account, self.control.now());
-            if left == Some(Decimal::ZERO) || Instant::now() >= until {
-                return false;
+        let mut until = now + STREAM_WAIT_MAX;
+        if !tab.has_begun() {
+            tab.unless_ended().iter_mut().for_each(|state| state.funds.reservation = None);
+            until = now + (tab.deadline.saturating_duration_since(now) / 2).min(WAIT_MAX);
+        }
+        loop {
+            let granted = self.claim(tab, wanted).await;
+            let left = || self.control.state().left_for_running(&tab.billing.account, self.control.now());
+            if !granted.is_zero() || left() == Some(Decimal::ZERO) || Instant::now() >= until {
+                return granted;
             }
             sleep(ASK_EVERY).await;
         }
-        if let Some(mut state) = tab.unless_ended() {
-            state.funds.extend(cost, |amount| self.control.reserve(account, amount));
-            self.reserved.notify_one();
-        }
-        true
     }
 }

@@ -96,6 +96,10 @@ impl Funds {
 
 impl Tabs {
     pub(super) fn fund(&self, tab: &Arc<Tab>, cluster: &ClusterState, now: Instant) {
+        // It asks for itself, and has units that may never be delivered.
+        if tab.affording.try_lock().is_err() {
+            return;
+        }
         let units = tab.units_so_far();
         let Some(mut state) = tab.unless_ended() else { return };
         let busy_ms = tab.busy_ms(&state, now).max(state.funds.checked_ms);

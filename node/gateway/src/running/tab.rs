@@ -10,7 +10,6 @@ use muster_core::ledger::{UnitCounts, Usage, UsageRow};
 use muster_core::plans::Decimal;
 use muster_core::version::SAFE_DEFAULTS_SINCE;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::Work;
@@ -33,8 +32,8 @@ pub(crate) struct Tab {
     has_begun: AtomicBool,
     is_tunnel: AtomicBool,
     is_unfunded: AtomicBool,
-    /// False if the response is withheld, so that its units are not charged.
-    pub(super) is_afforded: OnceCell<bool>,
+    /// Held while it waits for the balance.
+    pub(super) affording: tokio::sync::Mutex<()>,
     state: Mutex<State>,
 }
 
@@ -88,7 +87,7 @@ impl Tab {
             has_begun: AtomicBool::new(false),
             is_tunnel: AtomicBool::new(false),
             is_unfunded: AtomicBool::new(false),
-            is_afforded: OnceCell::new(),
+            affording: tokio::sync::Mutex::default(),
             state: Mutex::new(state),
         }
     }
@@ -172,14 +171,13 @@ impl Tab {
         let mut row = self.row(meter);
         row.usage = usage;
         let is_late = !self.has_begun() && at >= self.deadline && row.usage.failures > 0;
-        let is_withheld = self.is_afforded.get() == Some(&false);
         if has_lasted
             && !is_late
-            && !is_withheld
             && let Some(tally) = self.tally()
         {
             row.usage.units = tally.charged();
             row.detail.stored = tally.stored();
+            row.detail.is_reported_late = tally.is_reported_late();
         }
         let mut state = self.state.lock();
         state.is_ended = true;
@@ -194,6 +192,12 @@ impl Tab {
             row.usage = Usage::default();
         }
         (row, state.funds.reservation.take())
+    }
+
+    /// Neither what was read last nor anything later reaches the caller.
+    pub(super) fn withhold(&self) {
+        self.tally().iter_mut().for_each(|tally| tally.withhold());
+        self.end_unfunded();
     }
 
     pub(super) fn end_unfunded(&self) {
@@ -221,7 +225,8 @@ impl Tab {
     }
 
     pub(super) fn reading(&self, cluster: &ClusterState, now: Instant) -> Reading {
-        let with_units = cluster.version >= SAFE_DEFAULTS_SINCE;
+        // A job delivers nothing before its end, and runs again if its host fails.
+        let with_units = cluster.version >= SAFE_DEFAULTS_SINCE && !self.billing.is_result_kept;
         let units = if with_units { self.units_so_far() } else { UnitCounts::default() };
         let state = self.state.lock();
         Reading { busy_ms: self.busy_ms(&state, now), units, cost: state.funds.recordable(with_units) }

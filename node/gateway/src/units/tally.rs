@@ -44,6 +44,11 @@ pub(crate) struct ReportedUnits {
     /// Whether several choices were asked for, and the report is only that of the first. Nothing is charged then.
     pub(crate) is_of_first_choice: bool,
     cut: Option<Cut>,
+    /// What the caller had got before the last frame was read. `None` until it has got a part of the body.
+    passed: Option<Cut>,
+    is_withheld: bool,
+    /// Whether there was a report when the head was passed on.
+    has_early_report: bool,
 }
 
 /// When a function learns that its caller has left.
@@ -57,6 +62,7 @@ pub(crate) enum Cancelling {
 }
 
 /// What the caller had got when the response stopped reaching it.
+#[derive(Clone)]
 struct Cut {
     found: Counts,
     generated: u64,
@@ -83,6 +89,9 @@ impl ReportedUnits {
             is_streamed: false,
             is_of_first_choice: false,
             cut: None,
+            passed: None,
+            is_withheld: false,
+            has_early_report: true,
         }
     }
 
@@ -115,14 +124,52 @@ impl ReportedUnits {
     /// The rest of the response does not reach the caller.
     pub(crate) fn cut(&mut self) {
         if self.cut.is_none() {
-            self.cut = Some(Cut {
-                found: self.found.clone(),
-                generated: self.tokens.generated().unwrap_or(0),
-                reports: self.reports,
-                events: self.events,
-                unreported_events: self.events - self.reported_events,
-            });
+            self.cut = Some(self.present_cut());
         }
+    }
+
+    fn present_cut(&self) -> Cut {
+        Cut {
+            found: self.found.clone(),
+            generated: self.tokens.generated().unwrap_or(0),
+            reports: self.reports,
+            events: self.events,
+            unreported_events: self.events - self.reported_events,
+        }
+    }
+
+    pub(crate) fn pass_head(&mut self, is_early: bool) {
+        self.has_early_report = is_early || self.has_report();
+    }
+
+    /// The caller gets all of the body that was read so far.
+    pub(crate) fn pass_body(&mut self) {
+        self.passed = Some(self.present_cut());
+    }
+
+    /// The caller gets nothing beyond the last [`pass_body`](Self::pass_body).
+    pub(crate) fn withhold(&mut self) {
+        self.is_withheld = true;
+        self.cut = self.cut.take().or_else(|| self.passed.clone());
+    }
+
+    pub(crate) fn is_withheld(&self) -> bool {
+        self.is_withheld
+    }
+
+    pub(crate) fn charged_if_withheld(&mut self) -> UnitCounts {
+        let cut = self.cut.clone();
+        let was_withheld = self.is_withheld;
+        self.withhold();
+        let charged = self.charged();
+        self.cut = cut;
+        self.is_withheld = was_withheld;
+        charged
+    }
+
+    /// Whether its first report came when the response could no longer be withheld as a whole.
+    pub(crate) fn is_reported_late(&self) -> bool {
+        !self.has_early_report && self.has_report()
     }
 
     pub(crate) fn has_report(&self) -> bool {
@@ -179,14 +226,17 @@ impl ReportedUnits {
 
     pub(crate) fn stored(&self) -> Option<StoredResponse> {
         // Whoever states a count for each read means it.
-        self.asked
-            .identity
-            .stored(!self.charged().is_empty(), self.cut.is_none())
-            .filter(|_| self.stated.is_empty())
+        if !self.stated.is_empty() {
+            return None;
+        }
+        self.asked.identity.stored(!self.charged().is_empty(), self.cut.is_none())
     }
 
     /// `counts_events`: an event with text that no report covers is one token, which is the least that it can have.
     fn delivered(&self, counts_events: bool) -> UnitCounts {
+        if self.is_withheld && self.passed.is_none() {
+            return UnitCounts::default();
+        }
         let mut delivery = Delivery::default();
         match &self.cut {
             None if counts_events => delivery.unreported = self.events - self.reported_events,
