@@ -21,7 +21,7 @@ pub struct Body(ResponseBodySource);
 #[derive(Debug)]
 enum ResponseBodySource {
     Full(Bytes),
-    Channel(mpsc::Receiver<Result<Bytes, BoxError>>),
+    Channel(mpsc::Receiver<Result<Frame<Bytes>, BoxError>>),
 }
 
 /// How many chunks may wait for a slow reader before [`Sender::send`] waits too.
@@ -47,12 +47,18 @@ impl<T: Into<Bytes>> From<T> for Body {
 
 /// The writing end of [`Body::channel`].
 #[derive(Clone, Debug)]
-pub struct Sender(mpsc::Sender<Result<Bytes, BoxError>>);
+pub struct Sender(mpsc::Sender<Result<Frame<Bytes>, BoxError>>);
 
 impl Sender {
     /// Sends one chunk; waits while the reader is slow. Returns `false` if the connection is closed.
     pub async fn send(&self, piece: impl Into<Bytes>) -> bool {
-        self.0.send(Ok(piece.into())).await.is_ok()
+        self.0.send(Ok(Frame::data(piece.into()))).await.is_ok()
+    }
+
+    /// Ends the body with trailers. The response must name them in its header `Trailer`.
+    pub async fn finish_with(self, trailers: http::HeaderMap) {
+        // Fails only if the connection is closed already.
+        let _ = self.0.send(Ok(Frame::trailers(trailers))).await;
     }
 
     /// Resolves when the connection is closed.
@@ -99,9 +105,7 @@ impl HttpBody for Body {
         match &mut self.0 {
             ResponseBodySource::Full(bytes) if bytes.is_empty() => Poll::Ready(None),
             ResponseBodySource::Full(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
-            ResponseBodySource::Channel(pieces) => {
-                pieces.poll_recv(cx).map(|piece| piece.map(|p| p.map(Frame::data)))
-            }
+            ResponseBodySource::Channel(pieces) => pieces.poll_recv(cx),
         }
     }
 

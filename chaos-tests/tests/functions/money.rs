@@ -311,6 +311,19 @@ async fn a_response_that_its_entry_node_has_lost_costs_no_units() {
 }
 
 #[test(needs(PYTHON))]
+async fn a_stdio_program_may_report_after_a_long_output() {
+    let shop = Shop::alone(TOKENS, BY_TOKEN).await;
+    let line = "head -c ${PATH_INFO#/} /dev/zero; echo Muster-Usage: completion_tokens=5 >$MUSTER_HEADERS";
+    shop.desk.write(
+        "llm",
+        &[("function.toml", &format!("command = ['sh', '-c', '{line}']\nprotocol = 'stdio'\n{TOKENS}"))],
+    );
+    shop.desk.shell("muster up llm");
+    assert_eq!([shop.status(1, "10").await, shop.status(1, "2000000").await], [200; 2]);
+    shop.await_usage("both are charged", |usage| tokens(usage) == 10).await;
+}
+
+#[test(needs(PYTHON))]
 async fn a_malformed_report_makes_nothing_free() {
     let shop = Shop::alone(&format!("{TOKENS}allowed_paths = ['/decimal']"), BY_TOKEN).await;
     assert_eq!(shop.status(1, "decimal/3600").await, 200);

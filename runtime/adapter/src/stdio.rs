@@ -11,6 +11,7 @@ use bytes::{Bytes, BytesMut};
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, StatusCode, header};
 use http_body_util::BodyExt;
+use muster_api::headers::USAGE;
 use muster_lines::message::UNTYPED_TEXT;
 use muster_runtime::{Body, BoxError, Failure, Request, Response};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -94,6 +95,9 @@ pub(crate) async fn answer(settings: &Settings, request: Request) -> Result<Resp
         Response::new(stream(buffered.clone(), call, headers, settings.stream_idle.unwrap_or(STREAM_IDLE)))
     };
     set_head(&mut response, &lines)?;
+    if !is_complete && head.headers.contains_key(header::TE) {
+        response.headers_mut().insert(header::TRAILER, HeaderValue::from_static(USAGE));
+    }
     if !response.headers().contains_key(header::CONTENT_TYPE) && !buffered.is_empty() {
         // The start of a stream may end within a character.
         let error = std::str::from_utf8(&buffered).err();
@@ -248,7 +252,16 @@ fn stream(buffered: Bytes, mut call: RequestProcess, mut headers: SidePipe, idle
                 Err(failure) => return sender.fail(failure.status().to_string()).await,
             };
         }
-        if !headers.read().is_empty() {
+        // A program knows its units only after its work.
+        let late = headers.read();
+        let lines = late.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty());
+        let (usage, others): (Vec<_>, Vec<_>) = lines
+            .map(|line| parse(line.trim_ascii()))
+            .partition(|it| it.as_ref().is_some_and(|(name, _)| name == USAGE));
+        if !usage.is_empty() {
+            sender.finish_with(usage.into_iter().flatten().collect()).await;
+        }
+        if !others.is_empty() {
             eprintln!(
                 "lines in MUSTER_HEADERS were ignored, because the response had begun: write them before the body"
             );
