@@ -38,6 +38,7 @@ mod up;
 mod upgraded;
 mod visits;
 mod volumes;
+mod work;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};

@@ -5,10 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use anyhow::ensure;
 use futures_util::future::join_all;
 use muster_api::Usage;
-use muster_chaos::{Cluster, Engine, Settings};
+use muster_chaos::Engine;
 use muster_testing::wait::until;
 use reqwest::{Method, Response};
-use tempfile::TempDir;
 
 use super::projects::{Desk, PYTHON};
 
@@ -83,8 +82,7 @@ impl Shop {
     }
 
     async fn of_three(spec: &str, prices: &str) -> Shop {
-        let cluster = Cluster::start(Settings::default()).await.unwrap();
-        Shop::open(Desk { cluster, dir: TempDir::new().unwrap() }, spec, prices)
+        Shop::open(Desk::with_defaults().await, spec, prices)
     }
 
     fn open(desk: Desk, spec: &str, prices: &str) -> Shop {

@@ -1,0 +1,290 @@
+//! Work is not cut, doubled or left hanging, and what is stopped stops.
+
+use std::time::Duration;
+
+use anyhow::ensure;
+use muster_api::Instance;
+use muster_chaos::{Cluster, Engine, Settings};
+use muster_testing::wait::{done, until, until_within};
+use reqwest::Method;
+use tempfile::TempDir;
+
+use super::projects::{Desk, PYTHON, PYTHON_HANDLER};
+
+/// `/events` has no end, `/flow/N` takes N tenths of a second, and `/wait/N` begins after N seconds.
+const SERVER: &str = r#"
+import http.server, os, time
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        kind, _, count = self.path[1:].partition("/")
+        print("began", self.path, flush=True)
+        if kind == "wait":
+            time.sleep(int(count))
+        self.send_response(200)
+        self.end_headers()
+        for _ in range({"events": 10**9, "flow": int(count or 0)}.get(kind, 1)):
+            self.wfile.write(b".")
+            time.sleep(0.1)
+    do_POST = do_GET
+http.server.ThreadingHTTPServer((os.environ.get("MUSTER_BIND_ADDRESS", ""), int(os.environ["PORT"])), Handler).serve_forever()
+"#;
+const SERVER_SPEC: &str = "command = ['python3', 'server.py']\nconcurrency = 8\n";
+
+impl Desk {
+    pub(super) async fn with_defaults() -> Desk {
+        Desk { cluster: Cluster::start(Settings::default()).await.unwrap(), dir: TempDir::new().unwrap() }
+    }
+
+    pub(super) async fn await_line(&self, function: &str, line: &str) {
+        let find = || async {
+            let (lines, _) = self.shell(&format!("muster logs {function}"));
+            ensure!(lines.contains(line), "{lines}");
+            Ok(())
+        };
+        until(line, find).await.unwrap();
+    }
+
+    pub(super) async fn live(&self, function: &str) -> Vec<Instance> {
+        self.cluster.client().instances(Some(function)).await.unwrap()
+    }
+
+    async fn await_end(&self, instance: &Instance) {
+        let has_ended = || async {
+            let all = self.cluster.client().instances(None).await?;
+            ensure!(all.iter().all(|it| it.id != instance.id), "{all:?}");
+            Ok(())
+        };
+        until("the instance ends", has_ended).await.unwrap();
+    }
+
+    fn serve(&self, name: &str, spec: &str) {
+        self.write(name, &[("function.toml", &format!("{SERVER_SPEC}{spec}")), ("server.py", SERVER)]);
+        self.shell(&format!("muster up {name}"));
+    }
+
+    fn get_at(&self, node: u64, path: &str) -> reqwest::RequestBuilder {
+        self.cluster.request(node, Method::GET, &format!("/function/{path}"), Some(self.cluster.root_key()))
+    }
+}
+
+#[test(needs(PYTHON))]
+async fn a_response_that_flows_outlasts_its_timeout() {
+    let desk = Desk::with_defaults().await;
+    desk.serve("files", "timeout_ms = 2000\nscaling = { min = 1, max = 1 }");
+    let lines = "for n in $(seq 30); do printf .; sleep 0.1; done";
+    desk.write(
+        "program",
+        &[(
+            "function.toml",
+            &format!("command = ['sh', '-c', '{lines}']\nprotocol = 'stdio'\ntimeout_ms = 2000"),
+        )],
+    );
+    desk.shell("muster up program");
+    let read = async |node, path| desk.get_at(node, path).send().await.unwrap().text().await.unwrap();
+    let bodies = tokio::join!(read(1, "files/flow/30"), read(2, "files/flow/30"), read(3, "program"));
+    assert_eq!(<[_; 3]>::from(bodies), [(); 3].map(|()| ".".repeat(30)));
+    assert_eq!(
+        desk.get_at(1, "files/wait/4").send().await.unwrap().status(),
+        504,
+        "one that has not begun does not"
+    );
+}
+
+#[test(needs(PYTHON))]
+async fn an_instance_that_is_stopped_or_deleted_does_not_wait_for_its_requests() {
+    let desk = Desk::new(Engine::Process).await;
+    for (name, stop) in [("stopped", "instances stop $ID"), ("deleted", "delete deleted --force --yes")] {
+        desk.serve(name, "timeout_ms = '1h'");
+        let request = tokio::spawn(desk.get_at(1, &format!("{name}/wait/3000")).send());
+        desk.await_line(name, "began /wait").await;
+        let instance = desk.live(name).await.remove(0);
+        let stranger = "muster accounts create $NAME --key-file key >/dev/null; muster grant $NAME $NAME; \
+                        ! MUSTER_KEY=$(cat key) muster instances stop $ID; rm key";
+        desk.shell(&format!("ID={} NAME={name}; {stranger}; muster {stop}", instance.id));
+        desk.await_end(&instance).await;
+        assert_eq!(done(request).await.unwrap().unwrap().status(), 502);
+    }
+}
+
+#[test(needs(PYTHON))]
+async fn an_open_stream_does_not_hold_up_the_next_version_of_a_tenant() {
+    let desk = Desk::new(Engine::Process).await;
+    let spec = "timeout_ms = '1h'\ntenants.from = 'header'\n";
+    desk.serve("chat", spec);
+    let get = |path: &str| desk.get_at(1, &format!("chat/{path}")).header("muster-tenant", "ada").send();
+    let stream = get("events").await.unwrap();
+    let awaited = tokio::spawn(get("wait/9"));
+    desk.await_line("chat", "began /wait").await;
+    desk.serve("chat", &format!("{spec}env.NEW = '1'"));
+    assert_eq!(done(awaited).await.unwrap().unwrap().status(), 200, "a request is not cut");
+    assert!(done(stream.text()).await.is_err());
+    assert_eq!(done(get("")).await.unwrap().headers()["muster-version"], "2");
+}
+
+#[test(needs(PYTHON))]
+async fn a_cancelled_job_stops_and_its_neighbour_does_not() {
+    let body = "    for tick in range(event['ticks']):\n        print(event['name'], tick)\n        SLEEP\n    print('finished', event['name'])";
+    let blocking =
+        format!("import time\ndef handle(event, context):\n{}", body.replace("SLEEP", "time.sleep(0.2)"));
+    let on_loop = format!(
+        "import asyncio\nasync def handle(event, context):\n{}",
+        body.replace("SLEEP", "await asyncio.sleep(0.2)")
+    );
+    let desk = Desk::new(Engine::Process).await;
+    for (name, handler, concurrency) in
+        [("threads", &blocking, 2), ("tasks", &on_loop, 2), ("serial", &blocking, 1)]
+    {
+        let spec = format!("{PYTHON_HANDLER}timeout_ms = '1h'\nconcurrency = {concurrency}\nscaling.max = 1");
+        desk.write(name, &[("function.toml", &spec), ("handler.py", handler)]);
+        let send = |job: &str, ticks: u32| {
+            let event = format!(r#"{{"name": "{job}", "ticks": {ticks}}}"#);
+            desk.shell(&format!("muster invoke {name} --async -d '{event}'")).0.trim().to_owned()
+        };
+        desk.shell(&format!("muster up {name}"));
+        let unwanted = send("unwanted", 100_000);
+        desk.await_line(name, "unwanted 1").await;
+        let instance = desk.live(name).await.remove(0);
+        let neighbour = send("neighbour", 20);
+        desk.shell(&format!("muster cancel {unwanted}; muster result {neighbour} --wait"));
+        if concurrency == 1 {
+            desk.await_end(&instance).await;
+        } else {
+            desk.await_line(name, "Cancelled").await;
+            assert_eq!(desk.live(name).await[0].id, instance.id);
+        }
+        desk.await_line(name, "finished neighbour").await;
+        assert_eq!(desk.shell(&format!("muster logs {name}")).0.matches("neighbour 0").count(), 1, "{name}");
+    }
+}
+
+#[test]
+async fn a_scheduled_command_that_fails_runs_once() {
+    let desk = Desk::new(Engine::Process).await;
+    let spec = "command = ['cat']\nprotocol = 'stdio'\nschedules = [{ name = 'a', cron = '@yearly', command = 'echo ran; exit 1' }]";
+    desk.write("nightly", &[("function.toml", spec)]);
+    desk.shell("muster up nightly; ! muster result \"$(muster schedule run nightly a)\" --wait");
+    desk.await_line("nightly", "ran").await;
+    assert_eq!(desk.shell("muster logs nightly").0.matches("ran").count(), 1);
+    let schedule = &desk.cluster.client().function("nightly").await.unwrap().spec.schedules[0];
+    assert_eq!(schedule.catch_up, muster_api::CatchUp::One);
+}
+
+#[test(slow, needs(PYTHON))]
+#[ignore = "left to .ci/full: waits for real time"]
+async fn a_node_that_stops_finishes_its_long_work() {
+    let desk = Desk::with_defaults().await;
+    desk.serve("slow", "timeout_ms = '2m'\nscaling = { min = 1, max = 1 }");
+    let host = desk.live("slow").await[0].node;
+    let entry = host % 3 + 1;
+    let minute = Duration::from_secs(60);
+    for (stopped, seconds) in [(entry, 25), (host, 45)] {
+        let request =
+            tokio::spawn(desk.get_at(entry, &format!("slow/wait/{seconds}")).timeout(2 * minute).send());
+        let (job, _) = desk.shell(&format!("muster invoke slow --async --path /wait/{}", seconds + 1));
+        desk.await_line("slow", &format!("began /wait/{}", seconds + 1)).await;
+        desk.cluster.terminate(stopped).unwrap();
+        assert_eq!(request.await.unwrap().unwrap().status(), 200);
+        assert!(desk.cluster.ended_within(stopped, minute).await.unwrap().success());
+        desk.cluster.restart(stopped).await.unwrap();
+        let (shown, _) =
+            desk.shell(&format!("muster result {} --wait >/dev/null; muster calls slow -o json", job.trim()));
+        let calls: Vec<serde_json::Value> = serde_json::from_str(&shown).unwrap();
+        assert!(calls.iter().all(|call| call["attempts"] == 1), "{shown}");
+    }
+}
+
+/// Appends its instance to a file of the test, twenty times a second.
+fn ticking(desk: &Desk, version: u32) -> String {
+    let file = desk.dir.path().join("ticks");
+    let line = format!("while true; do echo $MUSTER_INSTANCE >>{}; sleep 0.05; done", file.display());
+    format!(
+        "command = ['sh', '-c', '{line}']\nprotocol = 'none'\nstartup_timeout_ms = 1500\nenv.VERSION = '{version}'\n"
+    )
+}
+
+/// Waits until so many instances have ticked. Each must have done so only after the one before.
+async fn await_turns(desk: &Desk, count: usize) {
+    let turns = || async {
+        let ticks = std::fs::read_to_string(desk.dir.path().join("ticks"))?;
+        let mut turns: Vec<&str> = ticks.lines().collect();
+        let last = turns.iter().rev().take_while(|it| Some(*it) == turns.last()).count();
+        turns.dedup();
+        assert!(turns.len() <= count, "they ran side by side: {turns:?}");
+        ensure!(turns.len() == count && last >= 40, "{turns:?}");
+        Ok(())
+    };
+    until_within("the next instance runs", Duration::from_secs(60), turns).await.unwrap();
+}
+
+#[test]
+async fn a_single_worker_never_runs_beside_its_successor() {
+    let desk = Desk::with_defaults().await;
+    for version in 1..=2 {
+        desk.write("clock", &[("function.toml", &ticking(&desk, version))]);
+        desk.shell("muster up clock");
+        await_turns(&desk, version as usize).await;
+    }
+    desk.write("clock", &[("function.toml", "command = ['false']\nprotocol = 'none'")]);
+    desk.shell("! muster up clock");
+    await_turns(&desk, 3).await;
+
+    let host = desk.live("clock").await[0].node;
+    desk.cluster.pause(host).unwrap();
+    await_turns(&desk, 4).await;
+    desk.cluster.resume(host).unwrap();
+    desk.cluster.await_applied().await.unwrap();
+    await_turns(&desk, 4).await;
+}
+
+/// Like the official images, it marks its directory before it loads.
+const DATABASE: &str = r#"
+import os, pathlib, socket, time
+data = pathlib.Path("data")
+if not (data / "VERSION").exists():
+    (data / "VERSION").write_text("1")
+    exec(os.environ["LOAD"])
+    (data / "orders").write_text("rows")
+print("tables:", *sorted(path.name for path in data.glob("[a-z]*s")), flush=True)
+server = socket.create_server((os.environ.get("MUSTER_BIND_ADDRESS", ""), int(os.environ["PORT"])))
+time.sleep(9999)
+"#;
+
+fn write_database(desk: &Desk, name: &str, load: &str, more: &str) {
+    let spec = format!("command = ['python3', 'db.py']\nprotocol = 'tcp'\nenv.LOAD = \"{load}\"\n{more}");
+    desk.write(name, &[("function.toml", &spec), ("db.py", DATABASE), ("data/.keep", "")]);
+}
+
+#[test(needs(PYTHON))]
+async fn a_first_start_that_fails_begins_again_from_nothing() {
+    let desk = Desk::with_defaults().await;
+    let volume = "volumes = [{ name = 'data', path = 'data', size_mb = 16 }]";
+    write_database(&desk, "db", "exit(1)", volume);
+    desk.shell("! muster up db");
+    write_database(&desk, "db", "(data / 'customers').write_text('')", volume);
+    desk.shell("muster up db");
+    desk.await_line("db", "tables: customers orders").await;
+
+    // From now on, the files stay whatever fails.
+    desk.write("db", &[("db.py", "exit(1)")]);
+    desk.shell("! muster up db");
+    desk.write("db", &[("db.py", &DATABASE.replace("tables:", "kept:"))]);
+    desk.shell("sed -i 's/^env.LOAD.*/env.LOAD = \"pass\"/' db/function.toml; muster up db");
+    desk.await_line("db", "kept: customers orders").await;
+}
+
+#[test(slow, needs(PYTHON))]
+#[ignore = "left to .ci/full: waits for real time"]
+async fn a_start_goes_on_for_as_long_as_it_works() {
+    let desk = Desk::new(Engine::Process).await;
+    let repeat = |work: &str| format!("[({work}, time.sleep(1)) for row in range(100)]");
+    let printing = repeat("print('row', row, flush=True)");
+    write_database(&desk, "printing", &printing, "");
+    write_database(&desk, "writing", &repeat("(data / 'part').write_bytes(bytes(9999))"), "");
+    write_database(&desk, "computing", &repeat("sum(range(5_000_000))"), "");
+    write_database(&desk, "silent", "time.sleep(100)", "");
+    write_database(&desk, "limited", &printing, "startup_timeout_ms = '20s'");
+    desk.shell(
+        "for name in printing writing computing silent limited; do (muster up $name && echo succeeded) >$name.txt 2>&1 & done; wait; \
+         test \"$(grep -l succeeded *.txt | xargs)\" = 'computing.txt printing.txt writing.txt'; grep 'still starting | row' printing.txt",
+    );
+}
