@@ -343,7 +343,7 @@ impl Packages {
         let room = Room::of_account(limits, version);
         accounts::check_limit("packages in use", used.count + 1, room.map(|room| room.count))?;
         accounts::check_limit(
-            "bytes of packages in use",
+            "bytes of packages in use beside its volumes",
             used.bytes.saturating_add(bytes),
             limits.package_bytes,
         )

@@ -336,6 +336,13 @@ async fn volumes_without_a_size_share_their_owners_limit() {
     };
     until("the other volume counts", is_refused).await.unwrap();
     desk.cli("muster exec shop -- sh -c 'yes | head -c 2M >data/small && ! yes | head -c 20M >data/large'");
+    let fill = || {
+        let size =
+            "muster exec shop -- sh -c 'yes | head -c 20M >>data/large; sync; du -k data/large | cut -f1'";
+        desk.cli(&format!("muster volume snapshot shop >/dev/null; {size}")).0.trim().parse::<u64>().unwrap()
+    };
+    let sizes: Vec<u64> = (0..6).map(|_| fill()).collect();
+    assert!(sizes[5] < sizes[1] + 1024, "each attempt gains room: {sizes:?}");
 }
 
 #[test(needs(PYTHON, ROOT, LOOP, FUSE))]

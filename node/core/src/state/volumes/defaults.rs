@@ -34,16 +34,22 @@ impl ClusterState {
 
     /// What the limit of its owner leaves for an elastic volume, beyond the latest snapshots of all. `None` if nothing limits it.
     pub fn room_for(&self, volume: &Volume) -> Option<u64> {
+        self.limit_and_use(volume).map(|(limit, used)| limit.saturating_sub(used))
+    }
+
+    fn limit_and_use(&self, volume: &Volume) -> Option<(u64, u64)> {
         let app = self.functions.get(volume.app.as_str());
         let accountable =
             app.map_or(&volume.owner, |app| app.accountable(|name| self.accounts.is_admin(name)));
-        let limit = volume.is_elastic.then(|| self.limits_for_packages(accountable).package_bytes)??;
-        Some(limit.saturating_sub(self.packages.used_bytes(accountable)))
+        let limit = volume.is_elastic.then(|| self.limits_of(accountable).package_bytes)??;
+        Some((limit, self.volumes.owned_bytes(accountable) + self.packages.used_bytes(accountable)))
     }
 
-    /// How much the files of a volume may take now.
+    /// How much the files of a volume may take now. Above the limit, that is less than they do: a full image has a little room on
+    /// top, which it must not get anew each time.
     pub fn allowed_mb(&self, volume: &Volume) -> u32 {
-        let Some(left_bytes) = self.room_for(volume) else { return volume.size_mb };
-        u32::try_from((volume.used_bytes() + left_bytes) >> 20).unwrap_or(u32::MAX).clamp(1, volume.size_mb)
+        let Some((limit, used)) = self.limit_and_use(volume) else { return volume.size_mb };
+        let allowed_bytes = volume.used_bytes().saturating_add(limit).saturating_sub(used);
+        u32::try_from(allowed_bytes >> 20).unwrap_or(u32::MAX).clamp(1, volume.size_mb)
     }
 }
