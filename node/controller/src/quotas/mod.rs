@@ -11,6 +11,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use muster_consensus::Consensus;
 use muster_core::ids::{AccountName, FunctionName};
 use muster_core::plans::Decimal;
@@ -20,7 +21,7 @@ use muster_net::shards::Striped;
 use muster_net::tasks::{Retry, Tasks, repeat, tick_within};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use self::calls::{SubjectCalls, Waiter};
 use self::reservations::Ending;
@@ -48,6 +49,8 @@ struct Inner {
     calls: Striped<HashMap<Subject, SubjectCalls>>,
     /// Wakes the task that talks to the leader, when there are calls to request or to report.
     changed: Notify,
+    /// The same for a reservation that this node has taken over, which the leader may learn a little later.
+    reserved: Notify,
     /// When a leader last responded.
     heard_at: Mutex<Instant>,
     ending: Ending,
@@ -60,6 +63,7 @@ impl Quotas {
             controller,
             calls: Striped::default(),
             changed: Notify::new(),
+            reserved: Notify::new(),
             heard_at: Mutex::new(Instant::now()),
             ending: Ending::default(),
         }))
@@ -145,6 +149,7 @@ impl Quotas {
             };
             tokio::select! {
                 () = self.0.changed.notified() => {}
+                () = self.0.reserved.notified().then(|()| sleep(reservations::REPORTED_WITHIN)) => {}
                 stopped = consensus_stopped => if stopped {
                     return std::future::pending().await;
                 },

@@ -21,6 +21,8 @@ use crate::metering::Meter;
 
 /// The time that a host has to report a reservation to the leader. It also keeps a busy node from committing usage more often.
 const OVERLAP: Duration = Duration::from_millis(100);
+/// A report for each request would cost a single client a third of its rate.
+pub(super) const REPORTED_WITHIN: Duration = Duration::from_millis(20);
 /// How long one attempt to commit usage may take.
 const SETTLE_MAX: Duration = Duration::from_secs(10);
 
@@ -86,7 +88,7 @@ impl Quotas {
 
     pub(super) fn add_reserved(&self, subject: &Subject, cost: Decimal) {
         self.with_calls(subject, |calls| calls.reserved = calls.reserved.plus(cost));
-        self.0.changed.notify_one();
+        self.0.reserved.notify_one();
     }
 
     pub(super) async fn keep_releasing(self, meter: Meter) {
