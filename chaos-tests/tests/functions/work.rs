@@ -8,8 +8,10 @@ use muster_chaos::{Cluster, Engine, Settings};
 use muster_testing::wait::{done, until, until_within};
 use reqwest::Method;
 use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::projects::{Desk, PYTHON, PYTHON_HANDLER};
+use crate::needs::SANDBOX;
 
 /// `/events` has no end, `/flow/N` takes N tenths of a second, and `/wait/N` begins after N seconds.
 const SERVER: &str = r#"
@@ -37,7 +39,7 @@ impl Desk {
 
     pub(super) async fn await_line(&self, function: &str, line: &str) {
         let find = || async {
-            let (lines, _) = self.shell(&format!("muster logs {function}"));
+            let (lines, _) = self.shell(&format!("muster logs {function} 2>&1"));
             ensure!(lines.contains(line), "{lines}");
             Ok(())
         };
@@ -287,4 +289,91 @@ async fn a_start_goes_on_for_as_long_as_it_works() {
         "for name in printing writing computing silent limited; do (muster up $name && echo succeeded) >$name.txt 2>&1 & done; wait; \
          test \"$(grep -l succeeded *.txt | xargs)\" = 'computing.txt printing.txt writing.txt'; grep 'still starting | row' printing.txt",
     );
+}
+
+/// It has a thread for each client. `lock` waits for ever, and after `hang` nobody is answered.
+const STORE: &str = r#"
+import os, socketserver, threading
+hangs = False
+class Client(socketserver.BaseRequestHandler):
+    def handle(self):
+        global hangs
+        while query := self.request.recv(100):
+            hangs |= query == b"hang"
+            if hangs or query == b"lock":
+                threading.Event().wait()
+            self.request.sendall(b"row")
+socketserver.ThreadingTCPServer((os.environ.get("MUSTER_BIND_ADDRESS", ""), int(os.environ["PORT"])), Client).serve_forever()
+"#;
+
+#[test(slow, needs(PYTHON))]
+#[ignore = "left to .ci/full: waits for real time"]
+async fn a_server_that_hangs_is_replaced_and_one_with_a_lock_is_not() {
+    let desk = Desk::new(Engine::Process).await;
+    let client = desk.cluster.client();
+    let ask = async |name: &str, query: &[u8]| {
+        let mut connection = client.connect(name).await?;
+        connection.write_all(query).await?;
+        let answered = tokio::time::timeout(Duration::from_secs(2), connection.read_u8()).await;
+        anyhow::Ok((answered.is_ok_and(|byte| byte.is_ok()), connection))
+    };
+    let mut waiting = Vec::new();
+    for name in ["locked", "hung"] {
+        desk.write(
+            name,
+            &[("function.toml", "command = ['python3', 'store.py']\nprotocol = 'tcp'"), ("store.py", STORE)],
+        );
+        desk.shell(&format!("muster up {name}"));
+        assert!(ask(name, b"query").await.unwrap().0);
+    }
+    let locked = desk.live("locked").await.remove(0);
+    for _ in 0..3 {
+        waiting.push(ask("locked", b"lock").await.unwrap());
+    }
+    ask("hung", b"hang").await.unwrap();
+    let is_mended = || async {
+        ensure!(ask("hung", b"query").await?.0);
+        Ok(())
+    };
+    until_within("it answers again", Duration::from_secs(120), is_mended).await.unwrap();
+    desk.await_line("hung", "answered none of its clients").await;
+    assert_eq!(desk.live("locked").await[0].id, locked.id);
+}
+
+async fn follow_health_command(engine: Engine) {
+    let desk = Desk::new(engine).await;
+    let server = SERVER.replace("        if kind == \"wait\":", "        if kind == \"sick\":\n            os.remove(os.environ['MARK'])\n        if kind == \"wait\":");
+    let spec = "command = ['sh', '-c', '(sleep 2; touch $MARK; echo marked) & exec python3 server.py']\nenv.MARK = 'healthy'\nvolumes = []\n\
+                health_command = ['sh', '-c', 'ls $MARK']\nscaling = { min = 1, max = 1 }";
+    desk.write("web", &[("function.toml", spec), ("server.py", &server)]);
+    desk.shell("muster up web");
+    assert_eq!(
+        desk.get_at(1, "web/sick").send().await.unwrap().status(),
+        200,
+        "it was ready only with its mark"
+    );
+    let sick = desk.live("web").await.remove(0);
+    let is_replaced = || async {
+        ensure!(desk.live("web").await.iter().any(|it| it.id != sick.id && it.phase == "ready"));
+        Ok(())
+    };
+    until_within("it is replaced", Duration::from_secs(90), is_replaced).await.unwrap();
+    desk.await_line("web", "`health_command` keeps failing: it exited with code 2: ls:").await;
+
+    let spec = format!("{SERVER_SPEC}health_command = ['missing']\nstartup_timeout_ms = 3000");
+    desk.write("typo", &[("function.toml", &spec), ("server.py", SERVER)]);
+    let (_, said) = desk.shell("! muster up typo");
+    assert!(said.contains("`health_command` fails: it exited with code 127"), "{said}");
+}
+
+#[test(slow, needs(PYTHON))]
+#[ignore = "left to .ci/full: waits for real time"]
+async fn a_health_command_decides_about_a_process() {
+    follow_health_command(Engine::Process).await;
+}
+
+#[test(slow, needs(PYTHON, SANDBOX))]
+#[ignore = "left to .ci/full: waits for real time"]
+async fn a_health_command_decides_about_a_sandbox() {
+    follow_health_command(Engine::Sandbox).await;
 }

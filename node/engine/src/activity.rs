@@ -49,6 +49,8 @@ pub struct Thread {
     pub state: ThreadState,
     /// What it has read and written, from and to files and pipes.
     pub io_bytes: u64,
+    /// The part of that which it has written.
+    pub written_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,6 +138,7 @@ impl Thread {
             parent: (pid == id).then_some(stat.parent),
             started_at: now.checked_sub(uptime.saturating_sub(stat.started))?,
             state,
+            written_bytes: number(&io, "wchar:").unwrap_or(0),
             io_bytes: ["rchar:", "wchar:"].iter().filter_map(|name| number(&io, name)).sum(),
         })
     }

@@ -20,6 +20,7 @@ use crate::activity::Activity;
 use crate::cpu::CpuSource;
 use crate::error::EngineError;
 use crate::guard::Guard;
+use crate::health::Health;
 use crate::images::{Declared, WantedImage};
 use crate::instance::{Launch, LocalInstance, Progress};
 use crate::listening::ListeningPorts;
@@ -132,6 +133,11 @@ pub trait Engine: Send + Sync + Debug {
     /// Checks once whether an instance is ready; see [`readiness::probe`].
     async fn probe(&self, addr: SocketAddr, path: Option<&str>) -> Result<(), readiness::ReadinessError> {
         readiness::probe(addr, path).await
+    }
+
+    /// Runs `command` once within an instance, whose launch had it as its `health_command`.
+    async fn check_health(&self, _instance: InstanceId, _command: &[String]) -> Health {
+        Health::Unknown
     }
 
     /// All instances of this cluster and node on this host, running or exited.

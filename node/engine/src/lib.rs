@@ -26,6 +26,7 @@ mod docker;
 mod engine;
 pub mod error;
 pub mod guard;
+pub mod health;
 pub mod images;
 pub mod instance;
 pub mod listening;

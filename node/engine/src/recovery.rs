@@ -40,6 +40,10 @@ impl Database {
 
     /// Only a refusal counts, so a server that demands TLS or a password is ready.
     async fn recovers(&self, addr: SocketAddr) -> bool {
+        self.reply(addr).await.windows(self.refusal.len()).any(|part| part == self.refusal)
+    }
+
+    async fn reply(&self, addr: SocketAddr) -> Vec<u8> {
         let mut reply = Vec::with_capacity(1024);
         let exchange = async {
             let mut stream = TcpStream::connect(addr).await?;
@@ -47,8 +51,14 @@ impl Database {
             stream.read_buf(&mut reply).await
         };
         let _judged_by_what_has_arrived = timeout(ATTEMPT_MAX, exchange).await;
-        reply.windows(self.refusal.len()).any(|part| part == self.refusal)
+        reply
     }
+}
+
+/// Whether the database at `addr` replies to a new connection. `None` for any other server.
+pub async fn answers(engine: &dyn Engine, instance: InstanceId, addr: SocketAddr) -> Option<bool> {
+    let database = Database::among(&engine.processes(instance).await?.pids)?;
+    Some(!database.reply(addr).await.is_empty())
 }
 
 /// Waits until the database that listens at `addr` takes queries. Returns at once for any other server.

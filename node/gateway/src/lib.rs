@@ -69,7 +69,7 @@ pub use headers::buffering::forbid_buffering;
 pub use headers::caching::keep_private;
 pub use headers::cookie_scope::{CookieScope, confine_cookies};
 pub use headers::forwarded::Network;
-pub use instance::health::{Findings, Vitals};
+pub use instance::health::{Findings, Hearing, Vitals};
 pub use instance::jobs::Job;
 pub use instance::reuse::Reuse;
 pub use instance::runs::Runs;

@@ -8,11 +8,12 @@
 //! ```
 //!
 //! All but the last step happens before a function needs the sandbox. An image gets a range of `users`, and scratch files may be
-//! on a [`disk`]. `volumes` are mounted last. A supervisor that must be process 1 is `nested`.
+//! on a [`disk`]. `volumes` are mounted last. A supervisor that must be process 1 is `nested`. The `checker` runs health checks.
 //!
 //! **Invariant.** No process enters a sandbox after the function has started, and no mount follows a path that an image or a
 //! function controls while the host's files can be reached.
 
+mod checker;
 pub mod devices;
 pub mod disk;
 mod init;

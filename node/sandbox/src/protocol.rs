@@ -22,6 +22,9 @@ pub const PROGRAM: &str = "muster-sandbox";
 pub const OUTPUTS: [&str; 2] = ["stdout", "stderr"];
 /// The socket in the folder that takes one [`Request`] per connection.
 pub const CONTROL: &str = "control";
+/// The socket that runs [`Plan::health_command`], and how long that may take.
+pub const HEALTH: &str = "health";
+pub const CHECK_LIMIT: std::time::Duration = std::time::Duration::from_secs(10);
 /// The file in the folder with [`ExitRecord`]. If it is deleted, the sandbox ends.
 pub const ENDED: &str = "ended";
 
@@ -114,6 +117,8 @@ pub struct Plan {
     /// Without `HOME`, that of the user is added.
     pub env: BTreeMap<String, String>,
     pub open_files_max: u64,
+    #[serde(default)]
+    pub health_command: Vec<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

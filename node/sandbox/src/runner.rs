@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::os::unix::net::UnixStream;
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, exit};
@@ -14,9 +14,9 @@ use nix::sched::{CloneFlags, unshare};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::unistd::sethostname;
 
-use crate::protocol::{Plan, Setup, receive};
+use crate::protocol::{HEALTH, Plan, Setup, receive};
 use crate::users::{self, Account, Ranges, Users};
-use crate::{nested, root};
+use crate::{checker, nested, root};
 
 /// Marks the error of `exec`.
 #[derive(Debug)]
@@ -43,6 +43,7 @@ pub(crate) fn run(
     last_filter: &seccompiler::BpfProgram,
     mut node: &UnixStream,
 ) -> anyhow::Result<Infallible> {
+    let checks = UnixListener::bind(HEALTH)?;
     root::prepare().context("cannot prepare the mounts (sandboxes need Linux 5.12)")?;
     // Only a package needs it, but now no request waits.
     let owner = setup.host_user.map(|user| Users::mapped(user, 1)).transpose()?;
@@ -92,7 +93,15 @@ pub(crate) fn run(
         exit(0)
     };
     let home = account.home.as_deref().filter(|home| home.is_dir()).unwrap_or(Path::new("/tmp"));
-    let error = Command::new(program).args(arguments).env_clear().env("HOME", home).envs(&plan.env).exec();
+    let command = |program: &str, arguments: &[String]| {
+        let mut command = Command::new(program);
+        command.args(arguments).env_clear().env("HOME", home).envs(&plan.env);
+        command
+    };
+    if let Some((check, arguments)) = plan.health_command.split_first() {
+        checker::start(&checks, || command(check, arguments)).context("cannot prepare the health check")?;
+    }
+    let error = command(program, arguments).exec();
     let problem = if program.contains('/') { muster_files::program::problem(program.as_ref()) } else { None };
     Err(problem.map_or(error, io::Error::other)).context(NoProgram)
 }

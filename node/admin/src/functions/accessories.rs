@@ -39,6 +39,7 @@ pub(super) fn from_api(key: &str, accessory: api::Accessory) -> Result<Accessory
         port,
         aliases: accessory.aliases,
         readiness_path: accessory.readiness_path,
+        health_command: accessory.health_command,
         env: accessory.env,
         secret_env: app.secret_env,
         secrets,
@@ -64,6 +65,7 @@ pub(super) fn to_api(accessory: AccessorySpec) -> api::Accessory {
         port: Some(accessory.port),
         aliases: accessory.aliases,
         readiness_path: accessory.readiness_path,
+        health_command: accessory.health_command,
         env: accessory.env,
         secret_env: accessory
             .secret_env

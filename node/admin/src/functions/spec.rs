@@ -69,6 +69,7 @@ fn app_from_api(spec: &api::FunctionSpec) -> Result<functions::App, InvalidSpec>
         parent: None,
         secret_env: secret_env.collect::<Result<_, InvalidSpec>>()?,
         release: spec.release.clone(),
+        health_command: spec.health_command.clone(),
         release_timeout: spec.release_timeout_ms.map(Millis),
     })
 }
@@ -435,6 +436,7 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> api::Function
         accessory_of,
         tenants,
         parent: _,
+        health_command,
     } = *app;
     let accessories = accessories.into_iter().map(|(key, accessory)| (key, accessories::to_api(accessory)));
     let workers = workers.into_iter().map(|(key, worker)| {
@@ -460,6 +462,7 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> api::Function
         annotations: private(clearance, annotations),
         container: private(clearance, api::Container { entrypoint, args, working_dir }),
         release: private(clearance, release),
+        health_command: private(clearance, health_command),
         release_timeout_ms: private(clearance, release_timeout.map(|timeout| timeout.0)),
         schedules: private(clearance, schedules.into_iter().map(schedule_to_api).collect()),
         on_success: destination_to_api(on_success, clearance),

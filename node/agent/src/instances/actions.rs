@@ -190,6 +190,7 @@ async fn start(
             let trial = context.consensus.with_state(|state| worker_trial(state, instance)).to_duration();
             // If the worker exits during this wait, the agent cancels the start.
             startup.loading(sleep_until(startup.deadline().min(Instant::now() + trial))).await;
+            startup.healthy(engine_of(context, instance)?.as_ref()).await;
             return Ok(addr);
         }
         startup.launched_at(addr);

@@ -12,6 +12,7 @@ mod cpu;
 mod draining;
 mod firewall;
 mod found_ports;
+mod hangs;
 mod idle_pause;
 mod interpreters;
 mod lambda;
@@ -131,6 +132,7 @@ impl Agent {
                     interpreters::run(Arc::clone(&context)),
                     reach::run(Arc::clone(&context)),
                     liveness::run(Arc::clone(&context)),
+                    hangs::run(Arc::clone(&context)),
                     reloads::run(Arc::clone(&context)),
                     remarks::run(Arc::clone(&context)),
                     outside::run(Arc::clone(&context)),

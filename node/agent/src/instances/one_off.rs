@@ -38,6 +38,7 @@ pub(super) fn adapted(mut spec: Arc<Spec>, instance: &Instance) -> Arc<Spec> {
     let changed = Arc::make_mut(&mut spec);
     changed.protocol = Protocol::Stdio;
     changed.readiness_path = None;
+    changed.app.health_command = None;
     changed.env.insert(ExecMessage::LEASE_VARIABLE.to_owned(), lease.0.to_string());
     spec
 }

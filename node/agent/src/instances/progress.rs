@@ -1,4 +1,4 @@
-//! Finds out whether an instance that starts is still working.
+//! Finds out whether an instance is still working, while it starts or does not answer.
 
 use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
@@ -12,13 +12,15 @@ use muster_engine::readiness::ReadinessError;
 pub(super) const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// Between two looks. The timers of an idle server take less.
 const CPU_MIN_US: u64 = 40_000;
-const IO_MIN_BYTES: u64 = 4096;
+const IO_MIN_BYTES: u64 = 64 << 10;
+const WRITTEN_MIN_BYTES: u64 = 32;
 
 /// What the instance had done at the last look.
 #[derive(Default)]
 pub(super) struct Progress {
     cpu_us: u64,
     io_bytes: u64,
+    written_bytes: u64,
     output: Option<u64>,
     hasher: RandomState,
 }
@@ -29,13 +31,17 @@ impl Progress {
         let output = self.hasher.hash_one(engine.output(id).await.unwrap_or_default());
         let has_printed = self.output.replace(output).is_some_and(|before| before != output);
         let Some(activity) = engine.activity(id).await else { return has_printed };
-        let cpu_us = activity.cpu.used_us;
-        let io_bytes = activity.threads.values().map(|thread| thread.io_bytes).sum();
+        let threads = || activity.threads.values();
         // The sums fall when a process ends.
-        let has_computed = std::mem::replace(&mut self.cpu_us, cpu_us).abs_diff(cpu_us) >= CPU_MIN_US;
-        let has_transferred =
-            std::mem::replace(&mut self.io_bytes, io_bytes).abs_diff(io_bytes) >= IO_MIN_BYTES;
-        has_printed || has_computed || has_transferred
+        let has_grown =
+            |last: &mut u64, now: u64, least: u64| std::mem::replace(last, now).abs_diff(now) >= least;
+        let signs = [
+            has_grown(&mut self.cpu_us, activity.cpu.used_us, CPU_MIN_US),
+            has_grown(&mut self.io_bytes, threads().map(|it| it.io_bytes).sum(), IO_MIN_BYTES),
+            has_grown(&mut self.written_bytes, threads().map(|it| it.written_bytes).sum(), WRITTEN_MIN_BYTES),
+            has_printed,
+        ];
+        signs.contains(&true)
     }
 }
 

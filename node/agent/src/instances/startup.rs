@@ -12,8 +12,9 @@ use muster_core::instances::{self, Instance};
 use muster_core::load::cpu::CpuTimes;
 use muster_core::units::Millis;
 use muster_core::with_causes;
+use muster_engine::health::Health;
 use muster_engine::server_search::Search;
-use muster_engine::{CpuSource, recovery, watchdog};
+use muster_engine::{CpuSource, Engine, recovery, watchdog};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -33,6 +34,9 @@ const MEASURE_EVERY: Duration = Duration::from_millis(100);
 /// Each look at an instance's sockets walks the host's whole table of connections, which slows down its start. Tenants start
 /// often, so theirs begins late, unless this host has had to search for the version's server before.
 const TENANT_SEARCH_AFTER: Duration = Duration::from_secs(1);
+const CHECK_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The checks themselves look like progress, so progress excuses a `health_command` that fails only for this long.
+const UNHEALTHY_MAX: Duration = Duration::from_secs(240);
 /// For this long, a first start on a new volume may be silent before it listens: a dump may wait for a lock or a download.
 const FIRST_START_QUIET: Duration = Duration::from_secs(240);
 
@@ -71,6 +75,8 @@ pub(super) struct Startup<'c> {
     addr: Mutex<Option<SocketAddr>>,
     /// When its program was last seen working.
     worked_at: Mutex<Option<Instant>>,
+    /// How its `health_command` has failed last. It may quote output.
+    unhealthy: Mutex<Option<String>>,
 }
 
 /// Ends a starting instance's claim on the CPU when it is dropped.
@@ -99,6 +105,7 @@ impl<'c> Startup<'c> {
             limit,
             addr: Mutex::default(),
             worked_at: Mutex::default(),
+            unhealthy: Mutex::default(),
         }
     }
 
@@ -152,6 +159,9 @@ impl<'c> Startup<'c> {
             ready =
                 self.until_deadline(|deadline| recovery::wait_for_database(engine, id, addr, deadline)).await;
         }
+        if ready.is_ok() {
+            self.healthy(engine).await;
+        }
         match ready {
             Ok(()) if instance.is_one_off() => Ok(addr),
             Ok(()) => {
@@ -160,6 +170,21 @@ impl<'c> Startup<'c> {
             }
             Err(why) => Err(self.too_late(Some(why)).await),
         }
+    }
+
+    /// Waits until the `health_command` of a new instance passes. [`in_time`](Self::in_time) limits that.
+    pub(super) async fn healthy(&self, engine: &dyn Engine) {
+        let command = self.spec.as_ref().and_then(|spec| spec.app.health_command.as_ref());
+        let (Some(command), true) = (command, self.instance.phase.is_launching()) else { return };
+        loop {
+            *self.unhealthy.lock() = match engine.check_health(self.id, command).await {
+                Health::Passed => break,
+                Health::Failed(how) => Some(how),
+                Health::Unknown => Some("it cannot be run".to_owned()),
+            };
+            sleep((self.began.elapsed() / 8).clamp(MEASURE_EVERY, CHECK_PAUSE_MAX)).await;
+        }
+        *self.unhealthy.lock() = None;
     }
 
     /// Where a sleeping instance serves.
@@ -234,6 +259,7 @@ impl<'c> Startup<'c> {
         let Startup { context, id, instance, .. } = *self;
         let path = self.spec.as_ref().and_then(|spec| spec.readiness_path.as_deref());
         let loading_since = Instant::now();
+        let mut unhealthy_since = None;
         let mut progress = Progress::default();
         loop {
             sleep(progress::LOOK_EVERY).await;
@@ -242,6 +268,9 @@ impl<'c> Startup<'c> {
             let mut has_worked = progress.has_advanced(engine.as_ref(), id).await;
             if let Some(path) = path {
                 has_worked = has_worked && !progress::rejects_probe(engine.as_ref(), addr, path).await;
+            }
+            if self.unhealthy.lock().is_some() {
+                has_worked &= unhealthy_since.get_or_insert_with(Instant::now).elapsed() < UNHEALTHY_MAX;
             }
             if has_worked {
                 *self.worked_at.lock() = Some(Instant::now());
@@ -328,6 +357,8 @@ impl<'c> Startup<'c> {
         let limit = self.limit;
         let observed = self.observe().await;
         let cause = observed.clone().or(error).map(|why| format!(": {why}")).unwrap_or_default();
+        let cause =
+            self.unhealthy.lock().as_ref().map_or_else(|| cause.clone(), |how| format!("{cause}: {how}"));
         let is_extended =
             limit == STARTUP_SILENCE_MAX && self.began.elapsed() > self.limit() + self.limit() / 4;
         let reason = if is_extended {
@@ -344,6 +375,9 @@ impl<'c> Startup<'c> {
 
     async fn observe(&self) -> Option<String> {
         let spec = self.spec.as_ref()?;
+        if self.unhealthy.lock().is_some() {
+            return Some("its `health_command` fails".to_owned());
+        }
         let addr = *self.addr.lock();
         let Some(addr) = addr else {
             if self.context.launches.is_waiting(self.id) {

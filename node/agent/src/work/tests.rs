@@ -14,7 +14,13 @@ impl Scene {
     /// Adds the thread 2, which started after the server was ready.
     fn thread(&mut self, parent: Option<i32>, state: ThreadState) -> &mut Thread {
         let started_at = self.ready_at + Duration::from_millis(1);
-        self.activity.threads.entry(2).or_insert(Thread { parent, started_at, state, io_bytes: 0 })
+        self.activity.threads.entry(2).or_insert(Thread {
+            parent,
+            started_at,
+            state,
+            io_bytes: 0,
+            written_bytes: 0,
+        })
     }
 
     fn cpu(&mut self, ms: u32) -> &mut Scene {

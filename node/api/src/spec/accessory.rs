@@ -38,6 +38,9 @@ pub struct Accessory {
     /// For an HTTP server: it is ready once a GET of this path returns 2xx. If absent, it is ready once it accepts a connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub readiness_path: Option<String>,
+    /// A check that runs within the accessory, as for a function.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health_command: Option<Vec<String>>,
     /// Environment variables.
     #[serde(default)]
     pub env: BTreeMap<String, String>,
@@ -77,7 +80,7 @@ printed! {
     Accessory;
     shown: disposable_files, image, package, revision, container, port, aliases, readiness_path, secret_env, secrets, memory_mb, cpu_millis,
         scaling, volumes, startup_timeout_ms, stop_grace_ms;
-    hidden: command, env
+    hidden: command, health_command, env
 }
 
 impl Printed for BTreeMap<String, Accessory> {

@@ -74,6 +74,10 @@ pub struct FunctionSpec {
     /// has responded to the `startup_probe`. Only for the protocols `http` and `tcp`.
     #[serde(default)]
     pub readiness_path: Option<String>,
+    /// An executable and its arguments, such as `["pg_isready"]`, that runs within each instance, with its user and variables. An
+    /// instance is ready once it exits with 0, and is replaced once it has failed for 30 seconds. It has 10 seconds each time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health_command: Option<Vec<String>>,
     /// The memory reserved for each instance on its host, in MiB: 4 to 1,048,576.
     #[serde(default = "defaults::memory_mb")]
     #[cfg_attr(feature = "openapi", schema(default = defaults::memory_mb))]
@@ -295,7 +299,7 @@ printed! {
         secret_env, release_timeout_ms, allowed_paths, stream_idle_ms, public_paths,
         close_old_versions, worker_of, connector, cancel_on_disconnect, compress, units, volumes, disposable_files, workers, stop_grace_ms, commit,
         accessories, accessory_of, tenants;
-    hidden: command, env, annotations, release
+    hidden: command, health_command, env, annotations, release
 }
 
 /// The defaults of all fields. It still needs an `image` or a `command`.

@@ -55,6 +55,8 @@ pub struct AccessorySpec {
     pub stop_grace: Option<Millis>,
     #[serde(with = "Since::<20>")]
     pub has_disposable_files: bool,
+    #[serde(with = "Since::<20>")]
+    pub health_command: Option<Vec<String>>,
 }
 
 impl AccessorySpec {
@@ -101,6 +103,7 @@ impl AccessorySpec {
             annotations,
             app: Box::new(App {
                 accessory_of: Some(app.clone()),
+                health_command: self.health_command.clone(),
                 secret_env: self.secret_env.clone(),
                 stop_grace: Some(self.stop_grace.unwrap_or(STOP_GRACE)),
                 ..App::default()
@@ -112,7 +115,7 @@ impl AccessorySpec {
     pub(super) fn texts(&self) -> impl Iterator<Item = &String> {
         let single = self.image.iter().chain(&self.revision).chain(&self.readiness_path);
         single
-            .chain(self.command.iter().flatten())
+            .chain(self.command.iter().chain(&self.health_command).flatten())
             .chain(self.container.texts())
             .chain(&self.aliases)
             .chain(self.env.iter().flat_map(|(name, value)| [name, value]))

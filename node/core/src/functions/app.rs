@@ -56,6 +56,9 @@ pub struct App {
     /// Read it with [`Spec::parent`].
     #[serde(with = "Since::<20>")]
     pub parent: Option<Parent>,
+    /// Runs within each instance.
+    #[serde(with = "Since::<20>")]
+    pub health_command: Option<Vec<String>>,
 }
 
 impl App {
@@ -68,7 +71,12 @@ impl App {
         let workers = self.workers.iter().flat_map(|(key, worker)| worker.command.iter().chain([key]));
         let purpose = self.purpose.iter().flat_map(Purpose::texts);
         let accessories = self.accessories.iter().flat_map(|(key, accessory)| accessory.texts().chain([key]));
-        let own = self.secret_env.keys().chain(&self.release).chain(&self.commit);
+        let own = self
+            .secret_env
+            .keys()
+            .chain(&self.release)
+            .chain(&self.commit)
+            .chain(self.health_command.iter().flatten());
         own.chain(purpose).chain(self.parent.iter().flat_map(Parent::texts)).chain(workers).chain(accessories)
     }
 }
@@ -143,6 +151,18 @@ impl Spec {
         if let Some(line) = release {
             check(!line.trim().is_empty(), "release", "must be a shell command")?;
             check(!line.contains('\0'), "release", "must not contain a NUL character")?;
+        }
+        if let Some(words) = &self.app.health_command {
+            check(
+                words.first().is_some_and(|it| !it.is_empty()),
+                "health_command",
+                "must begin with an executable",
+            )?;
+            check(
+                words.iter().all(|it| !it.contains('\0')),
+                "health_command",
+                "must not contain a NUL character",
+            )?;
         }
         if let Some(timeout) = release_timeout {
             check(release.is_some(), "release_timeout_ms", "needs a `release`")?;

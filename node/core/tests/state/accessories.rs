@@ -87,6 +87,7 @@ fn database(edition: u8) -> AccessorySpec {
         volumes: vec![volume],
         startup_timeout: Millis(1000),
         has_disposable_files: false,
+        health_command: None,
         stop_grace: None,
     }
 }

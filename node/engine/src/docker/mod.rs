@@ -17,6 +17,7 @@ mod container;
 mod events;
 mod exits;
 mod guarding;
+mod health;
 mod images;
 mod inherited;
 mod launching;
@@ -61,6 +62,7 @@ use crate::disk::Disk;
 use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::guard::Guard;
+use crate::health::Health;
 use crate::images::{ImageRules, WantedImage};
 use crate::instance::{Launch, LocalInstance, Progress};
 use crate::listening::ListeningPorts;
@@ -351,6 +353,12 @@ impl Engine for DockerEngine {
 
     async fn listening(&self, instance: InstanceId) -> Option<ListeningPorts> {
         container::listening(&self.observe(instance, READ_DEADLINE).await?)
+    }
+
+    async fn check_health(&self, instance: InstanceId, command: &[String]) -> Health {
+        health::check(&self.docker, &container::name(self.cluster, instance), command)
+            .await
+            .unwrap_or(Health::Unknown)
     }
 
     async fn upstream_port(&self, instance: InstanceId) -> Option<u16> {

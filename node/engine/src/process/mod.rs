@@ -6,6 +6,7 @@
 
 mod directory;
 mod grace;
+mod health;
 mod reaper;
 mod repair;
 mod spawn;
@@ -31,6 +32,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::guard::{self, Guard, Site};
+use crate::health::Health;
 use crate::instance::{Launch, LocalInstance, RunState};
 use crate::listening::ListeningPorts;
 use crate::logs::{LogRead, LogStream, Origin, Store};
@@ -252,6 +254,13 @@ impl Engine for ProcessEngine {
         // It reads many small files.
         let addresses = tokio::task::spawn_blocking(move || child.listening()).await.ok()?;
         Some(ListeningPorts { addresses, ..ListeningPorts::default() })
+    }
+
+    async fn check_health(&self, instance: InstanceId, command: &[String]) -> Health {
+        match self.table.get(instance).as_deref() {
+            Some(Child { surroundings: Some(surroundings), .. }) => surroundings.check(command).await,
+            _ => Health::Unknown,
+        }
     }
 
     async fn list(&self) -> Result<Vec<LocalInstance>, EngineError> {

@@ -41,6 +41,8 @@ pub(super) struct Child {
     pub package: Option<PackageDigest>,
     pub mark: Mark,
     pub has_volumes: bool,
+    /// Set if it has a health check.
+    pub surroundings: Option<super::health::Surroundings>,
     /// How long the other processes may run if the first one exits without being stopped.
     time_to_save: Duration,
     /// The process, which leads a group with the same id. `None` once it was reaped.
@@ -66,6 +68,7 @@ impl Child {
             package: launch.spec.source.package,
             mark,
             has_volumes: !launch.volumes.is_empty(),
+            surroundings: None,
             time_to_save: launch.time_to_save().to_duration(),
             leader: Mutex::new(Some(pid)),
             paused: AtomicBool::new(false),

@@ -189,7 +189,10 @@ fn spawn(
         let _ = std::fs::remove_dir_all(&folder);
     }
     let pid = Pid::from_raw(i32::try_from(spawned?.id()).expect("Linux process ids fit an i32"));
-    let child = Arc::new(Child::new(launch, addr, pid, mark, relays));
+    let mut child = Child::new(launch, addr, pid, mark, relays);
+    child.surroundings =
+        launch.spec.app.health_command.is_some().then(|| super::health::Surroundings::of(&command));
+    let child = Arc::new(child);
     let writer = table.logs.begin(child.origin.clone());
     let ended = table.ended.clone();
     tokio::spawn(reaper::follow(child.clone(), outputs, writer, ends, (table.changes.clone(), ended)));

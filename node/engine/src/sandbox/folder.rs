@@ -12,7 +12,7 @@ use muster_core::units::Millis;
 use muster_hostnet::gate::Gate;
 use muster_hostnet::names::Resolver;
 use muster_hostnet::network::Network;
-use muster_sandbox::{CONTROL, ENDED, ExitRecord, OUTPUTS, Request};
+use muster_sandbox::{CHECK_LIMIT, CONTROL, ENDED, ExitRecord, HEALTH, OUTPUTS, Request};
 use nix::sys::stat::Mode;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -25,6 +25,7 @@ use tokio::time::{sleep, timeout};
 use super::cgroups::Cgroups;
 use super::steps::{STEP_LIMIT, blocking};
 use super::store::Key;
+use crate::health::{self, Health};
 use crate::logs::Origin;
 
 /// The number is the version of the format of the folders in it.
@@ -141,10 +142,26 @@ impl Folder {
         }
     }
 
+    pub(super) async fn check_health(&self) -> io::Result<Health> {
+        let mut answer = Vec::new();
+        let mut checker = self.connect_to(HEALTH).await?.take(health::OUTPUT_MAX_BYTES);
+        // A check that was given up may still run, and this one waits for it.
+        timeout(2 * CHECK_LIMIT + STEP_LIMIT, checker.read_to_end(&mut answer)).await??;
+        let end = answer.iter().rposition(|byte| *byte == b'\n').ok_or(ErrorKind::UnexpectedEof)?;
+        if checker.limit() == 0 {
+            return Ok(Health::Failed(format!("it printed more than {} bytes", health::OUTPUT_MAX_BYTES)));
+        }
+        Ok(Health::of(String::from_utf8_lossy(&answer[end..]).trim().parse().ok(), &answer[..end]))
+    }
+
     async fn connect(&self) -> io::Result<UnixStream> {
+        self.connect_to(CONTROL).await
+    }
+
+    async fn connect_to(&self, socket: &str) -> io::Result<UnixStream> {
         // The path of a socket can have only 107 bytes.
         let folder = File::open(&self.path)?;
-        UnixStream::connect(format!("/proc/self/fd/{}/{CONTROL}", folder.as_raw_fd())).await
+        UnixStream::connect(format!("/proc/self/fd/{}/{socket}", folder.as_raw_fd())).await
     }
 
     pub(super) async fn first_process(&self) -> io::Result<i32> {

@@ -26,6 +26,7 @@ mod trial;
 mod user_ids;
 mod written;
 
+use crate::health::Health;
 use crate::{Mount, Proven, VolumeUser};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -377,6 +378,11 @@ impl Engine for SandboxEngine {
         let exposed = image.as_ref().and_then(|image| image.settings.exposed_ports.as_ref());
         let exposed = listening::tcp_ports(exposed.into_iter().flat_map(BTreeMap::keys));
         Some(ListeningPorts { addresses: instance.listeners().await?, exposed })
+    }
+
+    async fn check_health(&self, instance: InstanceId, _: &[String]) -> Health {
+        let Some(instance) = self.inner.get(instance) else { return Health::Unknown };
+        instance.folder.check_health().await.unwrap_or(Health::Unknown)
     }
 
     async fn reach_loopback(&self, instance: InstanceId, listener: SocketAddr) -> Option<SocketAddr> {

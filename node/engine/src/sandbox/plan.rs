@@ -140,6 +140,7 @@ impl Planner {
                 self.of_command(command.unwrap_or_default(), &layers, launch.by_admin).await?
             }
         };
+        plan.health_command = launch.spec.app.health_command.clone().unwrap_or_default();
         plan.owns_stacked = host.has_many_users;
         plan.has_shared_users = launch.volumes.iter().any(|volume| volume.is_shared);
         plan.mounts = launch.volumes.iter().map(|volume| mount(volume, &plan.working_dir)).collect();

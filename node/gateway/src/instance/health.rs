@@ -20,6 +20,17 @@ pub struct Vitals {
     pub awaited_since: Option<Instant>,
 }
 
+/// What the clients of a TCP server have seen of it. Each count only grows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Hearing {
+    /// How often the server has sent bytes, or closed a connection.
+    pub answers: u64,
+    /// How often a connection was found waiting for a reply.
+    pub waits: u64,
+    /// The connections that their clients have closed without having heard anything.
+    pub given_up: u64,
+}
+
 /// What the probes of an instance have shown.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Findings {
@@ -42,9 +53,21 @@ pub(crate) struct Health {
     has_dropped: AtomicBool,
     /// Its adapter is starting its program again, so it gets no requests.
     is_loading: AtomicBool,
+    /// See [`Hearing`].
+    pub(crate) answers: AtomicU64,
+    pub(crate) waits: AtomicU64,
+    pub(crate) given_up: AtomicU64,
 }
 
 impl Health {
+    pub(crate) fn hearing(&self) -> Hearing {
+        Hearing {
+            answers: self.answers.load(Relaxed),
+            waits: self.waits.load(Relaxed),
+            given_up: self.given_up.load(Relaxed),
+        }
+    }
+
     pub(crate) fn sent(&self) {
         self.unanswered.fetch_add(1, Relaxed);
     }

@@ -25,7 +25,7 @@ use crate::instance::ahead::Pipeline;
 use crate::instance::connections::Connections;
 use crate::instance::direct::Direct;
 use crate::instance::h2c::H2cClient;
-use crate::instance::health::{Findings, Health, Vitals};
+use crate::instance::health::{Findings, Health, Hearing, Vitals};
 use crate::instance::jobs::{Company, Jobs};
 use crate::instance::pause::{PauseState, Rest, SharedPauser};
 use crate::instance::reuse::Reuse;
@@ -283,6 +283,10 @@ impl Instances {
     /// Of the instances that are neither asleep, paused nor loading.
     pub fn vitals(&self) -> Vec<Vitals> {
         self.pools().iter().flat_map(|pool| pool.vitals()).collect()
+    }
+
+    pub fn hearing(&self, id: InstanceId) -> Option<Hearing> {
+        Some(self.get(id)?.instance.health.hearing())
     }
 
     pub fn note(&self, id: InstanceId, findings: Findings) {

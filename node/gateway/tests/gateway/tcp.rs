@@ -308,6 +308,7 @@ async fn protection_closes_an_accessory_to_all_but_its_managers() {
         volumes: Vec::new(),
         startup_timeout: defaults.startup_timeout,
         has_disposable_files: false,
+        health_command: None,
         stop_grace: None,
     };
     cluster.deploy("shop", |spec| spec.app.accessories = [("data".to_owned(), accessory)].into());

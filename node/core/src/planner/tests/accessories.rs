@@ -25,6 +25,7 @@ fn deploy(world: &mut World, edition: &str, image: &str) {
         volumes: Vec::new(),
         startup_timeout: Millis(5000),
         has_disposable_files: false,
+        health_command: None,
         stop_grace: None,
     };
     world.put("f", |spec| {

@@ -5,6 +5,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use muster_core::functions::UsageDurability;
@@ -46,6 +47,8 @@ struct State {
     reply: Reply,
     active_until: Instant,
     has_client_closed: bool,
+    /// Until the server sends anything, or the client gives up.
+    is_unanswered: bool,
     /// Set once the instance drains.
     ends_at: Option<Instant>,
 }
@@ -68,6 +71,7 @@ impl Activity {
             reply: Reply::default(),
             active_until: Instant::now() + GREETING_WAIT,
             has_client_closed: false,
+            is_unanswered: true,
             ends_at: None,
         };
         Activity { instance, metrics, state: Mutex::new(state) }
@@ -100,10 +104,15 @@ impl State {
                 self.row.usage.request_bytes += length;
                 self.has_client_closed = length == 0;
                 self.reply.request();
+                if self.has_client_closed {
+                    self.give_up();
+                }
             }
             Side::Server => {
                 self.row.usage.response_bytes += length;
                 self.reply.observe(bytes);
+                self.is_unanswered = false;
+                self.slot.instance.health.answers.fetch_add(1, Relaxed);
                 self.busy += self.awaited_since.take().map_or(Duration::ZERO, |since| now - since);
             }
         }
@@ -121,6 +130,9 @@ impl State {
             }
         }
         self.record(now);
+        if self.awaited_since.is_some() {
+            self.slot.instance.health.waits.fetch_add(1, Relaxed);
+        }
         if now >= self.active_until {
             // Nothing would show that a client which has closed its side is gone.
             if self.has_client_closed {
@@ -131,6 +143,12 @@ impl State {
             self.slot.set_idle();
         }
         Ok(())
+    }
+
+    fn give_up(&mut self) {
+        if std::mem::take(&mut self.is_unanswered) {
+            self.slot.instance.health.given_up.fetch_add(1, Relaxed);
+        }
     }
 
     fn record(&mut self, now: Instant) {
@@ -152,6 +170,7 @@ impl State {
 impl Drop for State {
     /// The slot is freed afterwards, so the meter has all usage of an instance that is drained.
     fn drop(&mut self) {
+        self.give_up();
         self.record(Instant::now());
     }
 }
