@@ -52,6 +52,11 @@ impl List<()> {
         list(&["audit"], &[("function", function), ("from", from), ("to", to)])
     }
 
+    /// `since` is RFC 3339, a date, or a duration before now.
+    pub fn events(function: Option<&str>, since: Option<&str>) -> List<api::ClusterEvent> {
+        list(&["events"], &[("function", function), ("since", since)])
+    }
+
     pub fn decisions(function: Option<&str>) -> List<api::Decision> {
         list(&["decisions"], &[("function", function)])
     }

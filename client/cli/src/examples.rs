@@ -86,6 +86,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
         ],
     ),
     ("cluster remove", &["muster cluster remove 3", "muster cluster remove 3 --force --yes"]),
+    ("events", &["muster events --since 12h", "muster events --function shop"]),
     ("decisions", &["muster decisions", "muster decisions hello"]),
     ("top", &["muster top", "muster top --once"]),
     ("bench", &["muster bench hello -n 1000 -c 10", "muster bench hello --rate 200 --duration 30s"]),

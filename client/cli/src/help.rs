@@ -25,7 +25,10 @@ const GROUPS: &[(&str, &[&str])] = &[
     ),
     ("Configure", &["secret", "service", "volume", "connect", "retarget", "domains", "packages"]),
     ("Invoke", &["invoke", "exec", "tunnel", "calls", "result", "redrive", "cancel", "schedule", "bench"]),
-    ("Observe", &["status", "top", "requests", "logs", "instances", "tenants", "decisions", "notify"]),
+    (
+        "Observe",
+        &["status", "events", "top", "requests", "logs", "instances", "tenants", "decisions", "notify"],
+    ),
     (
         "Manage access",
         &["accounts", "members", "keys", "sessions", "grant", "revoke", "protect", "limit", "owner", "audit"],

@@ -29,6 +29,7 @@ mod deployment;
 #[cfg(target_os = "linux")]
 mod dev;
 mod domains;
+mod events;
 mod examples;
 mod exec;
 mod failure;
@@ -169,6 +170,7 @@ enum Command {
     Status(status::Arguments),
     Cluster(cluster::Arguments),
     Decisions(decisions::Arguments),
+    Events(events::Arguments),
     Top(top::Arguments),
     Audit(audit::Arguments),
     Bench(bench::Arguments),
@@ -325,6 +327,7 @@ async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Credit(arguments) => credit::run(context, arguments).await,
         Command::Cluster(arguments) => cluster::run(context, arguments).await,
         Command::Decisions(arguments) => decisions::run(context, arguments).await,
+        Command::Events(arguments) => events::run(context, arguments).await,
         Command::Audit(arguments) => audit::run(context, arguments).await,
         Command::Bench(arguments) => bench::run(context, arguments).await,
         Command::Top(arguments) => top::run(context, arguments).await,

@@ -33,6 +33,7 @@ mod function_settings;
 mod functions;
 mod grants;
 mod health;
+mod history;
 mod images;
 mod in_process;
 mod instances;
@@ -114,6 +115,7 @@ const ADMIN: &[Resource] = &[
     accounts::routes,
     aliases::routes,
     audit::routes,
+    history::routes,
     backup::routes,
     batches::routes,
     calls::routes,

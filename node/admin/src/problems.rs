@@ -23,9 +23,11 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use muster_api::ClusterProblem;
+use muster_core::history;
 use tokio::time::{Instant, sleep};
 
 pub(super) use self::audience::shown_to;
+pub(super) use self::functions::NOT_RUNNING;
 pub(super) use self::hosts::unready;
 use self::notifier::Notifier;
 use super::app::App;
@@ -43,7 +45,7 @@ impl App {
     }
 }
 
-/// Raises this node's own problems, and notifies of all problems while it leads. Never returns.
+/// Raises this node's own problems, and records and notifies of all problems while it leads. Never returns.
 pub async fn watch(app: App) {
     let mut notifier = None;
     let mut pause = WATCH_EVERY;
@@ -60,10 +62,24 @@ pub async fn watch(app: App) {
         let commands = notifier.get_or_insert_with(Notifier::default).round(&app).await;
         pause = WATCH_EVERY.max(began.elapsed() * WATCHING_SHARE);
         for command in commands {
-            if let Err(error) = app.consensus.propose(muster_core::Command::Notifications(command)).await {
-                tracing::debug!(%error, "notifications are postponed until the cluster has a quorum");
+            if let muster_core::Command::History(change) = &command {
+                log(change);
+            }
+            if let Err(error) = app.consensus.propose(command).await {
+                tracing::debug!(%error, "events and notifications are postponed until the cluster has a quorum");
                 break;
             }
+        }
+    }
+}
+
+fn log(change: &history::Command) {
+    match change {
+        history::Command::Begin { event, .. } => {
+            tracing::warn!(code = event.code, problem = event.message, "a problem has begun");
+        }
+        history::Command::End { topic, message, .. } => {
+            tracing::info!(code = topic.code(), problem = message, "a problem has ended");
         }
     }
 }

@@ -217,12 +217,14 @@ impl Audit {
     }
 
     /// Like [`append`](Self::append), unless the last record is of the same change. That has no effect then, and may be the retry of
-    /// a client that missed the answer.
-    pub(crate) fn append_once(&mut self, chain: ChainName, record: Record) {
+    /// a client that missed the answer. Returns whether it was appended.
+    pub(crate) fn append_once(&mut self, chain: ChainName, record: Record) -> bool {
         let repeats = |last: &Record| (&last.by, &last.change) == (&record.by, &record.change);
-        if self.last != chain || !self.chain(chain).newest().is_some_and(repeats) {
+        let is_new = self.last != chain || !self.chain(chain).newest().is_some_and(repeats);
+        if is_new {
             self.append(chain, record);
         }
+        is_new
     }
 
     /// The last records of a chain, the newest first.

@@ -39,6 +39,7 @@ pub mod functions;
 pub mod handover;
 pub mod headroom;
 pub mod health;
+pub mod history;
 pub mod idle_histogram;
 pub mod ids;
 pub mod instance_key;

@@ -22,7 +22,7 @@ pub const RETURNS_SINCE: Version = Version(13);
 /// From this cluster version on, a restarted node says which of its instances still run, and no instance is charged for an outage.
 pub const SURVIVORS_SINCE: Version = Version(19);
 /// A leader marks a node as down well within this time.
-const OUTAGE_MIN: Millis = Millis::from_secs(15);
+pub(crate) const OUTAGE_MIN: Millis = Millis::from_secs(15);
 /// The time after an outage in which the leader finds out which nodes have not returned.
 const AFTER_OUTAGE_MAX: Millis = Millis::from_secs(60);
 /// Labels per node. Every snapshot contains them.
@@ -187,12 +187,14 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Notes that a node is back. If it was away for long and is not down, there was no leader in that time.
-    pub(crate) fn note_return(&mut self, node: NodeId, last_alive: Timestamp, now: Timestamp) {
+    /// Notes that a node is back. Returns whether there was no leader meanwhile: it was away for long, and is not down.
+    pub(crate) fn note_return(&mut self, node: NodeId, last_alive: Timestamp, now: Timestamp) -> bool {
         let was_missed = self.get(node).is_none_or(|known| known.condition == Condition::Down);
-        if !was_missed && now.since(last_alive) >= OUTAGE_MIN {
+        let was_outage = !was_missed && now.since(last_alive) >= OUTAGE_MIN;
+        if was_outage {
             self.outage = Some(last_alive..now);
         }
+        was_outage
     }
 
     /// When the instances of a node end that is marked as down. Soon after an outage, the node has probably not returned from it.

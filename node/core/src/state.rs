@@ -34,6 +34,7 @@ mod facts;
 mod functions;
 mod grants;
 mod harms;
+mod history;
 mod idle_histogram;
 mod instances;
 mod ledger;
@@ -224,6 +225,7 @@ pub enum Command {
     Disclose(crate::audit::Disclosure),
     Tenants(crate::tenants::Command),
     Trash(crate::trash::Command),
+    History(crate::history::Command),
 }
 
 /// The result of a command that was accepted.
@@ -339,6 +341,8 @@ pub struct ClusterState {
     /// Until when the lost instance of a singleton may still run.
     #[serde(with = "Since::<20>")]
     singleton_fences: BTreeMap<FunctionName, Timestamp>,
+    #[serde(with = "Since::<20>")]
+    pub history: crate::history::History,
 }
 
 impl ClusterState {
@@ -350,6 +354,7 @@ impl ClusterState {
         let ProposalId { node, incarnation, sequence } = entry.proposal;
         self.proposals.insert(node, (incarnation, sequence));
         self.settle_before_new_prices(entry.at);
+        self.note_pause(entry.at);
         self.clock = if mutant!("clock-runs-back") { entry.at } else { self.clock.max(entry.at) };
         Applied::Results(self.execute_all(&entry.commands))
     }
@@ -456,6 +461,10 @@ impl ClusterState {
             }
             Command::Protect { owner, name, is_on } => self.set_protection(owner, name, *is_on),
             Command::Disclose(_) => Ok(Reply::Done),
+            Command::History(command) => {
+                self.history.apply(command, self.clock);
+                Ok(Reply::Done)
+            }
             Command::Tickets(command) => Ok(self.tickets_command(command)),
             Command::Teams(command) => self.teams_command(command),
             Command::Trash(command) => self.trash_command(command),

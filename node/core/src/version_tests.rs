@@ -226,6 +226,7 @@ fn a_cluster_that_begins_at_the_newest_version_has_every_migration() {
     // They differ only in how they got there.
     for state in [&mut upgraded, &mut new] {
         state.audit = crate::audit::Audit::default();
+        state.history = crate::history::History::default();
         apply_entry(state, 100, Vec::new());
     }
     assert_eq!(new, upgraded);

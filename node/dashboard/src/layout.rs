@@ -3,18 +3,19 @@
 use maud::{Html, ToHtml, html};
 use muster_api::MemberRole;
 
-use crate::audit;
 use crate::forms::inline;
 use crate::frame::frame;
 use crate::status::banner;
 use crate::teams::switcher;
 use crate::visitor::Visitor;
+use crate::{audit, events};
 
 /// A page for a person who signed in. `path`: the page in the menu.
 pub(crate) async fn page(visitor: &Visitor, path: &str, title: &str, content: Html) -> Html {
     let pages = [
         ("/ui/", "Overview", true),
         ("/ui/calls", "Async invocations", true),
+        (events::PATH, "Events", !visitor.is_customer()),
         ("/ui/nodes", "Nodes", visitor.sees_all()),
         ("/ui/secrets", "Secrets", visitor.caller.may_deploy),
         ("/ui/usage", "Usage", true),
@@ -81,9 +82,10 @@ pub(crate) fn copyable(label: &str, text: &str) -> Html {
 /// A state as a colored label.
 pub(crate) fn badge(state: &str) -> Html {
     let kind = match state {
-        "ready" | "ok" | "current" | "succeeded" | "leader" | "closed" | "awake" => "good",
+        "ready" | "ok" | "current" | "succeeded" | "leader" | "closed" | "awake" | "resolved" => "good",
         "dead" | "failed" | "failing" | "down" | "silent" | "blocked" | "stranded" => "bad",
-        "crash_loop" | "release_failed" | "jobs_failing" => "bad",
+        "crash_loop" | "release_failed" | "jobs_failing" | "requests_failing" | "not_running" => "bad",
+        "problem" | "failure" => "bad",
         "degraded" | "draining" | "retrying" | "slower" | "public" | "partly_public" | "orphaned" => "warn",
         _ => "plain",
     };

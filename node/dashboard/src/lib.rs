@@ -15,6 +15,7 @@ mod assets;
 mod audit;
 mod calls;
 mod charts;
+mod events;
 mod failure;
 mod format;
 mod forms;
@@ -79,6 +80,7 @@ fn pages() -> Router<Dashboard> {
         .route("/ui/", get(overview::show))
         .route("/ui/status", get(status::show))
         .route(audit::PATH, get(audit::show))
+        .route(events::PATH, get(events::show))
         .route("/ui/calls", get(calls::list))
         .route("/ui/calls/{id}", get(calls::show).merge(post(calls::change)))
         .route("/ui/nodes", get(nodes::show))

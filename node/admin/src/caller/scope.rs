@@ -44,8 +44,9 @@ const FOR_ALL: [&str; 7] = [
     "/v1/invocations/{id}/request",
     "/v1/invocations/{id}/result",
 ];
-const FOR_MANAGERS: [&str; 17] = [
+const FOR_MANAGERS: [&str; 18] = [
     "/v1/decisions",
+    "/v1/events",
     "/v1/deletions",
     "/v1/deletions/{number}/undo",
     "/v1/dry-run",

@@ -3,6 +3,7 @@
 use muster_api::ClusterProblem;
 use muster_core::ClusterState;
 use muster_core::accounts::{Action, Right};
+use muster_core::history::Readers;
 use muster_core::ids::{AccountName, FunctionName};
 use muster_core::notifications::Channel;
 
@@ -29,11 +30,18 @@ pub(crate) fn shown_to(
 
 /// Everybody sees the condition of the cluster and its nodes, but not the names of others' functions, hosts and files.
 fn may_see(state: &ClusterState, reader: &AccountName, problem: &ClusterProblem) -> bool {
-    let is_general = problem.account.is_none() && problem.about.is_none();
-    is_general
+    readers(problem) == Readers::Everybody
         || problem.account.as_deref() == Some(reader.as_str())
         || state.accounts.has(reader, Right::ReadNodes)
         || function_of(problem).is_some_and(|function| state.allows(reader, Action::Manage, &function))
+}
+
+pub(super) fn readers(problem: &ClusterProblem) -> Readers {
+    match &problem.account {
+        None if problem.about.is_none() => Readers::Everybody,
+        None => Readers::NobodyElse,
+        Some(account) => account.parse().map_or(Readers::NobodyElse, Readers::Account),
+    }
 }
 
 /// The problem's own account, if messages reach it. Otherwise `operators`, who have notification URLs.

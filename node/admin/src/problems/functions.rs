@@ -4,17 +4,17 @@ use muster_api::ClusterProblem;
 use muster_core::ClusterState;
 use muster_core::functions::{CRASH_LOOP_AFTER, Function};
 use muster_core::ids::FunctionName;
-use muster_core::instances::{DecidedAction, Phase};
+use muster_core::instances::{Phase, Trigger};
 use muster_core::units::{Millis, Timestamp};
 use muster_util::time::time;
 
 use crate::app::App;
 
+pub(crate) const NOT_RUNNING: &str = "not_running";
 pub(super) const DEAD_LETTERS: &str = "dead_letters";
 /// A version that has failed to start only once or twice gets this long for its next attempt.
 const NEXT_ATTEMPT_WITHIN: Millis = Millis::from_secs(30);
-/// How long a function may be without an instance after a deployment, after its last one was stopped, or after a node has started
-/// or failed.
+/// How long a function may lack an instance after a deployment, or after one has ended.
 const LAUNCH_WITHIN: Millis = Millis::from_secs(30);
 
 /// Instances that each run for a while before they crash are a crash loop too, if enough of them crash within this time.
@@ -98,25 +98,28 @@ fn not_running(
 ) -> Option<ClusterProblem> {
     let current = function.current();
     let is_recent = |at: Timestamp| now < at + LAUNCH_WITHIN;
-    if current.spec.scaling.min == 0
-        || is_recent(current.created_at)
-        // The accessory has the problem.
-        || current.release.is_waiting()
-        || state.instances.of_function(name.as_str()).next().is_some()
-    {
+    let min = current.spec.scaling.min as usize;
+    // If the release waits, the accessory has the problem.
+    if min == 0 || state.paused || current.release.is_waiting() {
         return None;
     }
-    if state.paused || state.nodes.iter().any(|(_, node)| is_recent(node.changed_at)) {
+    // Once it has begun, only instances that work end it.
+    let has_begun = state.history.has_problem(name, NOT_RUNNING);
+    let instances = || state.instances.of_function(name.as_str()).map(|(_, instance)| instance);
+    let count = instances().filter(|it| !it.is_one_off() && (!has_begun || it.ready_at.is_some())).count();
+    let callee = name.clone().into();
+    let is_replacing = || {
+        instances().any(|it| it.cause.trigger == Trigger::Release)
+            || is_recent(current.created_at)
+            || state.instances.ended(&callee).next().is_some_and(|last| last.ended_at.is_some_and(is_recent))
+    };
+    if count >= min || !has_begun && is_replacing() {
         return None;
     }
-    let mut recent = state.instances.decisions().iter().rev().take_while(|(at, _)| is_recent(*at));
-    if recent.any(|(_, decision)| decision.function == *name && decision.action != DecidedAction::Hold) {
-        return None;
-    }
-    let message = format!(
-        "function `{name}` should always run, but has no instance: `muster decisions {name}` says why"
-    );
-    Some(ClusterProblem::warning("not_running", None, message))
+    let has = if count == 0 { "no instance".to_owned() } else { format!("only {count} of {min} instances") };
+    let message =
+        format!("function `{name}` should always run, but has {has}: `muster decisions {name}` says why");
+    Some(ClusterProblem::warning(NOT_RUNNING, None, message))
 }
 
 fn failed_jobs(

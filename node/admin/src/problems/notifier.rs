@@ -1,6 +1,6 @@
-//! The leader tells of each problem once when it has lasted, and once when it has ended.
+//! The leader records and tells of each problem once when it has lasted, and once when it has ended.
 //!
-//! The state records what each account was told, so a new leader repeats nothing. Only the ages of problems are in memory.
+//! The state has what was recorded and what each account was told, so a new leader repeats nothing. Only the ages of problems are in memory.
 
 #[cfg(test)]
 mod tests;
@@ -8,15 +8,17 @@ mod tests;
 use std::collections::BTreeMap;
 
 use muster_api::ClusterProblem;
-use muster_core::ClusterState;
 use muster_core::accounts::Right;
+use muster_core::history::{self, Event, OPEN_MAX};
 use muster_core::ids::{AccountName, NodeId};
 use muster_core::nodes::{Condition, Node};
 use muster_core::notifications::{Channel, Command, Kind, TOPICS_MAX, Topic};
 use muster_core::units::{Millis, Timestamp};
+use muster_core::version::SAFE_DEFAULTS_SINCE;
+use muster_core::{ClusterState, Command as Any};
 use muster_gateway::UNITS_UNREPORTED;
 
-use super::audience::{function_of, recipients};
+use super::audience::{function_of, readers, recipients};
 use super::{accounts, functions};
 use crate::app::App;
 
@@ -46,6 +48,9 @@ const SENT_AT_ONCE: [&str; 9] = [
     "membership_stuck",
 ];
 
+/// A function that does not run has one of these at a time.
+const STANDSTILLS: [&str; 3] = [functions::NOT_RUNNING, "crash_loop", "deployment_failed"];
+
 /// It exists for one term.
 #[derive(Debug, Default)]
 pub(super) struct Notifier {
@@ -66,15 +71,14 @@ struct Age {
 struct Addressed {
     problem: ClusterProblem,
     to: Vec<AccountName>,
+    /// Whether only its account sees it, and it is looked for only if that has a URL.
+    is_private: bool,
 }
 
 impl Notifier {
-    /// The commands that bring each account up to date.
-    pub(super) async fn round(&mut self, app: &App) -> Vec<Command> {
+    /// The commands that bring the history and each account up to date.
+    pub(super) async fn round(&mut self, app: &App) -> Vec<Any> {
         let state = app.consensus.cluster_state();
-        if state.notifications.iter().next().is_none() {
-            return Vec::new();
-        }
         let problems = app.problems().await;
         let now = app.consensus.now();
         let addressing = {
@@ -84,26 +88,70 @@ impl Notifier {
         self.observe(&state, addressing.await.expect("addressing does not panic"), now)
     }
 
-    fn observe(&mut self, state: &ClusterState, problems: Vec<Addressed>, now: Timestamp) -> Vec<Command> {
+    fn observe(&mut self, state: &ClusterState, problems: Vec<Addressed>, now: Timestamp) -> Vec<Any> {
         self.began_at.get_or_insert(now);
         self.ages.retain(|_, age| now < age.seen_at + FORGOTTEN_AFTER);
         let mut lasting: BTreeMap<AccountName, BTreeMap<Topic, String>> = BTreeMap::new();
-        for Addressed { problem, to } in problems {
+        let mut recorded = BTreeMap::new();
+        for Addressed { problem, to, is_private } in problems {
             let topic = topic_of(&problem);
             if self.has_lasted(&topic, patience(state, &problem), now) {
                 for account in to {
                     lasting.entry(account).or_default().insert(topic.clone(), sentence(&problem.message));
                 }
+                recorded.extend((!is_private).then_some((topic, problem)));
             }
         }
         let mut commands = Vec::new();
+        if state.version >= SAFE_DEFAULTS_SINCE {
+            commands.extend(self.news(state, &recorded, now).into_iter().map(Any::History));
+        }
         for (account, channel) in state.notifications.iter() {
             let present = self.present(state, channel, lasting.remove(account).unwrap_or_default(), now);
             if !channel.present.iter().eq(present.keys()) {
-                commands.push(Command::Observe { account: account.clone(), present });
+                commands.push(Any::Notifications(Command::Observe { account: account.clone(), present }));
             }
         }
         commands
+    }
+
+    /// The ends and beginnings that the history lacks.
+    fn news(
+        &self,
+        state: &ClusterState,
+        lasting: &BTreeMap<Topic, ClusterProblem>,
+        now: Timestamp,
+    ) -> Vec<history::Command> {
+        let ended = state
+            .history
+            .open()
+            .filter(|topic| self.has_ended(topic, now) && !is_unobserved(state, topic, now));
+        let ends = ended.map(|topic| {
+            let is_replaced = lasting.keys().any(|other| supersedes(other, topic));
+            let message = describe(
+                topic,
+                if is_replaced { "has another problem in place of" } else { "no longer has" },
+            );
+            let at = self.ages.get(topic).map_or(now, |age| age.seen_at);
+            history::Command::End { topic: topic.clone(), at, message }
+        });
+        let begun = lasting.iter().filter(|(topic, _)| !state.history.is_open(topic));
+        let beginnings =
+            begun.take(OPEN_MAX.saturating_sub(state.history.open().len())).map(|(topic, problem)| {
+                let event = Event {
+                    node: problem.node.map(NodeId),
+                    function: topic.function.clone(),
+                    readers: readers(problem),
+                    ..Event::new(
+                        self.ages[topic].since,
+                        history::Kind::Problem,
+                        &problem.code,
+                        problem.message.clone(),
+                    )
+                };
+                history::Command::Begin { topic: topic.clone(), event }
+            });
+        ends.chain(beginnings).collect()
     }
 
     /// Records that a problem exists now.
@@ -183,13 +231,13 @@ fn address(state: &ClusterState, problems: Vec<ClusterProblem>, now: Timestamp) 
         if problem.code == functions::DEAD_LETTERS {
             to.retain(|account| problem.account.as_deref() != Some(account.as_str()));
         }
-        addressed.push(Addressed { problem, to });
+        addressed.push(Addressed { problem, to, is_private: false });
     }
     for account in listening() {
         for problem in accounts::private(state, account, now) {
             let is_reachable = problem.code != accounts::NOTIFICATIONS_FAILING;
             let to = if is_reachable { vec![account.clone()] } else { Vec::new() };
-            addressed.push(Addressed { problem, to });
+            addressed.push(Addressed { problem, to, is_private: true });
         }
     }
     addressed
@@ -205,6 +253,9 @@ fn is_unobserved(state: &ClusterState, topic: &Topic, now: Timestamp) -> bool {
 
 /// The end of a problem is no good news if another has taken its place, as when a low budget is used up.
 fn supersedes(other: &Topic, ended: &Topic) -> bool {
+    if is_standstill(other) && is_standstill(ended) {
+        return other.function == ended.function;
+    }
     let needs_same_detail =
         ended.kind == Kind::Volume || ended.code().is_some_and(|code| code.starts_with("credit_"));
     let has_same_subject =
@@ -212,9 +263,15 @@ fn supersedes(other: &Topic, ended: &Topic) -> bool {
     ended.kind != Kind::Problem && other.kind == ended.kind && has_same_subject
 }
 
+fn is_standstill(topic: &Topic) -> bool {
+    topic.code().is_some_and(|code| STANDSTILLS.contains(&code))
+}
+
 fn patience(state: &ClusterState, problem: &ClusterProblem) -> Millis {
+    let topic = topic_of(problem);
+    let continues = is_standstill(&topic) && state.history.open().any(|open| supersedes(&topic, open));
     let node = problem.node.and_then(|id| state.nodes.get(NodeId(id)));
-    if SENT_AT_ONCE.contains(&problem.code.as_str()) || topic_of(problem).kind == Kind::Budget {
+    if continues || SENT_AT_ONCE.contains(&problem.code.as_str()) || topic.kind == Kind::Budget {
         Millis::ZERO
     } else if node.is_some_and(|node| node.drain_wanted) && !problem.failing && problem.account.is_none() {
         MAINTENANCE_MAX

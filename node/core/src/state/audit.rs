@@ -81,13 +81,16 @@ impl ClusterState {
                 }
             }
             concerns.shrink_to_fit();
+            let event = self.event_of(&change, &concerns, by, &reply);
             let change = with_remark(change, remark.as_deref());
             let record =
                 Record { at: self.clock, by: by.cloned(), from, change, hash: Hash::default(), concerns };
             if is_disclosure {
-                self.audit.append(chain, record)
-            } else {
-                self.audit.append_once(chain, record)
+                self.audit.append(chain, record);
+            } else if self.audit.append_once(chain, record)
+                && let Some(event) = event
+            {
+                self.note(event);
             }
         }
         Ok(reply)

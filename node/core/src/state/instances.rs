@@ -433,6 +433,9 @@ impl ClusterState {
         now: Timestamp,
     ) -> Result<Arc<Instance>, Rejection> {
         let ended = self.instances.end(id, generation, phase, reason, observed, now)?;
+        if ended.phase == Phase::Failed && ended.cause.trigger != Trigger::Exec {
+            self.note_failed_instance(&ended, now);
+        }
         self.nodes.release(ended.node, ended.reserved());
         self.remove_user(id, &ended);
         self.packages.replace_uses(ended.package.as_slice(), &[], now);

@@ -15,6 +15,17 @@ impl ClusterState {
     }
 
     pub(super) fn nodes_command(&mut self, command: &Command) -> CommandResult {
+        let (Command::Register { node, .. }
+        | Command::Stop { node, .. }
+        | Command::SetCondition { node, .. }) = command
+        else {
+            return self.change_node(command);
+        };
+        let before = self.nodes.get(*node).cloned();
+        self.change_node(command).inspect(|_| self.note_node(*node, before.as_ref()))
+    }
+
+    fn change_node(&mut self, command: &Command) -> CommandResult {
         match command {
             Command::Register { node, incarnation, profile } => {
                 self.members.check_not_removed(*node)?;
@@ -39,8 +50,10 @@ impl ClusterState {
                     let ended =
                         |i: &Instance| run.host_restarted || !i.engine.survives_node() || has_exited(i);
                     self.lose(*node, "its node restarted", run.last_alive, ended);
-                    if self.version >= SURVIVORS_SINCE {
-                        self.nodes.note_return(*node, run.last_alive, self.clock);
+                    if self.version >= SURVIVORS_SINCE
+                        && self.nodes.note_return(*node, run.last_alive, self.clock)
+                    {
+                        self.note_outage(run.last_alive);
                     }
                 }
             }

@@ -65,6 +65,7 @@ impl ClusterState {
                     self.calls.accept(call, slots, true, self.clock)
                 });
                 let run = Run { due: *due, call: started.transpose()? };
+                self.note_late_run(key, *due, run.call.is_some());
                 self.calls.schedules.advance(key, *next, run);
             }
             ScheduleCommand::Remove { key } => {

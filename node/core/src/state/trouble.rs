@@ -57,13 +57,12 @@ impl ClusterState {
         };
         let sender = Some(call.account.clone())
             .filter(|sender| self.is_sender(sender, call) && Some(sender) != owner.as_ref());
+        let text = format!("{what} {how}. See `muster result {id}`.");
         for account in owner.iter().chain(&sender) {
-            self.notifications.tell(
-                account,
-                topic.clone(),
-                format!("{what} {how}. See `muster result {id}`."),
-                self.clock,
-            );
+            self.notifications.tell(account, topic.clone(), text.clone(), self.clock);
+        }
+        if owner.is_some() {
+            self.note_failure(function, topic.kind.name(), text);
         }
     }
 
@@ -79,9 +78,10 @@ impl ClusterState {
         self.notifications.tell(
             &volume.owner,
             Kind::Volume.of(&volume.app, format_args!("{subject} failover")),
-            text,
+            text.clone(),
             self.clock,
         );
+        self.note_failure(&volume.app.clone(), "volume_failover", text);
     }
 
     pub fn low_budget(&self, account: &AccountName, now: Timestamp) -> Option<LowBudget> {

@@ -179,7 +179,9 @@ async fn private_text_reaches_only_its_readers() {
     // An operator sees the history of a deleted function, and now manages its name.
     site.change("shop", "DELETE", "/v1/functions/f?force=true", Value::Null).await;
     site.change("root", "PUT", "/v1/accounts/operator/grants/f", json!({"actions": ["manage"]})).await;
-    for path in ["/v1/instances?all=true", "/v1/decisions", "/v1/series", "/v1/functions/f/logs"] {
+    for path in
+        ["/v1/instances?all=true", "/v1/decisions", "/v1/events", "/v1/series", "/v1/functions/f/logs"]
+    {
         site.read_by_all(path).await;
     }
     node.stop().await;

@@ -86,6 +86,8 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("GET", "/v1/functions/f/requests", "", "admin"),
     ("GET", "/v1/instances", "", ALL),
     ("GET", "/v1/instances?function=f", "", "operator auditor admin"),
+    ("GET", "/v1/events", "", ALL),
+    ("GET", "/v1/events?function=f", "", "operator auditor admin"),
     ("GET", "/v1/decisions", "", ALL),
     ("GET", "/v1/decisions?function=f", "", "operator auditor admin"),
     ("GET", "/v1/series", "", ALL),

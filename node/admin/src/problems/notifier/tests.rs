@@ -5,7 +5,7 @@ use muster_core::functions::EngineKind;
 use muster_core::ids::{Incarnation, StoreId};
 use muster_core::nodes::{self, Profile, Resources};
 use muster_core::version::{self, SUPPORTED, Version};
-use muster_core::{Command as Any, Entry, ProposalId};
+use muster_core::{Entry, ProposalId};
 
 use super::*;
 
@@ -51,7 +51,7 @@ impl Leader {
             let now = self.now();
             let addressed = address(&self.state, if exists { problems.to_vec() } else { Vec::new() }, now);
             for command in self.notifier.observe(&self.state, addressed, now) {
-                self.apply(Any::Notifications(command));
+                self.apply(command);
             }
             for (account, channel) in self.state.clone().notifications.iter() {
                 let Some(message) = channel.due(now) else { continue };
@@ -197,4 +197,23 @@ fn a_flood_of_problems_is_bounded() {
     let told = Leader::new().run(&problems, &[0..20, 20..40], 80);
     let count = |kind| told.iter().filter(|line| line.ends_with(kind)).count();
     assert_eq!(["crash_loop", "problem", "resolved"].map(count), [TOPICS_MAX, 2, TOPICS_MAX + 1]);
+}
+
+#[test]
+fn the_history_has_the_times_at_which_a_problem_began_and_ended() {
+    let mut leader = Leader::new();
+    let spans = [0..10, 40..100];
+    leader.run(&[node_down()], &spans, 80);
+    leader.notifier = Notifier::default();
+    leader.run(&[node_down()], &spans, 200);
+    let events = leader.state.history.events().map(|(_, event)| (event.at.0 / 1000, event.kind.name()));
+    assert_eq!(events.collect::<Vec<_>>(), [(40, "problem"), (99, "resolved")]);
+}
+
+#[test]
+fn a_function_that_stands_still_for_another_reason_gets_no_all_clear() {
+    let mut leader = Leader::new();
+    let spans = [0..100, 100..200];
+    assert_eq!(leader.run(&[of("ann", "crash_loop")], &spans, 10), ["0 ann crash_loop"]);
+    assert_eq!(leader.run(&[of("ann", "not_running")], &spans, 300), ["10 ann problem", "214 ann resolved"]);
 }

@@ -42,6 +42,7 @@ const UNRECORDED: &[&str] = &[
     "/v1/functions/f/requests",
     "/v1/instances",
     "/v1/decisions",
+    "/v1/events",
     "/v1/series",
     "/v1/series/totals",
     "/v1/packages",
