@@ -50,9 +50,17 @@ groups:
             {{- with $labels.member }} on node {{ . }}{{ end }}
             {{- with $labels.about }} ({{ . }}){{ end }}. `muster status` says what to do.
 
+      # The cluster works, but an app does not, or its data is at risk.
+      - alert: MusterAppInDanger
+        expr: muster:problem{level="warning",code=~"requests_failing|not_running|crash_loop|backup_failing|volume_unsaved|volume_stranded"}
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: *problem
+
       # The delay outlasts the restart of a node.
       - alert: MusterClusterDegraded
-        expr: muster:problem{level="warning",code!="replica_diverged"}
+        expr: muster:problem{level="warning",code!~"replica_diverged|requests_failing|not_running|crash_loop|backup_failing|volume_unsaved|volume_stranded"}
         for: 2m
         labels: { severity: warning }
         annotations:

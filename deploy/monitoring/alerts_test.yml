@@ -102,3 +102,18 @@ tests:
       - { series: 'muster_quorum{instance="a"}', values: 1x20 }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 20m, exp_samples: [] }
+
+  - name: an app whose requests fail is critical
+    interval: 1m
+    input_series:
+      - series: 'muster_problem{instance="a",code="requests_failing",level="warning",function="shop"}'
+        values: 1x5
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: MusterAppInDanger
+        exp_alerts:
+          - exp_labels: { severity: critical, code: requests_failing, level: warning, function: shop }
+            exp_annotations:
+              summary: "There is the problem requests_failing of function shop. `muster status` says what to do."
+      - eval_time: 5m
+        alertname: MusterClusterDegraded

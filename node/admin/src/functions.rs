@@ -387,6 +387,10 @@ fn function(
     let failing = health.consecutive_failures > 0;
     let current = function.current();
     let dead_jobs = state.calls.records.failing(name, current.number);
+    // A version that is still starting may be the cure.
+    let problem = [super::problems::NOT_RUNNING, muster_series::REQUESTS_FAILING]
+        .into_iter()
+        .find(|code| current.has_worked && state.history.has_problem(name, code));
     let mut shown = api::Function {
         name: name.to_string(),
         owner: function.owner.to_string(),
@@ -400,6 +404,7 @@ fn function(
             _ if current.release.has_failed() => "release_failed".to_owned(),
             (true, _) => "crash_loop".to_owned(),
             (false, true) => "failing".to_owned(),
+            (false, false) if let Some(code) = problem => code.to_owned(),
             (false, false) if dead_jobs.is_some() => api::Function::JOBS_FAILING.to_owned(),
             (false, false) => "ok".to_owned(),
         },

@@ -23,7 +23,8 @@ pub struct Function {
     pub changed_at: String,
     pub spec: FunctionSpec,
     pub instances: InstanceCounts,
-    /// `ok`, `failing` (backing off), `crash_loop`, `release_failed` or `jobs_failing` (its latest jobs became dead letters).
+    /// `ok`, `failing` (backing off), `crash_loop`, `release_failed`, or the code of its problem: `not_running`,
+    /// `requests_failing` or `jobs_failing`.
     pub health: String,
     /// Why the last launch failed. Absent if the function is healthy.
     pub last_failure: Option<String>,
@@ -136,6 +137,6 @@ impl Function {
     pub const JOBS_FAILING: &str = "jobs_failing";
 
     pub fn fails_to_start(&self) -> bool {
-        !matches!(self.health.as_str(), "ok" | Self::JOBS_FAILING)
+        !matches!(self.health.as_str(), "ok" | "not_running" | "requests_failing" | Self::JOBS_FAILING)
     }
 }
