@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -32,8 +32,8 @@ use super::extract::caller_of;
 pub struct Monitoring {
     /// `http.metrics_need_key`.
     pub needs_key: bool,
-    /// When this node wrote its newest complete backup, in seconds since 1970. `None` without `[backup]`.
-    pub backed_up_at: Option<Arc<AtomicU64>>,
+    /// When this node wrote its newest complete backup, in seconds since 1970. Unset if it takes none.
+    pub backed_up_at: Arc<OnceLock<AtomicU64>>,
 }
 
 /// The functions with the most dead letters that get a series.
@@ -245,7 +245,7 @@ fn write_node_metrics(app: &App, out: &mut MetricWriter<'_>) -> fmt::Result {
             first.0 / 1000,
         )?;
     }
-    if let Some(backed_up_at) = &app.monitoring.backed_up_at {
+    if let Some(backed_up_at) = app.monitoring.backed_up_at.get() {
         let help = "When this node wrote its newest complete backup; 0 if it has none.";
         out.gauge("muster_backup_timestamp_seconds", help, backed_up_at.load(Relaxed))?;
     }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use muster_files::atomic::behind_link;
-use muster_s3::{Bucket, Download, Location, Object};
+use muster_s3::{Bucket, Download, Location, Object, Variables};
 
 use crate::names::{self, PREFIX, UNVERIFIED, VERIFIED};
 use crate::{Checker, Contents, Error, Progress, Stored, is_url};
@@ -60,6 +60,10 @@ impl Choice {
 impl Destination {
     /// A URL names a directory if it ends with `/` or has no key. The empty path is the working directory.
     pub fn new(path: &Path) -> Result<Destination, Error> {
+        Destination::with(path, &Variables::from_env())
+    }
+
+    fn with(path: &Path, variables: &Variables) -> Result<Destination, Error> {
         if !is_url(path) {
             let is_dir =
                 path.as_os_str().is_empty() || path.is_dir() || path.to_string_lossy().ends_with('/');
@@ -69,12 +73,16 @@ impl Destination {
         let location = location(path)?;
         let is_dir = location.key.is_empty() || location.key.ends_with('/');
         let path = format!("s3://{}/{}", location.bucket, location.key).into();
-        Ok(Destination { path, is_dir, bucket: Some(Bucket::from_env(&location)?) })
+        Ok(Destination { path, is_dir, bucket: Some(Bucket::new(&location, variables)?) })
     }
 
     /// A directory, which need not exist yet.
     pub fn directory(path: &Path) -> Result<Destination, Error> {
-        let mut destination = Destination::new(path)?;
+        Destination::directory_with(path, &Variables::from_env())
+    }
+
+    pub fn directory_with(path: &Path, variables: &Variables) -> Result<Destination, Error> {
+        let mut destination = Destination::with(path, variables)?;
         if destination.bucket.is_some() && !destination.is_dir {
             destination.path.as_mut_os_string().push("/");
         }

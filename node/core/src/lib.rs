@@ -74,6 +74,7 @@ pub mod scheduler;
 pub mod scrub;
 pub mod secrets;
 pub mod services;
+pub mod settings;
 pub mod sleep;
 pub mod state;
 pub mod statement;

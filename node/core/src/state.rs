@@ -226,6 +226,7 @@ pub enum Command {
     Tenants(crate::tenants::Command),
     Trash(crate::trash::Command),
     History(crate::history::Command),
+    Settings(crate::settings::Command),
 }
 
 /// The result of a command that was accepted.
@@ -343,6 +344,8 @@ pub struct ClusterState {
     singleton_fences: BTreeMap<FunctionName, Timestamp>,
     #[serde(with = "Since::<20>")]
     pub history: crate::history::History,
+    #[serde(with = "Since::<20>")]
+    pub settings: crate::settings::Settings,
 }
 
 impl ClusterState {
@@ -461,6 +464,10 @@ impl ClusterState {
             }
             Command::Protect { owner, name, is_on } => self.set_protection(owner, name, *is_on),
             Command::Disclose(_) => Ok(Reply::Done),
+            Command::Settings(command) => {
+                self.settings.apply(command, |node| !self.members.is_removed(node));
+                Ok(Reply::Done)
+            }
             Command::History(command) => {
                 self.history.apply(command, self.clock);
                 Ok(Reply::Done)

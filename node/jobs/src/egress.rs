@@ -66,6 +66,10 @@ impl Egress {
         Egress { settings, tls: WebTls::default() }
     }
 
+    pub(super) fn with(&self, settings: Callbacks) -> Self {
+        Egress { settings, tls: self.tls.clone() }
+    }
+
     /// Refuses a host to which nothing would be sent, as far as that is known now.
     pub(super) async fn check(&self, host: &str) -> Result<(), String> {
         public_address::check(host, self.settings.allow_private).await

@@ -166,6 +166,8 @@ pub struct Calls {
     peers: PeerClient,
     last_id: Arc<Mutex<CallId>>,
     pace: Arc<Mutex<Pace>>,
+    /// From this node's file.
+    callbacks: Option<Callbacks>,
     egress: Egress,
     /// Requests that clients send.
     incoming: Memory,
@@ -185,7 +187,7 @@ pub struct Calls {
 
 impl Calls {
     pub fn new(
-        settings: &Callbacks,
+        callbacks: Option<Callbacks>,
         incarnation: Incarnation,
         consensus: Consensus,
         gateway: Arc<Gateway>,
@@ -203,7 +205,8 @@ impl Calls {
             last_id: Arc::new(Mutex::new(CallId(0))),
             consensus,
             gateway,
-            egress: Egress::new(*settings),
+            callbacks,
+            egress: Egress::new(Callbacks::default()),
             incoming: Memory::new(LONG_WAIT),
             batches: Memory::new(LONG_WAIT),
             running: Memory::new(SHORT_WAIT),
@@ -239,7 +242,12 @@ impl Calls {
     /// Refuses a URL to which nothing would be sent, as far as that is known now.
     pub async fn check_receiver(&self, url: &str) -> Result<(), String> {
         let url: Uri = url.parse().map_err(|_| format!("`{url}` is not a URL"))?;
-        self.egress.check(url.host().unwrap_or_default()).await
+        self.egress().check(url.host().unwrap_or_default()).await
+    }
+
+    fn egress(&self) -> Egress {
+        let of_cluster = || self.consensus.with_state(|state| state.settings.callbacks.value.map(Into::into));
+        self.egress.with(self.callbacks.or_else(of_cluster).unwrap_or_default())
     }
 
     /// Greater than the earlier ids of this node in the same millisecond, so that the events of a batch sort by id.

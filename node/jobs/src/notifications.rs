@@ -73,7 +73,7 @@ impl Calls {
         let secret = self.webhook_secret(account).await.map_err(|error| error.to_string())?;
         let mut headers = signed(&self.new_id().to_string(), &body, std::iter::once(secret));
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        let status = post(url, headers, body, &self.egress).await?.status();
+        let status = post(url, headers, body, &self.egress()).await?.status();
         if status.is_success() { Ok(()) } else { Err(refusal(url, status)) }
     }
 

@@ -121,7 +121,8 @@ impl Calls {
             headers.extend(secret_headers(secrets, own).await.map_err(|problem| (problem, None))?);
         }
         headers.insert(CONTENT_TYPE, CONTENT);
-        let posting = post(&receiver.url, headers, batch.body.clone(), &self.egress);
+        let egress = self.egress();
+        let posting = post(&receiver.url, headers, batch.body.clone(), &egress);
         let response = posting.await.map_err(|problem| (problem, None))?;
         match response.status() {
             status if status.is_success() => Ok(()),

@@ -357,7 +357,7 @@ impl Calls {
             signed(&id.to_string(), &body, secrets.into_iter().flat_map(|secrets| secrets.valid(now)))
         }));
         let _turn = self.deliveries.acquire(&call.account, 1).await;
-        let response = match post(&head.target, headers, body, &self.egress).await {
+        let response = match post(&head.target, headers, body, &self.egress()).await {
             Ok(response) => response,
             Err(problem) => return Attempt::failed(problem),
         };

@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 
 use crate::error::{remedy, retry};
 use crate::xml::{child, field};
-use crate::{Error, Location, is_name};
+use crate::{Error, Location, Variables, is_name};
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 /// How long a server may be silent, in addition to the time for sending a body at [`SLOWEST_BYTES_PER_S`].
@@ -66,10 +66,11 @@ impl<'a> Request<'a> {
 }
 
 impl Bucket {
-    /// Reads the variables of the AWS CLI, and sends nothing. Panics outside of a Tokio runtime.
-    pub fn from_env(location: &Location) -> Result<Bucket, Error> {
-        let key = required("AWS_ACCESS_KEY_ID")?;
-        let secret = required("AWS_SECRET_ACCESS_KEY")?;
+    /// Sends nothing. Panics outside of a Tokio runtime.
+    pub fn new(location: &Location, variables: &Variables) -> Result<Bucket, Error> {
+        let variable = |name: &str| variables.get(name);
+        let key = variables.required("AWS_ACCESS_KEY_ID")?;
+        let secret = variables.required("AWS_SECRET_ACCESS_KEY")?;
         let credentials = match variable("AWS_SESSION_TOKEN") {
             Some(token) => Credentials::new_with_token(key, secret, token),
             None => Credentials::new(key, secret),
@@ -220,14 +221,6 @@ impl Bucket {
         let endpoint = self.address.base_url().to_string();
         Err(Error::Connection { why: muster_outbound::rule().explain(&endpoint, why), endpoint })
     }
-}
-
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
-}
-
-fn required(name: &'static str) -> Result<String, Error> {
-    variable(name).ok_or_else(|| Error::Variable { name, fault: "must be set for S3".to_owned() })
 }
 
 fn address(bucket: &str, variable: impl Fn(&str) -> Option<String>) -> Result<rusty_s3::Bucket, Error> {

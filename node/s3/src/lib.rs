@@ -11,6 +11,7 @@ mod bucket;
 mod download;
 mod error;
 mod upload;
+mod variables;
 mod xml;
 
 use std::str::FromStr;
@@ -19,6 +20,7 @@ pub use bucket::{Bucket, Object};
 pub use download::Download;
 pub use error::Error;
 pub use upload::Upload;
+pub use variables::Variables;
 
 const SCHEME: &str = "s3://";
 

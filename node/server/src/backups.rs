@@ -7,9 +7,9 @@ mod directory;
 
 use std::path::PathBuf;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
@@ -28,6 +28,7 @@ use tracing::Instrument;
 
 use self::directory::{Directory, Written};
 use crate::node::blocking;
+use crate::settings;
 
 const FAILING: &str = "backup_failing";
 const HOUR: Duration = Duration::from_secs(3600);
@@ -53,8 +54,9 @@ const REREAD_AFTER: Duration = Duration::from_secs(12 * 3600);
 const REREAD_FACTOR: u32 = 300;
 const START_POLL: Duration = Duration::from_secs(1);
 
-/// Daily backups. Each voter with this table writes one a day, to its own disk or to S3.
-#[derive(Clone, Debug, Deserialize)]
+/// Daily backups. Each voter writes one a day, to its own disk or to S3. A node without this table, or with the one that `install`
+/// writes, takes the bucket or share of the other nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DailyBackups {
     /// The directory, which is created with mode 0700 if it does not exist. A backup fails if it would leave less than twice
@@ -81,7 +83,7 @@ fn kept_by_default() -> usize {
 
 struct Daily {
     directory: Arc<Directory>,
-    backed_up_at: Arc<AtomicU64>,
+    backed_up_at: Arc<OnceLock<AtomicU64>>,
     started: Instant,
     due_after: Duration,
     last: Option<LastBackup>,
@@ -122,26 +124,41 @@ struct Newest {
 }
 
 /// Writes a backup whenever one is due, and stores the time of the newest complete one in `backed_up_at`. Never returns.
-pub(crate) async fn take_daily(settings: DailyBackups, app: App, backed_up_at: Arc<AtomicU64>) {
+pub(crate) async fn take_daily(own: Option<DailyBackups>, app: App, backed_up_at: Arc<OnceLock<AtomicU64>>) {
+    if own.is_some() {
+        backed_up_at.get_or_init(AtomicU64::default);
+    }
     let started = Instant::now();
     let due_after = DUE_AFTER + Duration::from_secs(random::id() % HOUR.as_secs());
     // Until the node has finished its start, its state may be that of the cluster from which this one was restored.
     while app.is_host.get().is_none() && started.elapsed() < QUIET_AFTER_START {
         sleep(START_POLL).await;
     }
-    let check_every = if settings.is_in_bucket() { CHECK_BUCKET_EVERY } else { CHECK_EVERY };
-    let directory = Arc::new(Directory::new(settings, app.clone()));
-    let mut daily = Daily { directory, backed_up_at, started, due_after, last: None, inspection: None };
+    let mut daily: Option<Daily> = None;
     let mut retry = RETRY;
     loop {
         while !app.consensus.has_quorum() || app.stopping.is_cancelled() {
             sleep(START_POLL).await;
         }
         let began = Instant::now();
-        let Err(error) = daily.round().await else {
+        let round = async {
+            let Some((settings, variables)) = settings::backups(own.as_ref(), &app).await? else {
+                return Ok(());
+            };
+            daily.take_if(|it| it.directory.settings != settings || it.directory.variables != variables);
+            let begin = || {
+                backed_up_at.get_or_init(AtomicU64::default);
+                let directory = Arc::new(Directory::new(settings, variables, app.clone()));
+                let backed_up_at = Arc::clone(&backed_up_at);
+                Daily { directory, backed_up_at, started, due_after, last: None, inspection: None }
+            };
+            daily.get_or_insert_with(begin).round().await
+        };
+        let Err(error) = round.await else {
             app.controller.health().clear(FAILING);
             retry = RETRY;
-            sleep(check_every).await;
+            let is_in_bucket = daily.as_ref().is_some_and(|it| it.directory.settings.is_in_bucket());
+            sleep(if is_in_bucket { CHECK_BUCKET_EVERY } else { CHECK_EVERY }).await;
             continue;
         };
         tracing::warn!("the daily backup has failed: {error:#}");
@@ -280,7 +297,9 @@ impl Daily {
     }
 
     fn publish(&self, at: SystemTime) {
-        self.backed_up_at.store(at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(), Relaxed);
+        self.backed_up_at
+            .get_or_init(AtomicU64::default)
+            .store(at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(), Relaxed);
     }
 }
 

@@ -70,8 +70,7 @@ pub struct Config {
     pub disk: Disk,
     #[serde(default)]
     pub secrets: SecretsConfig,
-    #[serde(default)]
-    pub callbacks: Callbacks,
+    pub callbacks: Option<Callbacks>,
     #[serde(default)]
     pub telemetry: TelemetryConfig,
     pub backup: Option<DailyBackups>,

@@ -41,6 +41,7 @@ mod open_files;
 mod rebuild;
 mod self_report;
 pub mod services;
+mod settings;
 mod signals;
 mod upkeep;
 mod watchdog;

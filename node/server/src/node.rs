@@ -153,13 +153,11 @@ impl Node {
             }
         }
         let gateway = Arc::clone(&services.gateway);
-        let backed_up_at = config.backup.as_ref().map(|_| Arc::default());
-        let monitoring =
-            Monitoring { needs_key: config.http.metrics_need_key, backed_up_at: backed_up_at.clone() };
+        let monitoring = Monitoring { needs_key: config.http.metrics_need_key, backed_up_at: Arc::default() };
+        let backed_up_at = Arc::clone(&monitoring.backed_up_at);
         let app = services.app(stop_public.clone()).with_monitoring(monitoring);
-        if let Some((settings, backed_up_at)) = config.backup.zip(backed_up_at) {
-            tasks.spawn("daily backups", backups::take_daily(settings, app.clone(), backed_up_at));
-        }
+        tasks.spawn("settings", crate::settings::state(config.callbacks, config.backup.clone(), app.clone()));
+        tasks.spawn("daily backups", backups::take_daily(config.backup, app.clone(), backed_up_at));
         services.reporter.serve(app.clone());
         let serving = serve_public(public_listener, public_tls, gateway, app, limits, stop_public.clone());
         public.spawn(tasks.clone().watch("public listener", serving));

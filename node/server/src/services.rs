@@ -221,7 +221,7 @@ impl Services {
         let commands = Commands::new(consensus.clone(), peers.clone());
         let running = (commands.clone(), silent.clone());
         let calls = Calls::new(
-            &config.callbacks,
+            config.callbacks,
             incarnation,
             keeping,
             Arc::clone(&gateway),

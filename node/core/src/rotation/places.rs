@@ -17,6 +17,7 @@ pub enum Place {
     Certificate { host: String },
     AcmeAccount,
     DeletedSecret { owner: AccountName, name: SecretName },
+    BackupBucket,
 }
 
 impl fmt::Display for Place {
@@ -26,6 +27,7 @@ impl fmt::Display for Place {
             Place::SigningKey { owner, id } => write!(f, "signing key {id} of {owner}"),
             Place::Certificate { host } => write!(f, "certificate of {host}"),
             Place::DeletedSecret { owner, name } => write!(f, "deleted secret {name} of {owner}"),
+            Place::BackupBucket => f.write_str("credentials of the bucket for backups"),
             Place::AcmeAccount => f.write_str("ACME account"),
         }
     }
@@ -61,6 +63,8 @@ impl ClusterState {
             let place = Place::DeletedSecret { owner: owner.clone(), name: name.clone() };
             (place, Encrypted { key: secret.key, value: secret.value.clone() })
         }));
+        let of_bucket = self.settings.backups.value.iter().filter_map(|backups| backups.variables.clone());
+        values.extend(of_bucket.map(|value| (Place::BackupBucket, value)));
         values
     }
 
@@ -83,6 +87,7 @@ impl ClusterState {
             Place::Certificate { host } => {
                 &mut Arc::make_mut(self.certificates.hosts.get_mut(host)?.certificate.as_mut()?).key
             }
+            Place::BackupBucket => self.settings.backups.value.as_mut()?.variables.as_mut()?,
             Place::AcmeAccount => &mut self.certificates.account.as_mut()?.1,
         };
         Some((key, value))

@@ -95,7 +95,9 @@ impl Command {
             Command::Rotation(command) => cluster::rotation(command),
             Command::Certificates(command) => cluster::certificate(command),
             Command::Services(command) => cluster::service(command),
-            Command::History(_) => unaudited(version::SAFE_DEFAULTS_SINCE, Nobody, Nothing),
+            Command::History(_) | Command::Settings(_) => {
+                unaudited(version::SAFE_DEFAULTS_SINCE, Nobody, Nothing)
+            }
             Command::IdleHistogram(crate::idle_histogram::Command::Observe { .. }) => {
                 unaudited(FIRST, Admins, Nothing)
             }

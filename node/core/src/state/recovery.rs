@@ -38,6 +38,7 @@ impl ClusterState {
             self.lose(node, "its cluster was lost", self.clock, |_| true);
             self.nodes.forget(node);
         }
+        self.settings.forget_nodes();
         self.proposals = only(&self.proposals, founder);
         self.ledger.keep_batch_mark_of(founder);
         // The lost cluster may have sent these, and they would have other ids now.

@@ -101,6 +101,7 @@ pub struct KeyLost(SealingKeyId);
 pub enum Purpose<'a> {
     SigningKey(KeyId),
     AcmeAccount,
+    BackupBucket,
     /// The private key for a host name.
     Certificate(&'a str),
 }
@@ -110,6 +111,7 @@ impl Purpose<'_> {
     fn associated_data(self) -> (&'static str, String) {
         match self {
             Purpose::SigningKey(id) => ("signing key", id.to_string()),
+            Purpose::BackupBucket => ("backup bucket", String::new()),
             Purpose::AcmeAccount => ("ACME account", String::new()),
             Purpose::Certificate(host) => ("certificate key", host.to_owned()),
         }

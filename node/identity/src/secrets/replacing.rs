@@ -80,6 +80,7 @@ impl Converter {
             ),
             Place::SigningKey { id, .. } => Purpose::SigningKey(*id).associated_data(),
             Place::Certificate { host } => Purpose::Certificate(host).associated_data(),
+            Place::BackupBucket => Purpose::BackupBucket.associated_data(),
             Place::AcmeAccount => Purpose::AcmeAccount.associated_data(),
         };
         let plain = self.from.get(&value.key)?.open(&kind, &name, &value.value.0)?;

@@ -15,6 +15,7 @@ use anyhow::{Context, ensure};
 use muster_admin::{App, Backup};
 use muster_backups::{Contents, Destination, Draft, Stored};
 use muster_files::atomic::{self, PRIVATE};
+use muster_s3::Variables;
 use muster_util::disk::Disk;
 use tokio_util::sync::CancellationToken;
 
@@ -31,6 +32,7 @@ const VOLUMES_NAMED_MAX: usize = 3;
 
 pub(super) struct Directory {
     pub(super) settings: DailyBackups,
+    pub(super) variables: Variables,
     pub(super) app: App,
     /// The bytes that the running or last attempt has produced.
     progress: AtomicU64,
@@ -47,8 +49,8 @@ pub(super) struct Written {
 }
 
 impl Directory {
-    pub(super) fn new(settings: DailyBackups, app: App) -> Directory {
-        Directory { settings, app, progress: AtomicU64::new(0), reads: AtomicU64::new(0) }
+    pub(super) fn new(settings: DailyBackups, variables: Variables, app: App) -> Directory {
+        Directory { settings, variables, app, progress: AtomicU64::new(0), reads: AtomicU64::new(0) }
     }
 
     /// A number that changes while a backup is written or read.
@@ -159,7 +161,7 @@ impl Directory {
     }
 
     fn destination(&self) -> Result<Destination, muster_backups::Error> {
-        Destination::directory(&self.settings.dir)
+        Destination::directory_with(&self.settings.dir, &self.variables)
     }
 
     fn writer(&self) -> String {

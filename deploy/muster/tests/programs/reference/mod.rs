@@ -46,6 +46,7 @@ const NODE_TABLES: &str = r#"
     peer = { listen = "127.0.0.1:1" }
     engine = { registries = [{ pattern = "*" }], images = [{ pattern = "*", accounts = [] }], registry_hosts = [{ host = "" }] }
     telemetry = { traces = { url = "" }, logs = { loki = { url = "" } } }
+    callbacks = {}
     backup = { dir = "" }
     acme = { directory = "", listen = "127.0.0.1:1" }
     oidc = [{ issuer = "", rules = [{}], teams = [{ claims = {}, team = "" }] }]
