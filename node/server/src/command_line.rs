@@ -296,9 +296,10 @@ fn claim_versions(mut config: Config) -> anyhow::Result<Config> {
     Ok(config)
 }
 
-async fn run_node(config: Config, file: &Path, log: &LogOutput) -> anyhow::Result<()> {
+async fn run_node(written: Config, file: &Path, log: &LogOutput) -> anyhow::Result<()> {
     let stop = signals::listen().context("cannot listen for signals")?;
     let watchdog = Watchdog::start();
+    let config = crate::own_address::followed(written.clone()).await;
     for fault in muster_outbound::faults().iter().chain(&config.telemetry.warnings) {
         tracing::warn!("{fault}");
     }
@@ -329,6 +330,11 @@ async fn run_node(config: Config, file: &Path, log: &LogOutput) -> anyhow::Resul
                 return Err(restart::exec("")).context("cannot restart");
             }
             return Err(rebuild_or_fail(error, &config, log));
+        }
+        () = crate::own_address::changed(&written, &config) => {
+            tracing::warn!("this host has another address now, so the node starts again");
+            log.flush();
+            return Err(restart::exec("")).context("cannot restart");
         }
         never = watchdog.require(async || node.pulse().await) => match never {},
         () = node.removed() => {

@@ -38,6 +38,7 @@ mod lost_certificate;
 mod node;
 mod offline;
 mod open_files;
+mod own_address;
 mod rebuild;
 mod self_report;
 pub mod services;
