@@ -115,6 +115,7 @@ impl Node {
             previous_run,
             shared_memory: muster_files::shared_memory::path_for(&data_dir),
             package_files: Some(package_files),
+            keeps_log_copies: true,
         };
         let disk_probe = DiskProbe::new(&config);
         let services = Services::start(config.clone(), dependencies)
@@ -212,6 +213,7 @@ impl Node {
             self.stop_public.cancel();
             self.public.close();
             self.public.wait().await;
+            self.services.logs.hand_over().await;
             decommission::leave(consensus, self.incarnation, &self.services.meter).await;
             std::future::pending().await
         };

@@ -19,7 +19,7 @@ use muster_admin::{App, Handles};
 use muster_agent::commands::Commands;
 use muster_agent::engines::EngineConnector;
 use muster_agent::images::Images;
-use muster_agent::logs::Logs;
+use muster_agent::logs::{self, Logs};
 use muster_agent::packages::Packages;
 use muster_agent::proof::{self, Proof};
 use muster_agent::volumes::Volumes;
@@ -83,6 +83,7 @@ pub struct Dependencies {
     pub engines: Box<dyn EngineConnector>,
     /// Where packages are kept. Without it, this node keeps none.
     pub package_files: Option<Files>,
+    pub keeps_log_copies: bool,
     /// Where large requests and answers of calls in the background are kept. Without it, this node keeps none.
     pub body_files: Option<Files>,
     /// The port at which containers invoke functions. Without it, this node opens no listener for instances.
@@ -158,6 +159,7 @@ impl Services {
             authority,
             engines,
             package_files,
+            keeps_log_copies,
             body_files,
             calls_port,
             previous_run,
@@ -203,7 +205,11 @@ impl Services {
             secrets: secrets.clone(),
         });
         let gateway = Gateway::new(gateway_config, control_plane, Arc::new(meter.clone()), peers.clone());
-        let logs = Logs::new(node, consensus.clone(), peers.clone(), gateway.instances().runs.clone());
+        let open_copies =
+            || logs::Copies::open(config.data_dir.join("logs/copies"), config.logs.limits(config.disk));
+        let copies = if keeps_log_copies { open_copies() } else { logs::Copies::default() };
+        let logs =
+            Logs::new(node, consensus.clone(), peers.clone(), gateway.instances().runs.clone(), copies);
         let series = Recorder::new(consensus.clone(), Arc::clone(&gateway), peers.clone());
         let disk = Disk::new(&config.data_dir, config.disk.reserve());
         let packages = Packages::new(&config.packages, package_files, consensus.clone(), peers.clone());
@@ -309,6 +315,7 @@ impl Services {
         controller.spawn(tasks);
         quotas.spawn(self.meter.clone(), tasks);
         self.series.spawn(tasks);
+        self.logs.spawn(tasks);
         let health = self.health().clone();
         let publish = move |problems: Vec<_>| health.set(muster_series::REQUESTS_FAILING, problems);
         tasks.spawn("outages", Arc::clone(&self.series).watch_for_outages(publish));

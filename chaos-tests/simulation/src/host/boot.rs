@@ -43,6 +43,7 @@ impl Host {
                 shared_memory: None,
                 authority: Some(AuthoritySeed([7; 32])),
                 engines: containers.connection(),
+                keeps_log_copies: false,
                 package_files: folders.clone().map(|folders| Files::new(folders.packages)),
                 body_files: folders.map(|folders| Files::new(folders.bodies)),
                 calls_port: None,

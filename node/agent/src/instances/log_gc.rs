@@ -9,7 +9,7 @@ use muster_engine::Engine;
 use muster_net::tasks::every;
 
 use super::context::Context;
-use crate::logs::is_of_deleted_tenant;
+use crate::logs::{is_of_deleted_tenant, with_tenants};
 
 const COLLECT_EVERY: Duration = Duration::from_secs(60);
 
@@ -31,13 +31,7 @@ pub(super) async fn run(context: Arc<Context>) {
 }
 
 async fn remove_deleted_tenants(context: &Context, engine: &dyn Engine) {
-    let names: Vec<_> = context.consensus.with_state(|state| {
-        let with_tenants = state.functions.iter().filter(|(_, function)| {
-            function.versions().iter().any(|version| version.spec.app.tenants.is_some())
-        });
-        with_tenants.map(|(name, _)| name.clone()).collect()
-    });
-    for name in names {
+    for name in context.consensus.with_state(with_tenants) {
         for origin in engine.logged(&name).await.unwrap_or_default() {
             // The state is read after the list, so it has every tenant that was created meanwhile.
             let is_deleted = context.consensus.with_state(|state| {

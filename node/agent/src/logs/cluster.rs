@@ -1,5 +1,5 @@
 //! Reads the output of a function from all hosts: first the existing output, ordered by time, then new output as it
-//! arrives. If a host does not answer, a message says so.
+//! arrives. If a host is gone, its copies are read, and a message says which lines are missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,18 +11,20 @@ use muster_api::LogLine;
 use muster_core::ids::{FunctionName, InstanceId, NodeId, TenantId};
 use muster_core::units::Timestamp;
 use muster_core::with_causes;
+use muster_net::peers::PeerStream;
 use muster_net::tasks::Retry;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::gaps::{Gaps, missing};
 use super::invocation::Invocation;
 use super::merge::merged;
 use super::place::Place;
 use super::record::{Record, Request, decode};
 use super::selection::{Entry, Filter, Selection};
-use super::{Logs, OPEN_LIMIT, READ};
+use super::{Logs, OPEN_LIMIT, READ, copies};
 
 /// Reading the existing output of a host ends if it sends nothing for this long.
 const STALL: Duration = Duration::from_secs(15);
@@ -122,22 +124,46 @@ impl Logs {
             .into_iter()
             .map(|node| async move { (node, self.open(node, request.clone()).await) });
         let mut hosts = BTreeMap::<NodeId, Host>::new();
+        let mut gaps = Gaps::default();
+        let mut answering = BTreeSet::new();
+        // Each source numbers its lines. The selection drops those that two copies have.
         let mut sources = Vec::new();
         for (node, opened) in future::join_all(opened).await {
             hosts.entry(node).or_default().is_missed = opened.is_err();
-            let records = match opened {
-                Ok(records) => complete(node, records),
-                Err(why) => stream::once(future::ready(missing(&why))).boxed(),
-            };
-            sources.push(records.map(move |record| (node, record)).boxed());
+            match opened {
+                Ok(records) => {
+                    answering.insert(node);
+                    sources.push(complete(node, records).map(move |record| (node, record)).boxed());
+                }
+                Err(why) => gaps.note_silent(node, why),
+            }
         }
+        let answering = &answering;
+        let copies = answering
+            .iter()
+            .map(|node| async move { (*node, self.open_copies(*node, request, answering).await) });
+        for (node, opened) in future::join_all(copies).await {
+            sources.extend(
+                opened.map(|records| complete(node, records).map(move |record| (node, record)).boxed()),
+            );
+        }
+        let mut keepers = BTreeMap::<NodeId, Host>::new();
         let mut all = merged(sources, |(_, record)| record);
         while let Some((node, record)) = all.next().await {
-            if let Some(entry) = hosts.entry(node).or_default().admit(node, record)
+            let entry = match record.host {
+                None => hosts.entry(node).or_default().admit(node, record),
+                Some(host) => gaps
+                    .note(host, record)
+                    .and_then(|line| keepers.entry(node).or_default().admit(host, line)),
+            };
+            if let Some(entry) = entry
                 && let Some(line) = selection.take(entry).await
             {
                 to.send(line).await.ok()?;
             }
+        }
+        for (node, record) in self.consensus.with_state(|state| gaps.into_messages(state, query)) {
+            to.send(selection.take(Entry { node, record, id: None }).await?).await.ok()?;
         }
         for line in selection.end_of_existing() {
             to.send(line).await.ok()?;
@@ -214,13 +240,30 @@ impl Logs {
             return Ok(self.read_host(request).await?.map(Ok).boxed());
         }
         let opened = READ.open(&self.peers, node, &request, OPEN_LIMIT).await;
-        let opened = opened.map_err(|error| with_causes(&error))?;
-        let chunks = stream::try_unfold(opened, |mut opened| async move {
-            let chunk: Option<Bytes> = opened.chunk().await.map_err(|error| with_causes(&error))?;
-            Ok::<_, String>(chunk.map(|chunk| (chunk, opened)))
-        });
-        Ok(decode(chunks.boxed()))
+        Ok(records_of(opened.map_err(|error| with_causes(&error))?))
     }
+
+    /// `None` for a node of an earlier release, which keeps none.
+    async fn open_copies(
+        &self,
+        node: NodeId,
+        request: &Request,
+        except: &BTreeSet<NodeId>,
+    ) -> Option<BoxStream<'static, Result<Record, String>>> {
+        if node == self.node {
+            return Some(self.copies.read(&self.consensus, request, except).await.map(Ok).boxed());
+        }
+        let request = (request.clone(), except.clone());
+        copies::READ.open(&self.peers, node, &request, OPEN_LIMIT).await.ok().map(records_of)
+    }
+}
+
+fn records_of(opened: PeerStream) -> BoxStream<'static, Result<Record, String>> {
+    let chunks = stream::try_unfold(opened, |mut opened| async move {
+        let chunk: Option<Bytes> = opened.chunk().await.map_err(|error| with_causes(&error))?;
+        Ok::<_, String>(chunk.map(|chunk| (chunk, opened)))
+    });
+    decode(chunks.boxed())
 }
 
 impl Query {
@@ -252,8 +295,4 @@ fn complete(node: NodeId, records: BoxStream<'static, Result<Record, String>>) -
         }
     })
     .boxed()
-}
-
-fn missing(why: &str) -> Record {
-    Record::message(None, format!("the node does not respond, so its output is missing: {why}"))
 }

@@ -42,10 +42,7 @@ pub(super) async fn past(
                 continue;
             }
         };
-        let wanted = logged.into_iter().filter(|origin| {
-            is_wanted(consensus, request, origin)
-                && request.instance.is_none_or(|instance| instance == origin.instance)
-        });
+        let wanted = logged.into_iter().filter(|origin| is_wanted(consensus, request, origin));
         for origin in wanted {
             let read = LogRead { after: request.after(origin.instance), follow: false };
             match engine.logs(&request.function, origin.instance, read).await {
@@ -59,8 +56,9 @@ pub(super) async fn past(
     merged(sources, |record| record)
 }
 
-fn is_wanted(consensus: &Consensus, request: &Request, origin: &Origin) -> bool {
+pub(super) fn is_wanted(consensus: &Consensus, request: &Request, origin: &Origin) -> bool {
     origin.born == request.created_at
+        && request.instance.is_none_or(|instance| instance == origin.instance)
         && request.wants_tenant(origin.tenant.as_ref())
         && !consensus.with_state(|state| {
             is_of_deleted_tenant(state, &origin.function, origin.tenant.as_ref(), origin.generation)
@@ -271,7 +269,7 @@ enum OutputEvent {
 
 type OutputEvents = BoxStream<'static, (InstanceId, OutputEvent)>;
 
-fn records(instance: InstanceId, lines: LogStream) -> BoxStream<'static, Record> {
+pub(super) fn records(instance: InstanceId, lines: LogStream) -> BoxStream<'static, Record> {
     lines
         .map(move |line| match line {
             Ok(line) => Record::of(instance, &line),

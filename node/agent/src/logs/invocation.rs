@@ -88,9 +88,6 @@ impl Logs {
         if node == self.node {
             return Some(self.periods(request));
         }
-        let peer = self
-            .consensus
-            .with_state(|state| Some(self.peers.peer(node, &state.nodes.get(node)?.profile.peer)))?;
-        PERIODS.call(&peer, request, OPEN_LIMIT).await.ok()
+        PERIODS.call(&self.peer(node)?, request, OPEN_LIMIT).await.ok()
     }
 }

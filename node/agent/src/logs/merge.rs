@@ -48,6 +48,7 @@ mod tests {
             let streams = sources.iter().map(|times| {
                 let records = times.iter().map(|at| Record {
                     at_ns: *at,
+                    host: None,
                     instance: None,
                     stream: Source::Stdout,
                     text: String::new(),

@@ -2,15 +2,19 @@
 //!
 //! Each host reads the output of its own instances ([`host`]) and sends it as [`record`]s. The node that received the
 //! request asks all hosts ([`cluster`]) and merges their records by time ([`merge`]). It
-//! gives each line an id ([`place`]) and applies the filters ([`selection`], [`invocation`]). Output is not replicated.
+//! gives each line an id ([`place`]) and applies the filters ([`selection`], [`invocation`]). Of a host that is gone, it
+//! reads the [`copies`] that the host was [`sending`] to another.
 
 mod cluster;
+mod copies;
+mod gaps;
 mod host;
 mod invocation;
 mod merge;
 mod place;
 mod record;
 mod selection;
+mod sending;
 
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
@@ -20,16 +24,20 @@ use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt};
 use http::StatusCode;
 use muster_consensus::Consensus;
-use muster_core::ids::NodeId;
+use muster_core::ClusterState;
+use muster_core::ids::{FunctionName, NodeId};
 use muster_gateway::Runs;
+use muster_net::peers::Peer;
 use muster_net::rpc::{Codec, Endpoint, Refusal, Router, Streamed};
+use muster_net::tasks::{Tasks, every};
 use muster_net::{Body, PeerClient};
 use muster_util::shares::Shares;
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use crate::engines::Engines;
 pub use cluster::Query;
+pub use copies::Copies;
 pub(crate) use host::is_of_deleted_tenant;
 pub use place::Place;
 use record::Request;
@@ -56,6 +64,7 @@ const PEER_READERS_MAX: usize = 4 * READERS_MAX;
 const OPEN_LIMIT: Duration = Duration::from_secs(5);
 /// The most records that are sent in one chunk.
 const CHUNK_RECORDS: usize = 64;
+const COLLECT_EVERY: Duration = Duration::from_secs(60);
 
 /// Clones share the same state.
 #[derive(Clone, Debug)]
@@ -69,15 +78,19 @@ pub struct Logs {
     /// Clients that read logs from this node.
     pub readers: Shares,
     peer_readers: Arc<Semaphore>,
+    copies: Copies,
+    sent: Arc<Mutex<sending::Sent>>,
 }
 
 impl Logs {
-    pub fn new(node: NodeId, consensus: Consensus, peers: PeerClient, runs: Runs) -> Self {
+    pub fn new(node: NodeId, consensus: Consensus, peers: PeerClient, runs: Runs, copies: Copies) -> Self {
         Logs {
             node,
             consensus,
             peers,
             runs,
+            copies,
+            sent: Arc::default(),
             engines: Arc::default(),
             readers: Shares::new(READERS_MAX, READERS_PER_ACCOUNT_MAX),
             peer_readers: Arc::new(Semaphore::new(PEER_READERS_MAX)),
@@ -89,19 +102,49 @@ impl Logs {
         let _set_once = self.engines.set(Arc::new(engines));
     }
 
+    pub fn spawn(&self, tasks: &Tasks) {
+        tasks.spawn("copies of output", self.clone().send_copies());
+        let logs = self.clone();
+        let collect = async move || {
+            // A replica that has not caught up lacks new functions, whose output must stay.
+            if logs.consensus.linearize().await.is_ok() {
+                logs.copies.collect(&logs.consensus).await;
+            }
+        };
+        tasks.spawn("old copies of output", every(COLLECT_EVERY, collect));
+    }
+
+    fn peer(&self, node: NodeId) -> Option<Peer> {
+        self.consensus.with_state(|state| Some(self.peers.peer(node, &state.nodes.get(node)?.profile.peer)))
+    }
+
     /// Adds the endpoints at which other nodes read the output of this host's instances. `stop` ends their responses.
     pub fn register(&self, router: &mut Router, stop: CancellationToken) {
-        router.add_stream(&READ, &(self.clone(), stop), async |(logs, stop), _, request| {
-            logs.answer_peer(request, stop).await.map_err(Refusal::unavailable)
+        let context = (self.clone(), stop);
+        router.add_stream(&READ, &context, async |(logs, stop), _, request| {
+            logs.answer_peer(logs.read_host(request), stop).await.map_err(Refusal::unavailable)
+        });
+        router.add_stream(&copies::READ, &context, async |(logs, stop), _, (request, except)| {
+            let records = async { Ok(logs.copies.read(&logs.consensus, &request, &except).await) };
+            logs.answer_peer(records, stop).await.map_err(Refusal::unavailable)
+        });
+        router.add(&copies::APPEND, self, async |logs, _, batch| {
+            logs.copies.append(batch).await.map_err(Refusal::unavailable)
+        });
+        router.add(&copies::COMPLETE, self, async |logs, _, (host, until_ns)| {
+            logs.copies.complete(host, until_ns).await.map_err(Refusal::unavailable)
         });
         router.add(&invocation::PERIODS, self, async |logs, _, request| Ok(logs.periods(&request)));
     }
 
-    async fn answer_peer(&self, request: Request, stop: CancellationToken) -> Result<Body, String> {
+    async fn answer_peer(
+        &self,
+        records: impl Future<Output = Result<BoxStream<'static, Record>, String>>,
+        stop: CancellationToken,
+    ) -> Result<Body, String> {
         let permit = Arc::clone(&self.peer_readers).try_acquire_owned();
         let permit = permit.map_err(|_| "too many nodes are reading logs from this node".to_owned())?;
-        let records = self.read_host(request).await?.take_until(stop.cancelled_owned());
-        let lines = records.map(move |record| {
+        let lines = records.await?.take_until(stop.cancelled_owned()).map(move |record| {
             let _held_until_the_end = &permit;
             record.encode()
         });
@@ -117,6 +160,15 @@ impl Logs {
             host::past(engines, &self.consensus, &request).await
         })
     }
+}
+
+/// The functions that may have output of tenants.
+pub(crate) fn with_tenants(state: &ClusterState) -> Vec<FunctionName> {
+    let found = state
+        .functions
+        .iter()
+        .filter(|(_, function)| function.versions().iter().any(|version| version.spec.app.tenants.is_some()));
+    found.map(|(name, _)| name.clone()).collect()
 }
 
 /// A body with these lines. Lines that are available at the same time are sent in one chunk.

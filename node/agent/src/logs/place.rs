@@ -80,6 +80,7 @@ mod tests {
                 instance: Some(instance),
                 stream,
                 text: n.to_string(),
+                host: None,
             })
             .collect();
         for cut in 0..=records.len() {

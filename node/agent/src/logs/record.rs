@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
-use muster_core::ids::{FunctionName, InstanceId, TenantId};
+use muster_core::ids::{FunctionName, InstanceId, NodeId, TenantId};
 use muster_core::units::Timestamp;
 use muster_engine::logs::{LINE_MAX, Line, Nanos, Stream as Origin};
 use serde::{Deserialize, Serialize};
@@ -48,6 +48,9 @@ pub struct Record {
     pub instance: Option<InstanceId>,
     pub stream: Source,
     pub text: String,
+    /// In a copy, the host of the instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<NodeId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,12 +79,21 @@ impl Record {
             Origin::Muster => Source::Muster,
         };
         let text = String::from_utf8_lossy(&line.text).into_owned();
-        Record { at_ns: line.at.0, instance: Some(instance), stream, text }
+        Record { at_ns: line.at.0, instance: Some(instance), stream, text, host: None }
+    }
+
+    pub(super) fn into_line(self) -> Line {
+        let stream = match self.stream {
+            Source::Stdout => Origin::Stdout,
+            Source::Stderr => Origin::Stderr,
+            Source::Muster => Origin::Muster,
+        };
+        Line { at: Nanos(self.at_ns), stream, text: self.text.into_bytes() }
     }
 
     /// A message from Muster about the output of an instance or of a host.
     pub fn message(instance: Option<InstanceId>, text: String) -> Self {
-        Record { at_ns: Nanos::now().0, instance, stream: Source::Muster, text }
+        Record { at_ns: Nanos::now().0, instance, stream: Source::Muster, text, host: None }
     }
 
     pub fn encode(&self) -> Bytes {
@@ -157,7 +169,8 @@ mod tests {
 
     #[tokio::test]
     async fn records_are_parsed_from_chunks_of_any_size() {
-        let one = Record { at_ns: 1, instance: None, stream: Source::Muster, text: "a\nb".into() };
+        let one =
+            Record { at_ns: 1, instance: None, stream: Source::Muster, text: "a\nb".into(), host: None };
         let bytes = [one.encode(), one.encode()].concat();
         for cut in 0..bytes.len() {
             let chunks =

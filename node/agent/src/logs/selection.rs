@@ -151,8 +151,13 @@ mod tests {
         let mut lines = Vec::new();
         let after_ns = selection.resume_times().remove(&INSTANCE).unwrap_or_default();
         for (at_ns, text) in (1_u64..).zip(LINES).filter(|(at_ns, _)| *at_ns > after_ns) {
-            let record =
-                Record { at_ns, instance: Some(INSTANCE), stream: Source::Stderr, text: text.into() };
+            let record = Record {
+                at_ns,
+                instance: Some(INSTANCE),
+                stream: Source::Stderr,
+                text: text.into(),
+                host: None,
+            };
             let entry = Entry { node: NodeId(1), record, id: Some(id("stderr", at_ns)) };
             lines.extend(selection.take(entry).now_or_never().unwrap());
         }

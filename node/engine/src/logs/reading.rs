@@ -1,6 +1,6 @@
 //! Reads the output of one instance, from the oldest line to the newest, while its files are written and replaced.
 
-use std::io;
+use std::io::{self, SeekFrom};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use muster_core::ids::InstanceId;
 use tokio::fs::File;
-use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncSeekExt, BufReader};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -18,6 +18,10 @@ use super::{Line, LogRead, LogStream, Nanos, Stream};
 use crate::error::EngineError;
 
 const BUFFER_BYTES: usize = 32 * 1024;
+/// How far from the end of a file the search for a time begins.
+const FIRST_STEP_BYTES: u64 = 2048;
+/// How much earlier than a line of one stream a later line of the other may be.
+const STREAMS_APART_NS: u64 = 2_000_000_000;
 /// How often a reader that waits for new lines checks the files without a notification.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Files have no numbers, so a reader that is two files behind cannot tell whether it is more.
@@ -88,6 +92,14 @@ impl Reader {
         }
         if self.files.is_empty() {
             self.files = open_newer(&self.path, None).await?;
+            // Only the lines of an instance that runs are certain to be in the order of their times.
+            if self.read.after > Nanos(0)
+                && self.shared.is_open(self.instance)
+                && let Some(newest) = self.files.first_mut()
+                && newest.skip_until(self.read.after).await?
+            {
+                self.files.truncate(1);
+            }
         }
         while let Some(open) = self.files.last_mut() {
             let count = open.file.read_until(b'\n', &mut self.partial).await?;
@@ -124,6 +136,30 @@ impl Reader {
         let current = self.files.last().map(|open| open.inode);
         self.successors = open_newer(&self.path, current).await?;
         Ok(!self.successors.is_empty())
+    }
+}
+
+impl OpenLogFile {
+    /// Goes to a line that is clearly older than `after`, near the last such. Returns false, at the beginning, if it finds none.
+    async fn skip_until(&mut self, after: Nanos) -> io::Result<bool> {
+        let length = self.file.get_ref().metadata().await?.len();
+        let mut back = FIRST_STEP_BYTES;
+        while back < length {
+            self.file.seek(SeekFrom::Start(length - back)).await?;
+            let mut line = Vec::new();
+            // The first is the end of a line.
+            for _ in 0..2 {
+                line.clear();
+                self.file.read_until(b'\n', &mut line).await?;
+            }
+            let line = line.strip_suffix(b"\n").and_then(parse);
+            if line.is_some_and(|line| line.at.0.saturating_add(STREAMS_APART_NS) < after.0) {
+                return Ok(true);
+            }
+            back *= 4;
+        }
+        self.file.rewind().await?;
+        Ok(false)
     }
 }
 

@@ -78,6 +78,12 @@ enum Job {
         origin: Arc<Origin>,
         done: oneshot::Sender<()>,
     },
+    /// Adds lines that another host has sent, and closes the file again.
+    Copy {
+        origin: Origin,
+        lines: Vec<Line>,
+        done: oneshot::Sender<bool>,
+    },
     /// Removes the output of all other functions.
     Retain {
         functions: BTreeMap<FunctionName, Timestamp>,
@@ -132,6 +138,12 @@ impl Store {
         self.begin(origin)
     }
 
+    /// Adds lines to the copy of another host's output. Returns whether they were written.
+    pub async fn copy(&self, origin: Origin, lines: Vec<Line>) -> bool {
+        let (done, written) = oneshot::channel();
+        self.jobs.send(Job::Copy { origin, lines, done }).await.is_ok() && written.await.unwrap_or_default()
+    }
+
     /// Adds a line of Muster's own, if the queue has room.
     pub(crate) fn remark(&self, origin: Origin, text: String) {
         let line = Line { at: Nanos::now(), stream: Stream::Muster, text: text.into_bytes() };
@@ -148,7 +160,7 @@ impl Store {
     }
 
     /// The instances of a function that have output here.
-    pub(crate) async fn list(&self, function: &FunctionName) -> Vec<Origin> {
+    pub async fn list(&self, function: &FunctionName) -> Vec<Origin> {
         let dir = self.dir.clone();
         let function = function.clone();
         let listing = tokio::task::spawn_blocking(move || {
@@ -159,7 +171,7 @@ impl Store {
     }
 
     /// Reads the output of an instance. `None` if there is none and none was begun.
-    pub(crate) async fn read(
+    pub async fn read(
         &self,
         function: &FunctionName,
         instance: InstanceId,
@@ -172,13 +184,13 @@ impl Store {
     }
 
     /// Removes the output of all other functions. Each function is given with the time when it was created.
-    pub(crate) async fn retain(&self, functions: BTreeMap<FunctionName, Timestamp>) {
+    pub async fn retain(&self, functions: BTreeMap<FunctionName, Timestamp>) {
         // This fails only if the thread has panicked.
         let _ended = self.jobs.send(Job::Retain { functions }).await;
     }
 
     /// Removes the output of an instance that has ended.
-    pub(crate) async fn remove(&self, origin: Origin) {
+    pub async fn remove(&self, origin: Origin) {
         let _ended = self.jobs.send(Job::Remove { origin }).await;
     }
 }
@@ -266,21 +278,25 @@ impl WriterThread {
                 }
                 Job::Retain { functions } => self.retain(&functions),
                 Job::Remove { origin } => remove(&path_of(&self.dir, &origin.function, origin.instance)),
-                Job::Resume { origin } => {
-                    if let Ok(file) = File::options().append(true).open(path_of(
-                        &self.dir,
-                        &origin.function,
-                        origin.instance,
-                    )) {
-                        let bytes = file.metadata().map_or(0, |found| found.len());
-                        self.files.insert(
-                            origin.instance,
-                            Some(ActiveLogFile { file: BufWriter::new(file), bytes }),
-                        );
-                    }
+                Job::Resume { origin } => self.reopen(&origin),
+                Job::Copy { origin, lines, done } => {
+                    self.reopen(&origin);
+                    self.append(&origin, &lines);
+                    let is_written = self.files.remove(&origin.instance).flatten().is_some();
+                    let was_dropped = self.dropped.remove(&origin.instance).is_some();
+                    let _cancelled = done.send(is_written && !was_dropped);
                 }
             }
             self.shared.written.send_modify(|version| *version += 1);
+        }
+    }
+
+    fn reopen(&mut self, origin: &Origin) {
+        if let Ok(file) =
+            File::options().append(true).open(path_of(&self.dir, &origin.function, origin.instance))
+        {
+            let bytes = file.metadata().map_or(0, |found| found.len());
+            self.files.insert(origin.instance, Some(ActiveLogFile { file: BufWriter::new(file), bytes }));
         }
     }
 
