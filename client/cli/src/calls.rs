@@ -5,18 +5,20 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use http::StatusCode;
-use muster_client::Invocation;
-use muster_client::api::{CallState, InvocationStatus};
+use muster_client::api::{CallState, InvocationStatus, without_escapes};
+use muster_client::{Error, Invocation, LogFilter, LogQuery};
 use tokio::time::sleep;
 
 use super::confirm::Confirmation;
 use super::context::Context;
 use super::failure::{ErrorContext, Failure};
 use super::human::{duration, moment, moment_or_none};
-use super::output::{Table, note};
+use super::output::{Table, note, printable};
 use super::paging::note_more;
 
 const POLL_EVERY: Duration = Duration::from_millis(200);
+/// Of the output of an invocation that has failed.
+const LAST_LINES: usize = 30;
 const ID_DIGITS: usize = 32;
 /// How many cancel requests are sent concurrently.
 const CANCEL_CONCURRENCY: usize = 16;
@@ -156,8 +158,23 @@ pub(super) async fn result(context: &Context, arguments: ResultArguments) -> Res
     print(answer, &doing).await?;
     match status.as_u16() {
         ..400 => Ok(()),
-        status => Err(Failure::failed(format!("the function returned {status}"))),
+        status => {
+            let _only_for_managers = note_last_lines(context, &id).await;
+            Err(Failure::failed(format!("the function returned {status}")))
+        }
     }
+}
+
+async fn note_last_lines(context: &Context, id: &str) -> Result<(), Error> {
+    let function = context.client.invocation(id).await?.function;
+    let mut filter = LogFilter::default();
+    filter.invocation = Some(id.to_owned());
+    filter.tail = Some(LAST_LINES);
+    let mut lines = context.client.read_logs(&function, &LogQuery::default(), &filter).await?;
+    while let Some(line) = lines.next().await? {
+        note(&format!("{function} | {}", printable(&without_escapes(&line.text, false))));
+    }
+    Ok(())
 }
 
 async fn print(mut answer: Invocation, doing: &str) -> Result<(), Failure> {

@@ -46,6 +46,7 @@ pub mod instance_key;
 pub mod instances;
 pub mod integrity;
 pub mod interpreters;
+pub mod last_lines;
 pub mod layout;
 pub mod leadership;
 pub mod ledger;

@@ -227,6 +227,7 @@ pub enum Command {
     Trash(crate::trash::Command),
     History(crate::history::Command),
     Settings(crate::settings::Command),
+    LastLines(crate::last_lines::Command),
 }
 
 /// The result of a command that was accepted.
@@ -346,6 +347,8 @@ pub struct ClusterState {
     pub history: crate::history::History,
     #[serde(with = "Since::<20>")]
     pub settings: crate::settings::Settings,
+    #[serde(with = "Since::<20>")]
+    pub(crate) last_lines: crate::last_lines::LastLines,
 }
 
 impl ClusterState {
@@ -466,6 +469,10 @@ impl ClusterState {
             Command::Disclose(_) => Ok(Reply::Done),
             Command::Settings(command) => {
                 self.settings.apply(command, |node| !self.members.is_removed(node));
+                Ok(Reply::Done)
+            }
+            Command::LastLines(command) => {
+                self.last_lines_command(command);
                 Ok(Reply::Done)
             }
             Command::History(command) => {

@@ -70,7 +70,7 @@ use muster_net::rpc::Router;
 use muster_net::tasks::Tasks;
 use muster_net::{Body, PeerClient};
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 pub use accept::Draft;
@@ -160,6 +160,8 @@ pub struct Calls {
     pub gateway: Arc<Gateway>,
     pub contents: Contents,
     pub attempts: Arc<Attempts>,
+    /// The jobs that are about to become dead letters after an attempt on this node. A slow receiver misses the oldest.
+    pub died: broadcast::Sender<CallId>,
     commands: Commands,
     /// The nodes that do not respond to this one.
     silent: watch::Receiver<BTreeSet<NodeId>>,
@@ -198,6 +200,7 @@ impl Calls {
         Calls {
             own: Worker { node: consensus.node(), incarnation },
             attempts: Arc::default(),
+            died: broadcast::Sender::new(64),
             commands,
             silent,
             contents: Contents::new(consensus.clone(), peers.clone(), files),

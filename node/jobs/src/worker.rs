@@ -114,6 +114,9 @@ impl Calls {
             };
         };
         let (command, files) = Box::pin(self.conclude(id, call, &tried)).await;
+        if tried.after == NextStep::Dead && call.is_job() {
+            let _unheard = self.died.send(id);
+        }
         let is_busy = self.pace.lock().is_busy(&call.function);
         Report {
             command,

@@ -316,6 +316,7 @@ impl Services {
         quotas.spawn(self.meter.clone(), tasks);
         self.series.spawn(tasks);
         self.logs.spawn(tasks);
+        tasks.spawn("last lines", self.logs.clone().keep_last_lines(self.calls.died.subscribe()));
         let health = self.health().clone();
         let publish = move |problems: Vec<_>| health.set(muster_series::REQUESTS_FAILING, problems);
         tasks.spawn("outages", Arc::clone(&self.series).watch_for_outages(publish));

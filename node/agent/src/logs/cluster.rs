@@ -24,7 +24,7 @@ use super::merge::merged;
 use super::place::Place;
 use super::record::{Record, Request, decode};
 use super::selection::{Entry, Filter, Selection};
-use super::{Logs, OPEN_LIMIT, READ, copies};
+use super::{Logs, OPEN_LIMIT, READ, copies, dead_letters};
 
 /// Reading the existing output of a host ends if it sends nothing for this long.
 const STALL: Duration = Duration::from_secs(15);
@@ -46,6 +46,13 @@ pub struct Query {
     /// Only lines later than this.
     pub after_ns: u64,
     pub follow: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Found {
+    OnHost,
+    InCopy(NodeId),
+    WithDeadLetter,
 }
 
 /// A host whose output is being read.
@@ -126,14 +133,15 @@ impl Logs {
         let mut hosts = BTreeMap::<NodeId, Host>::new();
         let mut gaps = Gaps::default();
         let mut answering = BTreeSet::new();
-        // Each source numbers its lines. The selection drops those that two copies have.
         let mut sources = Vec::new();
         for (node, opened) in future::join_all(opened).await {
             hosts.entry(node).or_default().is_missed = opened.is_err();
             match opened {
                 Ok(records) => {
                     answering.insert(node);
-                    sources.push(complete(node, records).map(move |record| (node, record)).boxed());
+                    sources.push(
+                        complete(node, records).map(move |record| (Found::OnHost, node, record)).boxed(),
+                    );
                 }
                 Err(why) => gaps.note_silent(node, why),
             }
@@ -143,18 +151,23 @@ impl Logs {
             .iter()
             .map(|node| async move { (*node, self.open_copies(*node, request, answering).await) });
         for (node, opened) in future::join_all(copies).await {
-            sources.extend(
-                opened.map(|records| complete(node, records).map(move |record| (node, record)).boxed()),
-            );
+            let copied = move |record| (Found::InCopy(node), node, record);
+            sources.extend(opened.map(|records| complete(node, records).map(copied).boxed()));
         }
-        let mut keepers = BTreeMap::<NodeId, Host>::new();
-        let mut all = merged(sources, |(_, record)| record);
-        while let Some((node, record)) = all.next().await {
+        let kept = dead_letters::records(&self.consensus.cluster_state(), request);
+        sources.push(stream::iter(kept).map(|(node, record)| (Found::WithDeadLetter, node, record)).boxed());
+        // Each source numbers its lines. The selection drops those that it has had from another.
+        let mut others = BTreeMap::<Found, Host>::new();
+        let mut all = merged(sources, |(.., record)| record);
+        while let Some((found, node, record)) = all.next().await {
+            let source = if found == Found::OnHost {
+                hosts.entry(node).or_default()
+            } else {
+                others.entry(found).or_default()
+            };
             let entry = match record.host {
-                None => hosts.entry(node).or_default().admit(node, record),
-                Some(host) => gaps
-                    .note(host, record)
-                    .and_then(|line| keepers.entry(node).or_default().admit(host, line)),
+                Some(host) => gaps.note(host, record).and_then(|line| source.admit(host, line)),
+                None => source.admit(node, record),
             };
             if let Some(entry) = entry
                 && let Some(line) = selection.take(entry).await

@@ -1,6 +1,6 @@
 //! Finds the lines of one invocation: those that contain its id, and those that its instance wrote while it ran.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use muster_core::ids::{FunctionName, InstanceId, NodeId};
@@ -39,6 +39,8 @@ pub(super) struct Invocation {
     logs: Logs,
     request: Request,
     id: String,
+    /// The instance and time of each line that it keeps as a dead letter.
+    kept: BTreeSet<(Option<InstanceId>, u64)>,
     hosts: BTreeMap<NodeId, Asked>,
 }
 
@@ -50,13 +52,17 @@ struct Asked {
 
 impl Invocation {
     pub(super) fn new(logs: Logs, function: FunctionName, invocation: u128) -> Self {
+        let state = logs.consensus.cluster_state();
+        let own = state.last_lines_of(&function).filter(|(call, _)| call.0 == invocation);
+        let kept =
+            own.flat_map(|(_, kept)| &kept.lines).map(|line| (Some(line.instance), line.at_ns)).collect();
         let request = Request { function, invocation };
         let id = format!("{invocation:032x}");
-        Invocation { logs, request, id, hosts: BTreeMap::new() }
+        Invocation { logs, request, id, kept, hosts: BTreeMap::new() }
     }
 
     pub(super) async fn has(&mut self, node: NodeId, record: &Record) -> bool {
-        if record.text.contains(&self.id) {
+        if record.text.contains(&self.id) || self.kept.contains(&(record.instance, record.at_ns)) {
             return true;
         }
         let unasked = || Asked { periods: Periods::default(), again_at: Instant::now(), has_failed: false };

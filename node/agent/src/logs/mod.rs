@@ -7,6 +7,7 @@
 
 mod cluster;
 mod copies;
+mod dead_letters;
 mod gaps;
 mod host;
 mod invocation;
@@ -109,6 +110,7 @@ impl Logs {
             // A replica that has not caught up lacks new functions, whose output must stay.
             if logs.consensus.linearize().await.is_ok() {
                 logs.copies.collect(&logs.consensus).await;
+                logs.sweep_last_lines().await;
             }
         };
         tasks.spawn("old copies of output", every(COLLECT_EVERY, collect));

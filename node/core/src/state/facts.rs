@@ -95,7 +95,7 @@ impl Command {
             Command::Rotation(command) => cluster::rotation(command),
             Command::Certificates(command) => cluster::certificate(command),
             Command::Services(command) => cluster::service(command),
-            Command::History(_) | Command::Settings(_) => {
+            Command::History(_) | Command::Settings(_) | Command::LastLines(_) => {
                 unaudited(version::SAFE_DEFAULTS_SINCE, Nobody, Nothing)
             }
             Command::IdleHistogram(crate::idle_histogram::Command::Observe { .. }) => {

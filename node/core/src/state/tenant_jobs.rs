@@ -93,7 +93,7 @@ impl ClusterState {
         self.calls.startable_of_tenants(function, now, max, slots)
     }
 
-    fn is_of_deleted_tenant(&self, call: &Call) -> bool {
+    pub(crate) fn is_of_deleted_tenant(&self, call: &Call) -> bool {
         call.tenant().is_some_and(|tenant| {
             let known = self.tenants.get(&call.function, tenant);
             known.is_none_or(|known| known.is_deleting || known.created_at > call.accepted_at)
