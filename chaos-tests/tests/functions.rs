@@ -18,6 +18,7 @@ pub(crate) mod guides;
 mod hosting;
 mod interpreters;
 mod kinds;
+mod last_night;
 mod limited_keys;
 mod links;
 mod money;
@@ -88,7 +89,7 @@ pub(crate) fn shell(dir: &Path, line: &str) -> Command {
 /// Runs a command line with the root key. The first address is that of a dead node.
 fn run(cluster: &Access, dir: &Path, line: &str) -> Output {
     let mut command = shell(dir, line);
-    command.env("MUSTER_URL", format!("http://127.0.0.1:1,{}", cluster.url(1)));
+    command.env("MUSTER_URL", format!("http://127.0.0.1:1,{}", cluster.url(cluster.numbers()[0])));
     command.env("MUSTER_KEY", cluster.root_key()).output().unwrap()
 }
 

@@ -3,6 +3,8 @@
 //!
 //! Each node has a disk of its own, which a power cut shuts down without flushing. SQLite never syncs.
 
+mod night;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
@@ -31,6 +33,7 @@ const BANK: &str = "until sh with-postgres.sh pg_isready; do sleep 0.2; done
 [ -e data/initialized ] || { sh with-postgres.sh pgbench --initialize --quiet && touch data/initialized; }
 exec sh with-postgres.sh pgbench -n -c 2 -R 40 -T 9999 --define number=$(date +%s)00000 --file transfer.sql >>data/committed";
 const EXEC: &str = "muster exec shop -- sh with-postgres.sh";
+const FILL: &str = "fallocate -l $(($(df -B1 --output=avail $DIR | tail -n 1) - 100000000)) $DIR/filler";
 /// `EXT4_IOC_SHUTDOWN`, without flushing the journal.
 const CUT_POWER: &str =
     "import fcntl, os, struct, sys; fcntl.ioctl(os.open(sys.argv[1], 0), 0x8004587d, struct.pack('I', 2))";
@@ -69,7 +72,7 @@ impl Drop for Disk {
 }
 
 impl Run {
-    async fn start() -> Run {
+    async fn on_own_disks() -> Run {
         let settings = Settings::default().engine(Engine::Sandbox).networked();
         let desk = Desk::of_three(settings.set("volumes.snapshot_every_seconds", 10)).await;
         let disk = |node| Disk {
@@ -84,6 +87,11 @@ impl Run {
             run.on_disk(node, make);
             run.desk.cluster.restart(node).await.unwrap();
         }
+        run
+    }
+
+    async fn start() -> Run {
+        let run = Run::on_own_disks().await;
         let files = [
             ("function.toml", &*format!("{COMMAND}{SETTINGS}")),
             ("app.py", APP),
@@ -186,10 +194,7 @@ impl Run {
                 self.await_progress().await;
             }
             Fault::FullDisk => {
-                self.on_disk(
-                    host,
-                    "fallocate -l $(($(df -B1 --output=avail $DIR | tail -n 1) - 100000000)) $DIR/filler",
-                );
+                self.on_disk(host, FILL);
                 let has_moved = || async {
                     ensure!(self.host().await != host);
                     Ok(())

@@ -47,7 +47,7 @@ impl Desk {
     }
 
     /// Unlike [`Desk::shell`], it does not depend on node 1.
-    fn cli(&self, line: &str) -> (String, String) {
+    pub(super) fn cli(&self, line: &str) -> (String, String) {
         let urls: Vec<_> = self.cluster.running().into_iter().map(|n| self.cluster.url(n)).collect();
         self.shell(&format!("export MUSTER_URL={}; {line}", urls.join(",")))
     }
