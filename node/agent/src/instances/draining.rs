@@ -28,7 +28,9 @@ pub(super) async fn finish_in_flight(context: &Context, id: InstanceId) {
             return;
         }
         let streams_end = Instant::now() + STREAMS_MAX;
+        // Past its deadline, a request without a response has lost its caller.
         while Instant::now() < streams_end
+            && context.gateway.has_stream(id)
             && !context.consensus.with_state(|state| blocks_successor(state, id))
         {
             if tokio::time::timeout(REVIEW_EVERY, host.drained(id)).await.is_ok() {

@@ -63,6 +63,15 @@ impl Gateway {
         self.tabs.local().all(|tab| tab.instance == instance).iter().map(|tab| tab.work()).max()
     }
 
+    /// Whether a response or a tunnel of the instance is under way.
+    pub fn has_stream(&self, instance: InstanceId) -> bool {
+        self.tabs
+            .local()
+            .all(|tab| tab.instance == instance)
+            .iter()
+            .any(|tab| tab.has_begun() || tab.work() == Work::Tunnel)
+    }
+
     /// The same for all requests that began on this node's instances before some time.
     pub fn work_before(&self, time: Instant) -> Option<Work> {
         self.tabs.local().all(|tab| tab.began < time).iter().map(|tab| tab.work()).max()

@@ -86,6 +86,7 @@ const TABLE: &[(&str, &str, &str, &str)] = &[
     ("GET", "/v1/functions/f/requests", "", "admin"),
     ("GET", "/v1/instances", "", ALL),
     ("GET", "/v1/instances?function=f", "", "operator auditor admin"),
+    ("DELETE", "/v1/instances/i-0000000000000001", "", ALL),
     ("GET", "/v1/events", "", ALL),
     ("GET", "/v1/events?function=f", "", "operator auditor admin"),
     ("GET", "/v1/decisions", "", ALL),
