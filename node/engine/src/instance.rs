@@ -139,6 +139,10 @@ impl fmt::Display for Exit {
 }
 
 impl Launch {
+    pub(crate) fn is_guarded(&self) -> bool {
+        !self.volumes.is_empty() || self.spec.is_guarded()
+    }
+
     /// The variables that the image and [`environment`](Self::environment) override.
     pub(crate) fn default_variables(&self) -> BTreeMap<String, String> {
         muster_image::start::default_variables(self.spec.memory_mb, self.spec.cpu_millis)

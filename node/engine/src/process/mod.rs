@@ -203,7 +203,7 @@ impl Engine for ProcessEngine {
     async fn launch(&self, launch: &Launch) -> Result<SocketAddr, EngineError> {
         assert_eq!((launch.cluster, launch.node), (self.cluster, self.node), "a launch for another node");
         let operation = "spawn the process";
-        if !launch.volumes.is_empty() {
+        if launch.is_guarded() {
             self.earlier.reaped().await;
         }
         let mut directory = None;
@@ -295,7 +295,7 @@ impl Engine for ProcessEngine {
                 return Err(EngineError::Deadline { operation: "kill the process" });
             }
         }
-        if child.has_volumes {
+        if child.is_guarded {
             // Processes outside of its group are otherwise killed in the background, and could write beside its replacement.
             let marked = [(instance, child.mark)];
             let _runtime_has_ended = tokio::task::spawn_blocking(move || strays::kill_all(marked)).await;

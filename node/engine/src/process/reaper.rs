@@ -40,7 +40,8 @@ pub(super) struct Child {
     /// The package whose folder it runs in.
     pub package: Option<PackageDigest>,
     pub mark: Mark,
-    pub has_volumes: bool,
+    /// Whether none of its processes may outlast it, also outside of its group.
+    pub is_guarded: bool,
     /// Set if it has a health check.
     pub surroundings: Option<super::health::Surroundings>,
     /// How long the other processes may run if the first one exits without being stopped.
@@ -67,7 +68,7 @@ impl Child {
             addr,
             package: launch.spec.source.package,
             mark,
-            has_volumes: !launch.volumes.is_empty(),
+            is_guarded: launch.is_guarded(),
             surroundings: None,
             time_to_save: launch.time_to_save().to_duration(),
             leader: Mutex::new(Some(pid)),
@@ -100,11 +101,11 @@ impl Child {
         sockets.iter().filter(|socket| used.contains(&socket.inode)).map(|socket| socket.address).collect()
     }
 
-    /// The processes of the group, and with volumes also those that have left it. `None` after the end. Blocks.
+    /// The processes of the group, and if it is guarded also those that have left it. `None` after the end. Blocks.
     pub(super) fn pids(&self) -> Option<Vec<i32>> {
         let leader = *self.leader.lock();
         let mut pids = members(leader?);
-        if self.has_volumes {
+        if self.is_guarded {
             let marked = strays::processes_of(&[(self.origin.instance, self.mark)]);
             pids.extend(marked.into_iter().map(Pid::as_raw));
             pids.sort_unstable();
@@ -134,11 +135,11 @@ impl Child {
         self.signal(Signal::SIGKILL);
     }
 
-    /// Pauses or resumes the whole group, and with volumes also the processes that have left it.
+    /// Pauses or resumes the whole group, and if it is guarded also the processes that have left it.
     pub(super) async fn set_paused(self: &Arc<Self>, paused: bool) {
         self.signal(if paused { Signal::SIGSTOP } else { Signal::SIGCONT });
         self.paused.store(paused, Relaxed);
-        if self.has_volumes {
+        if self.is_guarded {
             let child = Arc::clone(self);
             let _runtime_has_ended =
                 tokio::task::spawn_blocking(move || child.pause_or_resume_writers()).await;
@@ -186,7 +187,7 @@ impl Child {
 
     /// The processes that may still write to the instance's volumes. Without volumes, the search through `/proc` is saved.
     async fn other_writers(&self) -> Vec<Pid> {
-        if self.has_volumes { strays::running((self.origin.instance, self.mark)).await } else { Vec::new() }
+        if self.is_guarded { strays::running((self.origin.instance, self.mark)).await } else { Vec::new() }
     }
 
     /// Sends SIGTERM to the processes that have not got it: the group after a crash, and the writers that have left the group.

@@ -137,7 +137,7 @@ fn spawn(
     let arguments = &words[1..];
     let folder = std::path::absolute(table.folder(launch.instance))?;
     std::fs::create_dir_all(&folder)?;
-    if !launch.volumes.is_empty() {
+    if launch.is_guarded() {
         mark.record(&folder);
     }
     let (output, stdout) = io::pipe()?;
