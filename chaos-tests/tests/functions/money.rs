@@ -259,13 +259,15 @@ async fn fast_streams_after_a_small_request_do_not_overdraw() {
         while let Ok(Some(chunk)) = stream.chunk().await {
             text += &String::from_utf8_lossy(&chunk);
         }
-        text.matches("\"usage\"").count() as u64
+        text.matches("}}\n").count() as u64
     };
     assert_eq!(join_all((0..10).map(|at| pages(at, 20))).await, [20; 10], "there is enough for all of them");
     let received: u64 = join_all((0..20).map(|at| pages(at, 300))).await.iter().sum();
     assert!((400..=1400).contains(&received), "{received} pages for the rest of 799");
-    shop.await_usage(&format!("the {received} pages are charged"), |usage| {
-        usage.units.get("pages") == Some(&(201 + received))
+    // A cut may fall between the two newlines that end an event.
+    let delivered = 201 + received - 2..=201 + received;
+    shop.await_usage(&format!("{delivered:?} pages are charged"), |usage| {
+        usage.units.get("pages").is_some_and(|pages| delivered.contains(pages))
     })
     .await;
 }
