@@ -106,7 +106,7 @@ async fn logs_of_a_lost_host_are_read_from_its_copy_with_a_notice() {
     let all = desk.await_output("muster logs audit", "is gone, so its lines after 20").await;
     assert_eq!(all.matches("line-").count(), 2, "{all}");
 
-    desk.cli("muster delete audit --yes --purge; muster up audit");
+    desk.cli("muster delete audit --yes --purge --force; muster up audit");
     assert!(!desk.cli("muster logs audit").0.contains("line-"), "they belong to the deleted function");
 }
 

@@ -65,9 +65,9 @@ async fn a_response_outlasts_its_timeout_while_it_makes_progress() {
 }
 
 #[tokio::test]
-async fn a_long_pause_ends_a_response_and_so_does_the_timeout_without_the_setting() {
+async fn a_long_pause_ends_a_response_also_without_the_setting() {
     for (entry, stream_idle, pause) in
-        [(0, Some(IDLE), 2 * PAUSE), (1, Some(IDLE), 2 * PAUSE), (0, None, PAUSE)]
+        [(0, Some(IDLE), 2 * PAUSE), (1, Some(IDLE), 2 * PAUSE), (0, None, Duration::from_secs(61))]
     {
         let (cluster, alpha) = start(stream_idle).await;
         let mut body = open(&cluster, entry, "alpha/stream", false).await;
