@@ -22,7 +22,7 @@ pub(crate) async fn followed(mut config: Config) -> Config {
     let Some(old) = peer_ip(&config) else { return config };
     let Some(new) = replacement(&config, old).await else { return config };
     tracing::warn!("this host no longer has the address {old}, so the node uses {new}");
-    let (http, peer) = (&mut config.http, &mut config.peer);
+    let Config { http, peer, .. } = &mut config;
     for (listen, advertise) in
         [(&mut http.listen, &mut http.advertise), (&mut peer.listen, &mut peer.advertise)]
     {
@@ -40,9 +40,8 @@ pub(crate) async fn followed(mut config: Config) -> Config {
 
 /// Resolves when a node that runs with `used` would start with another address.
 pub(crate) async fn changed(written: &Config, used: &Config) {
-    let (Some(old), Some(used)) = (peer_ip(written), peer_ip(used)) else {
-        return std::future::pending().await;
-    };
+    let Some(old) = peer_ip(written) else { return std::future::pending().await };
+    let Some(used) = peer_ip(used) else { return std::future::pending().await };
     loop {
         sleep(CHECK_EVERY).await;
         if !is_own(used) && (is_own(old) || replacement(written, old).await.is_some_and(|new| new != used)) {

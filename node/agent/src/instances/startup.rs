@@ -175,7 +175,10 @@ impl<'c> Startup<'c> {
     /// Waits until the `health_command` of a new instance passes. [`in_time`](Self::in_time) limits that.
     pub(super) async fn healthy(&self, engine: &dyn Engine) {
         let command = self.spec.as_ref().and_then(|spec| spec.app.health_command.as_ref());
-        let (Some(command), true) = (command, self.instance.phase.is_launching()) else { return };
+        let Some(command) = command else { return };
+        if !self.instance.phase.is_launching() {
+            return;
+        }
         loop {
             *self.unhealthy.lock() = match engine.check_health(self.id, command).await {
                 Health::Passed => break,

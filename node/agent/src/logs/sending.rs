@@ -89,7 +89,8 @@ impl Logs {
         let mut sent = self.sent.lock().await;
         let began = Nanos::now();
         let state = self.consensus.cluster_state();
-        let (Some(keeper), Some(engines)) = (self.keeper(&state), self.engines.get()) else { return Ok(()) };
+        let Some(keeper) = self.keeper(&state) else { return Ok(()) };
+        let Some(engines) = self.engines.get() else { return Ok(()) };
         if sent.keeper != Some(keeper) {
             *sent = Sent { keeper: Some(keeper), ..Sent::default() };
         }
