@@ -99,6 +99,16 @@ async fn logs_of_a_lost_host_are_read_from_its_copy_with_a_notice() {
     desk.await_copy(host, "line-second").await;
     assert_eq!(desk.cli("muster logs audit").0.matches("line-").count(), 2);
 
+    desk.cluster.kill(host).unwrap();
+    desk.shell(&format!("rm -r {}/logs", desk.cluster.data_dir(host).display()));
+    desk.cluster.restart(host).await.unwrap();
+    let is_whole = || async {
+        let all = desk.cli("muster logs audit 2>&1").0;
+        ensure!(all.matches("line-").count() == 2 && !all.contains("missing"), "{all}");
+        Ok(())
+    };
+    until("the host answers, and the copy has what it has lost", is_whole).await.unwrap();
+
     desk.cluster.kill_and_retire(host).unwrap();
     let all = desk.await_output("muster logs audit", "does not respond, so its lines after 20").await;
     assert_eq!(all.matches("line-").count(), 2, "{all}");

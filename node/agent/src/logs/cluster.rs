@@ -1,5 +1,5 @@
 //! Reads the output of a function from all hosts: first the existing output, ordered by time, then new output as it
-//! arrives. If a host is gone, its copies are read, and a message says which lines are missing.
+//! arrives. The copies have what a host has lost. If it is gone, a message says which lines are missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -166,6 +166,7 @@ impl Logs {
                 others.entry(found).or_default()
             };
             let entry = match record.host {
+                Some(host) if answering.contains(&host) => source.admit(host, record),
                 Some(host) => gaps.note(host, record).and_then(|line| source.admit(host, line)),
                 None => source.admit(node, record),
             };
@@ -261,12 +262,12 @@ impl Logs {
         &self,
         node: NodeId,
         request: &Request,
-        except: &BTreeSet<NodeId>,
+        answering: &BTreeSet<NodeId>,
     ) -> Option<BoxStream<'static, Result<Record, String>>> {
         if node == self.node {
-            return Some(self.copies.read(&self.consensus, request, except).await.map(Ok).boxed());
+            return Some(self.copies.read(&self.consensus, request, answering).await.map(Ok).boxed());
         }
-        let request = (request.clone(), except.clone());
+        let request = (request.clone(), answering.clone());
         copies::READ.open(&self.peers, node, &request, OPEN_LIMIT).await.ok().map(records_of)
     }
 }

@@ -1,8 +1,9 @@
-//! Keeps copies of other hosts' output, and reads them when those hosts are gone. [`sending`](super::sending) makes them.
+//! Keeps copies of other hosts' output, and reads what those hosts may have lost. [`sending`](super::sending) makes them.
 //!
 //! Each host has a [`Store`] in a folder with its id. The file `complete-until.txt` there has the time up to which it has sent all.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -17,16 +18,17 @@ use muster_net::rpc::{Codec, Endpoint, Streamed};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::CLOCKS_APART_MS;
 use super::host::{is_of_deleted_tenant, is_wanted, records};
 use super::merge::merged;
-use super::record::{Record, Request, Source};
+use super::record::{Record, Request};
 
 /// Returns how far the copy reaches if there are no lines.
 pub(super) const APPEND: Endpoint<Batch, Reach> =
     Endpoint::new("/peer/logs/copies/1/append", MESSAGE_MAX_BYTES, Codec::json(), Codec::json());
 pub(super) const COMPLETE: Endpoint<(NodeId, u64), ()> =
     Endpoint::new("/peer/logs/copies/1/complete", 1024, Codec::json(), Codec::json());
-/// Reads the copies of all hosts but these.
+/// Reads the copies. The set has the hosts that answer the reader themselves.
 pub(super) const READ: Endpoint<(Request, BTreeSet<NodeId>), Streamed> =
     Endpoint::streaming("/peer/logs/copies/1/read", super::REQUEST_MAX, Codec::json());
 /// How long the copy of a host that has left is complete.
@@ -128,29 +130,30 @@ impl Copies {
         text.ok().and_then(|text| text.parse().ok()).unwrap_or_default()
     }
 
-    /// The lines by time, each with its host. Then one record without an instance for each host, with the time until which its
-    /// copy is complete.
+    /// The lines by time, each with its host. Then one record without an instance for each host that does not answer, with the time
+    /// until which its copy is complete. A host that answers can have lost only lines from before its start: with its disk or its power.
     pub(super) async fn read(
         &self,
         consensus: &Consensus,
         request: &Request,
-        except: &BTreeSet<NodeId>,
+        answering: &BTreeSet<NodeId>,
     ) -> BoxStream<'static, Record> {
         let mut sources = Vec::new();
         let mut ends = Vec::new();
-        for (host, store) in self.stores().into_iter().filter(|(host, _)| !except.contains(host)) {
-            let at_ns = self.complete_until(host).await;
-            ends.push(Record {
-                at_ns,
-                instance: None,
-                stream: Source::Muster,
-                text: String::new(),
-                host: Some(host),
-            });
+        for (host, store) in self.stores() {
+            let until_ns = if answering.contains(&host) {
+                let changed_at = consensus.with_state(|state| Some(state.nodes.get(host)?.changed_at));
+                (changed_at.unwrap_or_default().0 + CLOCKS_APART_MS) * 1_000_000
+            } else {
+                let at_ns = self.complete_until(host).await;
+                ends.push(Record { at_ns, host: Some(host), ..Record::message(None, String::new()) });
+                FOR_EVER
+            };
             for origin in store.list(&request.function).await {
                 if is_wanted(consensus, request, &origin) {
                     let lines = lines_of(&store, &origin, request.after(origin.instance)).await;
-                    let copied = records(origin.instance, lines);
+                    let copied = records(origin.instance, lines)
+                        .take_while(move |record| ready(record.at_ns < until_ns));
                     sources.push(copied.map(move |record| Record { host: Some(host), ..record }).boxed());
                 }
             }

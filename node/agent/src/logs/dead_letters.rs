@@ -15,12 +15,10 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::record::{Record, Request, Source};
-use super::{Filter, Logs, Query};
+use super::{CLOCKS_APART_MS, Filter, Logs, Query};
 
 /// The time for the last lines to reach their file. It also limits what a flood of dead letters costs.
 const PAUSE: Duration = Duration::from_millis(500);
-/// The clock of a host may be behind that of the cluster.
-const CLOCKS_APART_MS: u64 = 60_000;
 
 impl Logs {
     /// `died` has the calls whose last attempt this node has made.

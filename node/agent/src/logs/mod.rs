@@ -2,8 +2,8 @@
 //!
 //! Each host reads the output of its own instances ([`host`]) and sends it as [`record`]s. The node that received the
 //! request asks all hosts ([`cluster`]) and merges their records by time ([`merge`]). It
-//! gives each line an id ([`place`]) and applies the filters ([`selection`], [`invocation`]). Of a host that is gone, it
-//! reads the [`copies`] that the host was [`sending`] to another.
+//! gives each line an id ([`place`]) and applies the filters ([`selection`], [`invocation`]). It also reads
+//! the [`copies`] that each host is [`sending`] to another.
 
 mod cluster;
 mod copies;
@@ -65,6 +65,8 @@ const PEER_READERS_MAX: usize = 4 * READERS_MAX;
 const OPEN_LIMIT: Duration = Duration::from_secs(5);
 /// The most records that are sent in one chunk.
 const CHUNK_RECORDS: usize = 64;
+/// How far the clock of a host may be from that of the cluster.
+const CLOCKS_APART_MS: u64 = 60_000;
 const COLLECT_EVERY: Duration = Duration::from_secs(60);
 
 /// Clones share the same state.
@@ -126,8 +128,8 @@ impl Logs {
         router.add_stream(&READ, &context, async |(logs, stop), _, request| {
             logs.answer_peer(logs.read_host(request), stop).await.map_err(Refusal::unavailable)
         });
-        router.add_stream(&copies::READ, &context, async |(logs, stop), _, (request, except)| {
-            let records = async { Ok(logs.copies.read(&logs.consensus, &request, &except).await) };
+        router.add_stream(&copies::READ, &context, async |(logs, stop), _, (request, answering)| {
+            let records = async { Ok(logs.copies.read(&logs.consensus, &request, &answering).await) };
             logs.answer_peer(records, stop).await.map_err(Refusal::unavailable)
         });
         router.add(&copies::APPEND, self, async |logs, _, batch| {

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A single thread writes all files, so that a slow disk blocks neither the runtime nor the programs. Lines that it
-//! cannot write in time are dropped and counted. Nothing is synced, so a power cut may lose the last lines.
+//! cannot write in time are dropped and counted. Only the copies of other hosts' output are synced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -20,6 +20,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use muster_core::ids::{FunctionName, Generation, InstanceId};
 use muster_core::units::Timestamp;
+use muster_files::atomic::sync_parent;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -138,7 +139,7 @@ impl Store {
         self.begin(origin)
     }
 
-    /// Adds lines to the copy of another host's output. Returns whether they were written.
+    /// Adds lines to the copy of another host's output. Returns whether they are on the disk.
     pub async fn copy(&self, origin: Origin, lines: Vec<Line>) -> bool {
         let (done, written) = oneshot::channel();
         self.jobs.send(Job::Copy { origin, lines, done }).await.is_ok() && written.await.unwrap_or_default()
@@ -246,12 +247,17 @@ impl Writer {
 struct WriterThread {
     dir: PathBuf,
     disk: Disk,
-    /// The number of lines of each instance that were dropped because the disk was nearly full.
-    dropped: BTreeMap<InstanceId, u64>,
+    dropped: BTreeMap<InstanceId, Dropped>,
     limits: Limits,
     shared: Arc<Shared>,
     files: BTreeMap<InstanceId, Option<ActiveLogFile>>,
     pruned: Option<Instant>,
+}
+
+/// The lines of an instance that were not kept because the disk was nearly full.
+struct Dropped {
+    origin: Origin,
+    count: usize,
 }
 
 /// A file that is being written.
@@ -271,23 +277,48 @@ impl WriterThread {
                 Job::Remark { .. } => {}
                 Job::End { origin, done } => {
                     self.files.remove(&origin.instance);
-                    self.dropped.remove(&origin.instance);
                     self.shared.open.lock().remove(&origin.instance);
                     let _cancelled = done.send(());
                     self.prune();
                 }
                 Job::Retain { functions } => self.retain(&functions),
-                Job::Remove { origin } => remove(&path_of(&self.dir, &origin.function, origin.instance)),
+                Job::Remove { origin } => {
+                    self.dropped.remove(&origin.instance);
+                    remove(&path_of(&self.dir, &origin.function, origin.instance));
+                }
                 Job::Resume { origin } => self.reopen(&origin),
                 Job::Copy { origin, lines, done } => {
-                    self.reopen(&origin);
-                    self.append(&origin, &lines);
-                    let is_written = self.files.remove(&origin.instance).flatten().is_some();
-                    let was_dropped = self.dropped.remove(&origin.instance).is_some();
-                    let _cancelled = done.send(is_written && !was_dropped);
+                    let _cancelled = done.send(self.copy(&origin, &lines).is_ok());
                 }
             }
             self.shared.written.send_modify(|version| *version += 1);
+        }
+    }
+
+    fn copy(&mut self, origin: &Origin, lines: &[Line]) -> io::Result<()> {
+        self.reopen(origin);
+        let bytes_before = self.files.get(&origin.instance).and_then(Option::as_ref).map(|file| file.bytes);
+        self.append(origin, lines);
+        let was_dropped = self.dropped.remove(&origin.instance).is_some();
+        let written = self.files.remove(&origin.instance).flatten().ok_or(io::ErrorKind::Other)?;
+        if was_dropped {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let path = path_of(&self.dir, &origin.function, origin.instance);
+        if bytes_before.is_none_or(|before| written.bytes <= before) {
+            // The file is new, and its folders may be too.
+            path.ancestors().take(3).try_for_each(sync_parent)?;
+        }
+        written.file.get_ref().sync_data()
+    }
+
+    /// Says that lines were dropped in the output of instances that have ended before the disk had room again.
+    fn remark_on_ended(&mut self) {
+        let ended = self.dropped.values().filter(|dropped| !self.shared.is_open(dropped.origin.instance));
+        for origin in ended.map(|dropped| dropped.origin.clone()).collect::<Vec<_>>() {
+            self.reopen(&origin);
+            self.append(&origin, &[]);
+            self.files.remove(&origin.instance);
         }
     }
 
@@ -304,10 +335,11 @@ impl WriterThread {
     fn append(&mut self, origin: &Origin, lines: &[Line]) {
         let bytes = lines.iter().map(|line| line.text.len() as u64).sum();
         if self.disk.room_for(bytes).is_err() {
-            *self.dropped.entry(origin.instance).or_default() += lines.len() as u64;
+            let none = || Dropped { origin: origin.clone(), count: 0 };
+            self.dropped.entry(origin.instance).or_insert_with(none).count += lines.len();
             return;
         }
-        let remark = self.dropped.remove(&origin.instance).map(|count| Line {
+        let remark = self.dropped.remove(&origin.instance).map(|Dropped { count, .. }| Line {
             at: lines.first().map_or_else(Nanos::now, |first| Nanos(first.at.0.saturating_sub(1))),
             stream: Stream::Muster,
             text: format!("{count} lines were not kept: the disk of the node was nearly full").into_bytes(),
@@ -368,6 +400,7 @@ impl WriterThread {
     }
 
     fn retain(&mut self, functions: &BTreeMap<FunctionName, Timestamp>) {
+        self.remark_on_ended();
         for function in functions_in(&self.dir) {
             let born = functions.get(&function);
             for (instance, path) in files_of(&self.dir, &function) {

@@ -171,3 +171,28 @@ async fn output_knows_its_tenant_and_can_be_removed() {
     store.begin(of(9, "other", 1)).end().await;
     assert_eq!(store.list(&kept.function).await, [kept]);
 }
+
+#[test]
+fn an_instance_that_ends_on_a_full_disk_is_later_said_to_lack_lines() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut thread = WriterThread {
+        dir: dir.path().to_owned(),
+        disk: Disk::new(dir.path(), Reserve { percent: 100, bytes: u64::MAX / 2 }),
+        dropped: BTreeMap::new(),
+        limits: LIMITS,
+        shared: open_in(dir.path()).shared,
+        files: BTreeMap::new(),
+        pruned: None,
+    };
+    let origin = of(1, "alpha", 5);
+    let functions = BTreeMap::from([(origin.function.clone(), origin.born)]);
+    let file = path_of(dir.path(), &origin.function, origin.instance);
+    thread.append(&origin, &[line(1, Stream::Stdout, "one"), line(2, Stream::Stdout, "two")]);
+    thread.retain(&functions);
+    assert!(!file.exists() && thread.copy(&of(2, "alpha", 5), &[line(1, Stream::Stdout, "x")]).is_err());
+    thread.disk = Disk::new(dir.path(), LIMITS.reserve);
+    for _ in 0..2 {
+        thread.retain(&functions);
+        assert_eq!(fs::read_to_string(&file).unwrap().matches("2 lines were not kept").count(), 1);
+    }
+}
