@@ -95,6 +95,7 @@ on_every_engine!(
     a_program_that_does_not_listen_is_not_ready,
     the_ports_of_an_instance_are_found,
     readiness_waits_for_its_path,
+    a_health_command_runs_with_the_variables_of_its_instance,
     instances_of_other_nodes_and_clusters_are_not_listed,
     output_is_limited,
     lines_are_kept_after_the_instance_is_stopped,

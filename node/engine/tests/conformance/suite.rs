@@ -8,6 +8,7 @@ use futures_util::StreamExt;
 use muster_core::functions::{EngineKind, Program};
 use muster_core::ids::{ClusterId, FunctionName, InstanceId, NodeId};
 use muster_core::units::{Millis, Timestamp};
+use muster_engine::health::Health;
 use muster_engine::logs::{Line, LogRead, Nanos, Origin, Stream};
 use muster_engine::readiness::wait_ready;
 use muster_engine::{
@@ -46,6 +47,24 @@ pub(crate) async fn serves_from_launch_to_stop(bench: &Bench) {
     assert!(TcpStream::connect(addr).await.is_err(), "it still listens");
     let output = bench.engine.output(launch.instance).await;
     assert!(matches!(output, Err(EngineError::NoSuchInstance { instance }) if instance == launch.instance));
+}
+
+pub(crate) async fn a_health_command_runs_with_the_variables_of_its_instance(bench: &Bench) {
+    let is_image = bench.engine.kind() == EngineKind::Docker;
+    let program = if is_image { "/program".to_owned() } else { crate::program::path().display().to_string() };
+    let command = vec![program, "health".to_owned()];
+    let failed = Health::Failed("it exited with code 2: checked sleep".to_owned());
+    for (behaviour, health) in [("serve", Health::Passed), ("sleep", failed)] {
+        let mut launch = bench.launch(behaviour);
+        std::sync::Arc::make_mut(&mut launch.spec).app.health_command = Some(command.clone());
+        bench.engine.launch(&launch).await.unwrap();
+        let checked = until("the check runs", async || {
+            Some(bench.engine.check_health(launch.instance, &command).await)
+                .filter(|it| *it != Health::Unknown)
+        });
+        assert_eq!(checked.await, health);
+        bench.engine.stop(launch.instance, NO_GRACE).await.unwrap();
+    }
 }
 
 pub(crate) async fn gets_its_environment(bench: &Bench) {

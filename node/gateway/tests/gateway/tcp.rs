@@ -168,6 +168,50 @@ async fn an_idle_connection_keeps_its_slot_and_is_load_only_while_another_waits(
 }
 
 #[tokio::test]
+async fn the_connection_past_the_limit_is_refused_without_waiting_for_its_timeout() {
+    let scene = Scene::start(|spec| {
+        spec.concurrency = 1;
+        spec.scaling.max = 1;
+        spec.timeout = Millis::from_secs(3600);
+    })
+    .await;
+    let mut first = scene.connect("alice", 0).await;
+    for index in [0, 1] {
+        let refusal = done(call(upgrade("alice", &scene.cluster.url(index, "db")))).await;
+        assert!(matches!(refusal.status().as_u16(), 429 | 503), "{refusal:?}");
+    }
+    echo(&mut first, b"still").await;
+}
+
+#[tokio::test]
+async fn a_reader_may_pause_for_minutes_on_any_node() {
+    let scene = Scene::start(|_| {}).await;
+    // More than the buffers on its way hold.
+    let large: Arc<[u8]> = (0..=250).cycle().take(48 << 20).collect();
+    for index in [0, 1] {
+        let (mut from, mut to) = tokio::io::split(scene.connect("alice", index).await);
+        let sent = Arc::clone(&large);
+        let writing = tokio::spawn(async move { to.write_all(&sent).await });
+        for _ in 0..4 {
+            sleep(QUIET).await;
+            tokio::time::advance(Duration::from_secs(45)).await;
+        }
+        expect(&mut from, &large).await;
+        done(writing).await.unwrap().unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_cut_does_not_look_like_an_orderly_end() {
+    let scene = Scene::start(|_| {}).await;
+    let mut streams = [scene.connect("alice", 0).await, scene.connect("alice", 1).await];
+    scene.cluster.drain(0, scene.instance);
+    for stream in &mut streams {
+        assert_eq!(done(stream.read(&mut [0])).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+    }
+}
+
+#[tokio::test]
 async fn an_instance_sleeps_under_idle_connections_but_not_during_a_query() {
     let Scene { cluster, instance, gate } = &Scene::start(|_| {}).await;
     let pauser = sleep_only(cluster);
