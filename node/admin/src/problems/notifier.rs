@@ -81,11 +81,15 @@ impl Notifier {
         let state = app.consensus.cluster_state();
         let problems = app.problems().await;
         let now = app.consensus.now();
-        let addressing = {
+        // Without a URL it is quick, and a thread would keep the simulation from repeating exactly.
+        let addressed = if state.notifications.iter().next().is_none() {
+            address(&state, problems, now)
+        } else {
             let state = state.clone();
-            tokio::task::spawn_blocking(move || address(&state, problems, now))
+            let addressing = tokio::task::spawn_blocking(move || address(&state, problems, now));
+            addressing.await.expect("addressing does not panic")
         };
-        self.observe(&state, addressing.await.expect("addressing does not panic"), now)
+        self.observe(&state, addressed, now)
     }
 
     fn observe(&mut self, state: &ClusterState, problems: Vec<Addressed>, now: Timestamp) -> Vec<Any> {
