@@ -53,12 +53,14 @@ impl Client {
             instances.iter().for_each(|instance| counts.add(instance, function.version));
             let wanted = function.spec.scaling.min.max(1);
             let fallback = function.fallback_version;
+            // A version that must run alone is not tried again.
+            let may_take_over = !function.fails_to_start() || function.retry_at.is_some();
             let gave_up = |mut why: String| {
                 if let Some(version) = fallback {
                     let what =
                         if function.spec.is_worker() { "the worker stays at" } else { "invocations go to" };
                     why = format!("{why}\n  {what} version {version}, which worked last");
-                    if function.health != "release_failed" {
+                    if may_take_over {
                         why += "\n  the new version takes over if it starts later, unless you roll back";
                     }
                     if !function.spec.accessories.is_empty() {

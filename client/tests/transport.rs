@@ -451,10 +451,16 @@ async fn wait_ready_explains_what_is_missing() {
 
 #[tokio::test]
 async fn wait_ready_says_whether_the_version_may_still_take_over() {
-    for (health, may_take_over) in [("ok", true), ("crash_loop", true), ("release_failed", false)] {
+    for (health, retry_at, may_take_over) in [
+        ("ok", None, true),
+        ("crash_loop", Some("2026-01-01T00:00:00Z"), true),
+        ("crash_loop", None, false),
+        ("release_failed", None, false),
+    ] {
         let node = FakeNode::new(move |seen, _| {
             let mut function = fake::function("alpha", 2);
             function["health"] = health.into();
+            function["retry_at"] = retry_at.into();
             function["fallback_version"] = 1.into();
             Reply::json(200, &if seen.target.starts_with("/v1/instances") { json!([]) } else { function })
         });
