@@ -191,15 +191,16 @@ async fn a_worker_is_restarted_and_replaced_gracefully() {
     assert!(desk.shell("muster up a; touch end; ! muster invoke a").1.contains("takes no requests"));
     has_lived("SS").await;
     desk.shell("muster up a");
-    for broken in ["echo no broker", "sleep 6; echo no broker"] {
+    // A single worker stops for its successor, and starts again if that fails.
+    for (broken, life) in [("echo no broker", "SSTS"), ("sleep 6; echo no broker", "SSTSTS")] {
         desk.write("a", &[("work", broken)]);
         let said = desk.shell("! muster up a").1;
         assert!(said.contains("no broker") && said.contains("the worker stays at version 1"), "{said}");
-        has_lived("SS").await;
+        has_lived(life).await;
     }
     desk.write("a", &[("work", &script)]);
     desk.shell("muster up a");
-    has_lived("SSST").await;
+    has_lived("SSTSTSTS").await;
 }
 
 #[test(slow, needs(SANDBOX))]
