@@ -310,6 +310,35 @@ async fn a_response_that_its_entry_node_has_lost_costs_no_units() {
     assert_eq!((usage.invocations, tokens(&usage)), (1, 1));
 }
 
+#[test(slow, needs(PYTHON))]
+#[ignore = "left to .ci/full: waits for real time"]
+async fn a_response_is_charged_if_and_only_if_it_arrives_though_a_node_stalls() {
+    let shop = Shop::of_three(TOKENS, BY_TOKEN).await;
+    let cluster = &shop.desk.cluster;
+    let mut arrived = 0;
+    for (is_host, seconds) in [(false, 16), (true, 6), (false, 0)] {
+        cluster.client().wait_ready("llm", muster_testing::wait::DEADLINE).await.unwrap();
+        let host = shop.host().await;
+        let entry = host % 3 + 1;
+        let busy_ms = shop.usage().await.map_or(0, |usage| usage.busy_ms);
+        let stall = async {
+            shop.await_usage("it runs", |usage| usage.busy_ms > busy_ms).await;
+            let node = if is_host { host } else { entry };
+            cluster.pause(node).unwrap();
+            tokio::time::sleep(std::time::Duration::from_secs(seconds)).await;
+            cluster.resume(node).unwrap();
+        };
+        let read = async { anyhow::Ok(shop.get(entry, "busy/6").await?.error_for_status()?.text().await?) };
+        let (response, ()) = tokio::join!(read, stall);
+        assert!(response.is_ok() || seconds > 0, "{response:?}");
+        arrived += u64::from(response.is_ok());
+    }
+    assert_eq!(
+        tokens(&shop.await_usage("the last is charged", |usage| tokens(usage) >= arrived).await),
+        arrived
+    );
+}
+
 #[test(needs(PYTHON))]
 async fn a_stdio_program_may_report_after_a_long_output() {
     let shop = Shop::alone(TOKENS, BY_TOKEN).await;

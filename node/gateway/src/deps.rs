@@ -207,4 +207,6 @@ pub enum MeterError {
     NotDurable,
     #[error("the node is stopping")]
     Stopping,
+    #[error("the node that has forwarded the request did not respond, so the response is not charged")]
+    EntryLost,
 }

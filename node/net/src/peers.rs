@@ -108,6 +108,8 @@ struct Node {
     observed: Option<(Incarnation, bool)>,
     address: Option<String>,
     lost: CancellationToken,
+    /// When it last went down.
+    given_up_at: Option<Instant>,
     /// By address. More than one only while the node moves to another address.
     connections: Vec<Arc<Connections>>,
 }
@@ -182,6 +184,7 @@ impl PeerClient {
                 // A node that refuses new connections still votes over those that it has.
                 let closed = (!node.is_out()).then(|| std::mem::take(&mut known.connections));
                 lost.push((std::mem::take(&mut known.lost), closed));
+                known.given_up_at = is_down.then(Instant::now).or(known.given_up_at);
             }
         }
         // Also for nodes and addresses that are never called again.
@@ -190,6 +193,11 @@ impl PeerClient {
         for (token, _closed) in lost {
             token.cancel();
         }
+    }
+
+    /// When this node last broke off all that it had sent to another, because that went down.
+    pub fn given_up_at(&self, node: NodeId) -> Option<Instant> {
+        self.0.nodes.lock().get(&node)?.given_up_at
     }
 
     /// The nodes to which a connection could not be made since the last call.

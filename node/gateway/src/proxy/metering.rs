@@ -265,6 +265,7 @@ impl AttemptMeter {
             sold.note_end(&self.tab, &slot.instance);
         }
         let ending = Ending { at: now, busy, usage: self.usage(outcome) };
+        self.tab.doubt_entry_if_long(now);
         if (self.tab.is_entry_doubtful() || self.tabs.is_in_excess(&self.tab))
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
@@ -306,7 +307,9 @@ impl AttemptMeter {
         // Without a runtime the process is exiting.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
-                if let Err(error) = recording.await {
+                if let Err(error) = recording.await
+                    && !matches!(error, MeterError::EntryLost)
+                {
                     tracing::warn!(%error, "the usage of a failed invocation was not recorded");
                 }
             });
@@ -363,7 +366,13 @@ async fn record_after_asking(
     }
     let recording = record(&tabs, &tab, ending, has_lasted);
     drop(slot);
-    OptionFuture::from(recording).await.unwrap_or(Ok(()))
+    OptionFuture::from(recording).await.unwrap_or(Ok(()))?;
+    // An entry node that has only stalled must not deliver a whole response that was not charged.
+    if has_lasted || !tab.has_units() || tab.billing.is_result_kept {
+        Ok(())
+    } else {
+        Err(MeterError::EntryLost)
+    }
 }
 
 impl Drop for AttemptMeter {

@@ -1,4 +1,4 @@
-//! Tells a caller that has left from an entry node that has failed. To the host, both are a connection that ends.
+//! Tells a caller that has left from an entry node that has failed or given up. To the host, both are a connection that ends.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::Tabs;
 use crate::gateway::Gateway;
 use crate::messages::MESSAGE_MAX_BYTES;
 
-/// For how long the node's process has run.
+/// For how long the node's process has run, and has not taken the asking node for down.
 const UPTIME: Endpoint<(), Duration> =
     Endpoint::new("/peer/gateway/uptime", MESSAGE_MAX_BYTES, Codec::EMPTY, Codec::json());
 const CALL_LIMIT: Duration = Duration::from_secs(1);
@@ -36,7 +36,10 @@ pub(super) enum Answer {
 }
 
 pub(crate) fn register(gateway: &Arc<Gateway>, router: &mut Router) {
-    router.add(&UPTIME, gateway, async |gateway, _, ()| Ok(gateway.tabs.local().started_at.elapsed()));
+    router.add(&UPTIME, gateway, async |gateway, host, ()| {
+        let tabs = gateway.tabs.local();
+        Ok(tabs.peers.given_up_at(host).unwrap_or(tabs.started_at).elapsed())
+    });
 }
 
 impl Answer {

@@ -12,9 +12,9 @@ use muster_core::version::SAFE_DEFAULTS_SINCE;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use super::Work;
 use super::entry::Presence;
 use super::funds::Funds;
+use super::{RECORDED_AFTER, Work};
 use crate::deps::Meter;
 use crate::instance::Instance;
 use crate::proxy::metering::Billing;
@@ -98,7 +98,7 @@ impl Tab {
     }
 
     #[inline]
-    pub(super) fn has_units(&self) -> bool {
+    pub(crate) fn has_units(&self) -> bool {
         self.tally.is_some()
     }
 
@@ -146,6 +146,14 @@ impl Tab {
         let mut state = self.state.lock();
         if self.billing.entry.is_some() && state.entry == Presence::There {
             state.entry = Presence::Doubtful;
+        }
+    }
+
+    /// For an attempt that ends. If this node has stalled, it may not have noticed yet that the entry node gave up.
+    #[inline]
+    pub(crate) fn doubt_entry_if_long(&self, now: Instant) {
+        if self.has_units() && now - self.began >= RECORDED_AFTER {
+            self.doubt_entry();
         }
     }
 
