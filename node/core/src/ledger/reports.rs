@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{UnitCounts, UsageRow};
 use crate::ids::{AccountName, FunctionName, UnitName};
 use crate::maps::Map;
+use crate::quota::estimate::{TEMPLATE_TOKENS, is_prompt_tokens};
 use crate::units::Month;
 
 /// The stored responses of one function that are remembered. Each takes about 200 bytes on every node.
@@ -82,10 +83,15 @@ impl Reports {
             if std::mem::replace(&mut self.month, month) != month {
                 self.largest_before = std::mem::take(&mut self.largest);
             }
-            self.largest.of_all.raise_to(units);
-            self.largest.by_account.entry(row.account.clone()).or_default().raise_to(units);
+            // A body announces its prompt, unless it refers to an image or an earlier response.
+            let announced = row.usage.request_bytes.saturating_add(TEMPLATE_TOKENS);
+            let unforeseen =
+                units.iter().filter(|(unit, count)| !is_prompt_tokens(unit) || *count > announced);
+            let unforeseen: UnitCounts = unforeseen.collect();
+            self.largest.of_all.raise_to(&unforeseen);
+            self.largest.by_account.entry(row.account.clone()).or_default().raise_to(&unforeseen);
             if row.detail.is_reported_late {
-                self.largest.reported_late.raise_to(units);
+                self.largest.reported_late.raise_to(&unforeseen);
             }
         }
         let Some(StoredResponse { key, access, is_by_customer }) = row.detail.stored else { return };

@@ -11,7 +11,7 @@ use crate::units::Millis;
 /// A call is priced in the dearest tier that this many like it reach, because others may run beside it.
 const CALLS_BESIDE: u128 = 1000;
 /// The tokens that a chat template may add to a prompt.
-const TEMPLATE_TOKENS: u64 = 256;
+pub(crate) const TEMPLATE_TOKENS: u64 = 256;
 /// The tokens that are expected of one choice whose request sets no limit.
 const GENERATED_TOKENS: u64 = 8192;
 /// The count of another unit that is expected until a function has reported.
@@ -61,6 +61,11 @@ pub fn is_generated_tokens(unit: &UnitName) -> bool {
     is_tokens(unit) && has_word(unit, ["completion", "output", "reasoning"])
 }
 
+/// Whether they are tokens that a model reads.
+pub(crate) fn is_prompt_tokens(unit: &UnitName) -> bool {
+    is_tokens(unit) && !is_generated_tokens(unit) && has_word(unit, ["prompt", "input", "cache"])
+}
+
 fn has_word(unit: &UnitName, words: [&str; 3]) -> bool {
     words.iter().any(|word| unit.as_str().contains(word))
 }
@@ -86,8 +91,8 @@ impl Call<'_> {
         let generated = self.tokens.generated.unwrap_or(largest.unwrap_or(0).max(GENERATED_TOKENS));
         let each = if is_generated_tokens(unit) {
             generated
-        } else if has_word(unit, ["prompt", "input", "cache"]) {
-            prompt
+        } else if is_prompt_tokens(unit) {
+            prompt.max(largest.unwrap_or(0))
         } else {
             prompt.saturating_add(generated)
         };

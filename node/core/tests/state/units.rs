@@ -223,6 +223,25 @@ fn a_request_reserves_what_it_may_cost() {
         invoke(&mut world, "f", instance, 10);
         assert_eq!(reserved(&world), expected, "it counts for one more month");
     }
+    for (request_bytes, expected) in [(3000, "332"), (44, "3032")] {
+        let mut row =
+            UsageRow::new(account("alice"), "f".parse().unwrap(), instance, None, world.state.clock);
+        row.usage.request_bytes = request_bytes;
+        row.usage.units = [(&"prompt_tokens".parse::<UnitName>().unwrap(), 3000)].into_iter().collect();
+        let batch = world.state.clock.0;
+        let usage = ledger::Command::RecordUsage {
+            node: NodeId(1),
+            incarnation: Incarnation(1),
+            batch,
+            rows: vec![row],
+        };
+        run(&mut world, Command::Ledger(usage));
+        assert_eq!(
+            reservation(&world, &["prompt_tokens"], None, 1),
+            expected,
+            "after a body of {request_bytes} bytes"
+        );
+    }
 }
 
 #[test]
