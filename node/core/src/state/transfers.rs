@@ -86,6 +86,8 @@ impl ClusterState {
         packages: &[PackageDigest],
     ) {
         if self.version >= SAFE_DEFAULTS_SINCE {
+            // Their present prices name the former owner.
+            self.settle_running(|instances, id| instances.get(id).is_some_and(|it| it.function == *name));
             self.plans.follow_owner(name, &self.as_owner(former), &self.as_owner(owner), self.clock);
         }
         self.give_instances(name, owner);

@@ -103,6 +103,20 @@ fn a_new_price_leaves_what_a_running_request_has_used() {
 }
 
 #[test]
+fn so_does_a_new_owner() {
+    let (mut world, instance) = shop();
+    let detail = RowDetail { running: tokens(10), ..RowDetail::default() };
+    let rows = vec![row(&world, instance, 0, detail)];
+    record(&mut world, rows);
+    let transfer =
+        muster_core::functions::Command::SetOwner { name: "f".parse().unwrap(), owner: account("bob") };
+    run(&mut world, Command::Functions(transfer));
+    run(&mut world, Command::SetPaused { paused: false });
+    assert_eq!(world.state.instances.get(instance).unwrap().owner, account("bob"));
+    assert_eq!(lines(&world, "alice"), ["f: 10 tokens = 10"]);
+}
+
+#[test]
 fn a_stored_response_is_charged_once() {
     use Access::{Creation, Read, ReadOfPaid};
     let (mut world, instance) = shop();
