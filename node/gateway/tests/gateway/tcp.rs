@@ -212,6 +212,24 @@ async fn a_cut_does_not_look_like_an_orderly_end() {
 }
 
 #[tokio::test]
+async fn nor_does_the_end_of_a_server_that_its_node_kills() {
+    let scene = Scene::start(|_| {}).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    scene.cluster.deploy("hung", |spec| spec.protocol = Protocol::Tcp);
+    let instance = scene.cluster.run(0, "hung", listener.local_addr().unwrap());
+    let serving = async {
+        let (mut server, _) = listener.accept().await.unwrap();
+        server.write_all(GREETING).await.unwrap();
+        server
+    };
+    let connecting = async { greeted(call(upgrade("alice", &scene.cluster.url(1, "hung"))).await).await };
+    let (server, mut stream) = tokio::join!(serving, connecting);
+    scene.cluster.nodes[0].gateway.instances().remove(instance);
+    drop(server);
+    assert_eq!(done(stream.read(&mut [0])).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+}
+
+#[tokio::test]
 async fn an_instance_sleeps_under_idle_connections_but_not_during_a_query() {
     let Scene { cluster, instance, gate } = &Scene::start(|_| {}).await;
     let pauser = sleep_only(cluster);

@@ -98,7 +98,8 @@ impl Checks {
                 activity.pass(side, &buffer).await?;
             }
             if length == 0 {
-                return to.shutdown().await;
+                // The kernel closes the connections of a server that is killed.
+                return if self.removal.is_cancelled() { Err(stopped()) } else { to.shutdown().await };
             }
             to.write_all(&buffer).await?;
             to.flush().await?;
