@@ -5,12 +5,14 @@ use muster_core::ClusterState;
 use muster_core::functions::{CRASH_LOOP_AFTER, Function};
 use muster_core::ids::FunctionName;
 use muster_core::instances::{Phase, Trigger};
+use muster_core::notifications::Topic;
 use muster_core::units::{Millis, Timestamp};
 use muster_util::time::time;
 
 use crate::app::App;
 
 pub(crate) const NOT_RUNNING: &str = "not_running";
+pub(super) const DEPLOYMENT_FAILED: &str = "deployment_failed";
 pub(super) const DEAD_LETTERS: &str = "dead_letters";
 /// A version that has failed to start only once or twice gets this long for its next attempt.
 const NEXT_ATTEMPT_WITHIN: Millis = Millis::from_secs(30);
@@ -43,27 +45,31 @@ fn failed_start(
 ) -> Option<ClusterProblem> {
     let current = function.current();
     let number = current.number;
-    if function.health.consecutive_failures == 0 && !current.release.has_failed() {
+    let has_failed = function.health.consecutive_failures > 0;
+    let keeps_crashing = keeps_crashing(state, name, function, now);
+    if !has_failed && !keeps_crashing && !current.release.has_failed() {
         return None;
     }
     let health = state.called(&name.clone().into(), now)?.health;
     let serving = state.serving_fallback(name).map(|earlier| format!(", so version {earlier} serves"));
     let end = format!("{}. See `muster logs {name}`", serving.unwrap_or_default());
+    let about = format!("version {number}");
     let failed_deployment = |why: String| {
         let message = format!("the deployment of `{name}` has failed: {why}{end}");
-        ClusterProblem::warning("deployment_failed", None, message).about(format_args!("version {number}"))
+        ClusterProblem::warning(DEPLOYMENT_FAILED, None, message).about(&about)
     };
     let has_had_its_attempts = health.is_crash_loop()
         || function.has_yielded()
+        || state.history.is_open(&Topic::of_problem(DEPLOYMENT_FAILED, None, Some(name.clone()), &about))
         || health.last_failure_at + NEXT_ATTEMPT_WITHIN <= now;
     if current.release.has_failed() {
         Some(failed_deployment(format!("the release command of version {number} has failed")))
-    } else if !current.has_worked && has_had_its_attempts {
+    } else if has_failed && !current.has_worked && has_had_its_attempts {
         Some(failed_deployment(format!("version {number} fails to start")))
     } else if health.is_crash_loop() {
         let message = format!("function `{name}` is in a crash loop: version {number} fails to start{end}");
         Some(ClusterProblem::warning("crash_loop", None, message))
-    } else if keeps_crashing(state, name, function, now) {
+    } else if keeps_crashing {
         let message = format!("function `{name}` is in a crash loop: its instances keep exiting{end}");
         Some(ClusterProblem::warning("crash_loop", None, message))
     } else {
@@ -71,12 +77,12 @@ fn failed_start(
     }
 }
 
-/// The function's health forgets a crash as soon as the replacement has run for some seconds.
+/// The function's health forgets a crash as soon as the replacement has run for some seconds, or is stopped.
 fn keeps_crashing(state: &ClusterState, name: &FunctionName, function: &Function, now: Timestamp) -> bool {
     let is_recent = |at: Timestamp| now < at + CRASHES_WITHIN;
     let current = function.current();
     // Other functions have instances only for requests, whose failures are a problem of their own.
-    if current.spec.scaling.min == 0 || !is_recent(function.health.last_failure_at) {
+    if current.spec.scaling.min == 0 {
         return false;
     }
     let callee = name.clone().into();

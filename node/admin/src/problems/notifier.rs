@@ -49,7 +49,7 @@ const SENT_AT_ONCE: [&str; 9] = [
 ];
 
 /// A function that does not run has one of these at a time.
-const STANDSTILLS: [&str; 3] = [functions::NOT_RUNNING, "crash_loop", "deployment_failed"];
+const STANDSTILLS: [&str; 3] = [functions::NOT_RUNNING, "crash_loop", functions::DEPLOYMENT_FAILED];
 
 /// It exists for one term.
 #[derive(Debug, Default)]
