@@ -274,6 +274,41 @@ async fn a_first_start_that_fails_begins_again_from_nothing() {
     desk.await_line("db", "kept: customers orders").await;
 }
 
+#[test(needs(PYTHON))]
+async fn a_first_start_that_fails_begins_again_from_what_its_release_has_left() {
+    let desk = Desk::with_defaults().await;
+    let volume = "volumes = [{ name = 'data', path = 'data', size_mb = 16 }]";
+    for (release, load) in [("touch data/halves; false", "pass"), ("touch data/schemas", "exit(1)")] {
+        write_database(&desk, "db", load, &format!("release = '{release}'\n{volume}"));
+        desk.shell("! muster up db");
+    }
+    write_database(&desk, "db", "pass", volume);
+    desk.shell("muster up db");
+    desk.await_line("db", "tables: orders schemas").await;
+}
+
+#[test(slow, needs(PYTHON))]
+#[ignore = "left to .ci/full: waits for real time"]
+async fn progress_excuses_a_failing_health_command_and_the_checks_themselves_do_not() {
+    let desk = Desk::with_defaults().await;
+    let working = "for n in $(seq 320); do echo row $n; sleep 1; done; touch done; sleep 9999";
+    let check = "health_command = ['sh', '-c', 'seq 2000000 | wc -l; test -e done']";
+    for (name, line) in [("working", working), ("stuck", "sleep 9999")] {
+        let server = format!("python3 server.py & {line}");
+        let spec = format!("command = ['sh', '-c', '{server}']\nvolumes = []\nscaling.min = 1\n{check}");
+        desk.write(name, &[("function.toml", &spec), ("server.py", SERVER)]);
+        desk.shell(&format!("muster deploy {name}"));
+    }
+    let are_decided = || async {
+        let working = desk.cluster.instances_ever("working").await?;
+        assert!(working.len() <= 1, "{working:?}");
+        ensure!(working.first().is_some_and(|it| it.phase == "ready"));
+        ensure!(desk.cluster.instances_ever("stuck").await?.iter().any(|it| it.phase == "failed"));
+        Ok(())
+    };
+    until_within("one is ready, and one has failed", Duration::from_secs(420), are_decided).await.unwrap();
+}
+
 #[test(slow, needs(PYTHON))]
 #[ignore = "left to .ci/full: waits for real time"]
 async fn a_start_goes_on_for_as_long_as_it_works() {
@@ -359,6 +394,9 @@ async fn follow_health_command(engine: Engine) {
     };
     until_within("it is replaced", Duration::from_secs(90), is_replaced).await.unwrap();
     desk.await_line("web", "`health_command` keeps failing: it exited with code 2: ls:").await;
+    assert!(
+        desk.shell("COLUMNS=500 muster events").0.contains("is replaced: its `health_command` keeps failing")
+    );
 
     let spec = format!("{SERVER_SPEC}health_command = ['missing']\nstartup_timeout_ms = 3000");
     desk.write("typo", &[("function.toml", &spec), ("server.py", SERVER)]);

@@ -52,7 +52,10 @@ pub fn burst_charges(instance: &Instance, ended_at: Timestamp) -> Vec<Charge> {
     let Some(ready_at) = instance.ready_at else { return Vec::new() };
     // An instance that failed, was lost, sick or moved did not end because the burst was over.
     let scaled_back = match instance.phase {
-        Phase::Stopped => !matches!(instance.drain_reason, Some(DrainReason::Sick | DrainReason::Spread)),
+        Phase::Stopped => !matches!(
+            instance.drain_reason,
+            Some(DrainReason::Sick | DrainReason::Unhealthy | DrainReason::Spread)
+        ),
         phase => phase == Phase::Ready && instance.sleep.is_asleep(),
     };
     if !caused || !scaled_back || ended_at.since(ready_at) >= SHORT_LIVED {

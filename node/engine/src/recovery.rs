@@ -14,6 +14,7 @@ use crate::procfs;
 use crate::readiness::ATTEMPT_MAX;
 
 const PAUSE: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 struct Database {
     programs: &'static [&'static str],
@@ -40,25 +41,37 @@ impl Database {
 
     /// Only a refusal counts, so a server that demands TLS or a password is ready.
     async fn recovers(&self, addr: SocketAddr) -> bool {
-        self.reply(addr).await.windows(self.refusal.len()).any(|part| part == self.refusal)
+        let reply = self.reply(addr).await.unwrap_or_default();
+        reply.windows(self.refusal.len()).any(|part| part == self.refusal)
     }
 
-    async fn reply(&self, addr: SocketAddr) -> Vec<u8> {
-        let mut reply = Vec::with_capacity(1024);
+    /// Empty if it closes the connection, as a server that expects TLS does. `None` if it does nothing.
+    async fn reply(&self, addr: SocketAddr) -> Option<Vec<u8>> {
         let exchange = async {
-            let mut stream = TcpStream::connect(addr).await?;
-            stream.write_all(self.question).await?;
-            stream.read_buf(&mut reply).await
+            let mut stream = TcpStream::connect(addr).await.ok()?;
+            let mut reply = Vec::with_capacity(1024);
+            if stream.write_all(self.question).await.is_ok() {
+                let _may_be_reset = stream.read_buf(&mut reply).await;
+            }
+            Some(reply)
         };
-        let _judged_by_what_has_arrived = timeout(ATTEMPT_MAX, exchange).await;
-        reply
+        timeout(ATTEMPT_MAX, exchange).await.ok()?
     }
 }
 
-/// Whether the database at `addr` replies to a new connection. `None` for any other server.
+async fn database_of(engine: &dyn Engine, instance: InstanceId) -> Option<&'static Database> {
+    Database::among(&engine.processes(instance).await?.pids)
+}
+
+/// Whether the database at `addr` reacts to a new connection. `None` for any other server.
 pub async fn answers(engine: &dyn Engine, instance: InstanceId, addr: SocketAddr) -> Option<bool> {
-    let database = Database::among(&engine.processes(instance).await?.pids)?;
-    Some(!database.reply(addr).await.is_empty())
+    Some(database_of(engine, instance).await?.reply(addr).await.is_some())
+}
+
+/// Whether a database at `addr` says that it is reading its files.
+pub async fn recovers(engine: &dyn Engine, instance: InstanceId, addr: SocketAddr) -> bool {
+    let Some(database) = database_of(engine, instance).await else { return false };
+    database.recovers(addr).await
 }
 
 /// Waits until the database that listens at `addr` takes queries. Returns at once for any other server.
@@ -71,14 +84,30 @@ pub async fn wait_for_database(
     addr: SocketAddr,
     deadline: Instant,
 ) -> Result<(), String> {
-    let Some(database) = engine.processes(instance).await.and_then(|it| Database::among(&it.pids)) else {
-        return Ok(());
-    };
+    let Some(database) = database_of(engine, instance).await else { return Ok(()) };
+    let began = Instant::now();
     while database.recovers(addr).await {
         if Instant::now() + PAUSE >= deadline {
             return Err("the database still recovers; raise `startup_timeout_ms`".to_owned());
         }
-        sleep(PAUSE).await;
+        // PostgreSQL logs each refusal.
+        sleep((began.elapsed() / 16).clamp(PAUSE, PAUSE_MAX)).await;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_server_that_closes_the_connection_does_not_hang() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        let closing = async { drop(listener.accept().await) };
+        assert_eq!(tokio::join!(DATABASES[1].reply(addr), closing).0, Some(Vec::new()));
+        assert_eq!(DATABASES[1].reply(addr).await, None, "nobody accepts");
+    }
 }

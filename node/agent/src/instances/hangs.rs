@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_core::functions::Spec;
+use muster_core::functions::{STARTUP_TIMEOUT_MAX, Spec};
 use muster_core::ids::InstanceId;
-use muster_core::instances::{Instance, Phase};
+use muster_core::instances::{Command, DrainReason, Instance, Phase};
 use muster_engine::health::Health;
 use muster_engine::{Engine, recovery};
 use muster_net::tasks::{every, jittered};
@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::actions;
 use super::context::Context;
-use super::progress::{self, Progress};
+use super::progress::{self, Effort, Progress};
 use super::startup::Failure;
 
 const CHECK_EVERY: Duration = Duration::from_secs(10);
@@ -59,10 +59,17 @@ pub(super) async fn run(context: Arc<Context>) {
 
 async fn watch(context: Arc<Context>, id: InstanceId, instance: Arc<Instance>, spec: Arc<Spec>) {
     let Some(engine) = actions::engine(&context, instance.engine).cloned() else { return };
-    let failure = match &spec.app.health_command {
-        Some(command) => until_unhealthy(&context, engine.as_ref(), id, command).await,
-        None => until_silent(&context, engine.as_ref(), id).await,
-    };
+    if let Some(command) = &spec.app.health_command {
+        let how = until_unhealthy(&context, engine.as_ref(), id, command).await;
+        let reason = DrainReason::Unhealthy;
+        engine.remark(id, format!("the instance is replaced: {reason}: {how}"));
+        // It may still be able to save its data, so it gets an orderly stop. That ends this task.
+        loop {
+            actions::mark(&context, Command::Drain { instance: id, reason });
+            sleep(progress::LOOK_EVERY).await;
+        }
+    }
+    let failure = until_silent(&context, engine.as_ref(), id).await;
     engine.remark(id, format!("the instance is replaced: {}", failure.reason));
     // In a task of its own, because this one ends with the instance's phase.
     tokio::spawn(
@@ -70,27 +77,32 @@ async fn watch(context: Arc<Context>, id: InstanceId, instance: Arc<Instance>, s
     );
 }
 
+/// Returns how the last check has failed.
 async fn until_unhealthy(
     context: &Context,
     engine: &dyn Engine,
     id: InstanceId,
     command: &[String],
-) -> Failure {
-    let is_paused = || context.gateway.instances().may_be_paused(id);
+) -> String {
+    let host = context.gateway.instances();
     let mut failing: Option<(Instant, u32)> = None;
     loop {
         sleep(jittered(CHECK_EVERY)).await;
-        let health = if is_paused() { Health::Unknown } else { engine.check_health(id, command).await };
+        let health =
+            if host.may_be_paused(id) { Health::Unknown } else { engine.check_health(id, command).await };
         match health {
-            Health::Failed(how) if !is_paused() => {
+            Health::Failed(how) if !host.may_be_paused(id) => {
                 let (since, count) = failing.get_or_insert((Instant::now(), 0));
                 *count += 1;
+                // A database that recovers would only begin again.
+                if since.elapsed() < STARTUP_TIMEOUT_MAX.to_duration()
+                    && let Some(addr) = host.address(id)
+                    && recovery::recovers(engine, id, addr).await
+                {
+                    *count = 0;
+                }
                 if *count >= FAILURES_MAX && since.elapsed() >= FAILING_MAX {
-                    let observed = "its `health_command` keeps failing";
-                    return Failure {
-                        reason: format!("{observed}: {how}"),
-                        observed: Some(observed.to_owned()),
-                    };
+                    return how;
                 }
             }
             _ => failing = None,
@@ -113,7 +125,7 @@ async fn until_silent(context: &Context, engine: &dyn Engine, id: InstanceId) ->
             }
             if now.answers != before.answers
                 || host.may_be_paused(id)
-                || progress.has_advanced(engine, id).await
+                || progress.look(engine, id).await != Effort::None
             {
                 break;
             }

@@ -15,6 +15,15 @@ const CPU_MIN_US: u64 = 40_000;
 const IO_MIN_BYTES: u64 = 64 << 10;
 const WRITTEN_MIN_BYTES: u64 = 32;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Effort {
+    None,
+    /// It has printed, or written a little. Some servers do so while they are idle.
+    Light,
+    /// It has used the CPU, or read or written much.
+    Heavy,
+}
+
 /// What the instance had done at the last look.
 #[derive(Default)]
 pub(super) struct Progress {
@@ -26,22 +35,27 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// Whether it has used the CPU, read, written or printed since the last look.
-    pub(super) async fn has_advanced(&mut self, engine: &dyn Engine, id: InstanceId) -> bool {
+    /// What it has done since the last look.
+    pub(super) async fn look(&mut self, engine: &dyn Engine, id: InstanceId) -> Effort {
         let output = self.hasher.hash_one(engine.output(id).await.unwrap_or_default());
         let has_printed = self.output.replace(output).is_some_and(|before| before != output);
-        let Some(activity) = engine.activity(id).await else { return has_printed };
+        let by_output = if has_printed { Effort::Light } else { Effort::None };
+        let Some(activity) = engine.activity(id).await else { return by_output };
         let threads = || activity.threads.values();
         // The sums fall when a process ends.
-        let has_grown =
-            |last: &mut u64, now: u64, least: u64| std::mem::replace(last, now).abs_diff(now) >= least;
-        let signs = [
-            has_grown(&mut self.cpu_us, activity.cpu.used_us, CPU_MIN_US),
-            has_grown(&mut self.io_bytes, threads().map(|it| it.io_bytes).sum(), IO_MIN_BYTES),
-            has_grown(&mut self.written_bytes, threads().map(|it| it.written_bytes).sum(), WRITTEN_MIN_BYTES),
-            has_printed,
-        ];
-        signs.contains(&true)
+        let grown = |last: &mut u64, now: u64, least: u64, effort| {
+            if std::mem::replace(last, now).abs_diff(now) >= least { effort } else { Effort::None }
+        };
+        let written_bytes = threads().map(|it| it.written_bytes).sum();
+        by_output
+            .max(grown(&mut self.written_bytes, written_bytes, WRITTEN_MIN_BYTES, Effort::Light))
+            .max(grown(
+                &mut self.io_bytes,
+                threads().map(|it| it.io_bytes).sum(),
+                IO_MIN_BYTES,
+                Effort::Heavy,
+            ))
+            .max(grown(&mut self.cpu_us, activity.cpu.used_us, CPU_MIN_US, Effort::Heavy))
     }
 }
 

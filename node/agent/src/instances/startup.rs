@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::actions::{engine, engine_of, mark};
 use super::context::Context;
-use super::progress::{self, Progress};
+use super::progress::{self, Effort, Progress};
 use super::{found_ports, millis_since, probe};
 
 /// When a starting instance is first observed. Most instances are ready before that.
@@ -34,9 +34,11 @@ const MEASURE_EVERY: Duration = Duration::from_millis(100);
 /// Each look at an instance's sockets walks the host's whole table of connections, which slows down its start. Tenants start
 /// often, so theirs begins late, unless this host has had to search for the version's server before.
 const TENANT_SEARCH_AFTER: Duration = Duration::from_secs(1);
-const CHECK_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The checks themselves look like progress, so progress excuses a `health_command` that fails only for this long.
-const UNHEALTHY_MAX: Duration = Duration::from_secs(240);
+const CHECK_PAUSE_MAX: Duration = Duration::from_secs(15);
+/// Checks look like progress. Once a `health_command` has failed for this long, they are rare, and only what happens between them counts.
+const CHECKS_RARE_AFTER: Duration = Duration::from_secs(240);
+/// A server on localhost that has only logged for this long is not initializing a database.
+const LIGHT_WORK_MAX: Duration = Duration::from_secs(240);
 /// For this long, a first start on a new volume may be silent before it listens: a dump may wait for a lock or a download.
 const FIRST_START_QUIET: Duration = Duration::from_secs(240);
 
@@ -75,6 +77,9 @@ pub(super) struct Startup<'c> {
     addr: Mutex<Option<SocketAddr>>,
     /// When its program was last seen working.
     worked_at: Mutex<Option<Instant>>,
+    worked_heavily_at: Mutex<Option<Instant>>,
+    /// When its last `health_command` ended. `None` while one runs.
+    checked_at: Mutex<Option<Instant>>,
     /// How its `health_command` has failed last. It may quote output.
     unhealthy: Mutex<Option<String>>,
 }
@@ -105,6 +110,8 @@ impl<'c> Startup<'c> {
             limit,
             addr: Mutex::default(),
             worked_at: Mutex::default(),
+            worked_heavily_at: Mutex::default(),
+            checked_at: Mutex::default(),
             unhealthy: Mutex::default(),
         }
     }
@@ -179,13 +186,16 @@ impl<'c> Startup<'c> {
         if !self.instance.phase.is_launching() {
             return;
         }
+        let began = Instant::now();
         loop {
+            *self.checked_at.lock() = None;
             *self.unhealthy.lock() = match engine.check_health(self.id, command).await {
                 Health::Passed => break,
                 Health::Failed(how) => Some(how),
                 Health::Unknown => Some("it cannot be run".to_owned()),
             };
-            sleep((self.began.elapsed() / 8).clamp(MEASURE_EVERY, CHECK_PAUSE_MAX)).await;
+            *self.checked_at.lock() = Some(Instant::now());
+            sleep((began.elapsed() / 16).clamp(MEASURE_EVERY, CHECK_PAUSE_MAX)).await;
         }
         *self.unhealthy.lock() = None;
     }
@@ -210,7 +220,11 @@ impl<'c> Startup<'c> {
             }
             Some(_) => Duration::ZERO,
         };
-        let server = search.find(&|| self.quiet_for() >= quiet).await;
+        let is_quiet = || {
+            self.quiet_for() >= quiet
+                || self.worked_heavily_at.lock().unwrap_or(self.began).elapsed() >= LIGHT_WORK_MAX
+        };
+        let server = search.find(&is_quiet).await;
         self.launched_at(server.listener);
         let port = server.listener.port();
         if search.known != Some(port) {
@@ -265,15 +279,23 @@ impl<'c> Startup<'c> {
         let mut unhealthy_since = None;
         let mut progress = Progress::default();
         loop {
+            let looked_at = Instant::now();
             sleep(progress::LOOK_EVERY).await;
             let addr = *self.addr.lock();
             let Some((engine, addr)) = engine(context, instance.engine).zip(addr) else { continue };
-            let mut has_worked = progress.has_advanced(engine.as_ref(), id).await;
+            let effort = progress.look(engine.as_ref(), id).await;
+            if effort == Effort::Heavy {
+                *self.worked_heavily_at.lock() = Some(Instant::now());
+            }
+            let mut has_worked = effort != Effort::None;
             if let Some(path) = path {
                 has_worked = has_worked && !progress::rejects_probe(engine.as_ref(), addr, path).await;
             }
-            if self.unhealthy.lock().is_some() {
-                has_worked &= unhealthy_since.get_or_insert_with(Instant::now).elapsed() < UNHEALTHY_MAX;
+            if self.unhealthy.lock().is_some()
+                && unhealthy_since.get_or_insert_with(Instant::now).elapsed() >= CHECKS_RARE_AFTER
+            {
+                // The server may log a check a moment later.
+                has_worked &= self.checked_at.lock().is_some_and(|at| at + progress::LOOK_EVERY < looked_at);
             }
             if has_worked {
                 *self.worked_at.lock() = Some(Instant::now());

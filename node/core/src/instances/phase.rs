@@ -121,6 +121,8 @@ pub enum DrainReason {
     Stopped,
     /// It still worked on a job that was cancelled.
     CancelledJob,
+    /// Its `health_command` keeps failing.
+    Unhealthy,
 }
 
 impl fmt::Display for DrainReason {
@@ -143,6 +145,7 @@ impl fmt::Display for DrainReason {
             DrainReason::Handover => "its successor takes over its files",
             DrainReason::Stopped => "it was stopped on request",
             DrainReason::CancelledJob => "it still worked on a job that was cancelled",
+            DrainReason::Unhealthy => "its `health_command` keeps failing",
             DrainReason::Unsupervised => {
                 "it may still run an async invocation from before its node restarted"
             }

@@ -5,8 +5,8 @@ use crate::accounts::Caller;
 use crate::audit::{Change, Concern};
 use crate::calls::{MISSED_AFTER, ScheduleKey};
 use crate::history::{Event, Kind};
-use crate::ids::{FunctionName, NodeId};
-use crate::instances::Instance;
+use crate::ids::{FunctionName, InstanceId, NodeId};
+use crate::instances::{DrainReason, Instance, Phase};
 use crate::nodes::{self, Condition};
 use crate::units::Timestamp;
 use crate::version::SAFE_DEFAULTS_SINCE;
@@ -104,6 +104,19 @@ impl ClusterState {
         let message =
             format!("an instance of `{function}` on node {node} has failed{}", why.unwrap_or_default());
         self.note(Event::new(at, Kind::Failure, "instance_failed", message).of(function).on(*node));
+    }
+
+    /// For an instance that is about to drain.
+    pub(super) fn note_replacement(&mut self, id: InstanceId, reason: DrainReason) {
+        if matches!(reason, DrainReason::Sick | DrainReason::Unhealthy | DrainReason::Overrun)
+            && let Some(Instance { function, node, phase: Phase::Ready, .. }) =
+                self.instances.get(id).map(|it| &**it)
+        {
+            let message = format!("an instance of `{function}` on node {node} is replaced: {reason}");
+            self.note(
+                Event::new(self.clock, Kind::Failure, "instance_replaced", message).of(function).on(*node),
+            );
+        }
     }
 
     pub(super) fn note_late_run(&mut self, key: &ScheduleKey, due: Timestamp, runs: bool) {

@@ -39,6 +39,9 @@ impl ClusterState {
     }
 
     pub(super) fn instances_command(&mut self, command: &Command) -> CommandResult {
+        if let Command::Drain { instance, reason } = command {
+            self.note_replacement(*instance, *reason);
+        }
         match command {
             Command::Place { instance, function, version, node, cause, by_version, tenant } => {
                 let named = by_version.then_some(*version);
@@ -53,7 +56,10 @@ impl ClusterState {
             Command::Drain {
                 instance,
                 reason:
-                    reason @ (DrainReason::Overrun | DrainReason::Unsupervised | DrainReason::CancelledJob),
+                    reason @ (DrainReason::Overrun
+                    | DrainReason::Unsupervised
+                    | DrainReason::CancelledJob
+                    | DrainReason::Unhealthy),
             } => self.drain_and_record(*instance, *reason, &reason.to_string()),
             Command::Drain { instance, reason } => self.drain(*instance, *reason),
             Command::Stop { instance } => self.stop_instance(*instance),

@@ -24,7 +24,7 @@ pub(super) fn instance(command: &instances::Command, is_requested: bool) -> Fact
             R::Unsupervised => Version(3),
             R::Sick | R::Spread => SIGNALS_SINCE,
             R::Volume => crate::volumes::VOLUMES_SINCE,
-            R::Handover | R::Stopped | R::CancelledJob => SAFE_DEFAULTS_SINCE,
+            R::Handover | R::Stopped | R::CancelledJob | R::Unhealthy => SAFE_DEFAULTS_SINCE,
             R::TenantDeleted | R::GaveWay => crate::tenants::TENANTS_SINCE,
         }),
         C::MarkStarting { .. } | C::MarkReady { .. } | C::MarkFailed { .. } => of_nodes(FIRST),
