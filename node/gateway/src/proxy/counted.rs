@@ -339,7 +339,8 @@ impl CountedResponse {
     }
 
     pub(crate) fn size_hint(&self) -> SizeHint {
-        if self.filter.is_some() || self.affording.is_some() {
+        let is_cut = matches!(self.ahead.back(), Some(Some(Err(_))));
+        if self.filter.is_some() || self.affording.is_some() || is_cut {
             return SizeHint::default();
         }
         let left = self.incoming.as_ref().and_then(|it| it.size_hint().exact());
