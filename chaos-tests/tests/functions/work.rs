@@ -297,7 +297,7 @@ async fn progress_excuses_a_failing_health_command_and_the_checks_themselves_do_
         let server = format!("python3 server.py & {line}");
         let spec = format!("command = ['sh', '-c', '{server}']\nvolumes = []\nscaling.min = 1\n{check}");
         desk.write(name, &[("function.toml", &spec), ("server.py", SERVER)]);
-        desk.shell(&format!("muster deploy {name}"));
+        desk.shell(&format!("muster deploy {name} --package"));
     }
     let are_decided = || async {
         let working = desk.cluster.instances_ever("working").await?;

@@ -107,6 +107,10 @@ const APP_WITH_VOLUME: Step = Deploy(
     "command = ['sh']\nprotocol = 'stdio'\nscaling.min = 1\nvolumes = [{ name = 'data', path = 'data', size_mb = 16 }]",
     "--wait",
 );
+const APP_WITH_SNAPSHOTS: Step = Deploy(
+    "command = ['sh']\nprotocol = 'stdio'\nscaling.min = 1\nvolumes = [{ name = 'data', path = 'data', size_mb = 16, durability = 'snapshot' }]",
+    "--wait",
+);
 /// The tenant `a` does not start while the file `broken-a` exists.
 const APP_WITH_TENANTS: Step = Deploy(
     "command = ['sh', '-c', 'test ! -e $PWD/broken-\\$MUSTER_TENANT && exec $(command -v faulty)']\n\
@@ -190,7 +194,7 @@ pub(super) const FUNCTIONS_AND_ACCOUNTS: &[Row] = &[
     },
     Row {
         code: "volume_unsaved",
-        setup: &[APP_WITH_VOLUME],
+        setup: &[APP_WITH_SNAPSHOTS],
         // A snapshot takes paths of at most 100 levels.
         cause: &[Run("ann invoke app -d \"mkdir -p data/$(seq -s / 101)\"; ! ann volume snapshot app")],
         cure: &[Run("ann invoke app -d 'rm -r data/1'; ann volume snapshot app")],
@@ -198,7 +202,7 @@ pub(super) const FUNCTIONS_AND_ACCOUNTS: &[Row] = &[
     },
     Row {
         code: "volume_stranded",
-        setup: &[APP_WITH_VOLUME],
+        setup: &[APP_WITH_SNAPSHOTS],
         cause: &[Kill(1), Run("mv node1/volumes unmounted"), Start],
         cure: &[Run("ann volume restore app --accept-loss")],
         ..OF_OWNER
