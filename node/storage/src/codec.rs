@@ -104,6 +104,11 @@ pub fn decode<T: DeserializeOwned>(formats: &[u8], limit: usize, bytes: &[u8]) -
     }
 }
 
+/// Whether these bytes have this format, in any layout.
+pub fn has_format(format: u8, bytes: &[u8]) -> bool {
+    bytes.first().is_some_and(|first| first & !HAS_LAYOUT == format)
+}
+
 /// Decodes the first fields of a value and ignores the others.
 ///
 /// # Errors

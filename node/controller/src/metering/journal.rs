@@ -82,9 +82,10 @@ pub async fn inherit(old: NodeId, from: &Journal, to: &Journal) -> anyhow::Resul
 
 /// A record in the journal of `owner`, with the node that recorded it.
 fn decode(owner: NodeId, record: &[u8]) -> Result<(NodeId, Batch), codec::CodecError> {
-    match record.first() {
-        Some(&INHERITED_FORMAT) => codec::decode(&[INHERITED_FORMAT], muster_storage::RECORD_MAX, record),
-        _ => Ok((owner, codec::decode(&[FORMAT], muster_storage::RECORD_MAX, record)?)),
+    if codec::has_format(INHERITED_FORMAT, record) {
+        codec::decode(&[INHERITED_FORMAT], muster_storage::RECORD_MAX, record)
+    } else {
+        Ok((owner, codec::decode(&[FORMAT], muster_storage::RECORD_MAX, record)?))
     }
 }
 
@@ -96,6 +97,8 @@ fn command(owner: NodeId, record: &[u8]) -> Command {
 
 #[cfg(test)]
 mod tests {
+    use muster_core::ids::InstanceId;
+    use muster_core::units::Timestamp;
     use muster_storage::{Memory, Store};
 
     use super::*;
@@ -111,5 +114,24 @@ mod tests {
         let (_, inherited) = third.pending(1).unwrap().remove(0);
         assert_eq!(inherited, [2, 1, 7, 9, 0]);
         assert_eq!(command(NodeId(5), &inherited), command(NodeId(1), &recorded));
+    }
+
+    #[tokio::test]
+    async fn so_do_rows_with_fields_of_later_versions() {
+        let [first, second] = [(); 2].map(|()| Store::in_memory(&Memory::new()).unwrap().journal());
+        let row = UsageRow::new(
+            "ann".parse().unwrap(),
+            "f".parse().unwrap(),
+            InstanceId(1),
+            None,
+            Timestamp(60_000),
+        );
+        let recorded =
+            codec::encode(FORMAT, &Batch { incarnation: Incarnation(7), number: 9, rows: vec![row] })
+                .unwrap();
+        assert_ne!(recorded[0], FORMAT, "it has a layout");
+        first.append(recorded.clone()).await.unwrap();
+        inherit(NodeId(1), &first, &second).await.unwrap();
+        assert_eq!(command(NodeId(5), &second.pending(1).unwrap()[0].1), command(NodeId(1), &recorded));
     }
 }
