@@ -12,6 +12,7 @@ use super::history::Entry;
 use super::instance_counts::InstanceCounts;
 use super::jobs::Job;
 use super::machine::Machine;
+use super::op::{Mode, Op};
 use super::plan::{Plan, Role};
 use super::status::StatusSample;
 use super::tenants::history::TenantHistory;
@@ -57,6 +58,12 @@ impl Bounds {
     /// The longest time that a client waits for an invocation.
     pub fn invocation_ms(&self) -> u64 {
         self.timeout_ms + self.margin_ms
+    }
+
+    /// The same for an operation. One that hangs uses its whole timeout, which begins only after its wait for an instance.
+    pub fn limit_ms(&self, op: &Op) -> u64 {
+        let hangs = matches!(op, Op::Invoke { mode: Mode::Hang, .. });
+        self.invocation_ms() + if hangs { self.timeout_ms } else { 0 }
     }
 
     /// The longest time without a write during a fault. As documented, a leader that cannot commit gives way within 5 s.

@@ -137,7 +137,7 @@ async fn on(
     let nemesis = nemesis::run(context.clone(), &plan);
     let (affected, ()) = tokio::join!(nemesis, tokio::time::sleep(Duration::from_secs(plan.seconds)));
     let busy_until_us = context.recorder.now_us();
-    let stop_limit = Duration::from_millis(bounds.invocation_ms()) + STEP_LIMIT;
+    let stop_limit = Duration::from_millis(bounds.invocation_ms() + bounds.timeout_ms) + STEP_LIMIT;
     let seen = within(stop_limit, workload.stop()).await.context("the workload has failed")?;
     let (affected, (liveness, final_state)) = match affected {
         Ok(affected) => (affected, end(&context, &plan, &executions).await?),

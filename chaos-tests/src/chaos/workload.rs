@@ -66,7 +66,7 @@ impl RunContext {
     /// If it cannot be recorded.
     pub async fn act(&self, worker: u64, node: u64, op: &Op, limit: Option<Duration>) -> Result<Outcome> {
         let id = self.recorder.begin(worker, node, op)?;
-        let wait = Duration::from_millis(self.bounds.invocation_ms());
+        let wait = Duration::from_millis(self.bounds.limit_ms(op));
         let outcome = execute(&self.cluster, &self.keys, node, id, op, limit, wait).await?;
         self.recorder.end(id, outcome.clone())?;
         Ok(outcome)

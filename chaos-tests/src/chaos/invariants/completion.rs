@@ -41,7 +41,7 @@ impl Invariant for Completion {
             let cut =
                 job.runs.iter().filter(|run| !run.is_finished && !is_excused(run.began_us, run.alive_us));
             let (allowed, must_succeed) = match job.kind {
-                Kind::Long { is_cancelled, .. } => (0, !is_cancelled),
+                Kind::Long { is_cancelled, .. } => (usize::from(is_cancelled), !is_cancelled),
                 Kind::Bystander => (1, failures.gaps(0, u64::MAX) == [(0, u64::MAX)]),
                 Kind::Poison => continue,
             };
@@ -95,6 +95,8 @@ pub(super) mod tests {
             (LONG, &once, None, false),
             (LONG, &once, Some(Layer::Members), false),
             (LONG, &once, Some(Layer::Process), true),
+            (Kind::Long { key: 0, is_cancelled: true }, &once[..1], None, true),
+            (Kind::Long { key: 0, is_cancelled: true }, &twice[..2], None, false),
             (Kind::Bystander, &once, None, true),
             (Kind::Bystander, &twice, None, false),
             (Kind::Bystander, &once[..1], None, false),

@@ -94,7 +94,7 @@ fn problems(
         }
         return problems;
     }
-    let limit_us = run.bounds.invocation_ms() * 1_000;
+    let limit_us = run.bounds.limit_ms(&entry.op) * 1_000;
     if waited_us > limit_us && !disturbed {
         problems.push("exceeded its deadline");
     }
