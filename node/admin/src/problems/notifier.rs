@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use muster_api::ClusterProblem;
 use muster_core::accounts::Right;
 use muster_core::history::{self, Event, OPEN_MAX};
-use muster_core::ids::{AccountName, NodeId};
+use muster_core::ids::{AccountName, FunctionName, NodeId};
 use muster_core::nodes::{Condition, Node};
 use muster_core::notifications::{Channel, Command, Kind, TOPICS_MAX, Topic};
 use muster_core::units::{Millis, Timestamp};
@@ -247,12 +247,22 @@ fn address(state: &ClusterState, problems: Vec<ClusterProblem>, now: Timestamp) 
     addressed
 }
 
-/// A node that is down, or has just started, lists none of the problems that only it can find.
+/// A node that is down, or has just started, lists none of the problems that only it can find. Nor has a function
+/// any while a new version makes its first start.
 fn is_unobserved(state: &ClusterState, topic: &Topic, now: Timestamp) -> bool {
     let is_absence = matches!(topic.code(), Some(ClusterProblem::NODE_DOWN | ClusterProblem::NODE_SILENT));
     let node = topic.node().and_then(|id| state.nodes.get(NodeId(id)));
     let is_away = |node: &Node| node.condition == Condition::Down || now < node.changed_at + FOUND_WITHIN;
-    !is_absence && topic.function.is_none() && node.is_some_and(is_away)
+    let is_on_trial = |name: &FunctionName| {
+        let untried = state.functions.get(name.as_str()).map(|it| it.current()).filter(|it| !it.has_worked);
+        untried.is_some_and(|new| {
+            state.instances.of_function(name.as_str()).any(|(_, it)| it.version == new.number)
+        })
+    };
+    match &topic.function {
+        Some(name) => is_standstill(topic) && is_on_trial(name),
+        None => !is_absence && node.is_some_and(is_away),
+    }
 }
 
 /// The end of a problem is no good news if another has taken its place, as when a low budget is used up.

@@ -20,6 +20,9 @@ const EXTRA_FAILURES: u64 = 3;
 const CALM_STEPS: u64 = 3;
 /// It ends after this time even if there was no request.
 const QUIET_STEPS: u64 = 30;
+/// Silence is no recovery of a function that has failed for so many of its requests: its outage lasts for a day.
+const BROKEN_PERCENT: u64 = 75;
+const BROKEN_STEPS: u64 = 24 * 360;
 /// For how long the success of another caller shows that the suspect's errors are its own.
 const EXCUSED_STEPS: u64 = 90;
 /// For how long a node keeps its copy of a watch. The leader keeps a watch longer, so that no copy revives an outage.
@@ -71,6 +74,9 @@ impl Watch {
         let evidence = self.weigh(step, percent);
         let is_bad = reaches(evidence, percent);
         self.idle = if is_bad || reaches(self.of_suspect(step), percent) { 0 } else { self.idle + 1 };
+        if self.outage().is_some() {
+            self.idle = self.idle.min(QUIET_STEPS);
+        }
         if is_bad && self.suspect != step.worst() {
             self.suspect = step.worst();
             self.excused_for = 0;
@@ -137,7 +143,8 @@ impl Streak {
     /// After how many steps without a bad one it ends.
     fn calm_steps(&self) -> u64 {
         if self.good_steps_after_it == 0 {
-            return QUIET_STEPS;
+            let is_broken = self.is_outage && reaches(self.evidence, BROKEN_PERCENT);
+            return if is_broken { BROKEN_STEPS } else { QUIET_STEPS };
         }
         // With few requests, one success between two failures is no recovery.
         let two_pauses = 2 * (self.last_bad_step - 1) / (self.bad_steps - 1).max(1);
@@ -164,7 +171,9 @@ mod tests {
     const CASES: &[(&str, &[Period], &[usize])] = &[
         ("healthy", &[(50, "a+30 b+30")], &[]),
         ("the only caller fails, and then succeeds", &[(12, "a!30"), (9, "a+30")], &[6, 15]),
-        ("all callers fail, and then leave", &[(12, "a!30 b!3 c!1"), (40, "")], &[6, 42]),
+        ("all callers fail, and then leave", &[(12, "a!30 b!3 c!1"), (8700, "")], &[6, 8652]),
+        ("all callers fail, and one returns", &[(12, "a!30"), (100, ""), (1, "a+1"), (9, "")], &[6, 113]),
+        ("a third fails, and then all leave", &[(12, "a!3 a+6 b!3 b+6 c!3 c+6"), (40, "")], &[6, 42]),
         ("another caller succeeded just before", &[(1, "a!9 b+1"), (11, "a!30")], &[6]),
         ("a request every 20 s", &[(20, "a!1|"), (9, "a+1|")], &[7, 24]),
         ("failures that come and go", &[(6, "a!1"), (60, "a+1|a+1|a!1|a+1|a+1|a+1|a+1|a!1")], &[6]),
