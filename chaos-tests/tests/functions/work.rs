@@ -275,16 +275,34 @@ async fn a_first_start_that_fails_begins_again_from_nothing() {
 }
 
 #[test(needs(PYTHON))]
-async fn a_first_start_that_fails_begins_again_from_what_its_release_has_left() {
+async fn a_first_start_that_fails_begins_again_from_what_commands_have_left() {
     let desk = Desk::with_defaults().await;
     let volume = "volumes = [{ name = 'data', path = 'data', size_mb = 16 }]";
-    for (release, load) in [("touch data/halves; false", "pass"), ("touch data/schemas", "exit(1)")] {
-        write_database(&desk, "db", load, &format!("release = '{release}'\n{volume}"));
-        desk.shell("! muster up db");
-    }
+    write_database(&desk, "db", "exit(1)", &format!("release = 'touch data/schemas'\n{volume}"));
+    desk.shell("! muster up db");
+    write_database(&desk, "db", "pass", &format!("release = 'touch data/keys; false'\n{volume}"));
+    desk.shell("! muster up db");
     write_database(&desk, "db", "pass", volume);
     desk.shell("muster up db");
-    desk.await_line("db", "tables: orders schemas").await;
+    desk.await_line("db", "tables: keys orders schemas").await;
+}
+
+#[test(needs(PYTHON))]
+async fn a_failed_start_keeps_what_it_has_moved_to_a_new_volume() {
+    let desk = Desk::with_defaults().await;
+    let deploy = |line: &str, more: &str| {
+        let volumes = format!("volumes = [{{ name = 'old', path = 'old', size_mb = 16 }}{more}]");
+        let spec = format!("command = ['sh', '-c', '{line}; exec python3 server.py']\n{volumes}");
+        desk.write("web", &[("function.toml", &spec), ("server.py", SERVER)]);
+    };
+    let new = ", { name = 'new', path = 'new', size_mb = 16 }";
+    deploy("test -e old/seen || touch old/seen old/photo", "");
+    desk.shell("muster up web");
+    deploy("mv old/photo new; exit 1", new);
+    desk.shell("! muster up web");
+    deploy("echo found new/*", new);
+    desk.shell("muster up web");
+    desk.await_line("web", "found new/photo").await;
 }
 
 #[test(slow, needs(PYTHON))]

@@ -235,9 +235,7 @@ impl ClusterState {
                 }
             });
         }
-        if instance.is_task {
-            self.keep_writes_of(instance);
-        }
+        self.note_first_use(instance);
     }
 
     /// Whether the files that a lost instance has open are still the current ones.

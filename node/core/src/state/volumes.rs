@@ -111,6 +111,7 @@ impl ClusterState {
                 self.change_volume(volume, |volume, now| {
                     if volume.history.latest().is_none() {
                         volume.add_snapshot(Cause::First, content, now, version);
+                        volume.is_new = may_begin_again;
                         volume.beginning = may_begin_again.then_some(content);
                     }
                     Ok(())

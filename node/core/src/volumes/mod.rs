@@ -274,7 +274,10 @@ pub struct Volume {
     /// volume without a stated size, apart from those of tenants.
     #[serde(with = "Since::<20>")]
     pub is_elastic: bool,
-    /// Its first content, for as long as no instance has been ready with it. A start that fails until then begins again from this.
+    /// Whether no server has been ready with it, and no worker has used it.
+    #[serde(with = "Since::<20>")]
+    pub is_new: bool,
+    /// While it is new, a start that fails begins again from this. `None` while a command may have written more.
     #[serde(with = "Since::<20>")]
     pub beginning: Option<Content>,
 }
@@ -322,6 +325,7 @@ impl Volume {
             is_resize_postponed: false,
             log: None,
             is_elastic: false,
+            is_new: false,
             beginning: None,
         }
     }

@@ -1,8 +1,8 @@
 //! A volume is new until an instance has been ready with it. Databases mark their directory before they load a dump, and would take
 //! half of it for the whole at their next start.
 //!
-//! **Invariant.** Nobody has seen the writes that are undone: a host serves only once the cluster knows that its instance is ready, and
-//! the volume of a worker or of `muster exec` is never new. What a release has written counts once it has passed. The undone writes also stay in a snapshot.
+//! **Invariant.** Only the writes of a server that has never been ready are undone, and nobody has seen those: a host serves only once the
+//! cluster knows that its instance is ready. They also stay in a snapshot. What a worker or a command writes always counts.
 
 use crate::ids::{ChangeId, VolumeId};
 use crate::instances::{Instance, Phase, Trigger};
@@ -15,6 +15,7 @@ impl ClusterState {
         instance.volumes.iter().any(|id| self.volumes.get(*id).is_some_and(|it| it.beginning.is_some()))
     }
 
+    /// For a volume that gets its first content.
     pub(super) fn may_begin_again(&self, id: VolumeId) -> bool {
         let is_of_servers = |it: &Volume| {
             !it.is_shared && self.users_of(it).all(|(_, user)| !user.is_task || is_release(user))
@@ -22,37 +23,63 @@ impl ClusterState {
         self.version >= SAFE_DEFAULTS_SINCE && self.volumes.get(id).is_some_and(|it| is_of_servers(it))
     }
 
-    /// What an instance writes counts from now on.
+    /// For an instance that is placed.
+    pub(in crate::state) fn note_first_use(&mut self, instance: &Instance) {
+        if instance.is_task {
+            return self.keep_writes_of(instance);
+        }
+        // What a command has left is the new beginning, once a snapshot has all of it.
+        self.change_new_volumes(instance, |volume| {
+            if volume.beginning.is_none() && !volume.is_open && volume.users.len() == 1 {
+                let latest = volume.history.latest().map(|snapshot| snapshot.content);
+                volume.beginning = volume.restoring.map(|(_, content)| content).or(latest);
+            }
+        });
+    }
+
+    /// What an instance writes counts from now on. For a release, [`begin_after`](Self::begin_after) or its failure settles that.
     pub(in crate::state) fn keep_writes_of(&mut self, instance: &Instance) {
         if !is_release(instance) {
-            self.change_new_volumes(instance, |volume| volume.beginning = None);
+            self.change_new_volumes(instance, |volume| {
+                volume.beginning = None;
+                volume.is_new = instance.is_one_off();
+            });
         }
     }
 
     /// For a release that passes. The latest snapshot has its writes.
     pub(in crate::state) fn begin_after(&mut self, release: &Instance) {
         self.change_new_volumes(release, |volume| {
-            volume.beginning = volume.history.latest().map(|snapshot| snapshot.content)
+            let latest = volume.history.latest().map(|snapshot| snapshot.content);
+            volume.beginning = if volume.users.len() == 1 { latest } else { None };
         });
     }
 
     /// For an instance that has ended, and is no user any more.
     pub(in crate::state) fn undo_first_start(&mut self, ended: &Instance) {
-        let is_saved = is_release(ended) && ended.phase == Phase::Stopped && ended.drain_reason.is_none();
+        if is_release(ended) && ended.phase == Phase::Stopped && ended.drain_reason.is_none() {
+            return;
+        }
+        // It may have moved files from there.
+        let is_used = |volume: &Volume| !volume.is_new && volume.history.latest().is_some();
+        let has_used_volume =
+            ended.volumes.iter().any(|id| self.volumes.get(*id).is_some_and(|it| is_used(it)));
         self.change_new_volumes(ended, |volume| {
-            let is_touched = volume.is_open && !is_saved
-                || volume.history.latest().is_some_and(|it| Some(it.content) != volume.beginning);
+            if ended.is_task || has_used_volume {
+                volume.beginning = None;
+            }
+            let Some(first) = volume.beginning else { return };
+            let is_touched = volume.is_open || volume.history.latest().is_some_and(|it| it.content != first);
             if volume.users.is_empty() && !volume.is_detached && is_touched {
                 volume.last_restore = Some(ChangeId(ended.generation.0));
-                volume.restoring =
-                    volume.beginning.map(|first| (Cause::Restore, Content { added_bytes: 0, ..first }));
+                volume.restoring = Some((Cause::Restore, Content { added_bytes: 0, ..first }));
             }
         });
     }
 
     fn change_new_volumes(&mut self, instance: &Instance, change: impl Fn(&mut Volume)) {
         for id in &instance.volumes {
-            if self.volumes.get(*id).is_some_and(|volume| volume.beginning.is_some()) {
+            if self.volumes.get(*id).is_some_and(|volume| volume.is_new) {
                 let _has_no_new_content = self.change_volume(*id, |volume, _| {
                     change(volume);
                     Ok(())
