@@ -316,7 +316,7 @@ async fn a_response_is_charged_if_and_only_if_it_arrives_though_a_node_stalls() 
     let shop = Shop::of_three(TOKENS, BY_TOKEN).await;
     let cluster = &shop.desk.cluster;
     let mut arrived = 0;
-    for (is_host, seconds) in [(false, 16), (true, 6), (false, 0)] {
+    for (is_host, seconds, patience) in [(false, 16, 60), (true, 6, 60), (false, 8, 7), (false, 0, 60)] {
         cluster.client().wait_ready("llm", muster_testing::wait::DEADLINE).await.unwrap();
         let host = shop.host().await;
         let entry = host % 3 + 1;
@@ -329,6 +329,7 @@ async fn a_response_is_charged_if_and_only_if_it_arrives_though_a_node_stalls() 
             cluster.resume(node).unwrap();
         };
         let read = async { anyhow::Ok(shop.get(entry, "busy/6").await?.error_for_status()?.text().await?) };
+        let read = async { tokio::time::timeout(std::time::Duration::from_secs(patience), read).await? };
         let (response, ()) = tokio::join!(read, stall);
         assert!(response.is_ok() || seconds > 0, "{response:?}");
         arrived += u64::from(response.is_ok());
@@ -337,6 +338,20 @@ async fn a_response_is_charged_if_and_only_if_it_arrives_though_a_node_stalls() 
         tokens(&shop.await_usage("the last is charged", |usage| tokens(usage) >= arrived).await),
         arrived
     );
+}
+
+#[test(slow, needs(PYTHON))]
+#[ignore = "left to .ci/full: waits for real time"]
+async fn a_job_is_charged_once_though_its_host_stalls() {
+    let shop = Shop::of_three(TOKENS, BY_TOKEN).await;
+    let host = shop.host().await;
+    let (job, _) = shop.desk.shell("MUSTER_KEY=$(cat ann.key) muster invoke llm --async --path /busy/6");
+    shop.await_usage("it runs", |usage| usage.busy_ms > 0).await;
+    shop.desk.cluster.pause(host).unwrap();
+    tokio::time::sleep(std::time::Duration::from_secs(7)).await;
+    shop.desk.cluster.resume(host).unwrap();
+    shop.desk.shell(&format!("muster result {} --wait", job.trim()));
+    assert_eq!(tokens(&shop.usage().await.unwrap()), 1);
 }
 
 #[test(needs(PYTHON))]

@@ -78,7 +78,7 @@ impl Jobs {
         self.running.lock().insert(key, instance.id);
         let jobs = Arc::clone(self);
         let instance = Arc::clone(instance);
-        let running = RunningJob { jobs, key, instance, runs_alone: job.runs_alone, may_go_on: false };
+        let running = RunningJob { jobs, key, instance, job, may_go_on: false };
         (job.runs_alone || !company.is_claimed()).then_some(running)
     }
 
@@ -98,7 +98,7 @@ pub(crate) struct RunningJob {
     jobs: Arc<Jobs>,
     key: (CallId, u64),
     instance: Arc<Instance>,
-    runs_alone: bool,
+    pub(crate) job: Job,
     /// Then the instance is replaced, and the job counts until the instance has stopped.
     pub(crate) may_go_on: bool,
 }
@@ -130,7 +130,7 @@ impl RunningJob {
 
     /// Waits until the job may begin.
     pub(crate) async fn turn(&self) {
-        if self.runs_alone {
+        if self.job.runs_alone {
             let mut sharing = self.instance.company.sharing.subscribe();
             let _has_a_sender = sharing.wait_for(|sharing| *sharing == 0).await.is_ok();
         }
@@ -140,7 +140,7 @@ impl RunningJob {
 impl Drop for RunningJob {
     fn drop(&mut self) {
         let company = &self.instance.company;
-        if self.runs_alone {
+        if self.job.runs_alone {
             company.is_claimed.store(false, SeqCst)
         } else {
             company.sharing.send_modify(|sharing| *sharing -= 1)

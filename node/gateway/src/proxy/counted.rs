@@ -359,6 +359,9 @@ impl CountedResponse {
 
 impl Drop for CountedResponse {
     fn drop(&mut self) {
+        if self.is_read_on || !self.ahead.is_empty() {
+            self.tab.note_unread();
+        }
         let Some(mut incoming) = self.incoming.take() else { return };
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         if !self.is_read_on || incoming.has_finished() {

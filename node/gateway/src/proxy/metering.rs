@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 use crate::deps::{BoxFuture, ControlPlane, MeterError, Reservation};
 use crate::error::ErrorKind;
 use crate::instance::ahead::{Report, Turn};
-use crate::instance::jobs::RunningJob;
+use crate::instance::jobs::{Job, RunningJob};
 use crate::instance::runs::RunGuard;
 use crate::proxy::request_body::{RequestBody, StreamedBody};
 use crate::proxy::sold::SoldRequest;
@@ -242,6 +242,7 @@ impl AttemptMeter {
         // Dropped before the slot, whose next request must find the instance free.
         let turn = self.turn.take();
         self.run = None;
+        let job = self.job.as_ref().map(|running| running.job);
         if let Some(mut job) = self.job.take() {
             job.may_go_on &= self.sent;
         }
@@ -265,12 +266,21 @@ impl AttemptMeter {
             sold.note_end(&self.tab, &slot.instance);
         }
         let ending = Ending { at: now, busy, usage: self.usage(outcome) };
-        self.tab.doubt_entry_if_long(now);
-        if (self.tab.is_entry_doubtful() || self.tabs.is_in_excess(&self.tab))
+        let may_have_stalled = self.tab.may_have_stalled(now);
+        if may_have_stalled {
+            self.tab.doubt_entry();
+        }
+        let job = if may_have_stalled && outcome == Outcome::Answered { job } else { None };
+        if (self.tab.is_entry_doubtful() || job.is_some() || self.tabs.is_in_excess(&self.tab))
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            let recording =
-                runtime.spawn(record_after_asking(self.tabs.clone(), Arc::clone(&self.tab), ending, slot));
+            let recording = runtime.spawn(record_after_asking(
+                self.tabs.clone(),
+                Arc::clone(&self.tab),
+                job,
+                ending,
+                slot,
+            ));
             return Some(Box::pin(async { recording.await.unwrap_or(Err(MeterError::Stopping)) }));
         }
         let recording = record(&self.tabs, &self.tab, ending, true);
@@ -353,12 +363,15 @@ fn record(tabs: &Tabs, tab: &Tab, ending: Ending, has_lasted: bool) -> Option<Us
 async fn record_after_asking(
     tabs: Local<Tabs>,
     tab: Arc<Tab>,
+    job: Option<Job>,
     ending: Ending,
     slot: SlotGuard,
 ) -> Result<(), MeterError> {
     let mut slot = Some(slot);
-    let has_lasted =
-        !tab.is_entry_doubtful() || tabs.has_lasted(tab.billing.entry, tab.began, &mut slot).await;
+    let mut has_lasted = !tab.is_entry_doubtful() || tabs.has_lasted(&tab, &mut slot).await;
+    if let Some(job) = job {
+        has_lasted = has_lasted && !tabs.is_given_up(job).await;
+    }
     if has_lasted && tabs.is_in_excess(&tab) {
         // Other callers must not wait for this account's balance.
         slot = None;

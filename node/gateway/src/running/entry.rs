@@ -3,13 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_core::calls::Phase;
 use muster_core::ids::NodeId;
 use muster_net::CallError;
 use muster_net::rpc::{Codec, Endpoint, Router};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
-use super::Tabs;
+use super::{Tab, Tabs};
 use crate::gateway::Gateway;
+use crate::instance::jobs::Job;
 use crate::messages::MESSAGE_MAX_BYTES;
 
 /// For how long the node's process has run, and has not taken the asking node for down.
@@ -19,6 +21,8 @@ const CALL_LIMIT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// A node that is silent for longer has failed.
 const SILENT_MAX: Duration = Duration::from_secs(10);
+/// From a call that it has not answered until a node that has stalled has closed the connections of callers who left meanwhile.
+pub(super) const SETTLES_WITHIN: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Presence {
@@ -71,20 +75,35 @@ impl Tabs {
         }
     }
 
-    /// Whether the entry node of an attempt has run since that `began`. `held` is dropped as soon as the answer takes long.
-    pub(crate) async fn has_lasted<T>(
-        &self,
-        entry: Option<NodeId>,
-        began: Instant,
-        held: &mut Option<T>,
-    ) -> bool {
+    /// Whether the entry node has been there for the whole attempt. `held` is dropped as soon as the answer takes long.
+    pub(crate) async fn has_lasted<T>(&self, tab: &Tab, held: &mut Option<T>) -> bool {
         let until = Instant::now() + SILENT_MAX;
         loop {
-            match self.ask_entry(entry).await.presence_since(began) {
+            match self.ask_entry(tab.billing.entry).await.presence_since(tab.began) {
+                Presence::There => break,
                 Presence::Doubtful if Instant::now() < until => *held = None,
-                presence => return presence == Presence::There,
+                Presence::Doubtful | Presence::Gone => return false,
             }
+            tab.note_silence();
             sleep(RETRY_PAUSE).await;
         }
+        if let Some(at) = tab.settled_at().filter(|at| tab.has_units() && *at > Instant::now()) {
+            *held = None;
+            sleep_until(at).await;
+        }
+        !tab.is_entry_gone()
+    }
+
+    /// Whether the cluster has given up this attempt of a job, as it does while this node stalls.
+    pub(crate) async fn is_given_up(&self, job: Job) -> bool {
+        // Without a lease, the state may be old.
+        let until = Instant::now() + SILENT_MAX;
+        while !self.control.may_admit() && Instant::now() < until {
+            sleep(RETRY_PAUSE).await;
+        }
+        self.control.state().calls.get(job.call).is_some_and(|call| {
+            call.attempts > job.attempt
+                || call.attempts == job.attempt && matches!(call.phase, Phase::Waiting { .. })
+        })
     }
 }

@@ -12,7 +12,7 @@ use muster_core::version::SAFE_DEFAULTS_SINCE;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use super::entry::Presence;
+use super::entry::{Presence, SETTLES_WITHIN};
 use super::funds::Funds;
 use super::{RECORDED_AFTER, Work};
 use crate::deps::Meter;
@@ -44,6 +44,8 @@ pub(super) struct State {
     /// Later time is not charged.
     stopped_at: Option<Instant>,
     entry: Presence,
+    /// When the entry node last did not respond, unless a reading was recorded since.
+    silent_at: Option<Instant>,
     pub(super) funds: Funds,
 }
 
@@ -75,6 +77,7 @@ impl Tab {
             recorded_units: UnitCounts::default(),
             stopped_at: None,
             entry: Presence::There,
+            silent_at: None,
             funds: Funds::new(billing.reservation.take(), billing.cost),
         };
         Tab {
@@ -149,12 +152,31 @@ impl Tab {
         }
     }
 
-    /// For an attempt that ends. If this node has stalled, it may not have noticed yet that the entry node gave up.
-    #[inline]
-    pub(crate) fn doubt_entry_if_long(&self, now: Instant) {
-        if self.has_units() && now - self.began >= RECORDED_AFTER {
-            self.doubt_entry();
+    /// The response ends early. After a stall of the entry node, nothing tells how much of it has only reached a buffer.
+    pub(crate) fn note_unread(&self) {
+        let mut state = self.state.lock();
+        if state.silent_at.is_some() {
+            state.entry = Presence::Gone;
         }
+    }
+
+    pub(super) fn note_silence(&self) {
+        self.state.lock().silent_at = Some(Instant::now());
+    }
+
+    /// When a stalled entry node will have noticed whether the caller has given up.
+    pub(super) fn settled_at(&self) -> Option<Instant> {
+        Some(self.state.lock().silent_at? + SETTLES_WITHIN)
+    }
+
+    pub(super) fn is_entry_gone(&self) -> bool {
+        self.state.lock().entry == Presence::Gone
+    }
+
+    /// Whether an attempt that ends has units, and has run for so long that a node may have stalled meanwhile.
+    #[inline]
+    pub(crate) fn may_have_stalled(&self, now: Instant) -> bool {
+        self.has_units() && now - self.began >= RECORDED_AFTER
     }
 
     #[inline]
@@ -243,9 +265,15 @@ impl Tab {
     /// Records a reading, if the entry node was still there after it.
     pub(super) fn record(&self, meter: &dyn Meter, reading: Reading, entry: Presence) {
         let Some(mut state) = self.unless_ended() else { return };
-        if entry != Presence::There {
-            state.entry = entry;
-            return;
+        match entry {
+            _ if state.entry == Presence::Gone => return,
+            Presence::Gone => return state.entry = entry,
+            Presence::Doubtful => {
+                state.silent_at = Some(Instant::now());
+                return state.entry = entry;
+            }
+            Presence::There if state.silent_at.is_some_and(|at| at.elapsed() < SETTLES_WITHIN) => return,
+            Presence::There => state.silent_at = None,
         }
         let mut row = self.row(meter);
         self.set_time(&mut row, reading.busy_ms.saturating_sub(state.recorded_ms));
