@@ -273,6 +273,19 @@ async fn fast_streams_after_a_small_request_do_not_overdraw() {
 }
 
 #[test(needs(PYTHON))]
+async fn a_stream_pauses_while_a_later_request_has_reserved_the_rest() {
+    let prices = "prices.gib_second = '0.01'\nfunctions.llm.million_units.pages = '1000'";
+    let shop = Shop::alone("units = ['pages']", prices).await;
+    shop.desk.write("long", &[("function.toml", &format!("{SPEC}timeout_ms = '24h'")), ("model.py", MODEL)]);
+    shop.desk.shell("muster up long; muster grant ann long; muster credit add ann 5");
+    assert_eq!(shop.status(1, "whole/1").await, 200);
+    let stream = shop.get(1, "burst/300").await.unwrap();
+    let later = shop.desk.cluster.request(1, Method::GET, "/function/long/busy/7", Some(&shop.key)).send();
+    let (text, later) = tokio::join!(stream.text(), later);
+    assert_eq!((text.unwrap().matches("}}\n").count(), later.unwrap().status().as_u16()), (300, 200));
+}
+
+#[test(needs(PYTHON))]
 async fn the_large_request_of_one_account_holds_up_no_other() {
     let shop = Shop::alone(
         "units = ['pages']\nqueue.max_wait_ms = 500",

@@ -19,7 +19,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// The longest wait for the reservations of other requests.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Nodes give back within this time what they have reserved for requests that did not come.
-const STREAM_WAIT_MAX: Duration = Duration::from_secs(2);
+const GIVEN_BACK_WITHIN: Duration = Duration::from_secs(2);
 /// A stream asks for this part of its cost on top, so that it need not ask for each event.
 const AHEAD_DIVISOR: u128 = 4;
 
@@ -39,6 +39,10 @@ impl Tabs {
             } else {
                 units
             };
+            if tab.has_begun() {
+                // The next record releases them, so that streams which pause together do not wait for each other.
+                tab.unless_ended().iter_mut().for_each(|state| state.funds.note_units(units));
+            }
             let granted = self.claim_in_turn(tab, wanted).await;
             // As at an admission, any rest is enough.
             if granted.is_zero() {
@@ -86,18 +90,21 @@ impl Tabs {
     }
 
     /// A response that has not begun gives its own reservation back, or requests that have reserved all between them would wait for
-    /// each other. A stream has spent its own, so it waits only briefly.
+    /// each other. A stream has spent its own. It pauses for long only while the account could pay for what it wants.
     async fn claim_in_turn(&self, tab: &Tab, wanted: Decimal) -> Decimal {
-        let now = Instant::now();
-        let mut until = now + STREAM_WAIT_MAX;
+        let began = Instant::now();
+        let mut wait_max = WAIT_MAX;
         if !tab.has_begun() {
             tab.unless_ended().iter_mut().for_each(|state| state.funds.reservation = None);
-            until = now + (tab.deadline.saturating_duration_since(now) / 2).min(WAIT_MAX);
+            wait_max = (tab.deadline.saturating_duration_since(began) / 2).min(WAIT_MAX);
         }
         loop {
             let granted = self.claim(tab, wanted).await;
             let left = || self.control.state().left_for_running(&tab.billing.account, self.control.now());
-            if !granted.is_zero() || left() == Some(Decimal::ZERO) || Instant::now() >= until {
+            let is_hopeless = |left: Decimal| {
+                left.is_zero() || tab.has_begun() && left < wanted && began.elapsed() >= GIVEN_BACK_WITHIN
+            };
+            if !granted.is_zero() || left().is_some_and(is_hopeless) || began.elapsed() >= wait_max {
                 return granted;
             }
             sleep(ASK_EVERY).await;

@@ -55,6 +55,10 @@ impl Funds {
         self.reservation = Some(reserve(self.granted.minus(self.released)));
     }
 
+    pub(super) fn note_units(&mut self, cost: Decimal) {
+        self.cost.units = cost;
+    }
+
     /// The cost of what a record would have now.
     pub(super) fn recordable(&self, with_units: bool) -> Decimal {
         if with_units { self.cost.time.plus(self.cost.units) } else { self.cost.time }
@@ -73,7 +77,8 @@ impl Funds {
             Decimal::from_trillionths(cost.times(CHECK_EVERY_MS).trillionths() / u128::from(ms.max(1)))
         };
         let has_grown = !step.time.is_zero() || step.units > self.cost.units;
-        let mut pace = per_check(step.time, busy_ms - self.checked_ms);
+        let pace_of_time = per_check(step.time, busy_ms - self.checked_ms);
+        let mut pace = pace_of_time;
         if !step.units.is_zero() {
             let (since_ms, first) = *self.first_units.get_or_insert((busy_ms, step.units));
             pace = pace.plus(per_check(step.units.minus(first), busy_ms - since_ms));
@@ -82,8 +87,8 @@ impl Funds {
         self.checked_ms = busy_ms;
 
         let spent = self.cost.invocation.plus(self.recordable(true));
-        // Before its deadline, a response that stays within its reservation always runs to its end.
-        let next = if is_overtime { spent.plus(pace) } else { spent };
+        // Before its deadline, a response that stays within its reservation always runs to its end. Units beyond it wait for the balance.
+        let next = if is_overtime { spent.plus(pace_of_time) } else { spent };
         if self.was_refused && has_grown && next > self.granted {
             Need::End
         } else if !self.is_renewing && spent.plus(pace.times(CHECKS_AHEAD)) > self.granted {
