@@ -45,6 +45,9 @@ class Model(http.server.BaseHTTPRequestHandler):
             return self.reply({"usage": {"completion_tokens": int(last), "pages": int(last)}})
         if kind == "/cached":
             return self.reply({"usage": {"prompt_tokens": 100, "prompt_tokens_details": {"cached_tokens": 80}}})
+        if kind == "/broken":
+            self.wfile.write(b'HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nContent-Length: 999\r\n\r\n')
+            return self.event({"content": "a", "usage": {"completion_tokens": int(last)}})
         if kind == "/nothing":
             return self.reply({"embedding": [1]})
         self.send_response(200)
@@ -365,6 +368,38 @@ async fn a_job_is_charged_once_though_its_host_stalls() {
     shop.desk.cluster.resume(host).unwrap();
     shop.desk.shell(&format!("muster result {} --wait", job.trim()));
     assert_eq!(tokens(&shop.usage().await.unwrap()), 1);
+}
+
+#[test(slow, needs(PYTHON))]
+#[ignore = "left to .ci/full: waits for real time"]
+async fn the_stall_of_a_single_node_costs_neither_time_nor_undelivered_units() {
+    let shop = Shop::alone(TOKENS, BY_TOKEN).await;
+    let read = async |patience| {
+        tokio::time::timeout(std::time::Duration::from_secs(patience), shop.status(1, "busy/6")).await.ok()
+    };
+    let stall = async {
+        shop.await_usage("they run", |usage| usage.busy_ms > 0).await;
+        shop.desk.cluster.pause(1).unwrap();
+        tokio::time::sleep(std::time::Duration::from_secs(12)).await;
+        shop.desk.cluster.resume(1).unwrap();
+    };
+    assert_eq!(tokio::join!(read(8), read(60), stall), (None, Some(200), ()));
+    assert_eq!(shop.status(1, "busy/4").await, 200);
+    let usage = shop.await_usage("two are charged", |usage| tokens(usage) >= 2).await;
+    assert!(tokens(&usage) == 2 && usage.busy_ms < 16_000, "{usage:?}");
+}
+
+#[test(needs(PYTHON))]
+async fn a_kept_result_that_breaks_off_costs_no_units() {
+    let shop = Shop::alone(&format!("{TOKENS}retry.attempts = 2"), BY_TOKEN).await;
+    let job = |path| format!("muster result $(muster invoke llm --async --path {path}) --wait");
+    shop.desk.shell(&format!(
+        "export MUSTER_KEY=$(cat ann.key); ! {}; {}",
+        job("/broken/59"),
+        job("/whole/3")
+    ));
+    let usage = shop.await_usage("all attempts are recorded", |usage| usage.invocations == 3).await;
+    assert_eq!(tokens(&usage), 3);
 }
 
 #[test(needs(PYTHON))]

@@ -236,6 +236,10 @@ impl AttemptMeter {
     /// Like [`end`](Self::end), for a caller that has just read the clock.
     pub(crate) fn end_at(&mut self, mut outcome: Outcome, now: Instant) -> Option<UsageWrite> {
         let mut slot = self.slot.take()?;
+        let is_long = self.tab.is_long(now);
+        if is_long {
+            self.tabs.notice_stall(now);
+        }
         if let Some(place) = self.place.take() {
             self.tabs.remove(place);
         }
@@ -266,12 +270,13 @@ impl AttemptMeter {
             sold.note_end(&self.tab, &slot.instance);
         }
         let ending = Ending { at: now, busy, usage: self.usage(outcome) };
-        let may_have_stalled = self.tab.may_have_stalled(now);
+        let may_have_stalled = is_long && self.tab.has_units();
         if may_have_stalled {
             self.tab.doubt_entry();
         }
-        let job = if may_have_stalled && outcome == Outcome::Answered { job } else { None };
-        if (self.tab.is_entry_doubtful() || job.is_some() || self.tabs.is_in_excess(&self.tab))
+        let job = if is_long && outcome == Outcome::Answered { job } else { None };
+        let is_doubtful = self.tab.is_entry_doubtful() || may_have_stalled && self.tab.settled_at().is_some();
+        if (is_doubtful || job.is_some() || self.tabs.is_in_excess(&self.tab))
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             let recording = runtime.spawn(record_after_asking(
@@ -368,7 +373,8 @@ async fn record_after_asking(
     slot: SlotGuard,
 ) -> Result<(), MeterError> {
     let mut slot = Some(slot);
-    let mut has_lasted = !tab.is_entry_doubtful() || tabs.has_lasted(&tab, &mut slot).await;
+    let is_doubtful = tab.is_entry_doubtful() || tab.settled_at().is_some();
+    let mut has_lasted = !is_doubtful || tabs.has_lasted(&tab, &mut slot).await;
     if let Some(job) = job {
         has_lasted = has_lasted && !tabs.is_given_up(job).await;
     }
@@ -381,11 +387,7 @@ async fn record_after_asking(
     drop(slot);
     OptionFuture::from(recording).await.unwrap_or(Ok(()))?;
     // An entry node that has only stalled must not deliver a whole response that was not charged.
-    if has_lasted || !tab.has_units() || tab.billing.is_result_kept {
-        Ok(())
-    } else {
-        Err(MeterError::EntryLost)
-    }
+    if has_lasted || !tab.has_units() { Ok(()) } else { Err(MeterError::EntryLost) }
 }
 
 impl Drop for AttemptMeter {

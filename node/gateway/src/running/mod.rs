@@ -18,6 +18,7 @@ use muster_net::PeerClient;
 use muster_net::shards::PerWorker;
 use muster_net::tasks::tick_within;
 use muster_net::workers::Home;
+use parking_lot::Mutex;
 use slab::Slab;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -31,6 +32,8 @@ use crate::gateway::Gateway;
 const RECORD_EVERY: Duration = Duration::from_secs(2);
 /// A younger attempt is left to its end.
 const RECORDED_AFTER: Duration = Duration::from_secs(1);
+/// More than a round of recording takes, even if an entry node is silent.
+const STALL_MIN: Duration = Duration::from_millis(3500);
 
 /// The attempts that instances on this node are working on.
 pub(crate) struct Tabs {
@@ -38,6 +41,8 @@ pub(crate) struct Tabs {
     pub(crate) control: Arc<dyn ControlPlane>,
     peers: PeerClient,
     started_at: Instant,
+    /// When this node was last seen to work.
+    awake_at: Mutex<Instant>,
     open: PerWorker<Slab<Arc<Tab>>>,
     /// An attempt has a reservation.
     reserved: Notify,
@@ -100,6 +105,7 @@ impl Tabs {
             control,
             peers,
             started_at: Instant::now(),
+            awake_at: Mutex::new(Instant::now()),
             open: PerWorker::default(),
             reserved: Notify::new(),
         }
@@ -128,13 +134,23 @@ impl Tabs {
         all
     }
 
+    /// Tells the attempts if the recording is overdue. Whoever runs first after a stall notices it.
+    pub(crate) fn notice_stall(&self, now: Instant) {
+        let mut awake_at = self.awake_at.lock();
+        let since = std::mem::replace(&mut *awake_at, now);
+        if now.saturating_duration_since(since) > STALL_MIN {
+            self.all(|_| true).iter().for_each(|tab| tab.note_stall(since, now));
+        }
+    }
+
     async fn keep_recording(&self) {
         loop {
             sleep_until(tick_within(RECORD_EVERY)).await;
             let now = Instant::now();
+            self.notice_stall(now);
             let state = self.control.state();
             let mut by_entry = BTreeMap::<Option<NodeId>, Vec<_>>::new();
-            for tab in self.all(|tab| now - tab.began >= RECORDED_AFTER) {
+            for tab in self.all(|tab| tab.is_long(now)) {
                 // Its account may have got a limit since it began, or has used up what is free.
                 self.fund(&tab, &state, now);
                 by_entry.entry(tab.billing.entry).or_default().push((tab.reading(&state, now), tab));

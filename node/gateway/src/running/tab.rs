@@ -44,9 +44,20 @@ pub(super) struct State {
     /// Later time is not charged.
     stopped_at: Option<Instant>,
     entry: Presence,
-    /// When the entry node last did not respond, unless a reading was recorded since.
+    /// When the entry node or this one last stalled, unless a reading was recorded since.
     silent_at: Option<Instant>,
+    /// Whether its response was dropped before its end.
+    is_unread: bool,
+    /// The time in which this node has stalled. It is not charged.
+    stalled: Duration,
     pub(super) funds: Funds,
+}
+
+impl State {
+    /// If a response ends early after a stall, nothing tells how much of it has only reached a buffer.
+    fn is_entry_gone(&self) -> bool {
+        self.entry == Presence::Gone || self.is_unread && self.silent_at.is_some()
+    }
 }
 
 /// All that an attempt has used until some moment.
@@ -78,6 +89,8 @@ impl Tab {
             stopped_at: None,
             entry: Presence::There,
             silent_at: None,
+            is_unread: false,
+            stalled: Duration::ZERO,
             funds: Funds::new(billing.reservation.take(), billing.cost),
         };
         Tab {
@@ -152,12 +165,16 @@ impl Tab {
         }
     }
 
-    /// The response ends early. After a stall of the entry node, nothing tells how much of it has only reached a buffer.
     pub(crate) fn note_unread(&self) {
+        self.state.lock().is_unread = true;
+    }
+
+    /// This node has done nothing for a part of this time.
+    pub(super) fn note_stall(&self, since: Instant, now: Instant) {
         let mut state = self.state.lock();
-        if state.silent_at.is_some() {
-            state.entry = Presence::Gone;
-        }
+        let charged = self.charged_until(&state, now).saturating_duration_since(since.max(self.began));
+        state.stalled += charged;
+        state.silent_at = Some(now);
     }
 
     pub(super) fn note_silence(&self) {
@@ -165,18 +182,18 @@ impl Tab {
     }
 
     /// When a stalled entry node will have noticed whether the caller has given up.
-    pub(super) fn settled_at(&self) -> Option<Instant> {
+    pub(crate) fn settled_at(&self) -> Option<Instant> {
         Some(self.state.lock().silent_at? + SETTLES_WITHIN)
     }
 
     pub(super) fn is_entry_gone(&self) -> bool {
-        self.state.lock().entry == Presence::Gone
+        self.state.lock().is_entry_gone()
     }
 
-    /// Whether an attempt that ends has units, and has run for so long that a node may have stalled meanwhile.
+    /// Whether it has run for so long that a node may have stalled meanwhile.
     #[inline]
-    pub(crate) fn may_have_stalled(&self, now: Instant) -> bool {
-        self.has_units() && now - self.began >= RECORDED_AFTER
+    pub(crate) fn is_long(&self, now: Instant) -> bool {
+        now - self.began >= RECORDED_AFTER
     }
 
     #[inline]
@@ -200,9 +217,11 @@ impl Tab {
         let Ending { at, busy, usage } = ending;
         let mut row = self.row(meter);
         row.usage = usage;
-        let is_late = !self.has_begun() && at >= self.deadline && row.usage.failures > 0;
+        // Of a result that is kept, the caller gets all or nothing.
+        let is_late = !self.has_begun() && at >= self.deadline;
+        let is_lost = row.usage.failures > 0 && (is_late || self.billing.is_result_kept);
         if has_lasted
-            && !is_late
+            && !is_lost
             && let Some(tally) = self.tally()
         {
             row.usage.units = tally.charged();
@@ -214,7 +233,7 @@ impl Tab {
         row.detail.withdrawn = std::mem::take(&mut state.recorded_units);
         if has_lasted {
             // Rounded up: no attempt is free, and a busy instance is never billed as idle.
-            let busy_ms = as_ms(busy.min(self.charged_until(&state, at) - self.began));
+            let busy_ms = as_ms(busy).min(self.busy_ms(&state, at));
             self.set_time(&mut row, busy_ms.saturating_sub(state.recorded_ms));
         } else if self.has_begun() {
             row.usage.units = row.detail.withdrawn.clone();
@@ -251,7 +270,7 @@ impl Tab {
     }
 
     pub(super) fn busy_ms(&self, state: &State, now: Instant) -> u64 {
-        as_ms(self.charged_until(state, now) - self.began)
+        as_ms((self.charged_until(state, now) - self.began).saturating_sub(state.stalled))
     }
 
     pub(super) fn reading(&self, cluster: &ClusterState, now: Instant) -> Reading {
@@ -266,7 +285,7 @@ impl Tab {
     pub(super) fn record(&self, meter: &dyn Meter, reading: Reading, entry: Presence) {
         let Some(mut state) = self.unless_ended() else { return };
         match entry {
-            _ if state.entry == Presence::Gone => return,
+            _ if state.is_entry_gone() => return,
             Presence::Gone => return state.entry = entry,
             Presence::Doubtful => {
                 state.silent_at = Some(Instant::now());
