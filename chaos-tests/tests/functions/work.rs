@@ -260,8 +260,9 @@ fn write_database(desk: &Desk, name: &str, load: &str, more: &str) {
 async fn a_first_start_that_fails_begins_again_from_nothing() {
     let desk = Desk::with_defaults().await;
     let volume = "volumes = [{ name = 'data', path = 'data', size_mb = 16 }]";
-    write_database(&desk, "db", "exit(1)", volume);
-    desk.shell("! muster up db");
+    let two = format!("{volume}\nscaling = {{ min = 2, max = 2 }}");
+    write_database(&desk, "db", "time.sleep(3); exit(1)", &two);
+    desk.shell("! muster up db; COLUMNS=500 muster events | grep start_undone");
     write_database(&desk, "db", "(data / 'customers').write_text('')", volume);
     desk.shell("muster up db");
     desk.await_line("db", "tables: customers orders").await;

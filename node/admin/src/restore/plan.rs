@@ -290,7 +290,8 @@ impl Plan {
 /// The files with which a volume of a backup continues.
 pub(super) fn content_of(volume: &Volume) -> Option<Content> {
     let latest = volume.history.latest().map(|snapshot| snapshot.content);
-    let content = volume.restoring.map(|(_, content)| content).or(latest)?;
+    // A first start may have been halfway.
+    let content = volume.beginning.or(volume.restoring.map(|(_, content)| content)).or(latest)?;
     (!volume.is_shared).then_some(Content { added_bytes: content.used_bytes, ..content })
 }
 

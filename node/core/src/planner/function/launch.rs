@@ -94,7 +94,12 @@ impl FunctionPlanner<'_, '_> {
     /// The number of instances that may be started now. After a failure there is one launch at a time until one
     /// succeeds.
     pub(super) fn room_in_step(&self) -> u32 {
-        let step = if self.fails_to_start() {
+        // A second instance would take a new volume that is half filled for a whole one.
+        let version = self.called.version;
+        let is_first = version.spec.has_local_volumes()
+            && !version.has_worked
+            && self.called.function.fallback().is_none();
+        let step = if is_first && self.inventory.ready() == 0 || self.fails_to_start() {
             1
         } else {
             autoscaler::step(&self.called.version.spec.scaling, self.inventory.ready())

@@ -2,7 +2,7 @@
 //! half of it for the whole at their next start.
 //!
 //! **Invariant.** Only the writes of a server that has never been ready are undone, and nobody has seen those: a host serves only once the
-//! cluster knows that its instance is ready. They also stay in a snapshot. What a worker or a command writes always counts.
+//! cluster knows that its instance is ready. The last few attempts also stay in snapshots. What a worker or a command writes always counts.
 
 use crate::ids::{ChangeId, VolumeId};
 use crate::instances::{Instance, Phase, Trigger};
@@ -64,6 +64,10 @@ impl ClusterState {
         let is_used = |volume: &Volume| !volume.is_new && volume.history.latest().is_some();
         let has_used_volume =
             ended.volumes.iter().any(|id| self.volumes.get(*id).is_some_and(|it| is_used(it)));
+        let is_new = |id: &VolumeId| self.volumes.get(*id).is_some_and(|it| it.is_new && it.is_open);
+        if ended.phase == Phase::Failed && !ended.is_task && ended.volumes.iter().any(is_new) {
+            self.note_first_start(ended, !has_used_volume && self.has_new_volume(ended));
+        }
         self.change_new_volumes(ended, |volume| {
             if ended.is_task || has_used_volume {
                 volume.beginning = None;
