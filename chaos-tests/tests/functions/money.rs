@@ -336,7 +336,9 @@ async fn a_response_is_charged_if_and_only_if_it_arrives_though_a_node_stalls() 
         cluster.client().wait_ready("llm", muster_testing::wait::DEADLINE).await.unwrap();
         let host = shop.host().await;
         let entry = host % 3 + 1;
-        let busy_ms = shop.usage().await.map_or(0, |usage| usage.busy_ms);
+        let serves = || async { Ok(shop.get(entry, "whole/0").await?.error_for_status()?.text().await?) };
+        until("it serves after the last stall", serves).await.unwrap();
+        let busy_ms = shop.usage().await.map_or(0, |usage| usage.busy_ms) + 500;
         let stall = async {
             shop.await_usage("it runs", |usage| usage.busy_ms > busy_ms).await;
             let node = if is_host { host } else { entry };

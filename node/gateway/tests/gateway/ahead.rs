@@ -150,7 +150,10 @@ async fn a_slow_request_keeps_its_slot_and_is_billed_until_its_deadline() {
     let slow = spawn(request(&cluster.url(0, "alpha/hold"), ""));
     holds(|| alpha.handler.started.load(SeqCst) > started).await;
     tokio::time::advance(PATIENCE * 2).await;
-    tokio::time::advance(std::time::Duration::from_secs(10)).await;
+    // In steps, because the time of a stall is free.
+    for _ in 0..20 {
+        tokio::time::advance(std::time::Duration::from_millis(500)).await;
+    }
     let (head, problem) = problem(done(slow).await.unwrap()).await;
     assert_eq!(
         (head.status, problem.invocation_state, cluster.in_flight()),
