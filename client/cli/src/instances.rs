@@ -36,7 +36,7 @@ pub(super) enum Verb {
     },
     /// Stop an instance within seconds, and break off its requests
     ///
-    /// Another one starts if the function needs it. To replace instances without cutting a request, use `muster deploy --restart`.
+    /// A program that ignores SIGTERM gets its grace period, but at most 30 s. Another one starts if the function needs it. To replace instances without cutting a request, use `muster deploy --restart`.
     Stop {
         /// The id of the instance
         id: String,

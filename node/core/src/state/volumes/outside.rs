@@ -123,7 +123,8 @@ impl ClusterState {
         let function = self.functions.get(instance.function.as_str());
         let version = function.and_then(|function| function.version(instance.version));
         let may_save = self.has_data(id) || version.is_some_and(|version| version.spec.is_tcp());
-        instance.grace(if may_save { usual.max(TO_SAVE) } else { usual })
+        let grace = instance.grace(if may_save { usual.max(TO_SAVE) } else { usual });
+        if self.is_forced_to_end(instance) { grace.min(TO_SAVE) } else { grace }
     }
 
     /// Whether no other instance serves its function or tenant.
