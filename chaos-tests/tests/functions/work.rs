@@ -108,6 +108,18 @@ async fn an_instance_that_is_stopped_or_deleted_does_not_wait_for_its_requests()
     }
 }
 
+#[test(slow)]
+#[ignore = "left to .ci/full: waits for real time"]
+async fn nor_for_a_long_grace_period() {
+    let desk = Desk::new(Engine::Process).await;
+    let spec = "command = ['sh', '-c', 'trap : TERM; while :; do sleep 1; done']\nprotocol = 'none'\nstop_grace_ms = '1h'";
+    desk.write("stubborn", &[("function.toml", spec)]);
+    desk.shell("muster up stubborn");
+    let instance = desk.live("stubborn").await.remove(0);
+    desk.shell("muster delete stubborn --force --yes");
+    desk.await_end(&instance).await;
+}
+
 #[test(needs(PYTHON))]
 async fn an_open_stream_does_not_hold_up_the_next_version_of_a_tenant() {
     let desk = Desk::new(Engine::Process).await;
@@ -164,9 +176,15 @@ async fn a_scheduled_command_that_fails_runs_once() {
     let desk = Desk::new(Engine::Process).await;
     let spec = "command = ['cat']\nprotocol = 'stdio'\nschedules = [{ name = 'a', cron = '@yearly', command = 'echo ran; exit 1' }]";
     desk.write("nightly", &[("function.toml", spec)]);
-    desk.shell("muster up nightly; ! muster result \"$(muster schedule run nightly a)\" --wait");
+    desk.shell("muster up nightly; muster schedule run nightly a >run; ! muster result $(cat run) --wait");
     desk.await_line("nightly", "ran").await;
     assert_eq!(desk.shell("muster logs nightly").0.matches("ran").count(), 1);
+    let tells_why = || async {
+        let (_, said) = desk.shell("! muster result $(cat run)");
+        ensure!(said.contains("nightly | ran"), "{said}");
+        Ok(())
+    };
+    until("its dead letter has its lines", tells_why).await.unwrap();
     let schedule = &desk.cluster.client().function("nightly").await.unwrap().spec.schedules[0];
     assert_eq!(schedule.catch_up, muster_api::CatchUp::One);
 }

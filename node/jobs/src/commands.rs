@@ -81,7 +81,7 @@ impl Calls {
                 let is_final = found.as_ref().is_some_and(|it| it.drain_reason == Some(DrainReason::Stopped));
                 let why = found.and_then(|it| it.observed.clone()).map(|why| format!(": {why}"));
                 let problem = format!("the instance of the command has ended{}", why.unwrap_or_default());
-                return Attempt { is_final, ..Attempt::failed(problem) };
+                return Attempt { is_final, instance: Some(instance), ..Attempt::failed(problem) };
             };
             // A node without a quorum lets the command's lease expire, because another node will repeat the run.
             if phase == Phase::Ready && self.consensus.holds_lease() {
@@ -107,7 +107,12 @@ impl Calls {
             code => ended(FAILED, Some(format!("the command exited with code {code}"))),
         };
         // As in cron: half of its work may be done, and the next run comes anyway.
-        Attempt { ran: began.map(|began| began.elapsed()), is_final: code != 0, ..attempt }
+        Attempt {
+            ran: began.map(|began| began.elapsed()),
+            is_final: code != 0,
+            instance: Some(instance),
+            ..attempt
+        }
     }
 
     async fn place(&self, call: &Call, number: u64) -> Result<InstanceId, (u16, String)> {

@@ -10,6 +10,7 @@ use muster_api::{ErrorCode, Problem};
 use muster_blobs::Hold;
 use muster_core::calls::{AttemptResult, BrokenOff, Call, CallId, CallKind, DEPTH_MAX, NewCall, NextStep};
 use muster_core::functions::Destination;
+use muster_core::ids::InstanceId;
 use muster_core::state::Delivery;
 use muster_core::units::Millis;
 use muster_net::Body;
@@ -35,6 +36,8 @@ pub(super) struct Attempt {
     pub(super) not_started: bool,
     /// Whether it is not retried, whatever its status is.
     pub(super) is_final: bool,
+    /// That of a scheduled command.
+    pub(super) instance: Option<InstanceId>,
     pub(super) retry_after: Option<Duration>,
     /// Set if the function may have got a job, and has not responded completely.
     pub(super) broken_off: Option<BrokenOff>,

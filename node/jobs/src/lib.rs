@@ -62,7 +62,7 @@ use muster_consensus::Consensus;
 use muster_controller::Controller;
 use muster_controller::metering::Meter;
 use muster_core::calls::{Call, CallId, Command, Content, KeyDigest, Outcome, Phase, WebhookSecret, Worker};
-use muster_core::ids::{AccountName, FunctionName, Incarnation, NodeId};
+use muster_core::ids::{AccountName, FunctionName, Incarnation, InstanceId, NodeId};
 use muster_core::{ClusterState, Command as Any};
 use muster_gateway::Gateway;
 use muster_identity::secrets::Secrets;
@@ -160,8 +160,9 @@ pub struct Calls {
     pub gateway: Arc<Gateway>,
     pub contents: Contents,
     pub attempts: Arc<Attempts>,
-    /// The jobs that are about to become dead letters after an attempt on this node. A slow receiver misses the oldest.
-    pub died: broadcast::Sender<CallId>,
+    /// The jobs that are about to become dead letters after an attempt on this node, each with its instance if it is a command. A slow
+    /// receiver misses the oldest.
+    pub died: broadcast::Sender<(CallId, Option<InstanceId>)>,
     commands: Commands,
     /// The nodes that do not respond to this one.
     silent: watch::Receiver<BTreeSet<NodeId>>,

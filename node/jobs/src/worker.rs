@@ -115,7 +115,7 @@ impl Calls {
         };
         let (command, files) = Box::pin(self.conclude(id, call, &tried)).await;
         if tried.after == NextStep::Dead && call.is_job() {
-            let _unheard = self.died.send(id);
+            let _unheard = self.died.send((id, tried.attempt.instance));
         }
         let is_busy = self.pace.lock().is_busy(&call.function);
         Report {
@@ -325,6 +325,7 @@ impl Calls {
                     answer: Some(answer),
                     not_started,
                     is_final: false,
+                    instance: None,
                     retry_after,
                     broken_off: if failure.is_some() && !not_started {
                         broken_off(attempted.has_crashed)

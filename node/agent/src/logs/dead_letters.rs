@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use muster_api::{LogId, LogLine};
 use muster_core::calls::{CallId, Phase};
-use muster_core::ids::NodeId;
+use muster_core::ids::{InstanceId, NodeId};
 use muster_core::last_lines::{BYTES_MAX, Command, Kept, LINES_MAX, Line, Stream};
 use muster_core::version::SAFE_DEFAULTS_SINCE;
 use muster_core::{ClusterState, Command as Any};
@@ -21,16 +21,16 @@ use super::{CLOCKS_APART_MS, Filter, Logs, Query};
 const PAUSE: Duration = Duration::from_millis(500);
 
 impl Logs {
-    /// `died` has the calls whose last attempt this node has made.
-    pub async fn keep_last_lines(self, mut died: Receiver<CallId>) {
+    /// `died` has the calls whose last attempt this node has made, each with its instance if it is a command.
+    pub async fn keep_last_lines(self, mut died: Receiver<(CallId, Option<InstanceId>)>) {
         loop {
-            let call = match died.recv().await {
-                Ok(call) => call,
+            let (call, instance) = match died.recv().await {
+                Ok(dead) => dead,
                 Err(RecvError::Lagged(_)) => continue,
                 Err(RecvError::Closed) => return,
             };
             sleep(PAUSE).await;
-            let Some(kept) = self.find_last_lines(call).await else { continue };
+            let Some(kept) = self.find_last_lines(call, instance).await else { continue };
             match self.consensus.propose(Any::LastLines(Command::Keep { call, kept })).await {
                 Ok(_) => tracing::info!(%call, "kept the last lines of a dead letter"),
                 Err(error) => {
@@ -40,7 +40,7 @@ impl Logs {
         }
     }
 
-    async fn find_last_lines(&self, id: CallId) -> Option<Kept> {
+    async fn find_last_lines(&self, id: CallId, instance: Option<InstanceId>) -> Option<Kept> {
         self.consensus.linearize().await.ok()?;
         let state = self.consensus.cluster_state();
         let call = state
@@ -53,12 +53,16 @@ impl Logs {
         let query = Query {
             function: function.clone(),
             created_at: born,
-            instance: None,
+            instance,
             tenant: tenant.clone(),
             after_ns: call.accepted_at.0.saturating_sub(CLOCKS_APART_MS) * 1_000_000,
             follow: false,
         };
-        let filter = Filter { invocation: Some(id.0), tail: Some(LINES_MAX), ..Filter::default() };
+        let filter = Filter {
+            invocation: instance.is_none().then_some(id.0),
+            tail: Some(LINES_MAX),
+            ..Filter::default()
+        };
         let read: Vec<LogLine> = self.read(query, filter, || true, CancellationToken::new()).collect().await;
         let mut lines = Vec::new();
         let mut room = BYTES_MAX;
