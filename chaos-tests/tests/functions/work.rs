@@ -412,6 +412,25 @@ async fn a_server_that_hangs_is_replaced_and_one_with_a_lock_is_not() {
     assert_eq!(desk.live("locked").await[0].id, locked.id);
 }
 
+#[test(needs(PYTHON))]
+async fn a_node_that_is_killed_resets_its_tcp_connections() {
+    let desk = Desk::with_defaults().await;
+    desk.write(
+        "db",
+        &[("function.toml", "command = ['python3', 'store.py']\nprotocol = 'tcp'"), ("store.py", STORE)],
+    );
+    desk.shell("muster up db");
+    let entry = desk.live("db").await[0].node % 3 + 1;
+    let mut connection = desk.cluster.client_at(entry).connect("db").await.unwrap();
+    connection.write_all(b"query").await.unwrap();
+    done(connection.read_exact(&mut [0; 3])).await.unwrap();
+    desk.cluster.kill(entry).unwrap();
+    assert_eq!(
+        done(connection.read(&mut [0])).await.unwrap_err().kind(),
+        std::io::ErrorKind::ConnectionReset
+    );
+}
+
 async fn follow_health_command(engine: Engine) {
     let desk = Desk::new(engine).await;
     let server = SERVER.replace("        if kind == \"wait\":", "        if kind == \"sick\":\n            os.remove(os.environ['MARK'])\n        if kind == \"wait\":");

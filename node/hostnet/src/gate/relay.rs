@@ -160,15 +160,17 @@ async fn to_function(
     connector: &dyn Connector,
     mut session: Session,
 ) -> io::Result<()> {
-    let _works_without = instance.set_nodelay(true);
+    // Any close before the orderly end is a reset, also that of a node that is killed.
+    let _works_without = [instance.set_nodelay(true), instance.set_zero_linger()];
     let carried = {
         let (from, to) = instance.split();
         let mut observed =
             tokio::io::join(from, InspectWriter::new(to, |bytes: &[u8]| session.observe(bytes)));
         connector.carry(function, &mut observed).await
     };
-    let Err(error) = carried else { return Ok(()) };
-    let _closed = instance.set_zero_linger();
+    let Err(error) = carried else {
+        return Ok(setsockopt(&instance, sockopt::Linger, &nix::libc::linger { l_onoff: 0, l_linger: 0 })?);
+    };
     match error.kind() {
         ErrorKind::ConnectionRefused | ErrorKind::PermissionDenied => Err(error),
         _ => Ok(()),

@@ -38,7 +38,6 @@ pub(super) struct ClientStream {
     trailers: Option<Trailers>,
     /// What is left of the early hints that are being written.
     hints: Vec<u8>,
-    is_shut_down: bool,
     // Fields are dropped in this order: the socket first.
     entry: TableEntry,
     _tracked: TaskTrackerToken,
@@ -73,7 +72,6 @@ impl ClientStream {
             watch,
             trailers: None,
             hints: Vec::new(),
-            is_shut_down: false,
             home: Home::current(),
             entry,
             _tracked: tracked,
@@ -102,7 +100,10 @@ impl ClientStream {
 
     fn check_write(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         if self.is_plain_tcp() && self.io.get_mut().lift() {
-            SockRef::from(socket(&self.io)).set_tcp_user_timeout(None)?;
+            let socket = SockRef::from(socket(&self.io));
+            socket.set_tcp_user_timeout(None)?;
+            // Until it is shut down, any close is a reset, also that of a process that is killed.
+            socket.set_linger(Some(Duration::ZERO))?;
         }
         check(&self.entry, &mut self.write_abort, context)
     }
@@ -198,7 +199,6 @@ impl Drop for ClientStream {
     fn drop(&mut self) {
         let stream = self.io.get_ref();
         let hides_cut_off = self.watch.as_ref().is_some_and(|watch| watch.client().exchange.hides_cut_off());
-        let hides_cut_off = hides_cut_off || self.is_plain_tcp() && !self.is_shut_down;
         if hides_cut_off || stream.is_stalled() || self.entry.0.was_evicted() && stream.has_written() {
             // Without a reset, the kernel would keep the unread data long after the socket is closed, and an HTTP/1.0
             // client would take a response that was cut off for a complete one.
@@ -268,7 +268,9 @@ impl Write for ClientStream {
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.check_write(context)?;
         ready!(Pin::new(&mut self.io).poll_shutdown(context))?;
-        self.is_shut_down = true;
+        if self.is_plain_tcp() {
+            SockRef::from(socket(&self.io)).set_linger(None)?;
+        }
         Poll::Ready(Ok(()))
     }
 

@@ -3,28 +3,28 @@
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::instance::socket::InstanceSocket;
 
 pub(super) struct ResetOnCut {
     socket: InstanceSocket,
-    is_shut_down: bool,
 }
 
 impl ResetOnCut {
+    /// The kernel also resets it if this process is killed.
     pub(super) fn new(socket: InstanceSocket) -> Self {
-        ResetOnCut { socket, is_shut_down: false }
+        let this = ResetOnCut { socket };
+        this.set_linger(Some(Duration::ZERO));
+        this
     }
-}
 
-impl Drop for ResetOnCut {
-    fn drop(&mut self) {
-        if !self.is_shut_down
-            && let InstanceSocket::Left(socket) = &self.socket
-        {
-            let _is_closed = socket.set_zero_linger();
+    fn set_linger(&self, linger: Option<Duration>) {
+        if let InstanceSocket::Left(socket) = &self.socket {
+            let _is_closed = SockRef::from(socket).set_linger(linger);
         }
     }
 }
@@ -54,7 +54,7 @@ impl AsyncWrite for ResetOnCut {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.socket).poll_shutdown(context))?;
-        self.is_shut_down = true;
+        self.set_linger(None);
         Poll::Ready(Ok(()))
     }
 }
