@@ -171,6 +171,23 @@ async fn a_cancelled_job_stops_and_its_neighbour_does_not() {
     }
 }
 
+#[test(needs(PYTHON))]
+async fn an_app_with_a_volume_serves_on_while_a_cancelled_job_has_a_neighbour() {
+    let desk = Desk::new(Engine::Process).await;
+    desk.serve("app", "timeout_ms = '1h'\nvolumes = [{ name = 'data', path = 'data', size_mb = 16 }]");
+    let instance = desk.live("app").await.remove(0);
+    let (jobs, _) = desk.shell("for n in 3000 15; do muster invoke app --async --path /wait/$n; done");
+    let (unwanted, neighbour) = jobs.trim().split_once('\n').unwrap();
+    desk.await_line("app", "began /wait/3000").await;
+    desk.shell(&format!("muster cancel {unwanted}"));
+    for _ in 0..2 {
+        let response = desk.get_at(1, "app/wait/4").send().await.unwrap();
+        assert_eq!(response.headers()["muster-instance"], instance.id);
+    }
+    desk.shell(&format!("muster result {neighbour} --wait"));
+    desk.await_end(&instance).await;
+}
+
 #[test]
 async fn a_scheduled_command_that_fails_runs_once() {
     let desk = Desk::new(Engine::Process).await;

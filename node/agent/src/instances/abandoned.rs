@@ -9,10 +9,12 @@ use muster_core::instances::{Command, DrainReason, Phase};
 use muster_core::units::Timestamp;
 use muster_core::version::SAFE_DEFAULTS_SINCE;
 use muster_core::{ClusterState, Command as Any};
+use muster_gateway::Work;
 use tokio::time::Instant;
 
 use super::actions;
 use super::context::Context;
+use super::draining::blocks_successor;
 
 /// A proposal without an effect is repeated after this time.
 const REPEAT_AFTER: Duration = Duration::from_millis(500);
@@ -70,7 +72,10 @@ pub(super) fn replace_overrun(context: &Context) {
     let host = context.gateway.instances();
     let state = context.consensus.cluster_state();
     let is_cancelled = |id: &InstanceId| host.has_cancelled_job(*id) && state.version >= SAFE_DEFAULTS_SINCE;
-    let (cancelled, overrun) = host.overrun().into_iter().partition(is_cancelled);
+    let (mut cancelled, overrun): (Vec<_>, _) = host.overrun().into_iter().partition(is_cancelled);
+    // Otherwise nothing would serve until the neighbours have ended.
+    cancelled
+        .retain(|id| !blocks_successor(&state, *id) || context.gateway.work_of(*id) != Some(Work::Awaited));
     drain(context, &state, cancelled, DrainReason::CancelledJob);
     drain(context, &state, overrun, DrainReason::Overrun);
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use muster_core::ids::InstanceId;
-use muster_core::instances::Instance;
+use muster_core::instances::{DrainReason, Instance};
 use muster_core::{ClusterState, mutant};
 use muster_gateway::Work;
 use tokio::time::{Instant, sleep};
@@ -14,7 +14,7 @@ use super::context::Context;
 /// How much longer a drain waits for responses that outlast their deadlines. An endless one must not keep an old version, a node or
 /// the room for a new instance.
 const STREAMS_MAX: Duration = Duration::from_secs(3600);
-/// What streams get if the next instance waits for this one, and all requests if the instance is forced to end.
+/// What streams get if the next instance waits for this one, and all requests if the instance is forced to end or unhealthy.
 const HURRIED: Duration = Duration::from_secs(5);
 const REVIEW_EVERY: Duration = Duration::from_millis(250);
 
@@ -50,7 +50,9 @@ async fn must_hurry(context: &Context, id: InstanceId) {
     sleep(HURRIED).await;
     loop {
         let state = context.consensus.cluster_state();
-        let is_forced = state.instances.get(id).is_some_and(|instance| state.is_forced_to_end(instance));
+        let is_forced = state.instances.get(id).is_some_and(|instance| {
+            state.is_forced_to_end(instance) || instance.drain_reason == Some(DrainReason::Unhealthy)
+        });
         // A TCP connection ends by itself, at a moment that suits its server.
         let has_only_streams = || matches!(context.gateway.work_of(id), Some(Work::Tunnel | Work::Stream));
         if is_forced || blocks_successor(&state, id) && has_only_streams() {
@@ -62,7 +64,7 @@ async fn must_hurry(context: &Context, id: InstanceId) {
 }
 
 /// Whether the next instance starts only after this one has stopped, so that new requests wait for the drain.
-fn blocks_successor(state: &ClusterState, id: InstanceId) -> bool {
+pub(super) fn blocks_successor(state: &ClusterState, id: InstanceId) -> bool {
     state.instances.get(id).is_some_and(|instance| {
         instance.tenant.is_some()
             || spec_of(state, instance).is_some_and(|spec| spec.has_single_writer())

@@ -123,9 +123,9 @@ impl RunningJob {
         }
     }
 
-    /// Whether its instance works on a job that was cancelled, which may be this one.
+    /// Whether its instance has one slot, and works on a job that was cancelled, which may be this one.
     pub(crate) fn is_beside_cancelled(&self) -> bool {
-        self.instance.has_cancelled_job.load(SeqCst)
+        self.instance.concurrency == 1 && self.instance.has_cancelled_job.load(SeqCst)
     }
 
     /// Waits until the job may begin.
