@@ -119,7 +119,7 @@ impl ClusterState {
         }
     }
 
-    /// For an instance that has failed on a new volume.
+    /// For an instance that has ended on a new volume.
     pub(super) fn note_first_start(&mut self, failed: &Instance, is_undone: bool) {
         let (code, outcome) = if is_undone {
             ("start_undone", "the next one begins with the files from before it")
@@ -130,7 +130,7 @@ impl ClusterState {
         self.note_failure(
             function,
             code,
-            format!("the first start of `{function}` on a new volume has failed, and {outcome}"),
+            format!("the first start of `{function}` on a new volume has ended early, and {outcome}"),
         );
     }
 

@@ -65,7 +65,7 @@ impl ClusterState {
         let has_used_volume =
             ended.volumes.iter().any(|id| self.volumes.get(*id).is_some_and(|it| is_used(it)));
         let is_new = |id: &VolumeId| self.volumes.get(*id).is_some_and(|it| it.is_new && it.is_open);
-        if ended.phase == Phase::Failed && !ended.is_task && ended.volumes.iter().any(is_new) {
+        if !ended.is_task && ended.volumes.iter().any(is_new) {
             self.note_first_start(ended, !has_used_volume && self.has_new_volume(ended));
         }
         self.change_new_volumes(ended, |volume| {
