@@ -27,6 +27,9 @@ use crate::running::{Ending, Place, Tab, Tabs};
 /// An instance that a cancelled job keeps busy is drained well within this time.
 const REPLACED_WITHIN: Duration = Duration::from_secs(60);
 
+/// The entry node is asked whether it is still there before a response with units is charged, unless that took less time.
+const ASKED_AFTER: Duration = Duration::from_millis(100);
+
 /// How long a response waits for the commit of its units, unless its function asks for it. Its caller pays in any case.
 const COMMIT_AWAITED: Duration = Duration::from_secs(5);
 /// How long a slot stays taken after its connection broke. A process that dies may accept connections for a moment after
@@ -195,6 +198,7 @@ impl AttemptMeter {
     pub(crate) fn abandon(&mut self) {
         self.slot.iter_mut().for_each(SlotGuard::abandon);
         self.tab.cut();
+        self.tab.note_unread();
         if !self.has_response {
             self.tab.doubt_entry();
         }
@@ -270,7 +274,7 @@ impl AttemptMeter {
             sold.note_end(&self.tab, &slot.instance);
         }
         let ending = Ending { at: now, busy, usage: self.usage(outcome) };
-        let may_have_stalled = is_long && self.tab.has_units();
+        let may_have_stalled = self.tab.has_units() && now - self.tab.began >= ASKED_AFTER;
         if may_have_stalled {
             self.tab.doubt_entry();
         }
