@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use crate::failure::Failure;
 use crate::forms::encoded;
-use crate::layout::{badge, page, table, time};
+use crate::layout::{badge, message, page, table, time};
 use crate::paging::{Page, ROWS, links};
 use crate::visitor::Visitor;
 
@@ -45,6 +45,6 @@ fn row(event: &ClusterEvent) -> Html {
         th scope="row" { (time(&event.time)) }
         td { (badge(&event.kind)) }
         td { code { (event.code) } }
-        td.text { (event.text()) }
+        td.text { (message(&event.text())) }
     }
 }

@@ -79,6 +79,15 @@ pub(crate) fn copyable(label: &str, text: &str) -> Html {
     html! { div.copyable { span.quiet { (label) } code { (text) } button type="button" data-copy { "Copy" } } }
 }
 
+/// A message, with code in place of its backticks.
+pub(crate) fn message(text: &str) -> Html {
+    html! {
+        @for (at, part) in text.split('`').enumerate() {
+            @if at % 2 == 1 { code { (part) } } @else { (part) }
+        }
+    }
+}
+
 /// A state as a colored label.
 pub(crate) fn badge(state: &str) -> Html {
     let kind = match state {
