@@ -85,10 +85,15 @@ impl Scheduler {
                 CronSchedule::parse(&schedule.rule).inspect_err(warn).ok()
             });
             let Some(times) = parsed else { continue };
-            let (next, runs) =
-                *steps.entry((cron, time_zone, schedule.catch_up as u8, due)).or_insert_with(|| match due {
+            // An outage may have begun between a deployment and its first plan.
+            let is_overlooked = self.working.is_none() && state.calls.schedules.get(&key).is_none();
+            let deployed = state.functions.get(key.function.as_str()).map(|it| it.current().created_at);
+            let from = if is_overlooked { deployed.unwrap_or(now) } else { now };
+            let (next, runs) = *steps
+                .entry((cron, time_zone, schedule.catch_up as u8, due, from))
+                .or_insert_with(|| match due {
                     Some(due) => after(times, schedule.catch_up, due, missed_before, now),
-                    None => (times.next(now), false),
+                    None => (times.next(from), false),
                 });
             let command = match due {
                 Some(due) => ScheduleCommand::Fire { key, due, next, call: None },
