@@ -155,6 +155,21 @@ async fn a_node_takes_the_setting_for_notifications_that_its_file_lacks() {
     assert!(desk.shell(&format!("! {set}")).1.contains("allow_private"), "its own file wins");
 }
 
+#[test(needs(SANDBOX))]
+async fn an_instance_ends_if_its_node_returns_without_its_label() {
+    let desk = Desk::new(muster_chaos::Engine::Sandbox).await;
+    desk.restart_with(1, "labels.gpu = 'yes'").await;
+    for (name, placement) in [("placed", "placement.gpu = 'yes'"), ("free", "")] {
+        let spec = format!("command = ['cat']\nprotocol = 'stdio'\nscaling.min = 1\n{placement}");
+        desk.write(name, &[("function.toml", &spec)]);
+        desk.shell(&format!("muster up {name}"));
+    }
+    let free = desk.live("free").await.remove(0);
+    desk.restart_with(1, "labels.gpu = 'no'").await;
+    desk.await_output("muster decisions placed", "no longer has the labels").await;
+    assert_eq!(desk.live("free").await[0].id, free.id);
+}
+
 #[test(slow, needs(SEAWEEDFS))]
 #[ignore = "left to .ci/full: starts an S3 server"]
 async fn all_voters_back_up_to_the_bucket_that_one_names() {

@@ -1,10 +1,13 @@
 //! Applies the commands of [`nodes`](crate::nodes).
 
+use std::collections::BTreeMap;
+
 use super::{ClusterState, CommandResult, Reply};
 use crate::ids::NodeId;
-use crate::instances::Instance;
+use crate::instances::{DrainReason, Instance};
 use crate::nodes::{Command, Condition, Node, RETURNS_SINCE, SURVIVORS_SINCE};
 use crate::rejection::Rejection;
+use crate::version::SAFE_DEFAULTS_SINCE;
 
 impl ClusterState {
     /// The instances of such a node do not count towards `scaling.max`, so that their replacements can start first.
@@ -25,6 +28,21 @@ impl ClusterState {
         self.change_node(command).inspect(|_| self.note_node(*node, before.as_ref()))
     }
 
+    /// Stops the instances that have outlived their node's restart, and need a label that it has lost.
+    fn drain_misplaced(&mut self, node: NodeId, labels: &BTreeMap<String, String>) {
+        let is_misplaced = |instance: &Instance| {
+            let function = self.functions.get(instance.function.as_str());
+            let version = function.and_then(|it| it.version(instance.version));
+            self.version >= SAFE_DEFAULTS_SINCE
+                && version.is_some_and(|it| !it.spec.hosting.is_placed_at(labels))
+        };
+        let misplaced = self.instances.on_node(node).filter(|(_, instance)| is_misplaced(instance));
+        for id in misplaced.map(|(id, _)| id).collect::<Vec<_>>() {
+            let why = "its node no longer has the labels in `placement`";
+            let _drains_already = self.drain_and_record(id, DrainReason::NodeDraining, why);
+        }
+    }
+
     fn change_node(&mut self, command: &Command) -> CommandResult {
         match command {
             Command::Register { node, incarnation, profile } => {
@@ -35,6 +53,7 @@ impl ClusterState {
                     self.lose(*node, "its node restarted", self.clock, |i| !i.engine.survives_node());
                     self.settle_running(|instances, id| instances.get(id).is_none_or(|it| it.node == *node));
                     self.members.returned(*node);
+                    self.drain_misplaced(*node, &profile.labels);
                 }
                 if is_drained {
                     let reason = "it was drained before its rebuild";
