@@ -51,6 +51,8 @@ pub(crate) struct Outages {
     watches: Watches,
     /// In steps.
     copy_age: u64,
+    /// Whether this process has taken over the outages that the history lists as open. No node has a copy after a restart of all.
+    has_resumed: bool,
 }
 
 impl Recorder {
@@ -96,6 +98,14 @@ impl Recorder {
         let state = self.consensus.cluster_state();
         let watches = {
             let mut outages = self.outages.lock();
+            if !std::mem::replace(&mut outages.has_resumed, true) {
+                let open = state.history.open().filter(|topic| topic.code() == Some(REQUESTS_FAILING));
+                let functions = open.filter_map(|topic| {
+                    let name = topic.function.as_ref()?;
+                    Some(((name.clone(), state.functions.get(name.as_str())?.created_at), Watch::resumed()))
+                });
+                outages.adopt(functions.collect());
+            }
             outages.watches.retain(|function, watch| !watch.is_over() && find(&state, function).is_some());
             outages.watches.clone()
         };
@@ -143,12 +153,15 @@ impl Recorder {
         failing.sort_by_key(|(_, outage)| Reverse(outage.steps));
         let problems = failing.into_iter().filter_map(|(function, outage)| {
             let name = &function.0;
+            let what = match outage.total.requests() {
+                0 => "its requests failed before the cluster restarted, and none has come since".to_owned(),
+                all => {
+                    let minutes = (outage.steps * STEP_S).div_ceil(60);
+                    format!("{} of {all} requests failed in the last {minutes} min", outage.total.failures())
+                }
+            };
             let message = format!(
-                "function `{name}`: {} of {} requests failed in the last {} min. \
-                 See `muster requests {name} --failed` and `muster logs {name}`",
-                outage.total.failures(),
-                outage.total.requests(),
-                (outage.steps * STEP_S).div_ceil(60),
+                "function `{name}`: {what}. See `muster requests {name} --failed` and `muster logs {name}`"
             );
             let owner = &find(&state, function)?.owner;
             Some(ClusterProblem::warning(REQUESTS_FAILING, None, message).of_function(name, owner))

@@ -61,6 +61,20 @@ impl Watch {
         reaches(Watch::default().weigh(step, BAD_PERCENT), BAD_PERCENT)
     }
 
+    /// For an outage of which only the cluster's history still knows.
+    pub(super) fn resumed() -> Watch {
+        let evidence = OutcomeCounts { served: 0, failed: 1, shed: 0 };
+        let streak = Streak {
+            steps: 1,
+            evidence,
+            bad_steps: 1,
+            last_bad_step: 1,
+            is_outage: true,
+            ..Streak::default()
+        };
+        Watch { streak: Some(streak), ..Watch::default() }
+    }
+
     pub(super) fn outage(&self) -> Option<&Streak> {
         self.streak.as_ref().filter(|streak| streak.is_outage)
     }
@@ -242,6 +256,15 @@ mod tests {
             }
             assert_eq!(changes, *want, "{case}");
         }
+    }
+
+    #[test]
+    fn an_outage_from_before_a_restart_ends_only_with_a_success() {
+        let mut watch = Watch::resumed();
+        (0..100).for_each(|_| watch.advance(&outcomes("")));
+        assert!(watch.outage().is_some() && !watch.is_over());
+        watch.advance(&outcomes("a+1"));
+        assert!(watch.outage().is_none());
     }
 
     #[test]
