@@ -188,6 +188,23 @@ async fn an_app_with_a_volume_serves_on_while_a_cancelled_job_has_a_neighbour() 
     desk.await_end(&instance).await;
 }
 
+#[test(needs(PYTHON))]
+async fn it_also_serves_on_while_a_deployment_waits_for_a_job() {
+    let desk = Desk::new(Engine::Process).await;
+    let spec = "timeout_ms = '1h'\nvolumes = [{ name = 'data', path = 'data', size_mb = 16 }]\n";
+    desk.serve("app", spec);
+    let (job, _) = desk.shell("muster invoke app --async --path /wait/20");
+    desk.await_line("app", "began /wait/20").await;
+    let version =
+        async || desk.get_at(1, "app/wait/3").send().await.unwrap().headers()["muster-version"].clone();
+    assert_eq!(version().await, "1");
+    desk.write("app", &[("function.toml", &format!("{SERVER_SPEC}{spec}env.NEW = '1'"))]);
+    desk.shell("muster deploy app --package");
+    assert_eq!([version().await, version().await], ["1", "1"]);
+    desk.shell(&format!("muster result {} --wait; muster up app", job.trim()));
+    assert_eq!(version().await, "2");
+}
+
 #[test]
 async fn a_scheduled_command_that_fails_runs_once() {
     let desk = Desk::new(Engine::Process).await;

@@ -2,6 +2,7 @@
 //! when the host drains, and whenever a single writer is replaced.
 
 use super::FunctionPlanner;
+use crate::calls;
 use crate::functions::ResolvedCallee;
 use crate::ids::{InstanceId, NodeId, VolumeId};
 use crate::instances::{DrainReason, Instance, Phase};
@@ -9,7 +10,12 @@ use crate::nodes::{Condition, Resources};
 use crate::planner::function_memory::FunctionMemory;
 use crate::scheduler::{self, Candidate, Fitness};
 use crate::state::{Command, Stranding, VolumeObstacle, fails_over};
+use crate::units::{Millis, Timestamp};
 use crate::volumes::{self, Attempt, HOST_AWAY_MAX, Volume};
+
+const JOB_LONG_AFTER: Millis = Millis::from_secs(2);
+/// After a deployment.
+const JOBS_AWAITED_FOR: Millis = Millis::from_secs(10);
 
 impl<'a> FunctionPlanner<'_, 'a> {
     /// Stops the instances that are in the way of the next launch. Returns whether launches must wait.
@@ -204,6 +210,12 @@ impl<'a> FunctionPlanner<'_, 'a> {
         if old.iter().all(|(_, instance)| !instance.phase.is_wanted()) {
             return;
         }
+        if old.iter().any(|(_, instance)| instance.phase == Phase::Ready) && self.runs_long_job() {
+            return self.record_hold(
+                known,
+                format!("version {version} waits for a job, and the previous one serves meanwhile"),
+            );
+        }
         let mut candidates = self.all_candidates();
         candidates.retain(|candidate| staying.iter().all(|(_, user)| user.node == candidate.node));
         for candidate in &mut candidates {
@@ -219,6 +231,20 @@ impl<'a> FunctionPlanner<'_, 'a> {
             Err(_) if self.leave_draining_host(known) => {}
             Err(no_node) => self.make_room(known, &no_node),
         }
+    }
+
+    /// A drain would wait for such a job, and nothing would serve. Jobs that begin late do not count, or a queue could hold up a
+    /// deployment for ever.
+    fn runs_long_job(&self) -> bool {
+        let version = self.called.version;
+        let began_by = Timestamp(self.context.now.0.saturating_sub(JOB_LONG_AFTER.0))
+            .min(version.created_at + JOBS_AWAITED_FOR);
+        self.context.state.calls.running().any(|(_, call)| {
+            call.function == self.callee.function
+                && call.tenant() == self.callee.tenant.as_ref()
+                && call.is_job()
+                && matches!(call.phase, calls::Phase::Running { since, .. } if since <= began_by)
+        })
     }
 
     /// All instances leave a host that drains or has lost their interpreter together, once a node has room and no command runs.
