@@ -199,9 +199,9 @@ async fn it_also_serves_on_while_a_deployment_waits_for_a_job() {
         async || desk.get_at(1, "app/wait/3").send().await.unwrap().headers()["muster-version"].clone();
     assert_eq!(version().await, "1");
     desk.write("app", &[("function.toml", &format!("{SERVER_SPEC}{spec}env.NEW = '1'"))]);
-    desk.shell("muster deploy app --package");
+    desk.shell("tar cf app.tar -C app server.py; muster deploy app --package app.tar");
     assert_eq!([version().await, version().await], ["1", "1"]);
-    desk.shell(&format!("muster result {} --wait; muster up app", job.trim()));
+    desk.shell(&format!("muster result {} --wait; muster deploy app --package app.tar --wait", job.trim()));
     assert_eq!(version().await, "2");
 }
 
@@ -368,7 +368,7 @@ async fn progress_excuses_a_failing_health_command_and_the_checks_themselves_do_
         let server = format!("python3 server.py & {line}");
         let spec = format!("command = ['sh', '-c', '{server}']\nvolumes = []\nscaling.min = 1\n{check}");
         desk.write(name, &[("function.toml", &spec), ("server.py", SERVER)]);
-        desk.shell(&format!("muster deploy {name} --package"));
+        desk.shell(&format!("tar cf app.tar -C {name} server.py; muster deploy {name} --package app.tar"));
     }
     let are_decided = || async {
         let working = desk.cluster.instances_ever("working").await?;
