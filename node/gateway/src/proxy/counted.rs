@@ -230,6 +230,9 @@ fn interrupted(interruption: Interruption) -> InvocationError {
     InvocationError::not_started(kind, detail)
 }
 
+/// How much longer a generation that goes on is read for its report.
+const GENERATION_MAX: Duration = Duration::from_secs(3600);
+
 type NextFrame = Option<Result<Frame<Bytes>, ResponseError>>;
 
 /// A response that is read on after its caller has left, for as long as its report may still change what is charged.
@@ -240,7 +243,7 @@ pub(crate) struct CountedResponse {
     tab: Arc<Tab>,
     /// False once it has ended or failed.
     is_read_on: bool,
-    /// It is read on until its deadline, and at least for this long, because a stream may have outlasted that.
+    /// It is read on until its deadline, and at least for this long after its last token, because a stream may have outlasted that.
     reads_for: Duration,
     filter: Option<UsageFilter>,
     /// What was read, and has not been passed on.
@@ -369,17 +372,26 @@ impl Drop for CountedResponse {
         }
         self.tab.stop();
         self.tab.doubt_entry();
-        let until = self.tab.deadline.max(Instant::now() + self.reads_for);
+        let reads_for = self.reads_for;
+        let mut until = self.tab.deadline.max(Instant::now() + reads_for);
+        let latest = until + GENERATION_MAX;
         let instance = Arc::clone(&self.instance);
         let tab = Arc::clone(&self.tab);
         runtime.spawn(async move {
+            let generated = || tab.tally().map_or(0, |tally| tally.token_events());
             let reading = async {
-                while tab.needs_report()
-                    && matches!(poll_fn(|context| incoming.poll_frame(context)).await, Some(Ok(_)))
-                {
+                while tab.needs_report() && Instant::now() < until {
+                    let before = generated();
+                    let next = timeout_at(until, poll_fn(|context| incoming.poll_frame(context))).await;
+                    if !matches!(next, Ok(Some(Ok(_)))) {
+                        return;
+                    }
+                    if generated() > before {
+                        until = until.max(Instant::now() + reads_for).min(latest);
+                    }
                 }
             };
-            instance.removal.token.run_until_cancelled(timeout_at(until, reading)).await;
+            instance.removal.token.run_until_cancelled(reading).await;
         });
     }
 }

@@ -176,6 +176,11 @@ impl ReportedUnits {
         !self.counts(Delivery::default()).is_empty()
     }
 
+    /// The events with text so far, if its function counts tokens.
+    pub(crate) fn token_events(&self) -> u64 {
+        if self.units.names.iter().any(is_tokens) { self.events } else { 0 }
+    }
+
     /// Whether its body can have a report.
     pub(crate) fn reads_body(&self) -> bool {
         self.scanner.is_some()

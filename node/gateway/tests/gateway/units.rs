@@ -221,6 +221,24 @@ async fn a_caller_that_leaves_pays_for_the_prompt_and_what_was_sent_to_it() {
 }
 
 #[tokio::test]
+async fn so_does_one_whose_generation_goes_on_for_minutes() {
+    let model = Model::start(false).await;
+    let mut caller = model.caller(0).await;
+    let (mut server, _) = model.accept().await;
+    server.write_all([EVENTS, TOKEN].concat().as_bytes()).await.unwrap();
+    read_tokens(&mut caller, 1).await;
+    drop(caller);
+    for _ in 0..200 {
+        done(server.write_all(TOKEN.as_bytes())).await.unwrap();
+        tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        tokio::time::advance(std::time::Duration::from_secs(1)).await;
+    }
+    done(server.write_all(USAGE.as_bytes())).await.unwrap();
+    drop(server);
+    assert!(model.counted().await.ends_with("prompt_tokens=3"));
+}
+
+#[tokio::test]
 async fn a_customer_cancels_a_generation_only_once_its_prompt_is_counted() {
     const PROMPT: &str =
         "data: {\"type\":\"message_start\",\"message\":{\"usage\":{\"input_tokens\":3}}}\n\n";
