@@ -96,8 +96,8 @@ def test_the_client_shows_why_and_runs_nothing_twice(shop):
         chat(shop, shop.account("stranger")["key"], "hi", 1)
 
 
-def test_a_bad_report_is_in_the_log_and_costs_nothing(shop):
-    assert shop.http("POST", "/function/llm/bad", key=customer(shop, "dave")).status_code == 200
+def test_a_bad_report_is_in_the_log_and_its_response_is_refused(shop):
+    assert shop.http("POST", "/function/llm/bad", key=customer(shop, "dave")).status_code == 403
     until(lambda: "bad usage report" in shop.cli("logs", "llm", "-o", "json"))
     assert billed(shop, "dave") == {}
 
