@@ -92,7 +92,6 @@ pub(crate) async fn forward(
         (counted, tally) = Some(Box::pin(preparing).await.map_err(|error| error.at(location))?).unzip();
     }
     let idle = attempt.streaming.idle;
-    let mut progress = Progress::new(attempt.streaming, attempt.deadline, attempt.billing.is_result_kept);
     let mut message =
         Message { headers: counted.as_ref().map_or(message.headers, |it| &it.headers), ..message };
     // Before metering starts, so that callers are not billed for it.
@@ -203,7 +202,6 @@ pub(crate) async fn forward(
         incoming = screening.await.map_err(|error| error.at(location))?;
     }
     tab.begin_response();
-    progress.tab = Some(tab);
     if let Some(session) = attempt.affinity.and_then(|affinity| Session::of_response(affinity, &head.headers))
     {
         instance.sessions.insert(session, ());
@@ -226,6 +224,12 @@ pub(crate) async fn forward(
         let waiting = Box::pin(await_head(&**barrier, &mut incoming, &mut limits));
         waiting.await.map_err(|error| error.at(location))?;
     }
+    // It is large, so it is made after the last wait.
+    let progress = || {
+        let mut progress = Progress::new(attempt.streaming, attempt.deadline, tab.billing.is_result_kept);
+        progress.tab = Some(tab);
+        progress
+    };
     if is_upgrade
         && let Incoming::Instance(body) = &mut incoming
         && let Some((mut upgraded, upgrade)) = body.upgrade().zip(upgrade)
@@ -239,14 +243,14 @@ pub(crate) async fn forward(
             return Err(InvocationError::started(ErrorKind::Broken, detail).at(location));
         };
         Upgrade::write(protocol, &mut head.headers);
-        upgrade.clone().connect_instance(upgraded, &instance, limits, progress);
+        upgrade.clone().connect_instance(upgraded, &instance, limits, progress());
         return Ok(Response::from_parts(head, ResponseBody::empty()));
     }
     if let Some(barrier) = &instance.barrier {
         let holding = Box::pin(HeldResponse::begin(barrier, incoming, &mut limits));
         incoming = holding.await.map_err(|error| error.at(location))?;
     }
-    Ok(Response::from_parts(head, ResponseBody::new(incoming, limits, progress, attempt.client)))
+    Ok(Response::from_parts(head, ResponseBody::new(incoming, limits, progress(), attempt.client)))
 }
 
 /// Resumes the instance if it is paused. Returns whether that woke it.

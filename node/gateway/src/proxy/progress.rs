@@ -67,8 +67,8 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    pub(crate) fn new(rules: Streaming, deadline: Instant, is_result_kept: bool) -> Box<Self> {
-        Box::new(Progress {
+    pub(crate) fn new(rules: Streaming, deadline: Instant, is_result_kept: bool) -> Self {
+        Progress {
             is_patient: is_result_kept || rules.stated_idle.is_none(),
             rules,
             deadline,
@@ -78,7 +78,7 @@ impl Progress {
             lag: Duration::ZERO,
             watchdog: None,
             tab: None,
-        })
+        }
     }
 
     /// The reader asks for more. Returns whether the response may go on.
@@ -165,7 +165,7 @@ mod tests {
 
     const MINUTE: Duration = Duration::from_secs(60);
 
-    fn progress(deadline: Instant, is_result_kept: bool) -> Box<Progress> {
+    fn progress(deadline: Instant, is_result_kept: bool) -> Progress {
         Progress::new(Streaming::at_entry(Some(5 * MINUTE), None), deadline, is_result_kept)
     }
 

@@ -45,7 +45,7 @@ struct Delivery {
     incoming: Option<CoalescedBody>,
     limits: Option<Limits>,
     /// Moves the deadline of `limits`. `None` once the function has finished.
-    progress: Option<Box<Progress>>,
+    progress: Option<Progress>,
     /// What is left of a frame that is passed on in parts.
     rest: Bytes,
     /// Whether a frame has been passed on.
@@ -66,7 +66,7 @@ impl ResponseBody {
     pub(crate) fn new(
         incoming: Incoming,
         limits: Limits,
-        progress: Box<Progress>,
+        progress: Progress,
         client: Option<Arc<ClientConnection>>,
     ) -> Self {
         // Filled in place: a whole `Delivery` would be copied with the room for its timer.

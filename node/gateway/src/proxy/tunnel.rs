@@ -105,7 +105,7 @@ impl Upgrade {
         upgraded: Upgraded<InstanceSocket, InstanceCall>,
         instance: &Instance,
         limits: Limits,
-        progress: Box<Progress>,
+        progress: Progress,
     ) -> tokio::task::JoinHandle<()> {
         let barrier = instance.barrier.clone();
         upgraded.finish.meter.iter().for_each(|meter| meter.tab.become_tunnel());
@@ -129,7 +129,7 @@ impl Upgrade {
     }
 
     /// Connects the client with another node, which runs the instance.
-    pub(crate) fn connect_node(self, node: Upgraded<Socket, Lease>, limits: Limits, progress: Box<Progress>) {
+    pub(crate) fn connect_node(self, node: Upgraded<Socket, Lease>, limits: Limits, progress: Progress) {
         if self.is_tcp() {
             self.connect_tcp(TcpConnection::new(node.io, node.read, limits.removal()));
             return;
@@ -145,7 +145,7 @@ impl Upgrade {
         first: &[u8],
         server: impl AsyncRead + AsyncWrite,
         mut limits: Limits,
-        mut progress: Box<Progress>,
+        mut progress: Progress,
     ) -> Result<io::Result<()>, Interruption> {
         let active_at = Mutex::new(Instant::now());
         let note_activity = |_: &[u8]| *active_at.lock() = Instant::now();
