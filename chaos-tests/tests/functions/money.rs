@@ -527,5 +527,5 @@ async fn a_range_within_an_hour_is_honoured_or_refused() {
     let (_, said) = shop.desk.shell(&format!("! muster usage --from {before:.3} --to {after:.3}"));
     assert!(said.contains("within a minute") && said.contains("the nearest bounds are"), "{said}");
     let (_, said) = shop.desk.shell("! muster usage --from 10m --to 20m");
-    assert!(said.contains("later than `to`"), "{said}");
+    assert!(said.contains("earlier than `to`"), "{said}");
 }

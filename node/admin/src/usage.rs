@@ -96,8 +96,10 @@ async fn get_usage(
         from: time("from", &params.from)?.unwrap_or(Timestamp(0)),
         to: time("to", &params.to)?.unwrap_or(Timestamp(u64::MAX)),
     };
-    if selection.from > selection.to {
-        return Err(ApiError::invalid_query("`from` is later than `to`".to_owned()));
+    if selection.from >= selection.to {
+        let problem =
+            "`from` must be earlier than `to`, which is not included: for one day, `to` is the next one";
+        return Err(ApiError::invalid_query(problem.to_owned()));
     }
     let rows_of = match params.tenant.as_deref().map(tenants::parse).transpose()? {
         None if !params.tenants => RowsOf::Functions,
