@@ -105,6 +105,7 @@ async fn logs_of_a_lost_host_are_read_from_its_copy_with_a_notice() {
     let is_whole = || async {
         let all = desk.cli("muster logs audit 2>&1").0;
         ensure!(all.matches("line-").count() == 2 && !all.contains("missing"), "{all}");
+        ensure!(all.contains("may have lost the last lines"), "{all}");
         Ok(())
     };
     until("the host answers, and the copy has what it has lost", is_whole).await.unwrap();
@@ -118,6 +119,23 @@ async fn logs_of_a_lost_host_are_read_from_its_copy_with_a_notice() {
 
     desk.cli("muster delete audit --yes --purge --force; muster up audit");
     assert!(!desk.cli("muster logs audit").0.contains("line-"), "they belong to the deleted function");
+}
+
+#[test(slow)]
+#[ignore = "left to .ci/full: waits for real time"]
+async fn logs_outlive_two_of_five_hosts() {
+    let cluster = Cluster::start(Settings::default().nodes(5)).await.unwrap();
+    let mut desk = Desk { cluster, dir: TempDir::new().unwrap() };
+    desk.write("audit", &[("function.toml", PRINTING)]);
+    desk.shell("muster up audit; muster invoke audit -d first");
+    let host = desk.live("audit").await[0].node;
+    let next = host % 5 + 1;
+    let last = desk.cluster.data_dir(next % 5 + 1);
+    desk.await_output(&format!("grep -rhs line-first {}/logs/copies", last.display()), "line-first").await;
+    for node in [host, next] {
+        desk.cluster.kill_and_retire(node).unwrap();
+    }
+    desk.await_output("muster logs audit", "line-first").await;
 }
 
 #[test]

@@ -1,9 +1,10 @@
-//! Says which lines of the hosts that are gone a reader does not get.
+//! Says which lines of the hosts that have failed a reader does not get.
 
 use std::collections::BTreeMap;
 
 use muster_core::ClusterState;
 use muster_core::ids::NodeId;
+use muster_core::instances::Phase;
 use muster_core::units::Timestamp;
 use muster_util::time::time;
 
@@ -44,8 +45,16 @@ impl Gaps {
         let in_range = state.instances.ended(&callee).filter(|instance| {
             instance.ended_at.is_some_and(|at| at.0.saturating_mul(1_000_000) > query.after_ns)
         });
-        for instance in in_range.filter(|instance| state.members.is_removed(instance.node)) {
-            self.0.entry(instance.node).or_default().has_lines = true;
+        let mut returned = BTreeMap::new();
+        for instance in in_range {
+            if state.members.is_removed(instance.node) {
+                self.0.entry(instance.node).or_default().has_lines = true;
+            } else if instance.phase == Phase::Lost && !self.0.contains_key(&instance.node) {
+                let at = time(instance.ended_at.unwrap_or_default());
+                let text =
+                    format!("the node failed at about {at}, and may have lost the last lines before that");
+                returned.entry(instance.node).or_insert(Record::message(None, text));
+            }
         }
         let message = |Gap { silence, complete_until_ns, has_lines }| {
             let lines =
@@ -60,7 +69,7 @@ impl Gaps {
             };
             Some(Record::message(None, text))
         };
-        self.0.into_iter().filter_map(|(node, gap)| Some((node, message(gap)?))).collect()
+        self.0.into_iter().filter_map(|(node, gap)| Some((node, message(gap)?))).chain(returned).collect()
     }
 }
 

@@ -17,6 +17,7 @@ mod record;
 mod selection;
 mod sending;
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -82,7 +83,7 @@ pub struct Logs {
     pub readers: Shares,
     peer_readers: Arc<Semaphore>,
     copies: Copies,
-    sent: Arc<Mutex<sending::Sent>>,
+    sent: Arc<Mutex<BTreeMap<NodeId, sending::Sent>>>,
 }
 
 impl Logs {

@@ -1,4 +1,4 @@
-//! Sends the output of this host's instances to the next host, which keeps [`copies`](super::copies) (ADR 17).
+//! Sends the output of this host's instances to the next hosts, which keep [`copies`](super::copies) (ADR 17).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,12 +30,13 @@ const BATCH_BYTES: usize = 128 << 10;
 /// What a record takes besides its text.
 const RECORD_BYTES: usize = 32;
 const CALL_LIMIT: Duration = Duration::from_secs(10);
+/// A cluster of this size survives the loss of two hosts, so its output does too.
+const TWO_KEEPERS_FROM: usize = 5;
 const HAND_OVER_RETRY: Duration = Duration::from_secs(1);
 
 /// What one keeper has got.
 #[derive(Debug, Default)]
 pub(super) struct Sent {
-    keeper: Option<NodeId>,
     searched_at: Option<Instant>,
     instances: BTreeMap<InstanceId, Progress>,
 }
@@ -72,8 +73,8 @@ impl Logs {
         }
     }
 
-    /// The next host by id that works and stays, in another zone if possible.
-    fn keeper(&self, state: &ClusterState) -> Option<NodeId> {
+    /// The next hosts by id that work and stay, in another zone if possible.
+    fn keepers(&self, state: &ClusterState) -> Vec<NodeId> {
         let zone = |node| state.nodes.get(node)?.profile.labels.get("zone");
         let able = state.nodes.iter().filter(|(id, node)| {
             self.copies.are_kept()
@@ -82,18 +83,27 @@ impl Logs {
                 && node.is_working()
                 && state.members.removal(*id).is_none()
         });
-        able.map(|(id, _)| id).min_by_key(|id| (zone(*id) == zone(self.node), *id < self.node, *id))
+        let mut keepers: Vec<NodeId> = able.map(|(id, _)| id).collect();
+        keepers.sort_by_key(|id| (zone(*id) == zone(self.node), *id < self.node, *id));
+        keepers.truncate(if state.nodes.iter().count() >= TWO_KEEPERS_FROM { 2 } else { 1 });
+        keepers
     }
 
     async fn send_own(&self, is_last: bool) -> anyhow::Result<()> {
         let mut sent = self.sent.lock().await;
+        let keepers = self.consensus.with_state(|state| self.keepers(state));
+        sent.retain(|keeper, _| keepers.contains(keeper));
+        let mut outcome = Ok(());
+        for keeper in keepers {
+            outcome = outcome.and(self.send_own_to(keeper, sent.entry(keeper).or_default(), is_last).await);
+        }
+        outcome
+    }
+
+    async fn send_own_to(&self, keeper: NodeId, sent: &mut Sent, is_last: bool) -> anyhow::Result<()> {
         let began = Nanos::now();
         let state = self.consensus.cluster_state();
-        let Some(keeper) = self.keeper(&state) else { return Ok(()) };
         let Some(engines) = self.engines.get() else { return Ok(()) };
-        if sent.keeper != Some(keeper) {
-            *sent = Sent { keeper: Some(keeper), ..Sent::default() };
-        }
         let mut outputs = BTreeMap::new();
         for (id, instance) in state.instances.iter().filter(|(_, instance)| instance.node == self.node) {
             let found = engines.get(&instance.engine).zip(origin_of(&state, id, instance));
@@ -162,7 +172,7 @@ impl Logs {
 
     async fn send_kept(&self) -> anyhow::Result<()> {
         let state = self.consensus.cluster_state();
-        let Some(keeper) = self.keeper(&state) else { return Ok(()) };
+        let Some(&keeper) = self.keepers(&state).first() else { return Ok(()) };
         for (host, store) in self.copies.stores() {
             if state.nodes.get(host).is_some_and(|node| node.condition != Condition::Down) {
                 continue;
