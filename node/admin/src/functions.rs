@@ -403,6 +403,7 @@ fn function(
         health: match (health.is_crash_loop() || function.has_yielded(), failing) {
             _ if current.release.has_failed() => "release_failed".to_owned(),
             (true, _) => "crash_loop".to_owned(),
+            _ if super::problems::keeps_crashing(state, name, function, now) => "crash_loop".to_owned(),
             (false, true) => "failing".to_owned(),
             (false, false) if let Some(code) = problem => code.to_owned(),
             (false, false) if dead_jobs.is_some() => api::Function::JOBS_FAILING.to_owned(),

@@ -27,7 +27,7 @@ use muster_core::history;
 use tokio::time::{Instant, sleep};
 
 pub(super) use self::audience::shown_to;
-pub(super) use self::functions::NOT_RUNNING;
+pub(super) use self::functions::{NOT_RUNNING, keeps_crashing};
 pub(super) use self::hosts::unready;
 use self::notifier::Notifier;
 use super::app::App;

@@ -78,7 +78,12 @@ fn failed_start(
 }
 
 /// The function's health forgets a crash as soon as the replacement has run for some seconds, or is stopped.
-fn keeps_crashing(state: &ClusterState, name: &FunctionName, function: &Function, now: Timestamp) -> bool {
+pub(crate) fn keeps_crashing(
+    state: &ClusterState,
+    name: &FunctionName,
+    function: &Function,
+    now: Timestamp,
+) -> bool {
     let is_recent = |at: Timestamp| now < at + CRASHES_WITHIN;
     let current = function.current();
     // Other functions have instances only for requests, whose failures are a problem of their own.
