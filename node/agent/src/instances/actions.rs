@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use super::context::Context;
-use super::draining::finish_in_flight;
+use super::draining::{finish_in_flight, grace_cut_short};
 use super::startup::{Failure, Startup};
 use super::{lambda, one_off, reach, reuse, sleep};
 use crate::images::ProvisionError;
@@ -552,7 +552,17 @@ pub(super) async fn remove(context: &Context, id: InstanceId, kind: Option<Engin
     Box::pin(context.volumes.hand_over(engine.as_ref(), id)).await;
     let is_graceful = grace > Millis::ZERO && sleep::may_stop_gracefully(context, id);
     let grace = if is_graceful { grace } else { Millis::ZERO };
-    match Box::pin(context.volumes.stop(engine.as_ref(), id, grace)).await {
+    let stop = |grace| Box::pin(context.volumes.stop(engine.as_ref(), id, grace));
+    let stopped = tokio::select! {
+        biased;
+        stopped = stop(grace) => Some(stopped),
+        () = grace_cut_short(context, id, grace) => None,
+    };
+    let stopped = match stopped {
+        Some(stopped) => stopped,
+        None => stop(Millis::ZERO).await,
+    };
+    match stopped {
         Ok(()) => has_stopped(),
         Err(error) => {
             tracing::warn!(instance = %id, "an instance could not be removed yet: {}", error.reason())

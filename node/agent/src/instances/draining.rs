@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use muster_core::ids::InstanceId;
-use muster_core::instances::{DrainReason, Instance};
+use muster_core::instances::{DrainReason, FORCED_GRACE_MAX, Instance};
+use muster_core::units::Millis;
 use muster_core::{ClusterState, mutant};
 use muster_gateway::Work;
 use tokio::time::{Instant, sleep};
@@ -60,6 +61,18 @@ async fn must_hurry(context: &Context, id: InstanceId) {
         }
         drop(state);
         sleep(REVIEW_EVERY).await;
+    }
+}
+
+/// Resolves when an instance that was forced to end during its `grace` has had the shorter one of a forced stop.
+pub(super) async fn grace_cut_short(context: &Context, id: InstanceId, grace: Millis) {
+    loop {
+        sleep(REVIEW_EVERY).await;
+        let state = context.consensus.cluster_state();
+        if state.instances.get(id).is_some_and(|it| state.is_forced_to_end(it)) && FORCED_GRACE_MAX < grace {
+            drop(state);
+            return sleep(FORCED_GRACE_MAX.to_duration()).await;
+        }
     }
 }
 

@@ -37,6 +37,8 @@ use crate::units::{Millis, Timestamp};
 pub const FINISHED_MAX: usize = 1024;
 /// Characters in the reason of a failure.
 pub const REASON_MAX: usize = 512;
+/// The most time between SIGTERM and SIGKILL for an instance that is forced to end.
+pub const FORCED_GRACE_MAX: Millis = Millis::from_secs(30);
 
 /// A change to one instance. The proposer chose the id and the node, so every replica applies the command with the
 /// same result. Repeating a command is harmless.

@@ -124,7 +124,7 @@ impl ClusterState {
         let version = function.and_then(|function| function.version(instance.version));
         let may_save = self.has_data(id) || version.is_some_and(|version| version.spec.is_tcp());
         let grace = instance.grace(if may_save { usual.max(TO_SAVE) } else { usual });
-        if self.is_forced_to_end(instance) { grace.min(TO_SAVE) } else { grace }
+        if self.is_forced_to_end(instance) { grace.min(crate::instances::FORCED_GRACE_MAX) } else { grace }
     }
 
     /// Whether no other instance serves its function or tenant.
