@@ -54,10 +54,12 @@ async fn until_ready(
     }
     let within = context.timeout.unwrap_or(Duration::from_millis(spec.startup_timeout_ms) + MARGIN);
     let observed = |why: &str| note(&format!("not ready yet: {why}"));
+    let mut jobs = slow_start::AwaitedJobs::default();
     let waited = loop {
         let waited = context.client.wait_ready_observed(name, within, observed).await;
         let is_late = matches!(waited, Err(Error::NotReady { .. })) && context.timeout.is_none();
-        if !is_late || !slow_start::goes_on(&context.client, name).await {
+        let client = &context.client;
+        if !is_late || !(slow_start::goes_on(client, name).await || jobs.hold_up(client, name).await) {
             break waited;
         }
     };
