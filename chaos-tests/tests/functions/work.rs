@@ -112,8 +112,15 @@ async fn an_instance_that_is_stopped_or_deleted_does_not_wait_for_its_requests()
 #[ignore = "left to .ci/full: waits for real time"]
 async fn nor_for_a_long_grace_period() {
     let desk = Desk::new(Engine::Process).await;
-    let spec = "command = ['sh', '-c', 'trap : TERM; while :; do sleep 1; done']\nprotocol = 'none'\nstop_grace_ms = '1h'";
+    let spec = "command = ['sh', '-c', 'trap \"echo asked to stop\" TERM; while :; do sleep 1; done']\nprotocol = 'none'\nstop_grace_ms = '1h'";
     desk.write("stubborn", &[("function.toml", spec)]);
+    desk.shell("muster up stubborn");
+    let instance = desk.live("stubborn").await.remove(0);
+    desk.write("stubborn", &[("function.toml", &format!("{spec}\nenv.NEW = '1'"))]);
+    desk.shell("tar cf app.tar -C stubborn .; muster deploy stubborn --package app.tar");
+    desk.await_line("stubborn", "asked to stop").await;
+    desk.shell(&format!("muster instances stop {}", instance.id));
+    desk.await_end(&instance).await;
     desk.shell("muster up stubborn");
     let instance = desk.live("stubborn").await.remove(0);
     desk.shell("muster delete stubborn --force --yes");
@@ -203,6 +210,17 @@ async fn it_also_serves_on_while_a_deployment_waits_for_a_job() {
     assert_eq!([version().await, version().await], ["1", "1"]);
     desk.shell(&format!("muster result {} --wait; muster deploy app --package app.tar --wait", job.trim()));
     assert_eq!(version().await, "2");
+}
+
+#[test(slow, needs(PYTHON))]
+#[ignore = "left to .ci/full: waits for real time"]
+async fn up_waits_as_long_as_that_job_takes() {
+    let desk = Desk::new(Engine::Process).await;
+    let spec = "timeout_ms = '1h'\nstartup_timeout_ms = '10s'\nvolumes = [{ name = 'data', path = 'data', size_mb = 16 }]\n";
+    desk.serve("app", spec);
+    desk.shell("muster invoke app --async --path /wait/55");
+    desk.await_line("app", "began /wait/55").await;
+    desk.serve("app", &format!("{spec}env.NEW = '1'"));
 }
 
 #[test]
@@ -354,8 +372,28 @@ async fn a_failed_start_keeps_what_it_has_moved_to_a_new_volume() {
     deploy("mv old/photo new; exit 1", new);
     desk.shell("! muster up web");
     deploy("echo found new/*", new);
-    desk.shell("muster up web");
+    let (_, said) = desk.shell("! muster up web");
+    assert!(said.contains("muster volume restore"), "{said}");
+    assert_eq!(desk.get_at(1, "web").send().await.unwrap().headers()["muster-version"], "1");
+    let volumes = desk.cluster.client().volumes(Some("web")).await.unwrap();
+    let id = &volumes.iter().find(|it| it.name == "new").unwrap().id;
+    desk.shell(&format!("muster volume restore {id} --snapshot 2; muster up web"));
     desk.await_line("web", "found new/photo").await;
+}
+
+#[test(needs(PYTHON))]
+async fn a_first_start_has_its_volume_to_itself() {
+    let desk = Desk::with_defaults().await;
+    let parts = "volumes = [{ name = 'data', path = 'data', size_mb = 16 }]\n\
+                 workers.mail.command = ['sh', '-c', 'echo worker sees data/*s; sleep 9999']";
+    write_database(&desk, "db", "print('loading', flush=True); time.sleep(4); exit(1)", parts);
+    desk.shell("tar cf db.tar -C db db.py; muster deploy db --package db.tar");
+    desk.await_line("db", "loading").await;
+    desk.shell("muster exec db -- sh -c 'test ! -e data/VERSION && touch data/notes'");
+    write_database(&desk, "db", "pass", parts);
+    desk.shell("muster up db");
+    desk.await_line("db", "tables: notes orders").await;
+    desk.await_line("db-mail", "worker sees data/notes data/orders").await;
 }
 
 #[test(slow, needs(PYTHON))]

@@ -10,9 +10,9 @@ use muster_api as api;
 use muster_api::{ErrorCode, ExecMessage};
 use muster_core::functions::{COMMAND_WORDS_MAX, Function, START_MARGIN, Version};
 use muster_core::ids::{FunctionName, InstanceId};
-use muster_core::instances::{Command, Exec, Instance, Phase};
+use muster_core::instances::{Command, DrainReason, Exec, Instance, Phase};
 use muster_core::rejection::{InvalidSpec, Rejection, ResourceKind};
-use muster_core::{Command as Any, with_causes};
+use muster_core::{Command as Any, VolumeObstacle, with_causes};
 use muster_problem::ApiError;
 use muster_util::random;
 use tokio::time::{sleep, timeout};
@@ -52,27 +52,59 @@ async fn start_command(
     let name = FunctionName::new(&name)?;
     must_manage(&app, &caller, &name).await?;
     app.consensus.linearize().await?;
-    let (exec, limit) = placement(&app, &caller, &name, &request)?;
-    let id = exec.instance;
-    let started = api::ExecStarted { instance: id.to_string(), version: exec.version };
-    caller.change(&app, Any::Instances(Command::Exec(exec))).await?;
-    let mut message = ExecMessage::new(request.command, api::ExecInput::default());
-    message.input.terminal = request.terminal;
+    let mut message = ExecMessage::new(request.command.clone(), api::ExecInput::default());
+    message.input.terminal.clone_from(&request.terminal);
+    let (_, limit) = placement(&app, &caller, &name, &request)?;
+    let mut awaited = String::new();
     let starting = async {
         loop {
-            if live(&app, &caller, &name, id)?.phase == Phase::Ready && app.consensus.holds_lease() {
-                caller.must_still_have_key(&app).await?;
-                must_manage(&app, &caller, &name).await?;
-                if app.commands.exchange(id, message.clone()).await.is_ok() {
+            let (exec, _) = placement(&app, &caller, &name, &request)?;
+            if let Some(obstacle) = passing_obstacle(&app, &exec) {
+                awaited = obstacle.to_string();
+            } else {
+                awaited = format!("instance {} did not confirm its start", exec.instance);
+                if launch(&app, &caller, &exec, &message).await? {
+                    let started =
+                        api::ExecStarted { instance: exec.instance.to_string(), version: exec.version };
                     return Ok((StatusCode::CREATED, Json(started)));
                 }
             }
             sleep(POLL).await;
         }
     };
-    let late =
-        |_| ApiError::Unavailable(format!("instance {id} did not confirm the start of the command in time"));
-    timeout(limit, starting).await.map_err(late)?
+    let outcome = timeout(limit, starting).await;
+    outcome.map_err(|_| ApiError::Unavailable(format!("the command could not start in time: {awaited}")))?
+}
+
+/// Returns `false` if the command was not sent, because its volume is not available yet.
+async fn launch(app: &App, caller: &Caller, exec: &Exec, message: &ExecMessage) -> Result<bool, ApiError> {
+    let Exec { instance: id, function: name, .. } = exec;
+    if let Err(error) = caller.change(app, Any::Instances(Command::Exec(exec.clone()))).await {
+        return passing_obstacle(app, exec).map(|_| false).ok_or(error);
+    }
+    let mut is_sent = false;
+    loop {
+        let reason = app.consensus.with_state(|state| state.instances.get(*id)?.drain_reason);
+        if !is_sent && reason == Some(DrainReason::Volume) {
+            return Ok(false);
+        }
+        if live(app, caller, name, *id)?.phase == Phase::Ready && app.consensus.holds_lease() {
+            caller.must_still_have_key(app).await?;
+            must_manage(app, caller, name).await?;
+            is_sent = true;
+            if app.commands.exchange(*id, message.clone()).await.is_ok() {
+                return Ok(true);
+            }
+        }
+        sleep(POLL).await;
+    }
+}
+
+fn passing_obstacle(app: &App, exec: &Exec) -> Option<VolumeObstacle> {
+    let state = app.consensus.cluster_state();
+    let version = state.functions.get(exec.function.as_str())?.version(exec.version)?;
+    let host = state.volume_host(&exec.function, exec.tenant.as_ref(), version, true, app.consensus.now());
+    host.err().filter(VolumeObstacle::passes)
 }
 
 /// Sends input to a command, and reads its output.

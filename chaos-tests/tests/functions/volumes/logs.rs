@@ -56,7 +56,11 @@ impl Desk {
     async fn instance_id(&self) -> String {
         let found = || async {
             let all = self.cluster.client().instances(Some("shop")).await?;
-            Ok(all.into_iter().find(|it| it.phase == "ready").context("there is none")?.id)
+            Ok(all
+                .into_iter()
+                .find(|it| it.phase == "ready" && it.cause != "exec")
+                .context("there is none")?
+                .id)
         };
         until("an instance is ready", found).await.unwrap()
     }
@@ -89,11 +93,12 @@ async fn a_crash_keeps_the_writes_before_a_deletion() {
     desk.cli("muster exec shop -- sh -c 'cat data/ahead 1<>data/main; rm data/ahead; touch data/other; sync data/other'");
     let before = desk.instance_id().await;
     assert!(desk.cluster.kill_helper(1, "muster-volumes"));
-    let is_replaced = || async {
-        ensure!(desk.instance_id().await != before);
+    let has_stopped = || async {
+        ensure!(desk.live("shop").await.iter().all(|it| it.id != before || it.phase != "ready"));
         Ok(())
     };
-    until("the app has restarted", is_replaced).await.unwrap();
+    until("the loss is noticed", has_stopped).await.unwrap();
+    // The command waits for the recovery.
     assert_eq!(desk.cli("muster exec shop -- sh -c 'test ! -e data/ahead && cat data/main'").0, "new\n");
 }
 

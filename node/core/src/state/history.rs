@@ -119,21 +119,6 @@ impl ClusterState {
         }
     }
 
-    /// For an instance that has ended on a new volume.
-    pub(super) fn note_first_start(&mut self, failed: &Instance, is_undone: bool) {
-        let (code, outcome) = if is_undone {
-            ("start_undone", "the next one begins with the files from before it")
-        } else {
-            ("start_not_undone", "its files stay, because others count too: check that they are complete")
-        };
-        let function = &failed.function;
-        self.note_failure(
-            function,
-            code,
-            format!("the first start of `{function}` on a new volume has ended early, and {outcome}"),
-        );
-    }
-
     pub(super) fn note_late_run(&mut self, key: &ScheduleKey, due: Timestamp, runs: bool) {
         if due + MISSED_AFTER < self.clock {
             let ScheduleKey { function, name } = key;

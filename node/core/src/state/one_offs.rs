@@ -185,7 +185,6 @@ impl ClusterState {
                 roster.released = instance.version;
             }
         }
-        self.begin_after(&instance);
         let reason = Some("the release command has passed".to_owned());
         self.close_instance(id, None, Phase::Stopped, reason.clone(), reason, self.clock)?;
         Ok(Reply::Done)

@@ -34,8 +34,29 @@ pub enum VolumeObstacle {
     Sealed(VolumeId),
     #[error("its volumes are on different hosts, until one of them is closed")]
     Split,
+    #[error("volume {0} is new, and its app has it to itself until it has been ready once")]
+    FirstStart(VolumeId),
+    #[error("volume {0} is new, so the first start waits until no command uses it, and it has been saved")]
+    Prepared(VolumeId),
+    #[error(
+        "a first start on the new volume {0} has ended early. It is not undone, because it may have moved files there from an \
+         older volume. `muster volume list {0}` shows the snapshots. With `muster volume restore {0} --snapshot N`, choose the \
+         first one to begin again, or the latest to keep its files"
+    )]
+    Unfinished(VolumeId),
     #[error("{0}")]
     Stranded(Stranding),
+}
+
+impl VolumeObstacle {
+    /// Whether a command waits for it, because it passes by itself.
+    pub fn passes(&self) -> bool {
+        match self {
+            Self::Restoring(_) | Self::Fenced(_) | Self::Sealed(_) | Self::FirstStart(_) => true,
+            Self::Stranded(stranding) => stranding.is_brief,
+            _ => false,
+        }
+    }
 }
 
 /// An open volume whose copy is out of reach. Every account may read the text, so it names no app.
@@ -133,6 +154,7 @@ impl ClusterState {
     ) -> Result<Option<NodeId>, VolumeObstacle> {
         let mut hosts = Vec::new();
         let mut rival = None;
+        let mut of_first_start = None;
         for (id, volume) in
             self.volumes_for(name, tenant, &version.spec)?.into_iter().filter(|(_, it)| !it.is_shared)
         {
@@ -151,13 +173,15 @@ impl ClusterState {
                 rival = rival.or((is_rival && user.cause.trigger != Trigger::Exec).then_some(user.version));
             }
             hosts.extend(volume.open_on());
+            of_first_start =
+                of_first_start.or(self.first_start_obstacle((id, volume), name, &version.spec, is_exec));
         }
         hosts.dedup();
         let rival = if !is_exec && !mutant!("versions-share-a-volume") { rival } else { None };
         match (rival, hosts.as_slice()) {
             (Some(other), _) => Err(VolumeObstacle::OtherVersion(other)),
             (None, [_, _, ..]) => Err(VolumeObstacle::Split),
-            (None, _) => Ok(hosts.first().copied()),
+            (None, _) => of_first_start.map_or(Ok(hosts.first().copied()), Err),
         }
     }
 
@@ -190,7 +214,10 @@ impl ClusterState {
     ) -> Result<Vec<VolumeId>, Rejection> {
         let name = &callee.function;
         let tenant = callee.tenant.as_ref();
-        let refused = |obstacle: VolumeObstacle| Rejection::Conflict(obstacle.to_string());
+        let refused = |obstacle: VolumeObstacle| {
+            let why = obstacle.to_string();
+            if obstacle.passes() { Rejection::Stale(why) } else { Rejection::Conflict(why) }
+        };
         let host =
             self.volume_host(name, tenant, version, trigger == Trigger::Exec, self.clock).map_err(refused)?;
         if let Some(host) = host.filter(|host| *host != node) {
@@ -280,7 +307,11 @@ impl ClusterState {
         let mut count = self.volumes.count();
         let mut added_mb = 0;
         for wanted in &spec.hosting.volumes {
-            let known = self.volumes.find(name, &wanted.name).map(|(_, known)| known);
+            let found = self.volumes.find(name, &wanted.name);
+            if let Some((id, _)) = found.filter(|(_, known)| self.is_unfinished(known)) {
+                return Err(Rejection::Conflict(VolumeObstacle::Unfinished(id).to_string()));
+            }
+            let known = found.map(|(_, known)| known);
             if known.is_some_and(|known| known.is_shared != wanted.shared) {
                 return Err(Rejection::Conflict(format!(
                     "`volumes`: `{}` exists with another value of `shared`: give the new volume another name",

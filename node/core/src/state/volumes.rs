@@ -107,15 +107,15 @@ impl ClusterState {
         let version = self.version;
         match *command {
             Command::Seed { volume, content } => {
-                let may_begin_again = self.may_begin_again(volume);
-                self.change_volume(volume, |volume, now| {
-                    if volume.history.latest().is_none() {
+                if self.volumes.existing(volume)?.history.latest().is_none() {
+                    self.change_volume(volume, |volume, now| {
                         volume.add_snapshot(Cause::First, content, now, version);
-                        volume.is_new = may_begin_again;
-                        volume.beginning = may_begin_again.then_some(content);
-                    }
-                    Ok(())
-                })
+                        Ok(())
+                    })?;
+                    self.mark_as_new(volume, content);
+                    return Ok(Reply::Done);
+                }
+                self.change_volume(volume, |_, _| Ok(()))
             }
             Command::Open { volume, revision, instance, copy, is_new } => {
                 let opened = if is_new { Opened::New(copy, None) } else { Opened::Current(copy) };

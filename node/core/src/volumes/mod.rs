@@ -277,7 +277,7 @@ pub struct Volume {
     /// Whether no server has been ready with it, and no worker has used it.
     #[serde(with = "Since::<20>")]
     pub is_new: bool,
-    /// While it is new, a start that fails begins again from this. `None` while a command may have written more.
+    /// While it is new, a start that fails begins again from this. `None` from a command until the next start.
     #[serde(with = "Since::<20>")]
     pub beginning: Option<Content>,
 }

@@ -1,12 +1,13 @@
 //! A volume is new until an instance has been ready with it. Databases mark their directory before they load a dump, and would take
 //! half of it for the whole at their next start.
 //!
-//! **Invariant.** Only the writes of a server that has never been ready are undone, and nobody has seen those: a host serves only once the
-//! cluster knows that its instance is ready. The last few attempts also stay in snapshots. What a worker or a command writes always counts.
+//! **Invariant.** A first start has its new volumes to itself, and no later one finds what it has left. Nobody has seen the writes that
+//! are undone: a host serves only once the cluster knows that its instance is ready. The last few attempts also stay in snapshots.
 
-use crate::ids::{ChangeId, VolumeId};
+use crate::functions::Spec;
+use crate::ids::{ChangeId, FunctionName, VolumeId};
 use crate::instances::{Instance, Phase, Trigger};
-use crate::state::ClusterState;
+use crate::state::{ClusterState, VolumeObstacle};
 use crate::version::SAFE_DEFAULTS_SINCE;
 use crate::volumes::{Cause, Content, Volume};
 
@@ -16,73 +17,117 @@ impl ClusterState {
     }
 
     /// For a volume that gets its first content.
-    pub(super) fn may_begin_again(&self, id: VolumeId) -> bool {
-        let is_of_servers = |it: &Volume| {
-            !it.is_shared && self.users_of(it).all(|(_, user)| !user.is_task || is_release(user))
-        };
-        self.version >= SAFE_DEFAULTS_SINCE && self.volumes.get(id).is_some_and(|it| is_of_servers(it))
-    }
-
-    /// For an instance that is placed.
-    pub(in crate::state) fn note_first_use(&mut self, instance: &Instance) {
-        if instance.is_task {
-            return self.keep_writes_of(instance);
+    pub(super) fn mark_as_new(&mut self, id: VolumeId, content: Content) {
+        let Some(volume) = self.volumes.get(id) else { return };
+        let has_worker = self.users_of(volume).any(|(_, user)| user.is_task && !user.is_one_off());
+        if self.version >= SAFE_DEFAULTS_SINCE && !volume.is_shared && !has_worker {
+            let beginning = (!self.has_command(volume)).then_some(content);
+            self.volumes.update(id, |volume| volume.is_new = true);
+            self.change_new_volumes(&[id], |volume| volume.beginning = beginning);
         }
-        // What a command has left is the new beginning, once a snapshot has all of it.
-        self.change_new_volumes(instance, |volume| {
-            if volume.beginning.is_none() && !volume.is_open && volume.users.len() == 1 {
-                let latest = volume.history.latest().map(|snapshot| snapshot.content);
-                volume.beginning = volume.restoring.map(|(_, content)| content).or(latest);
-            }
-        });
     }
 
-    /// What an instance writes counts from now on. For a release, [`begin_after`](Self::begin_after) or its failure settles that.
-    pub(in crate::state) fn keep_writes_of(&mut self, instance: &Instance) {
-        if !is_release(instance) {
-            self.change_new_volumes(instance, |volume| {
-                volume.beginning = None;
-                volume.is_new = instance.is_one_off();
+    /// What keeps an instance of the function `name` from a volume that is new.
+    pub(in crate::state) fn first_start_obstacle(
+        &self,
+        (id, volume): (VolumeId, &Volume),
+        name: &FunctionName,
+        spec: &Spec,
+        is_exec: bool,
+    ) -> Option<VolumeObstacle> {
+        if self.version < SAFE_DEFAULTS_SINCE || !volume.is_new && volume.history.latest().is_some() {
+            return None;
+        }
+        if is_exec {
+            return self.has_server(volume).then_some(VolumeObstacle::FirstStart(id));
+        }
+        if volume.app != *name {
+            let app = self.functions.get(volume.app.as_str())?.in_service()?;
+            return (!app.has_worked && !app.spec.is_worker()).then_some(VolumeObstacle::FirstStart(id));
+        }
+        let has_exec = self.users_of(volume).any(|(_, user)| user.cause.trigger == Trigger::Exec);
+        if spec.is_worker() {
+            None
+        } else if has_exec || volume.is_open && volume.users.is_empty() {
+            Some(VolumeObstacle::Prepared(id))
+        } else {
+            self.is_unfinished(volume).then_some(VolumeObstacle::Unfinished(id))
+        }
+    }
+
+    /// Whether it has the writes of a first start that has ended, and was not undone.
+    pub(in crate::state) fn is_unfinished(&self, volume: &Volume) -> bool {
+        is_touched(volume) && volume.restoring.is_none() && !self.has_server(volume)
+    }
+
+    /// For an instance that is placed. What commands have left is the beginning of the next start.
+    pub(in crate::state) fn note_first_use(&mut self, instance: &Instance) {
+        if instance.is_one_off() {
+            self.change_new_volumes(&instance.volumes, |volume| {
+                if !is_touched(volume) {
+                    volume.beginning = None;
+                }
+            });
+        } else if instance.is_task {
+            self.keep_writes_of(instance);
+        } else {
+            self.change_new_volumes(&instance.volumes, |volume| {
+                volume.beginning = volume.beginning.or(volume.history.latest().map(|it| it.content));
             });
         }
     }
 
-    /// For a release that passes. The latest snapshot has its writes.
-    pub(in crate::state) fn begin_after(&mut self, release: &Instance) {
-        self.change_new_volumes(release, |volume| {
-            let latest = volume.history.latest().map(|snapshot| snapshot.content);
-            volume.beginning = if volume.users.len() == 1 { latest } else { None };
-        });
+    /// What a server or a worker writes counts from now on.
+    pub(in crate::state) fn keep_writes_of(&mut self, instance: &Instance) {
+        if !instance.is_one_off() {
+            self.change_new_volumes(&instance.volumes, |volume| {
+                volume.beginning = None;
+                volume.is_new = false;
+            });
+        }
     }
 
     /// For an instance that has ended, and is no user any more.
     pub(in crate::state) fn undo_first_start(&mut self, ended: &Instance) {
-        if is_release(ended) && ended.phase == Phase::Stopped && ended.drain_reason.is_none() {
+        let volumes = || ended.volumes.iter().filter_map(|id| Some((*id, self.volumes.get(*id)?)));
+        let touched = volumes().find(|(_, it)| is_touched(it) && !it.is_detached && it.users.is_empty());
+        let Some((id, volume)) = touched else { return };
+        if ended.is_task {
             return;
         }
-        // It may have moved files from there.
-        let is_used = |volume: &Volume| !volume.is_new && volume.history.latest().is_some();
-        let has_used_volume =
-            ended.volumes.iter().any(|id| self.volumes.get(*id).is_some_and(|it| is_used(it)));
-        let is_new = |id: &VolumeId| self.volumes.get(*id).is_some_and(|it| it.is_new && it.is_open);
-        if !ended.is_task && ended.volumes.iter().any(is_new) {
-            self.note_first_start(ended, !has_used_volume && self.has_new_volume(ended));
-        }
-        self.change_new_volumes(ended, |volume| {
-            if ended.is_task || has_used_volume {
-                volume.beginning = None;
+        // It may have moved files from there, so only its owner can decide.
+        if volumes().any(|(_, it)| !it.is_new && it.history.latest().is_some()) {
+            let why = VolumeObstacle::Unfinished(id).to_string();
+            // The previous version returns only after a failure.
+            if ended.phase != Phase::Failed && ended.tenant.is_none() && self.spec_of_volume(volume).is_some()
+            {
+                let now = self.clock;
+                self.functions
+                    .update_health(&ended.callee(), |it| it.failed(None, &why, Some(why.clone()), now));
             }
-            let Some(first) = volume.beginning else { return };
-            let is_touched = volume.is_open || volume.history.latest().is_some_and(|it| it.content != first);
-            if volume.users.is_empty() && !volume.is_detached && is_touched {
+            return self.note_failure(&ended.function, "start_not_undone", why);
+        }
+        let function = &ended.function;
+        let message = format!(
+            "the first start of `{function}` on a new volume has ended early, and the next one begins with the files from before it"
+        );
+        self.note_failure(function, "start_undone", message);
+        self.change_new_volumes(&ended.volumes, |volume| {
+            if let Some(first) = volume.beginning
+                && is_touched(volume)
+            {
                 volume.last_restore = Some(ChangeId(ended.generation.0));
                 volume.restoring = Some((Cause::Restore, Content { added_bytes: 0, ..first }));
             }
         });
     }
 
-    fn change_new_volumes(&mut self, instance: &Instance, change: impl Fn(&mut Volume)) {
-        for id in &instance.volumes {
+    fn has_server(&self, volume: &Volume) -> bool {
+        self.users_of(volume).any(|(_, user)| !user.is_task)
+    }
+
+    fn change_new_volumes(&mut self, ids: &[VolumeId], change: impl Fn(&mut Volume)) {
+        for id in ids {
             if self.volumes.get(*id).is_some_and(|volume| volume.is_new) {
                 let _has_no_new_content = self.change_volume(*id, |volume, _| {
                     change(volume);
@@ -93,6 +138,8 @@ impl ClusterState {
     }
 }
 
-fn is_release(instance: &Instance) -> bool {
-    instance.cause.trigger == Trigger::Release
+/// Whether a first start may have written to it.
+fn is_touched(volume: &Volume) -> bool {
+    let latest = volume.history.latest().map(|it| it.content.manifest);
+    volume.beginning.is_some_and(|first| volume.is_open || latest != Some(first.manifest))
 }
