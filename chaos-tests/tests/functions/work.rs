@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use muster_api::Instance;
 use muster_chaos::{Cluster, Engine, Settings};
 use muster_testing::wait::{done, until, until_within};
@@ -121,8 +121,10 @@ async fn nor_for_a_long_grace_period() {
     desk.await_line("stubborn", "asked to stop").await;
     desk.shell(&format!("muster instances stop {}", instance.id));
     desk.await_end(&instance).await;
-    desk.shell("muster up stubborn");
-    let instance = desk.live("stubborn").await.remove(0);
+    let successor = || async {
+        desk.live("stubborn").await.into_iter().find(|it| it.phase == "ready").context("none is ready")
+    };
+    let instance = until("the next version runs", successor).await.unwrap();
     desk.shell("muster delete stubborn --force --yes");
     desk.await_end(&instance).await;
 }
