@@ -52,6 +52,8 @@ class Model(http.server.BaseHTTPRequestHandler):
             return self.reply({"embedding": [1]})
         self.send_response(200)
         self.send_header("Content-Type", "text/event-stream")
+        if kind == "/packed":
+            self.send_header("Content-Encoding", "gzip")
         if kind == "/stated":
             self.send_header("Muster-Usage", f"pages={last}")
             last = 1
@@ -419,10 +421,12 @@ async fn a_stdio_program_may_report_after_a_long_output() {
 
 #[test(needs(PYTHON))]
 async fn a_malformed_report_makes_nothing_free() {
-    let shop = Shop::alone(&format!("{TOKENS}allowed_paths = ['/decimal']"), BY_TOKEN).await;
+    let shop = Shop::alone(&format!("{TOKENS}allowed_paths = ['/decimal', '/packed']"), BY_TOKEN).await;
     assert_eq!(shop.status(1, "decimal/3600").await, 200);
     let refusal = shop.get(1, "decimal/0.5").await.unwrap().text().await.unwrap();
     assert!(refusal.contains("no whole number"), "{refusal}");
+    let refusal = shop.get(1, "packed/1").await.unwrap().text().await.unwrap();
+    assert!(refusal.contains("has compressed"), "{refusal}");
     assert_eq!(tokens(&shop.usage().await.unwrap()), 3600);
 }
 

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{ACCEPT_ENCODING, CONTENT_LENGTH};
+use http::header::{ACCEPT_ENCODING, CONTENT_LENGTH, TRAILER};
 use http::response::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use http_body_util::BodyExt;
@@ -28,12 +28,12 @@ use crate::proxy::attempt::Message;
 use crate::proxy::incoming::Incoming;
 use crate::proxy::metering::Billing;
 use crate::proxy::request_body::RequestBody;
-use crate::proxy::sold::{SoldRequest, not_priced, not_readable, not_sold};
+use crate::proxy::sold::{SoldRequest, not_plain, not_priced, not_readable, not_sold};
 use crate::running::{Tab, Tabs};
 use crate::units::Units;
 use crate::units::request::{Asked, Uncountable};
 use crate::units::stored::Identity;
-use crate::units::tally::{Cancelling, ReportedUnits, is_event_stream, is_streamed};
+use crate::units::tally::{Cancelling, ReportedUnits, is_compressed, is_event_stream, is_streamed};
 use crate::units::unasked::{Unasked, UsageFilter};
 
 /// How much of a response is held back until its report shows that it may be passed on.
@@ -185,6 +185,9 @@ impl CountedRequest {
         }
         if let Some(tally) = tab.tally() {
             let is_sold = self.is_customer && self.sold.is_some() && head.status.is_success();
+            let is_hidden = is_compressed(&head.headers)
+                && !head.headers.contains_key(TRAILER)
+                && (needs_report || is_event_stream(&head.headers));
             if tally.is_of_first_choice {
                 let detail = Uncountable::SeveralChoices.to_string();
                 return Err(InvocationError::started(ErrorKind::Malformed, detail));
@@ -193,6 +196,8 @@ impl CountedRequest {
                     ErrorKind::Forbidden,
                     not_readable(&tab.billing.function),
                 ));
+            } else if is_sold && is_hidden && !tally.has_report() {
+                return Err(InvocationError::started(ErrorKind::Forbidden, not_plain(&tab.billing.function)));
             } else if needs_report && has_ended && tally.is_uncounted() {
                 return Err(refusal());
             }

@@ -133,6 +133,12 @@ pub(crate) fn not_readable(function: &FunctionName) -> String {
     )
 }
 
+pub(crate) fn not_plain(function: &FunctionName) -> String {
+    format!(
+        "`{function}` has compressed its response although it was asked not to, so its units cannot be counted"
+    )
+}
+
 pub(crate) fn not_priced(function: &FunctionName) -> String {
     format!(
         "your plan charges for units, but has no price for those of `{function}`: an admin must set `functions.{function}.million_units`, to \"0\" if they are free"

@@ -28,6 +28,7 @@ const MESSAGE_TOKEN: &str =
     r#"{"type":"content_block_delta","index":0,"delta":{"type":"text_delta","text":"The"}}"#;
 const MESSAGE_END: &str =
     r#"{"type":"message_delta","delta":{"stop_reason":"max_tokens"},"usage":{"output_tokens":5}}"#;
+const ZEROS: &str = r#"5,"input_tokens":0,"cache_read_input_tokens":0,"cache_creation_input_tokens":0}"#;
 const OLLAMA_TOKEN: &str = r#"{"model":"m","response":"The","done":false}"#;
 const OLLAMA_END: &str = r#"{"model":"m","response":"","done":true,"context":[1,2],"prompt_eval_count":37,"prompt_eval_duration":9,"eval_count":5}"#;
 
@@ -110,6 +111,7 @@ fn every_format_reaches_the_declared_units() {
         (MESSAGE.to_owned(), 36),
         (events(&[MESSAGE_START, MESSAGE_TOKEN, MESSAGE_END]), 36),
         (events(&[MESSAGE_START, MESSAGE]), 36),
+        (events(&[MESSAGE_START, MESSAGE_TOKEN, &MESSAGE_END.replace("5}", ZEROS)]), 36),
         (events(&[&vllm_token(0, 1), &vllm_token(0, 5)]), 0),
         (format!("{OLLAMA_TOKEN}\n{OLLAMA_END}\n"), 0),
         (OLLAMA_END.replace(r#""done":true"#, r#""prompt_eval_cached_count":36"#), 36),

@@ -102,10 +102,9 @@ impl ReportedUnits {
         if head.headers.get(SERVER).is_some_and(|server| server == "llama.cpp") {
             self.units.is_llama_cpp.store(true, Relaxed);
         }
-        let is_compressed = head.headers.get(CONTENT_ENCODING).is_some_and(|coding| coding != "identity");
         let is_stream = is_event_stream(&head.headers);
         if is_stream || self.units.is_stdio || media_type(&head.headers).contains("json") {
-            self.scanner = (!is_compressed).then(|| Scanner::new(is_stream));
+            self.scanner = (!is_compressed(&head.headers)).then(|| Scanner::new(is_stream));
         }
     }
 
@@ -357,6 +356,7 @@ impl ReportedUnits {
         if let Some(usage) = value.usage {
             report["usage"] = serde_json::from_slice(&usage)
                 .map_err(|_| "it is not a JSON object of at most 16 KiB".to_owned())?;
+            self.tokens.remove_fillers(&mut report);
             let counts = self.parse_object(&report["usage"])?;
             self.found.extend(counts);
         }
@@ -386,6 +386,10 @@ impl ReportedUnits {
 pub(crate) fn is_streamed(headers: &HeaderMap) -> bool {
     is_event_stream(headers)
         || !headers.contains_key(CONTENT_LENGTH) && media_type(headers) != "application/json"
+}
+
+pub(crate) fn is_compressed(headers: &HeaderMap) -> bool {
+    headers.get(CONTENT_ENCODING).is_some_and(|coding| coding != "identity")
 }
 
 pub(crate) fn is_event_stream(headers: &HeaderMap) -> bool {

@@ -129,6 +129,18 @@ impl TokenReports {
         tokens[GENERATED].is_some()
     }
 
+    /// Some servers fill the counts that a later report does not repeat with zeros. No prompt is empty, so those are removed.
+    pub(super) fn remove_fillers(&self, report: &mut Value) {
+        let has_prompt = tokens_of(report)[..GENERATED].iter().any(|count| count.is_some_and(|it| it > 0));
+        if let Some(usage) = report["usage"].as_object_mut()
+            && self.has_prompt()
+            && !has_prompt
+        {
+            let details = ["prompt_tokens_details", "input_tokens_details"];
+            usage.retain(|name, count| *count != 0 && !details.contains(&name.as_str()));
+        }
+    }
+
     pub(super) fn generated(&self) -> Option<u64> {
         self.totals().0[GENERATED]
     }
