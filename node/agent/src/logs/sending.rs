@@ -141,6 +141,7 @@ impl Logs {
         if is_search {
             sent.searched_at = Some(Instant::now());
         }
+        let is_leaving = state.members.removal(self.node).is_some() || state.members.is_removed(self.node);
         match unreadable {
             // The node must be able to leave with a broken disk. Readers learn that lines are missing.
             Some(error) if is_last => {
@@ -148,6 +149,8 @@ impl Logs {
                 Ok(())
             }
             Some(error) => Err(error),
+            // The hand-over may have said already that the copy is complete for ever.
+            None if !is_last && is_leaving => Ok(()),
             None => self.say_complete(keeper, self.node, if is_last { FOR_EVER } else { began.0 }).await,
         }
     }
