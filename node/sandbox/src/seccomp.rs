@@ -9,7 +9,7 @@ use seccompiler::{BpfProgram, TargetArch};
 use serde_json::{Value, json};
 
 /// All other calls fail with ENOSYS, so that libraries fall back to older ones, as from `clone3` to `clone`.
-const ALLOWED: &str = "accept accept4 adjtimex bind brk capget capset chdir clock_getres clock_gettime clock_nanosleep clone close \
+const ALLOWED: &str = "accept accept4 adjtimex bind brk capget capset chdir chroot clock_getres clock_gettime clock_nanosleep clone close \
     close_range connect copy_file_range dup dup3 epoll_create1 epoll_ctl epoll_pwait epoll_pwait2 eventfd2 \
     execve execveat exit exit_group faccessat faccessat2 fadvise64 fallocate fchdir fchmod fchmodat fchown \
     fchownat fcntl fdatasync fgetxattr flistxattr flock fremovexattr fsetxattr fstat fstatfs fsync ftruncate \
@@ -38,7 +38,7 @@ const ALLOWED_ON_X86: &str = "access alarm arch_prctl chmod chown creat dup2 epo
 const FOR_BUILDING: &str =
     "mount mount_setattr move_mount open_tree pivot_root sethostname setns umount2 unshare";
 /// These fail with EPERM instead, which is a clearer error for users.
-const REFUSED: &str = "acct add_key bpf chroot clock_settime delete_module finit_module fsopen init_module io_uring_setup \
+const REFUSED: &str = "acct add_key bpf clock_settime delete_module finit_module fsopen init_module io_uring_setup \
     kexec_load keyctl open_by_handle_at perf_event_open ptrace reboot request_key \
     settimeofday swapon syslog userfaultfd";
 

@@ -144,10 +144,11 @@ impl Account {
         })
     }
 
-    /// Changes from the root of a range to this account. Root keeps what it needs to own files and to become another user.
+    /// Changes from the root of a range to this account. Root keeps what Docker gives it.
     pub(crate) fn assume(&self) -> anyhow::Result<()> {
-        // CHOWN, DAC_OVERRIDE, FOWNER, FSETID, KILL, SETGID and SETUID. They apply only to the ids of the range.
-        const OF_ROOT: u32 = 0b1111_1011;
+        // CHOWN, DAC_OVERRIDE, FOWNER, FSETID, KILL, SETGID, SETUID, SETPCAP, NET_BIND_SERVICE, NET_RAW, SYS_CHROOT, MKNOD,
+        // AUDIT_WRITE and SETFCAP. They apply only to the ids of the range, and to no namespace of the sandbox but that of its users.
+        const OF_ROOT: u32 = 0xa804_25fb;
         if self.user.max(self.group) >= IMAGE_USERS {
             become_host_user(NOBODY)?;
             return self.assume_alone();

@@ -371,7 +371,7 @@ async fn a_hostile_image_changes_and_reads_nothing_outside() {
     assert_eq!(get(address, "/read/var/openfaas/secrets/victim").await, "secret");
     let status = get(address, "/status").await;
     assert!(
-        status.contains("Uid:\t0") && status.contains("CapEff:\t00000000000000fb"),
+        status.contains("Uid:\t0") && status.contains("CapEff:\t00000000a80425fb"),
         "only over its own ids: {status}"
     );
     // CVE-2024-21626: the working folder.
