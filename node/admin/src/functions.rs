@@ -1,6 +1,7 @@
 //! Functions: create, change, read, delete.
 
 mod accessories;
+mod container;
 pub(super) mod launchable;
 pub(super) mod spec;
 
@@ -401,6 +402,7 @@ fn function(
         spec: spec::to_api(&current.spec, caller.spec_clearance(state, name)),
         instances,
         health: match (health.is_crash_loop() || function.has_yielded(), failing) {
+            _ if current.release == muster_core::functions::Release::Completed => "completed".to_owned(),
             _ if current.release.has_failed() => "release_failed".to_owned(),
             (true, _) => "crash_loop".to_owned(),
             _ if super::problems::keeps_crashing(state, name, function, now) => "crash_loop".to_owned(),

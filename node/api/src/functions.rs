@@ -23,7 +23,7 @@ pub struct Function {
     pub changed_at: String,
     pub spec: FunctionSpec,
     pub instances: InstanceCounts,
-    /// `ok`, `failing` (backing off), `crash_loop`, `release_failed`, or the code of its problem: `not_running`,
+    /// `ok`, `failing` (backing off), `crash_loop`, `release_failed`, `completed`, or the code of its problem: `not_running`,
     /// `requests_failing` or `jobs_failing`.
     pub health: String,
     /// Why the last launch failed. Absent if the function is healthy.

@@ -20,6 +20,8 @@ pub const TCP_SINCE: Version = Version(19);
 pub const SERVICES_MAX: usize = 1_000;
 /// Accounts of one service, so that it fits a log record.
 const ACCOUNTS_MAX: u64 = 500;
+/// The port of a function that is reached at whichever port its caller connects to.
+pub const EVERY_PORT: u16 = 0;
 /// Instances know a service by its name and this suffix.
 pub const DOMAIN: &str = ".internal";
 

@@ -157,6 +157,16 @@ impl Launch {
         }
     }
 
+    /// The words of an image's command, with the value of each variable of `secret_env` in place of `$(NAME)`.
+    pub(crate) fn with_secrets(&self, mut words: Vec<String>) -> Vec<String> {
+        if self.spec.source.image().is_some() && self.spec.app.stack.is_some() {
+            for (name, value) in self.secret_env.reveal() {
+                words.iter_mut().for_each(|word| *word = word.replace(&format!("$({name})"), &value));
+            }
+        }
+        words
+    }
+
     /// The environment of the instance, with each engine. The variables that describe the instance replace those of the
     /// spec.
     pub(crate) fn environment(&self, port: u16) -> BTreeMap<String, String> {
@@ -168,7 +178,10 @@ impl Launch {
         ]);
         env.extend(self.spec.env.clone());
         env.extend(crate::adapter::settings(&self.spec));
-        env.insert("PORT".into(), port.to_string());
+        // A port that the host has chosen replaces even one that the spec names.
+        if port != 0 && (port != self.spec.port || !env.contains_key("PORT")) {
+            env.insert("PORT".into(), port.to_string());
+        }
         env.insert("MUSTER_INSTANCE".into(), self.instance.to_string());
         env.insert("MUSTER_FUNCTION".into(), self.function.to_string());
         env.insert("MUSTER_VERSION".into(), self.version.to_string());

@@ -11,10 +11,11 @@ const ALLOWED: [Signal; 7] = [SIGHUP, SIGINT, SIGPWR, SIGQUIT, SIGUSR1, SIGUSR2,
 pub(crate) fn choose(of_image: Option<&str>, spec: &Spec) -> Signal {
     // The signal is meant for the image's server. An adapter or a worker's command may not even notice it.
     let is_worker_command = spec.protocol == Protocol::None && spec.container.entrypoint.is_some();
-    if is_worker_command || spec.adapted().is_some() {
+    let own = spec.container.stop_signal.as_deref();
+    if is_worker_command && own.is_none() || spec.adapted().is_some() {
         return SIGTERM;
     }
-    let name = of_image.unwrap_or_default().to_ascii_uppercase();
+    let name = own.or(of_image).unwrap_or_default().to_ascii_uppercase();
     let name = name.trim_start_matches("SIG");
     let is_named = |signal: &Signal| {
         signal.as_str().strip_prefix("SIG") == Some(name) || name.parse() == Ok(*signal as i32)

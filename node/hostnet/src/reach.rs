@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use muster_core::functions::EgressRule;
 use muster_core::ids::FunctionName;
-use muster_core::services::{DOMAIN, Target};
+use muster_core::services::{DOMAIN, EVERY_PORT, Target};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 #[derive(Clone, Debug, Default)]
@@ -26,9 +26,13 @@ pub struct Reach {
 /// Takes the connections of one instance to functions, which may run on any host.
 pub trait Connector: Debug + Send + Sync {
     /// Returns when the connection has ended. An error of the kind `ConnectionRefused` or `PermissionDenied` appears in the
-    /// instance's log.
-    fn carry<'a>(&'a self, to: &'a FunctionName, client: &'a mut dyn Stream)
-    -> BoxFuture<'a, io::Result<()>>;
+    /// instance's log. `port`: the one that the client has asked for, if the function is reached at every port.
+    fn carry<'a>(
+        &'a self,
+        to: &'a FunctionName,
+        port: Option<u16>,
+        client: &'a mut dyn Stream,
+    ) -> BoxFuture<'a, io::Result<()>>;
 }
 
 /// A connection that an instance has opened.
@@ -62,6 +66,7 @@ impl Reach {
     ) -> impl Iterator<Item = (String, String)> {
         let variable =
             |name: &str| format!("MUSTER_SERVICE_{}", name.to_ascii_uppercase().replace(['-', '.'], "_"));
-        self.allowed().filter_map(move |(name, target)| Some((variable(name), address(name, target)?)))
+        let at_one_port = self.allowed().filter(|(_, target)| target.port() != EVERY_PORT);
+        at_one_port.filter_map(move |(name, target)| Some((variable(name), address(name, target)?)))
     }
 }

@@ -21,6 +21,7 @@ mod nested;
 mod netlink;
 pub mod network;
 mod oom_score;
+mod overlays;
 mod protocol;
 mod refusals;
 mod root;

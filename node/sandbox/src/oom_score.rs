@@ -20,6 +20,11 @@ impl OomScore {
         OomScore(own.max(OF_INSTANCES).to_string())
     }
 
+    /// One that has taken more than it has reserved goes before those that have not.
+    pub(crate) fn for_growing() -> Self {
+        OomScore("600".to_owned())
+    }
+
     /// Gives it to this process. With `CAP_SYS_RESOURCE`, it also becomes the lowest that its children can choose. Only makes
     /// system calls, so it is safe between fork and exec.
     pub fn apply(&self) {

@@ -46,6 +46,25 @@ pub struct Mount {
     pub target: PathBuf,
     /// For a volume that is one file: the path that becomes a link to the file of the same name in `target`.
     pub link: Option<PathBuf>,
+    #[serde(default)]
+    pub is_read_only: bool,
+}
+
+/// A file or directory that lies over the image and its volumes. What is written to it ends with the sandbox.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Overlay {
+    pub origin: Origin,
+    pub target: PathBuf,
+    pub is_read_only: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Origin {
+    /// The entry of [`Plan::overlaid`] that has this number as its name.
+    File(usize),
+    Directory(usize),
+    /// What the root has at this path before anything lies over it.
+    Own(PathBuf),
 }
 
 /// The settings of a sandbox that do not depend on the function.
@@ -104,6 +123,11 @@ pub struct Plan {
     /// Whether the function owns the files of these layers. Otherwise their modes must let it write.
     pub owns_stacked: bool,
     pub mounts: Vec<Mount>,
+    pub overlays: Vec<Overlay>,
+    /// The host's folder with their entries. It is beside the `layers`.
+    pub overlaid: Option<PathBuf>,
+    /// Whether it may take more memory than it has reserved.
+    pub may_grow: bool,
     /// Whether the function's users are those from [`SHARED_ROOT`] on, and not ones of its own.
     pub has_shared_users: bool,
     pub host_name: String,

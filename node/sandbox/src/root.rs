@@ -145,6 +145,7 @@ pub(crate) fn enter(plan: &Plan, users: Option<&Users>, owner: Option<&Users>) -
         shared.with_context(|| format!("cannot mount {}", path.display()))?;
     }
     let volumes = volumes::detach(plan, users.or(owner)).context("cannot mount a volume")?;
+    let overlays = crate::overlays::detach(plan, users).context("cannot mount the project's files")?;
     std::env::set_current_dir(ROOT)?;
     for path in ["dev"].into_iter().chain(plan.layers.is_empty().then_some(".")) {
         sys::protect_mount(Path::new(path), false)?;
@@ -155,7 +156,7 @@ pub(crate) fn enter(plan: &Plan, users: Option<&Users>, owner: Option<&Users>) -
         .and_then(|()| umount2(".", MntFlags::MNT_DETACH))
         .context("cannot change the root")?;
     std::env::set_current_dir("/")?;
-    volumes::attach(plan, volumes, users.or(owner))
+    volumes::attach(plan, volumes, overlays, users.or(owner))
 }
 
 fn fill_top(plan: &Plan) -> io::Result<()> {
@@ -204,7 +205,7 @@ fn mount_image(Plan { layers, working_dir, .. }: &Plan, users: Option<&Users>) -
 }
 
 /// The names of the folders that this creates begin with `name`.
-fn mount_package(
+pub(crate) fn mount_package(
     name: &str,
     layers: &[PathBuf],
     target: &Path,
@@ -226,7 +227,7 @@ fn mount_package(
 }
 
 /// Paths in the new folder `at` under which the files of the layers belong to `users`.
-fn with_owners(at: &str, layers: &[PathBuf], users: Option<&Users>) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn with_owners(at: &str, layers: &[PathBuf], users: Option<&Users>) -> io::Result<Vec<PathBuf>> {
     let Some((users, store)) = users.zip(layers[0].parent()) else { return Ok(layers.to_vec()) };
     fs::create_dir(at)?;
     sys::mount_mapped(store, Path::new(at), &users.namespace)?;

@@ -65,6 +65,9 @@ pub(crate) fn run(
         None => Users::create(&ranges?, setup.host_user.unwrap_or_default()),
     });
     let many = many.transpose().context("cannot reserve user ids")?;
+    if plan.may_grow {
+        crate::OomScore::for_growing().apply();
+    }
     root::enter(&plan, many.as_ref(), owner.as_ref())?;
     let account = Account::find(&plan.user)?;
     let open_files = plan.open_files_max.min(getrlimit(Resource::RLIMIT_NOFILE)?.1);

@@ -76,6 +76,11 @@ pub(crate) fn protect_mount(path: &Path, with_those_below: bool) -> Result<()> {
     mount_setattr(CWD, path, flags, attributes)
 }
 
+/// Makes a mount from [`detach_mount`] read-only.
+pub(crate) fn protect_tree(tree: &OwnedFd) -> Result<()> {
+    mount_setattr(tree.as_fd(), Path::new(""), libc::AT_EMPTY_PATH, [libc::MOUNT_ATTR_RDONLY, 0, 0, 0])
+}
+
 /// Keeps the capabilities when the user changes, until the process enters a user namespace.
 pub(crate) fn keep_capabilities() -> Result<()> {
     thread::set_capabilities_secure_bits(CapabilitiesSecureBits::NO_SETUID_FIXUP).map_err(errno)

@@ -30,6 +30,7 @@ pub(crate) fn unpack(tar: &Path, root: &Path) -> io::Result<()> {
     };
     let mut archive = tar::Archive::new(BufReader::new(File::open(tar)?));
     let mut directories = Vec::new();
+    let mounts = std::env::var("MUSTER_MOUNTS").unwrap_or_default();
     for entry in archive.entries()? {
         let mut entry = entry?;
         let path = place(&entry.path()?);
@@ -41,6 +42,10 @@ pub(crate) fn unpack(tar: &Path, root: &Path) -> io::Result<()> {
                     fs::create_dir(&path)?;
                     directories.push((path.clone(), header.clone()));
                 }
+                return Ok(());
+            }
+            // The project's own files come anew with each start.
+            if mounts.lines().any(|mount| path.starts_with(mount)) && path.symlink_metadata().is_ok() {
                 return Ok(());
             }
             // It may be allowed to change a file, but not the directory.

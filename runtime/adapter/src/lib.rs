@@ -24,6 +24,7 @@
 
 mod exchange;
 mod exec;
+mod forward;
 mod handlers;
 mod inherit;
 mod lambda;
@@ -102,6 +103,13 @@ pub async fn main() -> ExitCode {
         let error = std::process::Command::new(program).args(arguments).exec();
         eprintln!("muster-adapter: cannot start `{program}`: {error}");
         return CANNOT_START.into();
+    }
+    if let "forward" = protocol.as_str()
+        && let [_, to] = command.as_slice()
+    {
+        let Err(error) = forward::serve(to).await;
+        eprintln!("muster-adapter: cannot forward to `{to}`: {error}");
+        return ExitCode::FAILURE;
     }
     if command.is_empty() || !matches!(protocol.as_str(), "stdio" | "lines" | "lambda" | "static") {
         eprintln!("{USAGE}");

@@ -2,7 +2,7 @@
 
 use muster_api as api;
 use muster_core::ClusterState;
-use muster_core::functions::{AccessorySpec, Container, InvalidSpec, Spec};
+use muster_core::functions::{AccessorySpec, InvalidSpec, Publish, Spec};
 use muster_core::ids::FunctionName;
 
 use super::spec::{scaling_to_api, unchecked_from_api, volume_to_api};
@@ -50,18 +50,24 @@ pub(super) fn from_api(key: &str, accessory: api::Accessory) -> Result<Accessory
         startup_timeout,
         stop_grace: app.stop_grace,
         has_disposable_files: accessory.disposable_files,
+        egress: accessory.egress,
+        publish: match accessory.publish {
+            None => Publish::No,
+            Some(api::Publish::Private) => Publish::Private,
+            Some(api::Publish::AsApp) => Publish::AsApp,
+        },
+        stack: accessory.stack.map(super::container::stack_from_api),
     })
 }
 
 /// Only for readers with a clearance.
 pub(super) fn to_api(accessory: AccessorySpec) -> api::Accessory {
-    let Container { entrypoint, args, working_dir } = accessory.container;
     api::Accessory {
         image: accessory.image,
         command: accessory.command,
         package: accessory.package.map(|package| package.to_string()),
         revision: accessory.revision,
-        container: api::Container { entrypoint, args, working_dir },
+        container: super::container::to_api(accessory.container),
         port: Some(accessory.port),
         aliases: accessory.aliases,
         readiness_path: accessory.readiness_path,
@@ -80,6 +86,13 @@ pub(super) fn to_api(accessory: AccessorySpec) -> api::Accessory {
         startup_timeout_ms: accessory.startup_timeout.0,
         stop_grace_ms: accessory.stop_grace.map(|grace| grace.0),
         disposable_files: accessory.has_disposable_files,
+        egress: accessory.egress,
+        publish: match accessory.publish {
+            Publish::No => None,
+            Publish::Private => Some(api::Publish::Private),
+            Publish::AsApp => Some(api::Publish::AsApp),
+        },
+        stack: accessory.stack.map(super::container::stack_to_api),
     }
 }
 

@@ -70,6 +70,7 @@ fn app_from_api(spec: &api::FunctionSpec) -> Result<functions::App, InvalidSpec>
         secret_env: secret_env.collect::<Result<_, InvalidSpec>>()?,
         release: spec.release.clone(),
         health_command: spec.health_command.clone(),
+        stack: spec.stack.clone().map(super::container::stack_from_api),
         release_timeout: spec.release_timeout_ms.map(Millis),
     })
 }
@@ -162,11 +163,7 @@ pub(super) fn unchecked_from_api(spec: api::FunctionSpec) -> Result<Spec, Invali
         },
         webhook: webhook.transpose()?,
         routes: spec.routes.into_iter().map(route_from_api).collect::<Result<_, _>>()?,
-        container: Box::new(functions::Container {
-            entrypoint: spec.container.entrypoint,
-            args: spec.container.args,
-            working_dir: spec.container.working_dir,
-        }),
+        container: Box::new(super::container::from_api(spec.container)?),
         labels: spec.labels,
         annotations: spec.annotations,
         serve_without_quorum: spec.serve_without_quorum,
@@ -401,7 +398,6 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> api::Function
         schedules,
         events,
     } = *background;
-    let functions::Container { entrypoint, args, working_dir } = *container;
     let functions::Hosting {
         services,
         egress,
@@ -437,6 +433,7 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> api::Function
         tenants,
         parent: _,
         health_command,
+        stack,
     } = *app;
     let accessories = accessories.into_iter().map(|(key, accessory)| (key, accessories::to_api(accessory)));
     let workers = workers.into_iter().map(|(key, worker)| {
@@ -460,9 +457,10 @@ pub(crate) fn to_api(spec: &Spec, clearance: Option<Clearance>) -> api::Function
         env: private(clearance, env),
         secret_env: private(clearance, secret_env.collect()),
         annotations: private(clearance, annotations),
-        container: private(clearance, api::Container { entrypoint, args, working_dir }),
+        container: private(clearance, super::container::to_api(*container)),
         release: private(clearance, release),
         health_command: private(clearance, health_command),
+        stack: private(clearance, stack.map(super::container::stack_to_api)),
         release_timeout_ms: private(clearance, release_timeout.map(|timeout| timeout.0)),
         schedules: private(clearance, schedules.into_iter().map(schedule_to_api).collect()),
         on_success: destination_to_api(on_success, clearance),

@@ -2,7 +2,7 @@
 
 use muster_api::ClusterProblem;
 use muster_core::ClusterState;
-use muster_core::functions::{CRASH_LOOP_AFTER, Function};
+use muster_core::functions::{CRASH_LOOP_AFTER, Function, Release, Restart};
 use muster_core::ids::FunctionName;
 use muster_core::instances::{Phase, Trigger};
 use muster_core::notifications::Topic;
@@ -62,7 +62,9 @@ fn failed_start(
         || function.has_yielded()
         || state.history.is_open(&Topic::of_problem(DEPLOYMENT_FAILED, None, Some(name.clone()), &about))
         || health.last_failure_at + NEXT_ATTEMPT_WITHIN <= now;
-    if current.release.has_failed() {
+    if current.release.has_failed() && current.spec.restart() == Restart::No {
+        Some(failed_deployment(format!("version {number} has not completed")))
+    } else if current.release.has_failed() {
         Some(failed_deployment(format!("the release command of version {number} has failed")))
     } else if has_failed && !current.has_worked && has_had_its_attempts {
         Some(failed_deployment(format!("version {number} fails to start")))
@@ -111,7 +113,7 @@ fn not_running(
     let is_recent = |at: Timestamp| now < at + LAUNCH_WITHIN;
     let min = current.spec.scaling.min as usize;
     // If the release waits, the accessory has the problem.
-    if min == 0 || state.paused || current.release.is_waiting() {
+    if min == 0 || state.paused || matches!(current.release, Release::Waiting { .. } | Release::Completed) {
         return None;
     }
     // Once it has begun, only instances that work end it.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_core::authority::ConnectionToken;
-use muster_core::functions::{EngineKind, PROVEN_AFTER, Protocol, Source, Spec};
+use muster_core::functions::{EngineKind, PROVEN_AFTER, Protocol, Restart, Source, Spec};
 use muster_core::ids::{FunctionName, Generation, InstanceId};
 use muster_core::instances::{self, Instance};
 use muster_core::reconcile::AgentAction;
@@ -120,6 +120,11 @@ pub(super) async fn run(
                 {
                     return report_stopped(&context, id, generation).await;
                 }
+                Some((_, LocalInstance { state: RunState::Exited(exit), .. }))
+                    if exit.code == Some(0) && may_complete(&context, &instance) =>
+                {
+                    return complete(&context, id, &instance).await;
+                }
                 Some((_, LocalInstance { state: RunState::Exited(exit), .. })) => Some(exit.summary()),
                 _ => None,
             };
@@ -194,13 +199,23 @@ async fn start(
             return Ok(addr);
         }
         startup.launched_at(addr);
+        if spec.as_ref().is_some_and(|spec| spec.is_portless()) {
+            let trial = context.consensus.with_state(|state| worker_trial(state, instance)).to_duration();
+            let engine = engine_of(context, instance)?.as_ref();
+            if instance.phase.is_launching() {
+                startup.loading(startup.running(engine, trial)).await;
+            }
+            return Ok(addr);
+        }
         if sleeps { Ok(startup.recall(addr).await) } else { startup.loading(startup.ready(addr)).await }
     };
     let starting = async {
         if let Some(spec) = &spec
             && let None = running
         {
-            provide(context, id, &spec.source, &startup).await?;
+            for source in [spec.source.clone()].into_iter().chain(spec.container.source_of_files()) {
+                provide(context, id, &source, &startup).await?;
+            }
         }
         let addr = startup.in_time(starting).await?;
         let has_slots = !is_worker && !instance.is_one_off();
@@ -345,7 +360,11 @@ async fn prepare(
     let by_admin = version.is_some_and(|version| state.accounts.is_admin(&version.source_by));
     let file_time = function.map_or(0, |function| function.file_time(instance.version));
     let reach = reach::of(context, &state, id, instance, &spec);
-    let spec = crate::host_names::add_to(spec, context, &instance.function);
+    let mut spec = crate::host_names::add_to(spec, context, &instance.function);
+    if spec.container.memory_grows {
+        Arc::make_mut(&mut spec).memory_mb =
+            state.memory_ceiling_mb(instance).try_into().unwrap_or(spec.memory_mb);
+    }
     Ok(Launch {
         cluster: context.cluster,
         node: context.node,
@@ -490,6 +509,31 @@ async fn drain(context: &Context, id: InstanceId, instance: &Instance) -> Outcom
     finish_in_flight(context, id).await;
     remove(context, id, Some(instance.engine), grace_of(context, id)).await;
     report_stopped(context, id, instance.generation).await
+}
+
+/// A host that shuts down asks its instances to stop before their node, and they exit with 0 too.
+fn may_complete(context: &Context, instance: &Instance) -> bool {
+    let spec = context.consensus.with_state(|state| spec_of(state, instance));
+    spec.is_some_and(|spec| spec.restart() != Restart::Always) && !context.stopping.is_cancelled()
+}
+
+/// Those that come after it may start at once, so its writes must be safe.
+async fn complete(context: &Context, id: InstanceId, instance: &Instance) -> Outcome {
+    let generation = instance.generation;
+    let reach = context.volumes.reach_of_release(instance);
+    remove(context, id, Some(instance.engine), Millis::ZERO).await;
+    context.meter.settle(SETTLE_LIMIT).await;
+    let report = match context.volumes.save_released(id, reach).await {
+        Ok(()) => instances::Command::Complete { instance: id, generation },
+        Err(why) => instances::Command::MarkFailed {
+            instance: id,
+            generation,
+            reason: why.to_string(),
+            observed: None,
+        },
+    };
+    one_off::commit(context, id, report, |phase| !phase.is_ended()).await;
+    Outcome::Removed
 }
 
 async fn report_stopped(context: &Context, id: InstanceId, generation: Generation) -> Outcome {

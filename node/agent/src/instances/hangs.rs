@@ -41,7 +41,9 @@ pub(super) async fn run(context: Arc<Context>) {
         for (id, instance) in state.instances.on_node(context.node) {
             let runs = instance.phase == Phase::Ready && instance.sleep.is_awake() && !instance.is_one_off();
             let spec = runs.then(|| actions::spec_of(&state, instance)).flatten();
-            if let Some(spec) = spec.filter(|spec| spec.app.health_command.is_some() || spec.is_tcp()) {
+            if let Some(spec) =
+                spec.filter(|spec| spec.app.health_command.is_some() || spec.is_tcp() && !spec.is_portless())
+            {
                 let begin = || {
                     AbortOnDropHandle::new(tokio::spawn(watch(
                         Arc::clone(&context),

@@ -129,6 +129,9 @@ impl Watch {
             return;
         }
         let spec = context.consensus.with_state(|state| actions::spec_of(state, instance));
+        if spec.as_ref().is_some_and(|spec| spec.is_portless()) {
+            return;
+        }
         let path = spec.as_ref().and_then(|spec| spec.readiness_path.clone());
         let has_turn = vitals.in_flight < if path.is_some() { instance.concurrency } else { 1 };
         let tcp_port = spec.as_ref().filter(|spec| spec.protocol == Protocol::Tcp).map(|spec| spec.port);

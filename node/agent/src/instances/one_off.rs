@@ -20,6 +20,7 @@ use super::startup::Failure;
 
 /// Long enough for a client to find another node, and for the cluster to elect a leader.
 const EXEC_LEASE: Millis = Millis::from_secs(15);
+const PORT_OF_PORTLESS: u16 = 8080;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const BUDGET_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The output that a failure quotes. With the rest of the reason, it fits `REASON_MAX`.
@@ -38,6 +39,11 @@ pub(super) fn adapted(mut spec: Arc<Spec>, instance: &Instance) -> Arc<Spec> {
     let changed = Arc::make_mut(&mut spec);
     changed.protocol = Protocol::Stdio;
     changed.readiness_path = None;
+    // The adapter listens at `PORT`.
+    changed.env.remove("PORT");
+    if changed.is_portless() {
+        changed.port = PORT_OF_PORTLESS;
+    }
     changed.app.health_command = None;
     changed.env.insert(ExecMessage::LEASE_VARIABLE.to_owned(), lease.0.to_string());
     spec
@@ -82,7 +88,7 @@ pub(super) async fn supervise(
 }
 
 /// Proposes a command for as long as it is due.
-async fn commit(context: &Context, id: InstanceId, command: Command, is_due: fn(Phase) -> bool) {
+pub(super) async fn commit(context: &Context, id: InstanceId, command: Command, is_due: fn(Phase) -> bool) {
     let mut pause = Duration::ZERO;
     while current(context, id).is_some_and(|instance| is_due(instance.phase)) {
         sleep(std::mem::replace(&mut pause, RETRY_PAUSE)).await;

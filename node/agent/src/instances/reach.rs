@@ -51,10 +51,11 @@ impl Connector for ThroughGateway {
     fn carry<'a>(
         &'a self,
         to: &'a FunctionName,
+        port: Option<u16>,
         client: &'a mut dyn Stream,
     ) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move {
-            let connected = self.gateway.connect(self.caller, to).await;
+            let connected = self.gateway.connect(self.caller, to, port).await;
             let connection = connected.map_err(|why| io::Error::new(ErrorKind::ConnectionRefused, why))?;
             connection.carry(client).await
         })

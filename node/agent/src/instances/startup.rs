@@ -13,6 +13,7 @@ use muster_core::load::cpu::CpuTimes;
 use muster_core::units::Millis;
 use muster_core::with_causes;
 use muster_engine::health::Health;
+use muster_engine::listening::ListeningPorts;
 use muster_engine::server_search::Search;
 use muster_engine::{CpuSource, Engine, recovery, watchdog};
 use parking_lot::Mutex;
@@ -176,6 +177,18 @@ impl<'c> Startup<'c> {
                 Ok(addr)
             }
             Err(why) => Err(self.too_late(Some(why)).await),
+        }
+    }
+
+    /// Waits for a program that need not listen: until it is healthy, or else until it listens or has run for the `trial`.
+    pub(super) async fn running(&self, engine: &dyn Engine, trial: Duration) {
+        if self.spec.as_ref().is_some_and(|spec| spec.app.health_command.is_some()) {
+            return self.healthy(engine).await;
+        }
+        let listens = |ports: ListeningPorts| ports.addresses.iter().any(|at| !at.ip().is_loopback());
+        let until = self.deadline().min(Instant::now() + trial);
+        while Instant::now() < until && !engine.listening(self.id).await.is_some_and(listens) {
+            sleep(2 * MEASURE_EVERY).await;
         }
     }
 

@@ -117,12 +117,14 @@ impl Packages {
         }
         let state = self.consensus.cluster_state();
         for version in functions.iter().flat_map(|(_, function)| function.served_versions()) {
-            let source = &version.spec.source;
-            if let Some(package) = source.package
-                && may_run(&state, host, &version.spec)
-            {
-                let image = source.image().map(str::to_owned);
-                wanted.insert(SourceKey { package, image }, source.clone());
+            let of_files = version.spec.container.source_of_files();
+            for source in of_files.iter().chain([&version.spec.source]) {
+                if let Some(package) = source.package
+                    && may_run(&state, host, &version.spec)
+                {
+                    let image = source.image().map(str::to_owned);
+                    wanted.insert(SourceKey { package, image }, source.clone());
+                }
             }
         }
         wanted

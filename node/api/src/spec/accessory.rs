@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::spec::printed::{Printed, printed};
-use crate::{Container, FunctionSpec, KeepAlive, Printing, Scaling, VolumeSpec};
+use crate::{Container, FunctionSpec, KeepAlive, Printing, Publish, Scaling, Stack, VolumeSpec};
 
 /// A private TCP server of an app, such as its database. It gets none of the app's settings, variables or secrets.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -13,7 +13,7 @@ use crate::{Container, FunctionSpec, KeepAlive, Printing, Scaling, VolumeSpec};
 #[serde(deny_unknown_fields)]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct Accessory {
-    /// A container image. Its tag is resolved only when the accessory changes.
+    /// A container image. Its tag is resolved once, and again for another `revision`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
     /// An executable and its arguments. For an image, they replace `CMD`. Without an `image` or a `package`, the command runs in
@@ -29,7 +29,8 @@ pub struct Accessory {
     pub revision: Option<String>,
     #[serde(default)]
     pub container: Container,
-    /// The port on which it listens, 1 to 65535. The CLI takes it from the image if it is absent.
+    /// The port on which it listens, 1 to 65535. The CLI takes it from the image if it is absent. With a `stack`, 0 means that
+    /// it need not listen.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
     /// Further host names under which the app reaches it, at most 8.
@@ -74,12 +75,22 @@ pub struct Accessory {
     /// The time that an instance gets to stop before it is killed, in milliseconds. If absent, 30 seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_grace_ms: Option<u64>,
+    /// The only destinations that it may reach, as for a function.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub egress: Option<Vec<String>>,
+    /// Makes it an HTTP server with a host name of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub publish: Option<Publish>,
+    /// How it relates to the app and the other accessories.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<Stack>,
 }
 
 printed! {
     Accessory;
     shown: disposable_files, image, package, revision, container, port, aliases, readiness_path, secret_env, secrets, memory_mb, cpu_millis,
-        scaling, volumes, startup_timeout_ms, stop_grace_ms;
+        scaling, volumes, startup_timeout_ms, stop_grace_ms, egress, publish, stack;
     hidden: command, health_command, env
 }
 
@@ -101,9 +112,14 @@ impl Default for Accessory {
 }
 
 impl Accessory {
+    /// A `command` that passes connections on to its argument, `HOST:PORT`.
+    pub const FORWARDER: &str = "muster_forward";
+
     /// Whether its `command` runs in the package or image of its app.
     pub fn runs_code_of_app(&self) -> bool {
-        self.image.is_none() && self.package.is_none()
+        let is_forwarder =
+            self.command.iter().flatten().next().is_some_and(|program| program == Self::FORWARDER);
+        self.image.is_none() && self.package.is_none() && !is_forwarder
     }
 }
 

@@ -8,21 +8,25 @@
 
 mod accessory;
 mod background;
+mod container;
 mod paths;
 mod printed;
 mod promotion;
 mod requests;
 mod scaling;
+mod stack;
 mod tenants;
 mod volume;
 mod worker;
 
 pub use accessory::*;
 pub use background::*;
+pub use container::Container;
 pub use printed::Printing;
 pub use promotion::NotPromotable;
 pub use requests::*;
 pub use scaling::*;
+pub use stack::*;
 pub use tenants::*;
 pub use volume::*;
 pub use worker::*;
@@ -270,7 +274,7 @@ pub struct FunctionSpec {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub workers: BTreeMap<String, Worker>,
     /// An app may have at most 16 accessories. The cluster runs `accessories.db` of `shop` as the function `shop-db`, which the app
-    /// reaches as `db` and `db.internal`. A new version of `shop` and its `release` wait until each has been ready. Not for the
+    /// reaches as `db` and `db.internal`. A new version of `shop` and its `release` wait until each has been ready, unless it has a `stack`. Not for the
     /// Docker engine.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub accessories: BTreeMap<String, Accessory>,
@@ -287,6 +291,8 @@ pub struct FunctionSpec {
     pub commit: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenants: Option<Tenants>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<Stack>,
 }
 
 printed! {
@@ -298,7 +304,7 @@ printed! {
         reuse_connections, affinity, anonymous_in_flight, anonymous_requests_per_second, sends_events_to,
         secret_env, release_timeout_ms, allowed_paths, stream_idle_ms, public_paths,
         close_old_versions, worker_of, connector, cancel_on_disconnect, compress, units, volumes, disposable_files, workers, stop_grace_ms, commit,
-        accessories, accessory_of, tenants;
+        accessories, accessory_of, tenants, stack;
     hidden: command, health_command, env, annotations, release
 }
 
@@ -381,22 +387,6 @@ fn given_concurrency<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error
     }
     Ok(given)
 }
-
-/// Overrides settings of the function's `image`, with at most 256 strings in all.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields, default)]
-#[cfg_attr(not(feature = "internal"), non_exhaustive)]
-pub struct Container {
-    /// Replaces `ENTRYPOINT`.
-    pub entrypoint: Option<Vec<String>>,
-    /// Replaces `CMD`.
-    pub args: Option<Vec<String>>,
-    /// Replaces `WORKDIR`. An absolute path.
-    pub working_dir: Option<String>,
-}
-
-printed!(Container; shown: working_dir; hidden: entrypoint, args);
 
 /// The protocol between Muster and a function.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

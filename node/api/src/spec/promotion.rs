@@ -71,8 +71,15 @@ impl Version {
         spec.package.clone_from(package);
         spec.image.clone_from(image);
         spec.commit.clone_from(commit);
+        let take_files = |container: &mut crate::Container, tested: &crate::Container| {
+            if container.mounts == tested.mounts {
+                container.files.clone_from(&tested.files);
+            }
+        };
+        take_files(&mut spec.container, &self.spec.container);
         for (key, accessory) in &mut spec.accessories {
             let Some(tested) = self.spec.accessories.get(key) else { continue };
+            take_files(&mut accessory.container, &tested.container);
             if accessory.package.is_some() && tested.package.is_some() {
                 accessory.package.clone_from(&tested.package);
                 accessory.image.clone_from(&tested.image);

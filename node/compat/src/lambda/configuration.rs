@@ -181,8 +181,12 @@ impl FunctionFields {
         if let Some(ImageConfig { entry_point, command, working_directory }) = self.image_config.clone() {
             let [entrypoint, args] =
                 [entry_point, command].map(|words| words.filter(|words| !words.is_empty()));
-            spec.container =
-                Container { entrypoint, args, working_dir: working_directory.filter(|dir| !dir.is_empty()) };
+            spec.container = Container {
+                entrypoint,
+                args,
+                working_dir: working_directory.filter(|dir| !dir.is_empty()),
+                ..Container::default()
+            };
         }
         if spec.image.is_none()
             && (spec.command.is_none() || self.runtime.is_some() || self.handler.is_some())
@@ -236,7 +240,7 @@ pub(super) fn describe(call: &Call, function: &Function, qualifier: Option<&str>
     env.extend(annotation("port").map(|port| (PORT.to_owned(), port.to_owned())));
     let of_package =
         spec.package.as_ref().and_then(|digest| HEXLOWER.decode(digest.split_once(':')?.1.as_bytes()).ok());
-    let Container { entrypoint, args, working_dir } = &spec.container;
+    let Container { entrypoint, args, working_dir, .. } = &spec.container;
     let image_config = json!({ "EntryPoint": entrypoint, "Command": args, "WorkingDirectory": working_dir });
     let mut described = json!({
         "FunctionName": name,

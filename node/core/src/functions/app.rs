@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AccessorySpec, Command, InvalidSpec, Parent, Payer, Protocol, Purpose, Spec, SpecEdit, TIMEOUT_MAX,
-    WorkerSpec, check, within,
+    AccessorySpec, Command, InvalidSpec, Parent, Payer, Protocol, Purpose, Spec, SpecEdit, Stack,
+    TIMEOUT_MAX, WorkerSpec, check, within,
 };
 use crate::ids::FunctionName;
 use crate::layout::Since;
@@ -59,6 +59,8 @@ pub struct App {
     /// Runs within each instance.
     #[serde(with = "Since::<20>")]
     pub health_command: Option<Vec<String>>,
+    #[serde(with = "Since::<20>")]
+    pub stack: Option<Stack>,
 }
 
 impl App {
@@ -76,7 +78,8 @@ impl App {
             .keys()
             .chain(&self.release)
             .chain(&self.commit)
-            .chain(self.health_command.iter().flatten());
+            .chain(self.health_command.iter().flatten())
+            .chain(self.stack.iter().flat_map(Stack::texts));
         own.chain(purpose).chain(self.parent.iter().flat_map(Parent::texts)).chain(workers).chain(accessories)
     }
 }
@@ -134,6 +137,7 @@ impl Spec {
         within("stop_grace_ms", stop_grace.map_or(0, |grace| grace.0), 0, STOP_GRACE_MAX.0)?;
         self.validate_workers()?;
         self.validate_accessories()?;
+        self.validate_stack()?;
         self.validate_tenants()?;
         match purpose {
             Some(Purpose::Worker(_)) => check(self.is_worker(), "worker_of", "needs `protocol = \"none\"`")?,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Function, Functions, Spec, Version};
+use super::{Function, Functions, Restart, Spec, Version};
 use crate::ids::FunctionName;
 use crate::private::Private;
 use crate::units::Timestamp;
@@ -26,6 +26,8 @@ pub enum Release {
     },
     /// An accessory has not been ready yet. `is_due`: whether the command must run afterwards.
     Waiting { is_due: bool },
+    /// The program of an accessory has exited with 0, and is not run again until the next deployment.
+    Completed,
 }
 
 impl Release {
@@ -36,7 +38,7 @@ impl Release {
 
     /// For a new version whose command, if it has one, may have passed earlier.
     pub(super) fn after_accessories(spec: &Spec, is_due: bool) -> Release {
-        if spec.app.accessories.is_empty() { Release::due_if(is_due) } else { Release::Waiting { is_due } }
+        if spec.awaited_keys().is_empty() { Release::due_if(is_due) } else { Release::Waiting { is_due } }
     }
 
     pub(crate) fn due_if(is_due: bool) -> Release {
@@ -63,7 +65,13 @@ impl Release {
 impl Function {
     /// Whether the current version fails to start, so that nobody should wait for it any longer.
     pub fn has_failed_for_good(&self) -> bool {
-        self.health.is_crash_loop() || self.has_given_way()
+        self.health.is_crash_loop() || self.has_given_way() || self.current().release.has_failed()
+    }
+
+    /// Whether those that come after its current version may start.
+    pub(crate) fn has_come_up(&self) -> bool {
+        let current = self.current();
+        current.release == Release::Completed || current.has_worked && current.spec.restart() != Restart::No
     }
 
     /// The version that worked last. If none was ever launched, a release still must not take the function out of service.

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{App, Background, Cors, Hosting, ImageRef, ROUTES_MAX, Route, ScalingPolicy, Traffic, Webhook};
+use super::{
+    App, Background, Container, Cors, Hosting, ImageRef, ROUTES_MAX, Route, ScalingPolicy, Traffic, Webhook,
+};
 use crate::ids::{FunctionName, PackageDigest};
 use crate::layout::Since;
 use crate::rejection::InvalidSpec;
@@ -41,6 +43,8 @@ impl Source {
     pub fn engine(&self) -> EngineKind {
         match self.program {
             Program::Image(_) => EngineKind::Docker,
+            // The files that a sandbox mounts.
+            Program::Command(ref words) if words.is_empty() => EngineKind::Sandbox,
             Program::Command(_) => EngineKind::Process,
         }
     }
@@ -210,20 +214,6 @@ pub struct Spec {
     pub max_wait: Option<Millis>,
 }
 
-/// Replaces settings of the function's image. `None`: the image decides.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Container {
-    pub entrypoint: Option<Vec<String>>,
-    pub args: Option<Vec<String>>,
-    pub working_dir: Option<String>,
-}
-
-impl Container {
-    pub(super) fn texts(&self) -> impl Iterator<Item = &String> {
-        self.entrypoint.iter().chain(&self.args).flatten().chain(&self.working_dir)
-    }
-}
-
 /// Limits on all calls of a function together. `None`: no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallRate {
@@ -358,7 +348,8 @@ impl Spec {
     pub fn validate(&self) -> Result<(), InvalidSpec> {
         self.validate_source()?;
         self.validate_env()?;
-        within("port", u64::from(self.port), 1, u64::from(u16::MAX))?;
+        let needs_port = !self.is_tcp() || self.app.stack.is_none() || self.readiness_path.is_some();
+        within("port", u64::from(self.port), needs_port.into(), u64::from(u16::MAX))?;
         if let Some(path) = &self.readiness_path {
             let plain = path.starts_with('/') && path.bytes().all(|b| b.is_ascii_graphic());
             check(plain, "readiness_path", "must start with `/` and be printable ASCII")?;
@@ -455,23 +446,6 @@ impl Spec {
         })
     }
 
-    fn validate_container(&self) -> Result<(), InvalidSpec> {
-        let container = &*self.container;
-        check(
-            self.source.image().is_some() || *container == Container::default(),
-            "container",
-            "needs an `image`",
-        )?;
-        within("container", container.texts().count() as u64, 0, COMMAND_WORDS_MAX as u64)?;
-        check(
-            !container.texts().any(|text| text.contains('\0')),
-            "container",
-            "must not contain a NUL character",
-        )?;
-        let is_absolute = container.working_dir.as_ref().is_none_or(|folder| folder.starts_with('/'));
-        check(is_absolute, "container.working_dir", "must begin with `/`")
-    }
-
     fn validate_env(&self) -> Result<(), InvalidSpec> {
         let problem = format!("has {} variables, and at most {ENV_MAX} are allowed", self.env.len());
         check(self.env.len() <= ENV_MAX, "env", &problem)?;
@@ -482,7 +456,11 @@ impl Spec {
                 &format!("env.{name}"),
                 "names must be non-empty and without `=`; NUL characters are not allowed",
             )?;
-            check(name != "PORT", "env.PORT", "is set by Muster: use the field `port` instead")?;
+            check(
+                name != "PORT" || self.app.stack.is_some(),
+                "env.PORT",
+                "is set by Muster: use the field `port` instead",
+            )?;
             check(!OWN_VARIABLES.contains(&name.as_str()), &format!("env.{name}"), "is set by Muster")?;
         }
         Ok(())

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::accessories::REACHES_ACCESSORIES;
 use super::{
     App, Background, ChildKind, Container, Deployment, Function, Functions, Hosting, InvalidSpec, Program,
-    Protocol, PutOutcome, ScalingPolicy, Source, Spec, Version, check, within,
+    Protocol, PutOutcome, ScalingPolicy, Source, Spec, Stack, Version, check, within,
 };
 use crate::accounts::Limits;
 use crate::calls::Schedule;
@@ -61,6 +61,7 @@ impl Spec {
         if !self.app.accessories.is_empty() {
             annotations.insert(REACHES_ACCESSORIES.to_owned(), String::new());
         }
+        let stack = self.app.stack.clone();
         let mut spec = Spec {
             protocol: Protocol::None,
             container: Box::new(container),
@@ -86,6 +87,7 @@ impl Spec {
                 secret_env: self.app.secret_env.clone(),
                 commit: self.app.commit.clone(),
                 stop_grace: worker.stop_grace.or(self.app.stop_grace),
+                stack: stack.map(|stack| Stack { aliases: Vec::new(), after: [].into(), ..stack }),
                 ..App::default()
             }),
             ..Spec::new(Source { program, package: self.source.package })
@@ -176,13 +178,14 @@ impl Functions {
         name: &FunctionName,
         spec: &Spec,
         (owner, of): (&AccountName, &Version),
+        restart: bool,
         limits: &Limits,
         now: Timestamp,
     ) -> Result<(), Rejection> {
         // One version of the app may make several of the worker, if someone changes that in between.
         let earlier = self.by_name.get(name).map_or(0, |worker| worker.current().number);
         let change = ChangeId(of.change.0.rotate_left(32) ^ earlier);
-        let deployment = Deployment { change, image: of.image, restart: false, by_admin: false };
+        let deployment = Deployment { change, image: of.image, restart, by_admin: false };
         let (_, outcome) = self.put(name, spec, owner, limits, deployment, now)?;
         let worker = Arc::make_mut(self.by_name.get_mut(name).expect("it was just put"));
         worker.follows_app = true;

@@ -135,6 +135,11 @@ pub enum Command {
     Stop {
         instance: InstanceId,
     },
+    /// The program of an accessory that need not always run has exited with code 0. Ends the instance.
+    Complete {
+        instance: InstanceId,
+        generation: Generation,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,13 +3,18 @@
 //! **Invariant.** A command that leaves an app with an accessory that cannot be deployed is refused. Only such commands create
 //! and change accessories, and one is removed only when no version that serves declares it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{ClusterState, CommandResult};
-use crate::functions::{AccessorySpec, ChildKind, Function, Release, Spec, Version};
-use crate::ids::{ChangeId, FunctionName, VolumeId};
+use super::{ClusterState, CommandResult, Reply};
+use crate::functions::{
+    AccessorySpec, ChildKind, Function, LaunchHealth, Release, Restart, Spec, THE_APP, Version, member,
+};
+use crate::ids::{ChangeId, FunctionName, Generation, InstanceId, VolumeId};
+use crate::instances::{Instance, Phase};
 use crate::rejection::Rejection;
+use crate::services::EVERY_PORT;
+use crate::version::SAFE_DEFAULTS_SINCE;
 use crate::volumes::Volume;
 
 /// An accessory, as a version of its app declares it.
@@ -40,6 +45,7 @@ impl ClusterState {
         for (name, declared) in self.declared_accessories(app, &function) {
             self.put_accessory(app, &function, &name, &declared)?;
         }
+        self.provide_group_volumes(app);
         self.end_wait_for_accessories(app);
         Ok(())
     }
@@ -51,38 +57,92 @@ impl ClusterState {
         for name in self.functions.parts_of(app) {
             if self.functions.is_accessory(&name) && !declared.contains_key(&name) {
                 self.delete_part(&name);
+                // A worker may have waited for its name.
+                if self.version >= SAFE_DEFAULTS_SINCE {
+                    self.settle_workers(app);
+                }
             }
         }
     }
 
-    /// Lets the current version of an app go on to its release command, once all its accessories have been ready.
-    pub(super) fn end_wait_for_accessories(&mut self, app: &FunctionName) {
-        let Some(current) = self.functions.get(app.as_str()).map(|function| function.current()) else {
-            return;
-        };
-        let Release::Waiting { is_due } = current.release else { return };
-        if self.awaited_accessory(app).is_none() {
-            let number = current.number;
-            let before = self.packages_of(app);
-            self.functions.set_release(app, number, Release::due_if(is_due));
-            self.packages.replace_uses(&before, &self.packages_of(app), self.clock);
-            self.settle_workers(app);
+    /// Lets the current versions of an app and its accessories go on, as far as those that they wait for have come up.
+    pub(super) fn end_wait_for_accessories(&mut self, any: &FunctionName) {
+        let app = self.functions.app_of(any).unwrap_or_else(|| any.clone());
+        for name in self.functions.parts_of(&app).iter().chain([&app]) {
+            let Some(current) = self.functions.get(name.as_str()).map(|it| it.current()) else { continue };
+            let Release::Waiting { is_due } = current.release else { continue };
+            if self.directly_awaited(name).is_empty() {
+                let number = current.number;
+                let before = self.packages_of(name);
+                self.functions.set_release(name, number, Release::due_if(is_due));
+                self.packages.replace_uses(&before, &self.packages_of(name), self.clock);
+                self.settle_workers(name);
+            }
         }
     }
 
-    /// The accessory for which the current version of an app waits. Of several, the one that has failed most often.
-    pub fn awaited_accessory(&self, app: &FunctionName) -> Option<(FunctionName, &Function)> {
-        let current = self.functions.get(app.as_str())?.current();
-        if !current.release.is_waiting() {
-            return None;
+    /// The one that holds up the current version of an app or an accessory, perhaps through others. Of several, the one that has
+    /// failed most often.
+    pub fn awaited_accessory(&self, name: &FunctionName) -> Option<(FunctionName, &Function)> {
+        let mut seen = BTreeSet::new();
+        let mut next = self.directly_awaited(name);
+        next.reverse();
+        let mut first = Vec::new();
+        while let Some((name, function)) = next.pop() {
+            if !function.current().release.is_waiting() {
+                first.push((name, function));
+            } else if seen.insert(name.clone()) {
+                next.extend(self.directly_awaited(&name));
+            }
         }
-        let accessories = current.spec.app.accessories.keys().filter_map(|key| {
-            let name = name_of(app, key)?;
-            let accessory: &Function = self.functions.get(name.as_str())?;
-            Some((name, accessory))
+        first
+            .into_iter()
+            .max_by_key(|(_, it)| (it.current().release.has_failed(), it.health.consecutive_failures))
+    }
+
+    fn directly_awaited(&self, name: &FunctionName) -> Vec<(FunctionName, &Function)> {
+        let current = self.functions.get(name.as_str()).map(|function| function.current());
+        let Some(waiting) = current.filter(|it| it.release.is_waiting()) else { return Vec::new() };
+        let app = self.functions.app_of(name).unwrap_or_else(|| name.clone());
+        let awaited = waiting.spec.awaited_keys().into_iter().filter_map(|key| {
+            let name = member(&app, key)?;
+            let function: &Function = self.functions.get(name.as_str())?;
+            (!function.has_come_up()).then_some((name, function))
         });
-        let awaited = accessories.filter(|(_, accessory)| !accessory.current().has_worked);
-        awaited.max_by_key(|(_, accessory)| accessory.health.consecutive_failures)
+        awaited.collect()
+    }
+
+    /// The program of an accessory has exited with 0.
+    pub(super) fn complete(&mut self, id: InstanceId, generation: Generation) -> CommandResult {
+        let instance = Arc::clone(self.instances.live_one(id, Some(generation))?);
+        let name = &instance.function;
+        let version = self.functions.get(name.as_str()).and_then(|it| it.version(instance.version));
+        let may_complete =
+            |it: &Version| it.spec.restart() != Restart::Always && it.created_at <= instance.placed_at;
+        // One that is asked to stop exits with 0 too.
+        if version.is_some_and(may_complete) && instance.phase.is_wanted() && !instance.is_one_off() {
+            let before = self.packages_of(name);
+            self.functions.has_worked(name, instance.version);
+            self.functions.set_release(name, instance.version, Release::Completed);
+            self.functions.update_health(&instance.callee(), LaunchHealth::ended_well);
+            self.packages.replace_uses(&before, &self.packages_of(name), self.clock);
+            self.keep_writes_of(&instance);
+            self.end_wait_for_accessories(name);
+        }
+        let reason = Some("it has completed".to_owned());
+        self.close_instance(id, None, Phase::Stopped, reason.clone(), reason, self.clock)?;
+        Ok(Reply::Done)
+    }
+
+    /// For an instance that has failed. Like a release command, what runs once is not repeated.
+    pub(super) fn fail_if_once(&mut self, failed: &Instance) {
+        let version = self.functions.get(failed.function.as_str()).and_then(|it| it.version(failed.version));
+        let is_once = |it: &Version| it.spec.restart() == Restart::No && it.created_at <= failed.placed_at;
+        if version.is_some_and(is_once) && !failed.is_one_off() {
+            let reason = failed.reason.clone().unwrap_or_default();
+            let release = Release::Failed { at: failed.placed_at, reason, observed: failed.observed.clone() };
+            self.functions.set_release(&failed.function, failed.version, release);
+        }
     }
 
     /// The host name, function and port of each accessory that the instances of an app, worker or accessory reach. `spec` is that
@@ -100,12 +160,20 @@ impl ClusterState {
         let declared = known.map(|known| self.declared_accessories(&app, known)).unwrap_or_default();
         let mut accessories: BTreeMap<_, _> = declared.values().map(|it| (it.key, it.accessory)).collect();
         accessories.extend(&spec.app.accessories);
+        let is_apart =
+            |key: &str| spec.app.stack.as_ref().is_some_and(|stack| stack.apart_from.contains(key));
         let mut reached = Vec::new();
-        for (key, accessory) in accessories {
-            let Some(name) = name_of(&app, key) else { continue };
+        if let Some(stack) = known.and_then(|known| known.current().spec.app.stack.as_ref())
+            && !is_apart(THE_APP)
+        {
+            reached.extend(stack.aliases.iter().map(|host| (host.clone(), app.clone(), EVERY_PORT)));
+        }
+        for (key, accessory) in accessories.into_iter().filter(|(key, _)| !is_apart(key)) {
+            let Some(name) = member(&app, key) else { continue };
             if self.functions.get(name.as_str()).is_none() || self.is_accessory_of(&name, &app) {
                 let hosts = std::iter::once(key).chain(&accessory.aliases);
-                reached.extend(hosts.map(|host| (host.clone(), name.clone(), accessory.port)));
+                let port = if accessory.stack.is_some() { EVERY_PORT } else { accessory.port };
+                reached.extend(hosts.map(|host| (host.clone(), name.clone(), port)));
             }
         }
         reached
@@ -149,7 +217,7 @@ impl ClusterState {
             if !version.spec.app.accessories.is_empty() && serves(version.number) {
                 for (key, accessory) in &version.spec.app.accessories {
                     declared
-                        .extend(name_of(app, key).map(|name| (name, Declared { key, accessory, version })));
+                        .extend(member(app, key).map(|name| (name, Declared { key, accessory, version })));
                 }
             }
         }
@@ -164,19 +232,29 @@ impl ClusterState {
         &Declared { accessory, version, .. }: &Declared<'_>,
     ) -> Result<(), Rejection> {
         let owner = &function.owner;
+        // A service that was a worker has the same name as an accessory.
+        if !self.functions.is_accessory(name)
+            && self.functions.app_of(name).as_ref() == Some(app)
+            && self.version >= SAFE_DEFAULTS_SINCE
+        {
+            self.delete_part(name);
+        }
         let known = self.functions.get(name.as_str()).cloned();
+        let mut runs_again = false;
         if let Some(known) = &known {
             // New code of the app is no reason to restart a server that works.
             let present = known.current();
-            let is_unchanged = present.spec.is_same(&accessory.derive(app, &present.spec.source));
-            let works = present.has_worked && !known.health.is_crash_loop();
+            let is_unchanged =
+                present.spec.is_same(&accessory.derive(app, &version.spec, &present.spec.source));
+            runs_again = present.release == Release::Completed && present.created_at < version.created_at;
+            let works = known.has_come_up() && !known.health.is_crash_loop() && !runs_again;
             if self.is_accessory_of(name, app)
                 && (is_unchanged && works || version.number != function.current().number)
             {
                 return Ok(());
             }
         }
-        let spec = accessory.derive(app, &version.spec.source);
+        let spec = accessory.derive(app, &version.spec, &version.spec.source);
         self.check_part_name(&ChildKind::Accessory, app, name, owner, &version.by)?;
         self.check_name_is_free(name, owner)?;
         self.check_package(app, version)?;
@@ -194,11 +272,14 @@ impl ClusterState {
             (hash ^ u64::from(byte)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
         }));
         if !accessory.runs_code_of_app() {
-            // Going back must not move a database to whatever its tag means by now.
+            // Neither going back nor a new setting may move a database to whatever its tag means by now.
             let earlier = known.as_ref().map_or(&[][..], |known| known.versions());
             let goes_back = version.restores.is_some() || earlier.iter().any(|it| it.spec.is_same(&spec));
-            let pinned =
-                earlier.iter().rfind(|it| goes_back && it.has_worked && it.spec.source == spec.source);
+            let is_kept =
+                |earlier: &Spec| self.version >= SAFE_DEFAULTS_SINCE && spec.keeps_image_of(earlier);
+            let pinned = earlier.iter().rfind(|it| {
+                it.has_worked && (goes_back && it.spec.source == spec.source || is_kept(&it.spec))
+            });
             origin.image = pinned.and_then(|it| it.image);
             // Nobody pulls an image of their own choice with the credentials of the app's image.
             if !self.accounts.is_admin(&version.by) {
@@ -207,7 +288,7 @@ impl ClusterState {
                 origin.source_by = same.map_or(&version.by, |same| &same.source_by).clone();
             }
         }
-        self.put_part(name, &spec, owner, &origin)?;
+        self.put_part(name, &spec, owner, &origin, runs_again)?;
         for id in self.volumes.of_app(name).map(|(id, _)| id).collect::<Vec<_>>() {
             self.volumes.update(id, |volume| volume.accessory_of = Some(app.clone()));
         }
@@ -228,8 +309,4 @@ impl ClusterState {
                 && volume.created_at >= function.created_at
         })
     }
-}
-
-fn name_of(app: &FunctionName, key: &str) -> Option<FunctionName> {
-    FunctionName::new(&format!("{app}-{key}")).ok()
 }

@@ -14,6 +14,17 @@ use crate::units::Timestamp;
 const HOLDERS_MAX: usize = 5;
 
 impl ClusterState {
+    /// The most memory that an instance may take if it grows. A plan bills what is reserved, so that is all which its accounts get.
+    pub fn memory_ceiling_mb(&self, instance: &crate::instances::Instance) -> u64 {
+        let reserved = instance.resources.memory_mb;
+        if self.plans.of(&instance.owner, self.clock).0.as_str() != crate::plans::DEFAULT_PLAN {
+            return reserved;
+        }
+        let of_host = self.nodes.get(instance.node).map_or(0, |node| node.profile.capacity.memory_mb);
+        let of_owner = self.limits_of(&instance.accountable).memory_mb.unwrap_or(u64::MAX);
+        of_host.min(of_owner).max(reserved)
+    }
+
     /// Why no node could run an instance of `spec`, even if it were empty. `None` if one could, in any condition.
     pub fn never_fits(&self, spec: &Spec) -> Option<String> {
         let need = spec.resources();

@@ -64,7 +64,12 @@ impl ClusterState {
                 // A restart keeps the image of an accessory.
                 let known = self.functions.get(name.as_str()).map(|function| function.current());
                 let accessory = known.filter(|current| current.spec.is_accessory());
-                let image = accessory.map_or(*image, |current| current.image);
+                let mut image = accessory.map_or(*image, |current| current.image);
+                if spec.app.stack.is_some() {
+                    let earlier = self.functions.get(name.as_str()).map_or(&[][..], |it| it.versions());
+                    let kept = earlier.iter().rfind(|it| it.has_worked && spec.keeps_image_of(&it.spec));
+                    image = kept.and_then(|version| version.image).or(image);
+                }
                 let deployment = Deployment { change: *change, image, restart: *restart, by_admin };
                 self.put_function(name, spec, owner, deployment)
             }

@@ -74,6 +74,7 @@ impl ClusterState {
                 let observed = observed.clone();
                 self.end(*instance, Some(*generation), Phase::Failed, reason, observed, self.clock)
             }
+            Command::Complete { instance, generation } => self.complete(*instance, *generation),
             Command::MarkCrashed { instance, generation, reason, observed } => {
                 let reason = Some(reason.clone());
                 let observed = observed.clone();
@@ -286,9 +287,7 @@ impl ClusterState {
                 self.settle_workers(&name);
                 self.settle_tenants(&name);
                 self.remove_unused_accessories(&name);
-                if let Some(app) = self.functions.app_of(&name) {
-                    self.end_wait_for_accessories(&app);
-                }
+                self.end_wait_for_accessories(&name);
             }
         }
         Ok(Reply::Done)
@@ -441,6 +440,7 @@ impl ClusterState {
         let ended = self.instances.end(id, generation, phase, reason, observed, now)?;
         if ended.phase == Phase::Failed && ended.cause.trigger != Trigger::Exec {
             self.note_failed_instance(&ended, now);
+            self.fail_if_once(&ended);
         }
         self.nodes.release(ended.node, ended.reserved());
         self.remove_user(id, &ended);

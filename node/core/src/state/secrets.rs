@@ -298,7 +298,7 @@ impl ClusterState {
 
 impl Spec {
     pub(crate) fn is_database(&self) -> bool {
-        self.is_tcp() && !self.hosting.volumes.is_empty()
+        self.is_tcp() && !self.is_portless() && !self.hosting.volumes.is_empty()
     }
 }
 

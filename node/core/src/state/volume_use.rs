@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::ClusterState;
 use crate::accounts::{self, Action, Limits};
-use crate::functions::{Alias, Callee, Function, Spec, Version};
+use crate::functions::{Alias, Callee, ChildKind, Function, Spec, Version};
 use crate::ids::{AccountName, FunctionName, InstanceId, NodeId, TenantId, VolumeId, VolumeName};
 use crate::instances::{Instance, Trigger};
 use crate::mutant;
@@ -174,7 +174,10 @@ impl ClusterState {
             }
             hosts.extend(volume.open_on());
             of_first_start =
-                of_first_start.or(self.first_start_obstacle((id, volume), name, &version.spec, is_exec));
+                of_first_start.or(self.first_start_obstacle((id, volume), &version.spec, is_exec));
+        }
+        for (_, volume) in self.group_volumes(name, &version.spec) {
+            hosts.extend(self.users_of(volume).map(|(_, user)| user.node).chain(volume.open_on()));
         }
         hosts.dedup();
         let rival = if !is_exec && !mutant!("versions-share-a-volume") { rival } else { None };
@@ -301,13 +304,13 @@ impl ClusterState {
         let app = spec.app_of_volumes(name);
         let function = self.functions.get(name.as_str());
         let owner = function.map_or(caller, |function| &function.owner);
-        if app != *name {
+        if spec.parent_as(&ChildKind::Worker).is_some() && app != *name {
             return self.check_worker_volumes(name, spec, owner, caller);
         }
         let mut count = self.volumes.count();
         let mut added_mb = 0;
         for wanted in &spec.hosting.volumes {
-            let found = self.volumes.find(name, &wanted.name);
+            let found = self.volumes.find(&app, &wanted.name);
             if let Some((id, _)) = found.filter(|(_, known)| self.is_unfinished(known)) {
                 return Err(Rejection::Conflict(VolumeObstacle::Unfinished(id).to_string()));
             }
@@ -415,7 +418,7 @@ impl ClusterState {
         self.charge_packages();
     }
 
-    fn provide_volumes(&mut self, name: &FunctionName, function: &Function) {
+    pub(super) fn provide_volumes(&mut self, name: &FunctionName, function: &Function) {
         let current = function.current();
         for wanted in &current.spec.hosting.volumes {
             let is_elastic = self.is_elastic(&current.spec, wanted);

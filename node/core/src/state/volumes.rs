@@ -2,6 +2,7 @@
 
 mod beginning;
 mod defaults;
+mod groups;
 mod log;
 mod outside;
 mod seeds;
@@ -50,7 +51,15 @@ impl ClusterState {
         if volume.is_detached {
             return None;
         }
-        app.current().spec.hosting.volumes.iter().find(|named| named.name == volume.name)
+        let spec = &app.current().spec;
+        if spec.volume_group(&volume.app).is_some_and(|owner| owner != volume.app) {
+            return None;
+        }
+        spec.hosting
+            .volumes
+            .iter()
+            .find(|named| named.name == volume.name)
+            .or_else(|| self.spec_in_group(volume))
     }
 
     /// Whether a volume has been out of reach for longer than a restart takes, and does not fail over by itself.

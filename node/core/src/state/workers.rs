@@ -5,6 +5,7 @@ use crate::accounts::{self, Action};
 use crate::functions::{ChildKind, Command, Function, Spec, Version};
 use crate::ids::{AccountName, FunctionName};
 use crate::rejection::Rejection;
+use crate::version::SAFE_DEFAULTS_SINCE;
 
 impl ClusterState {
     /// Refuses a spec whose workers could not be deployed now, a new function with the name of an app's worker, and a change of
@@ -26,7 +27,10 @@ impl ClusterState {
         let owner = function.map_or(caller, |function| &function.owner);
         let mut added = 0;
         for (worker, _) in spec.workers(name).map_err(Rejection::Invalid)? {
-            self.check_part_name(&ChildKind::Worker, name, &worker, owner, caller)?;
+            // It replaces an accessory of the same app once that has stopped.
+            if self.version < SAFE_DEFAULTS_SINCE || self.functions.app_of(&worker).as_ref() != Some(name) {
+                self.check_part_name(&ChildKind::Worker, name, &worker, owner, caller)?;
+            }
             added += u64::from(self.functions.get(worker.as_str()).is_none_or(|it| it.owner != *owner));
         }
         let wanted = self.functions.owned(owner).functions + u64::from(function.is_none()) + added;
@@ -95,7 +99,7 @@ impl ClusterState {
         if self.functions.get(name.as_str()).is_some_and(|known| known.owner != *owner) {
             self.delete_part(name);
         }
-        self.put_part(name, spec, owner, version)?;
+        self.put_part(name, spec, owner, version, false)?;
         match self.references.targets.get(app).cloned() {
             Some(chosen) => drop(self.references.targets.insert(name.clone(), chosen)),
             None => drop(self.references.targets.remove(name)),
@@ -110,10 +114,11 @@ impl ClusterState {
         spec: &Spec,
         owner: &AccountName,
         origin: &Version,
+        restart: bool,
     ) -> Result<(), Rejection> {
         let before = self.packages_of(name);
         let limits = self.limits_of(owner);
-        self.functions.put_part(name, spec, (owner, origin), &limits, self.clock)?;
+        self.functions.put_part(name, spec, (owner, origin), restart, &limits, self.clock)?;
         self.after_new_version(name, &before);
         Ok(())
     }
@@ -147,6 +152,7 @@ impl ClusterState {
         version.spec.workers(app).ok()?.into_iter().find_map(|(name, spec)| {
             let number = version.number;
             Some(match self.functions.get(name.as_str()).filter(|worker| worker.owner == function.owner) {
+                Some(worker) if worker.current().spec.is_accessory() => return None,
                 None => format!("its worker `{name}` is missing: deploy `{app}` again"),
                 Some(worker) if !worker.current().spec.is_equivalent(&spec) => {
                     format!("its worker `{name}` differs from version {number}: deploy `{app}` again")

@@ -142,7 +142,7 @@ impl Spec {
 
     /// The function whose volumes the function `own` gets.
     pub fn app_of_volumes(&self, own: &FunctionName) -> FunctionName {
-        self.parent_as(&ChildKind::Worker).unwrap_or_else(|| own.clone())
+        self.volume_group(own).or_else(|| self.parent_as(&ChildKind::Worker)).unwrap_or_else(|| own.clone())
     }
 
     pub(crate) fn validate_volumes(&self) -> Result<(), InvalidSpec> {

@@ -87,6 +87,9 @@ fn database(edition: u8) -> AccessorySpec {
         volumes: vec![volume],
         startup_timeout: Millis(1000),
         has_disposable_files: false,
+        egress: None,
+        publish: Default::default(),
+        stack: None,
         health_command: None,
         stop_grace: None,
     }
@@ -441,7 +444,7 @@ fn protection_covers_an_accessory_and_the_volume_that_it_leaves() {
 }
 
 #[test]
-fn only_a_new_change_of_an_accessory_resolves_its_tag_again() {
+fn only_a_new_revision_of_an_accessory_resolves_its_tag_again() {
     let from_image = |edition| AccessorySpec { image: Some("postgres:17".into()), ..database(edition) };
     let pinned = |byte| PinnedImage { id: ImageDigest([byte; 32]), manifest: None };
     let image = |world: &World| function(world, "f-db").current().image;
@@ -457,7 +460,10 @@ fn only_a_new_change_of_an_accessory_resolves_its_tag_again() {
     let pin = functions::Command::Pin { name: name("f-db"), change, image: pinned(1) };
     run(&mut world, Command::Functions(pin)).unwrap();
 
-    deploy(&mut world, app(2, Some(from_image(2))));
+    deploy(&mut world, app(5, Some(from_image(5))));
+    assert_eq!(image(&world), Some(pinned(1)), "another variable is no reason for another image");
+    assert!(prove(&mut world, "f-db") && prove(&mut world, "f"));
+    deploy(&mut world, app(2, Some(AccessorySpec { revision: Some("2".into()), ..from_image(2) })));
     assert_eq!(image(&world), None);
     roll_back(&mut world).unwrap();
     assert_eq!(image(&world), Some(pinned(1)));

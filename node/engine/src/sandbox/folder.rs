@@ -51,6 +51,9 @@ pub(super) struct Occupant {
     pub(super) origin: Origin,
     pub(super) address: SocketAddr,
     pub(super) image: Option<Key>,
+    /// The package of its mounts.
+    #[serde(default)]
+    pub(super) files: Option<Key>,
     /// The port of the server behind its OpenFaaS watchdog.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) upstream_port: Option<u16>,

@@ -13,6 +13,7 @@ mod freezer;
 mod host;
 mod instance;
 mod layer;
+mod mounts;
 mod node_share;
 mod outlet;
 mod plan;
@@ -206,6 +207,14 @@ impl Inner {
         // The store keeps an image while it is held here.
         let image = self.store.for_launch(&launch)?;
         let mut plan = self.planner.program(&launch, image.as_deref(), &self.store, &self.host).await?;
+        let files = launch
+            .spec
+            .container
+            .source_of_files()
+            .map(|source| self.store.of_package(&source))
+            .transpose()?;
+        let layer = files.as_ref().and_then(|files| Some(self.store.path(*files.layers.last()?)));
+        mounts::add(&mut plan, &launch.spec.container, layer).map_err(refused("find the files to mount"))?;
         let watchdog = Watchdog::find(&plan.env, &launch.spec);
         let mut launch = watchdog.as_ref().map(|watchdog| watchdog.with_free_port(&launch)).unwrap_or(launch);
         let disk = launch
@@ -238,6 +247,7 @@ impl Inner {
                 origin: Origin::from(&launch),
                 address,
                 image: image.as_ref().map(|it| it.key.clone()),
+                files: files.as_ref().map(|it| it.key.clone()),
                 upstream_port: watchdog.as_ref().and_then(|watchdog| watchdog.upstream),
                 time_to_save: launch.time_to_save(),
             };
@@ -250,7 +260,8 @@ impl Inner {
                 let request = Request::TimeToSave(occupant.time_to_save.0);
                 sandbox.folder.ask(request).await.map_err(refused("set the grace period of the sandbox"))?;
             }
-            if let Some(named) = image.as_ref().and_then(|image| image.settings.stop_signal.as_deref()) {
+            let of_image = image.as_ref().and_then(|image| image.settings.stop_signal.as_deref());
+            if let Some(named) = of_image.or(launch.spec.container.stop_signal.as_deref()) {
                 let request =
                     Request::StopSignal(crate::stop_signal::choose(Some(named), &launch.spec) as i32);
                 sandbox.folder.ask(request).await.map_err(refused("set the stop signal of the sandbox"))?;
@@ -292,8 +303,10 @@ impl Inner {
     ) -> Result<(), EngineError> {
         let inner = Arc::clone(self);
         let removing = blocking(move || {
+            let has =
+                |occupant: &Occupant, key| occupant.image.iter().chain(&occupant.files).any(|it| it == &key);
             let is_used =
-                |key: &Key| inner.instances.lock().values().any(|it| it.occupant.image.as_ref() == Some(key));
+                |key: &Key| inner.instances.lock().values().any(|it| has(&it.occupant, key.clone()));
             inner.store.retain(|key| is_wanted(key) || is_used(key))
         });
         removing.await.map_err(refused("remove unused images"))

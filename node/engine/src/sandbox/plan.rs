@@ -6,8 +6,8 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-use muster_core::functions::Spec;
-use muster_core::services::DOMAIN;
+use muster_core::functions::{FILE_SERVER, FORWARDER, Spec};
+use muster_core::services::{DOMAIN, Target};
 use muster_files::environment::{Environment, Layout};
 use muster_image::environment;
 use muster_image::host_runtime::{self, HostProgram};
@@ -140,16 +140,19 @@ impl Planner {
                 self.of_command(command.unwrap_or_default(), &layers, launch.by_admin).await?
             }
         };
-        plan.health_command = launch.spec.app.health_command.clone().unwrap_or_default();
+        plan.command = launch.with_secrets(plan.command);
+        plan.health_command = launch.with_secrets(launch.spec.app.health_command.clone().unwrap_or_default());
+        plan.may_grow = launch.spec.container.memory_grows;
         plan.owns_stacked = host.has_many_users;
         plan.has_shared_users = launch.volumes.iter().any(|volume| volume.is_shared);
         plan.mounts = launch.volumes.iter().map(|volume| mount(volume, &plan.working_dir)).collect();
-        if launch.spec.adapted().is_some() || launch.inherited.is_some() {
+        let is_forwarder = plan.command[0] == FORWARDER;
+        if launch.spec.adapted().is_some() || launch.inherited.is_some() || is_forwarder {
             let adapter =
                 self.adapter.get_or_try_init(|| MountedAdapter::find(self.adapter_path.clone())).await;
             let adapter = adapter.map_err(refused("find the adapter"))?;
             plan.shared.extend(adapter.files().map(|(inside, file)| (inside.into(), file.to_owned())));
-            if let Some(protocol) = launch.spec.adapted() {
+            if let Some(protocol) = launch.spec.adapted().or(is_forwarder.then_some("forward")) {
                 plan.command.splice(..0, adapter.command(protocol));
             }
             if let Some(tar) = &launch.inherited {
@@ -200,7 +203,7 @@ impl Planner {
                 return Ok(plan);
             }
         }
-        if program == muster_core::functions::FILE_SERVER {
+        if [FILE_SERVER, FORWARDER].contains(&program) {
             return Ok(plan);
         }
         let found = self.host_program(program, by_admin).await;
@@ -284,7 +287,8 @@ fn of_image(image: &Image, spec: &Spec, has_many_users: bool) -> Result<Plan, En
     let entrypoint = own.entrypoint.or(settings.entrypoint).filter(|words| words != &[""]);
     let mut plan = Plan {
         command: entrypoint.into_iter().chain(args).flatten().collect(),
-        user: given(settings.user).unwrap_or_else(|| if has_many_users { "root" } else { NOBODY }.into()),
+        user: given(own.user.or(settings.user))
+            .unwrap_or_else(|| if has_many_users { "root" } else { NOBODY }.into()),
         has_many_users,
         working_dir: given(own.working_dir.or(settings.working_dir)).unwrap_or_else(|| "/".into()).into(),
         ..empty()
@@ -316,6 +320,7 @@ fn mount(volume: &crate::Mount, working_dir: &Path) -> muster_sandbox::Mount {
         source: volume.source.clone(),
         is_device: volume.is_device,
         is_mapped: !volume.is_shared,
+        is_read_only: false,
         target,
         link,
     }
@@ -351,14 +356,17 @@ pub(super) fn complete(
     names: &[(Ipv4Addr, String)],
 ) {
     let ip = address.ip();
-    let name = launch.instance.to_string();
+    let name = launch.spec.container.host_name.clone().unwrap_or_else(|| launch.instance.to_string());
     for (name, value) in launch.default_variables() {
         plan.env.entry(name).or_insert(value);
     }
     // The JVM ignores all cgroups if it misses one that it knows, such as `cpuset`.
     let memory = launch.spec.memory_mb;
     let cores = launch.spec.cpu_millis.div_ceil(1000).max(1);
-    let limits = format!("-XX:MaxRAM={memory}m -XX:MaxRAMPercentage=75 -XX:ActiveProcessorCount={cores}");
+    // A heap grows to its limit before it is collected in earnest.
+    let percent = if plan.may_grow { 25 } else { 75 };
+    let limits =
+        format!("-XX:MaxRAM={memory}m -XX:MaxRAMPercentage={percent} -XX:ActiveProcessorCount={cores}");
     plan.env.entry("JAVA_TOOL_OPTIONS".into()).or_insert(limits);
     plan.env
         .extend(launch.reach.variables(|name, service| Some(format!("{name}{DOMAIN}:{}", service.port()))));
@@ -381,7 +389,17 @@ pub(super) fn complete(
         (muster_hostnet::names::HostNames::current().resolv_conf(), String::new())
     };
     plan.files.insert("/etc/resolv.conf".into(), resolv_conf.into());
-    let names: String = names.iter().map(|(address, name)| format!("{address} {name}\n")).collect();
+    // A server reaches itself directly, also before it is ready, and may listen at its own name.
+    let is_own = |name: &String| match launch.reach.services.get(name) {
+        Some(Some(Target::Function { name, .. })) => {
+            *name == launch.function && launch.spec.app.stack.is_some()
+        }
+        _ => false,
+    };
+    let line = |(address, name): &(Ipv4Addr, String)| {
+        if is_own(name) { format!("{ip} {name}\n") } else { format!("{address} {name}\n") }
+    };
+    let names: String = names.iter().map(line).collect();
     plan.files.insert(
         "/etc/hosts".into(),
         format!("127.0.0.1 localhost\n::1 localhost\n{ip} {name}\n{names}{of_host}").into(),

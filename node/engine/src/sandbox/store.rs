@@ -154,6 +154,11 @@ impl ImageStore {
         .map(Some)
     }
 
+    pub(super) fn of_package(&self, source: &Source) -> Result<Arc<Image>, EngineError> {
+        let found = Key::of_package(source).and_then(|key| self.get(&key));
+        found.ok_or_else(|| EngineError::NoSuchPackage { package: source.needs().unwrap_or_default() })
+    }
+
     pub(super) fn take_package(&self, source: &Source, stored: &StoredPackage) -> Result<(), EngineError> {
         let wanted = source.package.zip(Key::of_package(source)).filter(|(_, key)| self.get(key).is_none());
         let Some((package, key)) = wanted else { return Ok(()) };

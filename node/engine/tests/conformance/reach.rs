@@ -79,6 +79,7 @@ impl Connector for Functions {
     fn carry<'a>(
         &'a self,
         to: &'a FunctionName,
+        _: Option<u16>,
         mut client: &'a mut dyn Stream,
     ) -> BoxFuture<'a, std::io::Result<()>> {
         Box::pin(async move {

@@ -28,6 +28,8 @@ use crate::deps::ControlPlane;
 use crate::error::{ErrorKind, InvocationError, Refusal, SOON_S};
 use crate::headers::api_key::no_api_key;
 use crate::headers::prefix::PREFIX;
+use crate::proxy::tcp::open::port_of;
+use crate::proxy::tunnel::Client;
 use crate::queue::unserved::{fails_to_start, takes_no_requests};
 
 /// The longest path and query. Forwarding to another node adds a prefix, and a request target is limited to 64 KiB.
@@ -227,7 +229,14 @@ pub(super) fn check_head(
     spec: &Spec,
 ) -> Result<(), InvocationError> {
     let is_tcp = spec.protocol == Protocol::Tcp;
-    if is_tcp != head.headers.get(UPGRADE).is_some_and(|protocol| protocol == TCP_UPGRADE) {
+    let wants_tcp = head.headers.get(UPGRADE).is_some_and(|protocol| protocol == TCP_UPGRADE);
+    if wants_tcp && port_of(head.uri.query()).is_some() {
+        // Only the relay of an instance asks for a port. Anybody else would get around the rules for requests.
+        if spec.app.stack.is_none() || !matches!(head.extensions.get(), Some(Client::Instance(_))) {
+            let detail = format!("`{function}` takes no connections at that port");
+            return Err(InvocationError::not_started(ErrorKind::Malformed, detail));
+        }
+    } else if is_tcp != wants_tcp {
         return Err(wrong_protocol(function, is_tcp));
     }
     let body_max_bytes = config.body_limit(spec);

@@ -102,6 +102,17 @@ impl Connections {
         connecting.await.map_err(|_elapsed| io::Error::from(io::ErrorKind::TimedOut))?
     }
 
+    /// `port`: another than that of the function. On a loopback address, that would be a port of the host.
+    pub(crate) async fn connect_to(&self, port: Option<u16>) -> io::Result<InstanceSocket> {
+        let Some(port) = port else { return self.connect_socket().await };
+        let mut upstream = self.upstream.clone();
+        if upstream.address.ip().is_loopback() {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
+        upstream.address.set_port(port);
+        timeout(self.connect_timeout, upstream.connect()).await?
+    }
+
     pub(crate) fn close_idle(&self) {
         let idle = std::mem::take(&mut *self.idle.lock());
         // Closed after the lock is released.

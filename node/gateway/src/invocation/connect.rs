@@ -33,11 +33,13 @@ impl Gateway {
         self: &Arc<Self>,
         caller: InstanceId,
         function: &FunctionName,
+        port: Option<u16>,
     ) -> Result<TcpConnection, ConnectError> {
         let key = key_of(&self.control.state(), caller);
         let key = key.ok_or_else(|| ConnectError("the calling instance has ended".to_owned()))?;
         let (client, mut connections) = mpsc::channel(1);
-        let request = Request::get(format!("{PREFIX}{function}"))
+        let query = port.map(|port| format!("?port={port}")).unwrap_or_default();
+        let request = Request::get(format!("{PREFIX}{function}{query}"))
             .header(KEY, key)
             .header(CONNECTION, "upgrade")
             .header(UPGRADE, TCP_UPGRADE)

@@ -119,8 +119,10 @@ pub(crate) async fn forward(
         }
     };
     if instance.is_tcp || upgrade.is_some_and(Upgrade::is_tcp) {
+        let port = tcp::open::port_of(message.target.query());
         let opened =
-            Box::pin(tcp::open::open(instances, slot, upgrade.cloned(), billing, cold_start, limits)).await;
+            Box::pin(tcp::open::open(instances, slot, upgrade.cloned(), port, billing, cold_start, limits))
+                .await;
         let mut response = opened.map_err(|error| error.at(location))?;
         note_response(response.headers_mut());
         return Ok(response);

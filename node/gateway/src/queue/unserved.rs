@@ -32,6 +32,12 @@ pub(crate) fn takes_no_requests(
         );
     }
     let why = match called.version.release {
+        Release::Completed => {
+            let detail = format!("`{callee}` has completed, and runs again at the next deployment");
+            return Some(
+                InvocationError::not_started(ErrorKind::Malformed, detail).with_code(ErrorCode::NotInvocable),
+            );
+        }
         Release::Failed { .. } => "has failed",
         Release::Due { .. } | Release::Waiting { .. }
             if called.version.number != called.function.current().number =>

@@ -335,7 +335,7 @@ async fn an_instance_connects_to_the_services_that_it_lists_while_it_lives() {
     let db = function("db");
     let callers: Vec<_> = cluster.nodes.iter().map(|node| cluster.place(node.id, "web")).collect();
     for (node, caller) in cluster.nodes.iter().zip(callers) {
-        let connection = done(node.gateway.connect(caller, &db)).await.unwrap();
+        let connection = done(node.gateway.connect(caller, &db, None)).await.unwrap();
         let (mut stream, relayed) = duplex(1024);
         let carrying = tokio::spawn(connection.carry(relayed));
         expect(&mut stream, GREETING).await;
@@ -344,7 +344,7 @@ async fn an_instance_connects_to_the_services_that_it_lists_while_it_lives() {
         assert_eq!(done(carrying).await.unwrap().unwrap_err().kind(), ErrorKind::PermissionDenied);
     }
     let node = &cluster.nodes[1];
-    let refused = node.gateway.connect(cluster.place(node.id, "other"), &db).await.unwrap_err();
+    let refused = node.gateway.connect(cluster.place(node.id, "other"), &db, None).await.unwrap_err();
     assert!(refused.to_string().contains("may not invoke `db`"), "{refused}");
 }
 
@@ -370,6 +370,9 @@ async fn protection_closes_an_accessory_to_all_but_its_managers() {
         volumes: Vec::new(),
         startup_timeout: defaults.startup_timeout,
         has_disposable_files: false,
+        egress: None,
+        publish: Default::default(),
+        stack: None,
         health_command: None,
         stop_grace: None,
     };

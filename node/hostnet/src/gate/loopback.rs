@@ -67,6 +67,7 @@ mod tests {
         fn carry<'a>(
             &'a self,
             to: &'a FunctionName,
+            _: Option<u16>,
             client: &'a mut dyn Stream,
         ) -> BoxFuture<'a, io::Result<()>> {
             Box::pin(async move {

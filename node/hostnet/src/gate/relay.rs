@@ -14,8 +14,8 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use muster_core::functions::TCP_CONCURRENCY;
 use muster_core::ids::FunctionName;
-use muster_core::services::{Endpoint, Target};
-use nix::sys::socket::{setsockopt, sockopt};
+use muster_core::services::{EVERY_PORT, Endpoint, Target};
+use nix::sys::socket::{getsockopt, setsockopt, sockopt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -147,8 +147,10 @@ async fn serve(listener: TcpListener, route: Arc<Route>, transactions: Transacti
 async fn pass_on(instance: TcpStream, route: Arc<Route>, session: Session) -> io::Result<()> {
     match (&route.to, &route.connector) {
         (Target::Address(to), _) => to_address(instance, to, session).await,
-        (Target::Function { name, .. }, Some(connector)) => {
-            to_function(instance, name, connector.as_ref(), session).await
+        (Target::Function { name, port }, Some(connector)) => {
+            let asked = || getsockopt(&instance, sockopt::OriginalDst).map(|to| u16::from_be(to.sin_port));
+            let port = (*port == EVERY_PORT).then(asked).transpose()?;
+            to_function(instance, name, port, connector.as_ref(), session).await
         }
         (Target::Function { .. }, None) => Err(ErrorKind::Unsupported.into()),
     }
@@ -157,6 +159,7 @@ async fn pass_on(instance: TcpStream, route: Arc<Route>, session: Session) -> io
 async fn to_function(
     mut instance: TcpStream,
     function: &FunctionName,
+    port: Option<u16>,
     connector: &dyn Connector,
     mut session: Session,
 ) -> io::Result<()> {
@@ -166,7 +169,7 @@ async fn to_function(
         let (from, to) = instance.split();
         let mut observed =
             tokio::io::join(from, InspectWriter::new(to, |bytes: &[u8]| session.observe(bytes)));
-        connector.carry(function, &mut observed).await
+        connector.carry(function, port, &mut observed).await
     };
     let Err(error) = carried else {
         return Ok(setsockopt(&instance, sockopt::Linger, &nix::libc::linger { l_onoff: 0, l_linger: 0 })?);

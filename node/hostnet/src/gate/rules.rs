@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use muster_core::functions::{EgressRule, EgressTarget};
+use muster_core::services::EVERY_PORT;
 
 use super::addresses::Recent;
 
@@ -22,8 +23,11 @@ pub(super) struct Rules<'a> {
 impl Rules<'_> {
     /// Input for `nft` that replaces the rules.
     pub(super) fn script(&self) -> String {
-        let redirect =
-            |(address, port, relay): &_| format!("ip daddr {address} tcp dport {port} redirect to :{relay}");
+        let redirect = |&(address, port, relay): &_| {
+            let ports =
+                if port == EVERY_PORT { "meta l4proto tcp".to_owned() } else { format!("tcp dport {port}") };
+            format!("ip daddr {address} {ports} redirect to :{relay}")
+        };
         let mut script = format!("add table {TABLE}\n");
         script += &chain("nat", -100, self.relays.iter().map(redirect).collect());
         if let Some(egress) = self.egress {

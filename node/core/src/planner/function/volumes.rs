@@ -171,7 +171,8 @@ impl<'a> FunctionPlanner<'_, 'a> {
     /// The live instances of all functions that have the volumes of the called version.
     fn volume_users(&self) -> Vec<(InstanceId, &'a Instance)> {
         let state = self.context.state;
-        let local = self.local_volumes().into_iter();
+        let of_group = state.group_volumes(&self.callee.function, &self.called.version.spec);
+        let local = self.local_volumes().into_iter().chain(of_group);
         let mut users: Vec<_> = local.flat_map(|(_, volume)| state.users_of(volume)).collect();
         users.sort_by_key(|(id, _)| *id);
         users.dedup_by_key(|(id, _)| *id);

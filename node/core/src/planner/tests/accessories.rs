@@ -25,6 +25,9 @@ fn deploy(world: &mut World, edition: &str, image: &str) {
         volumes: Vec::new(),
         startup_timeout: Millis(5000),
         has_disposable_files: false,
+        egress: None,
+        publish: Default::default(),
+        stack: None,
         health_command: None,
         stop_grace: None,
     };

@@ -37,6 +37,7 @@ pub(super) fn instance(command: &instances::Command, is_requested: bool) -> Fact
         C::MarkStopped { .. } | C::Observe { .. } => of_nodes(FIRST),
         C::Sleep { .. } | C::Wake { .. } | C::MarkAsleep { .. } | C::MarkAwake { .. } => of_nodes(Version(6)),
         C::MarkCrashed { .. } => of_nodes(SIGNALS_SINCE),
+        C::Complete { .. } => of_nodes(SAFE_DEFAULTS_SINCE),
         C::PassRelease { .. } => of_nodes(ONE_OFFS_SINCE),
         C::Return { .. } => of_nodes(crate::nodes::RETURNS_SINCE),
         C::Stop { instance } => {

@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 
 use crate::accounts::{Action, Pattern};
 use crate::consequences::{Consequence, Harm};
-use crate::functions::{Function, Spec};
+use crate::functions::{Function, Publish, Spec};
 use crate::ids::{AccountName, FunctionName, VolumeName};
 use crate::state::{Actor, ClusterState};
-use crate::volumes::VolumeSpec;
 
 impl ClusterState {
     pub(super) fn harms_of_put(
@@ -50,7 +49,8 @@ impl ClusterState {
         }
         let opened =
             effects.iter().map(|effect| Consequence::Open.because(format!("`{name}` would lose {effect}")));
-        opened.chain(self.volumes_left(name, Some(new))).chain(losses).collect()
+        let published = newly_published(name, &function.current().spec, new);
+        opened.chain(published).chain(self.volumes_left(name, Some(new))).chain(losses).collect()
     }
 
     /// A request to go back to an earlier spec does not itself say `durability = "snapshot"`.
@@ -129,36 +129,16 @@ impl ClusterState {
         let serving = self.functions.get(name.as_str()).and_then(|function| function.in_service());
         let Some(old) = serving.map(|version| &*version.spec) else { return Vec::new() };
         let has_same_users = new.is_some_and(|new| new.app.tenants.is_some() == old.app.tenants.is_some());
-        let listed = new.map_or(&[][..], |new| &new.hosting.volumes);
-        // Each tenant has its own copy of a volume, unless that is shared.
-        let kept = listed.iter().filter(|volume| has_same_users || volume.shared);
-        let mut harms = self.volumes_not_among(name, old, kept);
-        let accessories = new.and_then(|new| new.accessories(name).ok()).unwrap_or_default();
-        for (accessory, old) in old.accessories(name).unwrap_or_default() {
-            let successor = accessories.iter().filter(|(name, _)| *name == accessory);
-            harms.extend(self.volumes_not_among(
-                &accessory,
-                &old,
-                successor.flat_map(|(_, new)| &new.hosting.volumes),
-            ));
-        }
-        harms
-    }
-
-    fn volumes_not_among<'s>(
-        &self,
-        name: &FunctionName,
-        old: &Spec,
-        kept: impl Iterator<Item = &'s VolumeSpec>,
-    ) -> Vec<Harm> {
-        let kept: BTreeSet<_> = kept.map(|it| (&it.name, it.shared)).collect();
+        let kept = new.map(|new| volumes_in(name, new)).unwrap_or_default();
         let mut harms = Vec::new();
-        for VolumeSpec { name: volume, shared, .. } in &old.hosting.volumes {
-            if kept.contains(&(volume, *shared)) {
+        for (owner, volume, shared) in volumes_in(name, old) {
+            // Each tenant has its own copy of a volume, unless that is shared.
+            let is_of_users = owner == *name && !shared;
+            if kept.contains(&(owner.clone(), volume.clone(), shared)) && (has_same_users || !is_of_users) {
                 continue;
             }
-            let Some((_, own)) = self.volumes.find(name, volume) else { continue };
-            let (has_files, whose) = if old.app.tenants.is_some() && !shared {
+            let Some((_, own)) = self.volumes.find(&owner, &volume) else { continue };
+            let (has_files, whose) = if old.app.tenants.is_some() && is_of_users {
                 (self.tenants.count(name) > 0, "its tenants' files")
             } else {
                 let is_filled = own.history.latest().is_some_and(|latest| latest.content.files > 0);
@@ -166,11 +146,34 @@ impl ClusterState {
             };
             harms.extend(has_files.then(|| {
                 Consequence::Erase
-                    .because(format!("`{name}` would leave {whose} in its volume `{volume}` behind"))
+                    .because(format!("`{owner}` would leave {whose} in its volume `{volume}` behind"))
             }));
         }
         harms
     }
+}
+
+/// The owner and the name of each volume of an app and its accessories, and whether it is `shared`.
+fn volumes_in(name: &FunctionName, spec: &Spec) -> BTreeSet<(FunctionName, VolumeName, bool)> {
+    let accessories = spec.accessories(name).unwrap_or_default();
+    let mut found = BTreeSet::new();
+    for (name, spec) in accessories.iter().map(|(name, spec)| (name, spec)).chain([(name, spec)]) {
+        let owner = spec.volume_group(name).unwrap_or_else(|| name.clone());
+        found.extend(spec.hosting.volumes.iter().map(|it| (owner.clone(), it.name.clone(), it.shared)));
+    }
+    found
+}
+
+/// Release 1.2 has left out the admin tools of a Compose file, and kept its other services private.
+fn newly_published(name: &FunctionName, old: &Spec, new: &Spec) -> Vec<Harm> {
+    let is_converted = old.app.stack.is_none() && new.app.stack.is_some() && new.public;
+    let published = new.app.accessories.iter().filter(|(_, it)| is_converted && it.publish == Publish::AsApp);
+    let harm = |(key, _)| {
+        Consequence::Open.because(format!(
+            "`{name}-{key}` would be public like its app, unless function.toml has `accessories.{key}.publish = \"private\"`"
+        ))
+    };
+    published.map(harm).collect()
 }
 
 /// Each completes "it would lose …". A setting that is stated, even with a wider value, is no omission.

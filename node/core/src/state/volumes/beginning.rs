@@ -4,8 +4,8 @@
 //! **Invariant.** A first start has its new volumes to itself, and no later one finds what it has left. Nobody has seen the writes that
 //! are undone: a host serves only once the cluster knows that its instance is ready. The last few attempts also stay in snapshots.
 
-use crate::functions::Spec;
-use crate::ids::{ChangeId, FunctionName, VolumeId};
+use crate::functions::{ChildKind, Spec};
+use crate::ids::{ChangeId, VolumeId};
 use crate::instances::{Instance, Phase, Trigger};
 use crate::state::{ClusterState, VolumeObstacle};
 use crate::version::SAFE_DEFAULTS_SINCE;
@@ -19,7 +19,7 @@ impl ClusterState {
     /// For a volume that gets its first content.
     pub(super) fn mark_as_new(&mut self, id: VolumeId, content: Content) {
         let Some(volume) = self.volumes.get(id) else { return };
-        let has_worker = self.users_of(volume).any(|(_, user)| user.is_task && !user.is_one_off());
+        let has_worker = self.users_of(volume).any(|(_, user)| self.counts_at_once(user));
         if self.version >= SAFE_DEFAULTS_SINCE && !volume.is_shared && !has_worker {
             let beginning = (!self.has_command(volume)).then_some(content);
             self.volumes.update(id, |volume| volume.is_new = true);
@@ -27,11 +27,10 @@ impl ClusterState {
         }
     }
 
-    /// What keeps an instance of the function `name` from a volume that is new.
+    /// What keeps an instance from a volume that is new.
     pub(in crate::state) fn first_start_obstacle(
         &self,
         (id, volume): (VolumeId, &Volume),
-        name: &FunctionName,
         spec: &Spec,
         is_exec: bool,
     ) -> Option<VolumeObstacle> {
@@ -41,12 +40,12 @@ impl ClusterState {
         if is_exec {
             return self.has_server(volume).then_some(VolumeObstacle::FirstStart(id));
         }
-        if volume.app != *name {
+        if spec.parent_as(&ChildKind::Worker).is_some() {
             let app = self.functions.get(volume.app.as_str())?.in_service()?;
             return (!app.has_worked && !app.spec.is_worker()).then_some(VolumeObstacle::FirstStart(id));
         }
         let has_exec = self.users_of(volume).any(|(_, user)| user.cause.trigger == Trigger::Exec);
-        if spec.is_worker() {
+        if spec.is_worker() || spec.is_portless() {
             None
         } else if has_exec || volume.is_open && volume.users.is_empty() {
             Some(VolumeObstacle::Prepared(id))
@@ -68,7 +67,7 @@ impl ClusterState {
                     volume.beginning = None;
                 }
             });
-        } else if instance.is_task {
+        } else if self.counts_at_once(instance) {
             self.keep_writes_of(instance);
         } else {
             self.change_new_volumes(&instance.volumes, |volume| {
@@ -96,7 +95,8 @@ impl ClusterState {
             return;
         }
         // It may have moved files from there, so only its owner can decide.
-        if volumes().any(|(_, it)| !it.is_new && it.history.latest().is_some()) {
+        let is_older = |it: &Volume| it.created_at < volume.created_at && it.history.latest().is_some();
+        if volumes().any(|(_, it)| !it.is_new && is_older(it)) {
             let why = VolumeObstacle::Unfinished(id).to_string();
             // The previous version returns only after a failure.
             if ended.phase != Phase::Failed && ended.tenant.is_none() && self.spec_of_volume(volume).is_some()
@@ -120,6 +120,17 @@ impl ClusterState {
                 volume.restoring = Some((Cause::Restore, Content { added_bytes: 0, ..first }));
             }
         });
+    }
+
+    /// Whether it works before it is ready, or shares a volume with another server, so that nothing may undo its writes.
+    fn counts_at_once(&self, instance: &Instance) -> bool {
+        let version =
+            self.functions.get(instance.function.as_str()).and_then(|it| it.version(instance.version));
+        let volumes = instance.volumes.iter().filter_map(|id| self.volumes.get(*id));
+        let mut servers = volumes.flat_map(|volume| self.users_of(volume)).filter(|(_, user)| !user.is_task);
+        let works_at_once = instance.is_task || version.is_some_and(|it| it.spec.is_portless());
+        !instance.is_one_off()
+            && (works_at_once || servers.any(|(_, user)| user.function != instance.function))
     }
 
     fn has_server(&self, volume: &Volume) -> bool {

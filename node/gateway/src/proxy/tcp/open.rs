@@ -21,12 +21,18 @@ use crate::proxy::tunnel::Upgrade;
 use crate::queue::instances::Instances;
 use crate::queue::pool::SlotGuard;
 
+/// The port that the query of a connection asks for.
+pub(crate) fn port_of(query: Option<&str>) -> Option<u16> {
+    query?.strip_prefix("port=")?.parse().ok()
+}
+
 /// Connects the client with the slot's instance, which must not be paused. Returns the response 101. The connection counts
 /// as one invocation from then on, because it may last for weeks.
 pub(crate) async fn open(
     instances: &Instances,
     mut slot: SlotGuard,
     upgrade: Option<Upgrade>,
+    port: Option<u16>,
     billing: Billing,
     cold_start: bool,
     mut limits: Limits,
@@ -34,14 +40,19 @@ pub(crate) async fn open(
     let instance = Arc::clone(&slot.instance);
     // Jobs are not admitted like requests, and another version may have another protocol.
     let upgrade = match upgrade {
-        Some(upgrade) if upgrade.is_tcp() && instance.is_tcp => upgrade,
+        Some(upgrade) if upgrade.is_tcp() && (instance.is_tcp || port.is_some()) => upgrade,
         _ => return Err(wrong_protocol(&billing.function, instance.is_tcp)),
     };
-    let socket = match limits.apply(instance.connections.connect_socket()).await {
+    let other_port = port.filter(|port| *port != instance.connections.address().port());
+    let socket = match limits.apply(instance.connections.connect_to(other_port)).await {
         Ok(Ok(socket)) => socket,
         Err(Interruption::Deadline) => {
             let detail = "the function did not accept the connection before its deadline";
             return Err(InvocationError::not_started(ErrorKind::Deadline, detail));
+        }
+        Ok(Err(_)) if let Some(port) = other_port => {
+            let detail = format!("nothing listens at its port {port}");
+            return Err(InvocationError::not_started(ErrorKind::Malformed, detail));
         }
         Ok(Err(_)) | Err(Interruption::Removed) => {
             slot.avoid_instance(AVOID_FOR);
