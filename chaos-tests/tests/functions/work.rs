@@ -357,7 +357,27 @@ async fn a_first_start_that_fails_begins_again_from_what_commands_have_left() {
     desk.shell("! muster up db");
     write_database(&desk, "db", "pass", volume);
     desk.shell("muster up db");
-    desk.await_line("db", "tables: keys orders schemas").await;
+    desk.await_line("db", "tables: orders schemas").await;
+}
+
+#[test(needs(PYTHON))]
+async fn a_first_start_that_was_called_off_begins_again_too() {
+    let desk = Desk::with_defaults().await;
+    let volume = "volumes = [{ name = 'data', path = 'data', size_mb = 16 }]\nscaling.min = 1";
+    write_database(
+        &desk,
+        "db",
+        "(data / 'halfs').touch(); print('loading', flush=True); time.sleep(999)",
+        volume,
+    );
+    desk.shell("tar cf db.tar -C db db.py; muster deploy db --package db.tar");
+    desk.await_line("db", "loading").await;
+    let instance = desk.live("db").await.remove(0);
+    desk.shell("muster delete db --force --yes");
+    desk.await_end(&instance).await;
+    write_database(&desk, "db", "pass", volume);
+    desk.shell("muster undelete db; muster up db");
+    desk.await_line("db", "tables: orders").await;
 }
 
 #[test(needs(PYTHON))]

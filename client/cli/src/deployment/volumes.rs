@@ -32,7 +32,7 @@ pub(crate) fn after_failure(name: &str, spec: &FunctionSpec, kept: &Kept) {
     }
     for volume in spec.volumes.iter().filter(|volume| !volume.shared && spec.release.is_some()) {
         note(&format!(
-            "what `release` has written stays: `muster volume list {name}/{}` shows the snapshot from before it",
+            "what `release` has written stays, unless the volume is new: `muster volume list {name}/{}` shows the snapshot from before it",
             volume.name
         ));
     }

@@ -185,6 +185,7 @@ impl ClusterState {
                 roster.released = instance.version;
             }
         }
+        self.keep_release(&instance);
         let reason = Some("the release command has passed".to_owned());
         self.close_instance(id, None, Phase::Stopped, reason.clone(), reason, self.clock)?;
         Ok(Reply::Done)

@@ -21,7 +21,8 @@ impl ClusterState {
         let Some(volume) = self.volumes.get(id) else { return };
         let has_worker = self.users_of(volume).any(|(_, user)| self.counts_at_once(user));
         if self.version >= SAFE_DEFAULTS_SINCE && !volume.is_shared && !has_worker {
-            let beginning = (!self.has_command(volume)).then_some(content);
+            let is_kept = |user: &Instance| user.is_one_off() && !self.is_first_release(user);
+            let beginning = (!self.users_of(volume).any(|(_, user)| is_kept(user))).then_some(content);
             self.volumes.update(id, |volume| volume.is_new = true);
             self.change_new_volumes(&[id], |volume| volume.beginning = beginning);
         }
@@ -61,7 +62,7 @@ impl ClusterState {
 
     /// For an instance that is placed. What commands have left is the beginning of the next start.
     pub(in crate::state) fn note_first_use(&mut self, instance: &Instance) {
-        if instance.is_one_off() {
+        if instance.is_one_off() && !self.is_first_release(instance) {
             self.change_new_volumes(&instance.volumes, |volume| {
                 if !is_touched(volume) {
                     volume.beginning = None;
@@ -73,6 +74,13 @@ impl ClusterState {
             self.change_new_volumes(&instance.volumes, |volume| {
                 volume.beginning = volume.beginning.or(volume.history.latest().map(|it| it.content));
             });
+        }
+    }
+
+    /// What a release has written is the beginning of the next start.
+    pub(in crate::state) fn keep_release(&mut self, passed: &Instance) {
+        if self.is_first_release(passed) {
+            self.change_new_volumes(&passed.volumes, |volume| volume.beginning = None);
         }
     }
 
@@ -89,9 +97,9 @@ impl ClusterState {
     /// For an instance that has ended, and is no user any more.
     pub(in crate::state) fn undo_first_start(&mut self, ended: &Instance) {
         let volumes = || ended.volumes.iter().filter_map(|id| Some((*id, self.volumes.get(*id)?)));
-        let touched = volumes().find(|(_, it)| is_touched(it) && !it.is_detached && it.users.is_empty());
+        let touched = volumes().find(|(_, it)| is_touched(it) && it.users.is_empty());
         let Some((id, volume)) = touched else { return };
-        if ended.is_task {
+        if ended.is_task && !self.is_first_release(ended) {
             return;
         }
         // It may have moved files from there, so only its owner can decide.
@@ -133,8 +141,19 @@ impl ClusterState {
             && (works_at_once || servers.any(|(_, user)| user.function != instance.function))
     }
 
+    /// Whether it is the release of a server whose volumes are all new. That is a part of its first start.
+    fn is_first_release(&self, instance: &Instance) -> bool {
+        let version =
+            self.functions.get(instance.function.as_str()).and_then(|it| it.version(instance.version));
+        let mut volumes = instance.volumes.iter().filter_map(|id| self.volumes.get(*id));
+        instance.cause.trigger == Trigger::Release
+            && instance.tenant.is_none()
+            && version.is_some_and(|it| !it.spec.is_worker() && !it.spec.is_portless())
+            && volumes.all(|it| it.is_new || it.history.latest().is_none())
+    }
+
     fn has_server(&self, volume: &Volume) -> bool {
-        self.users_of(volume).any(|(_, user)| !user.is_task)
+        self.users_of(volume).any(|(_, user)| !user.is_task || self.is_first_release(user))
     }
 
     fn change_new_volumes(&mut self, ids: &[VolumeId], change: impl Fn(&mut Volume)) {
